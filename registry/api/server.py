@@ -32,12 +32,12 @@ from ..limits.requests import Kind
 from ..limits.settings import HEAD_TIMEOUT_S
 from ..limits.source import source_of
 from ..operator.forward import FORWARDED
-from . import blocking, origin
+from . import blocking, origin, ui_files
 from .audit import AuditContext
 from .body import blocks_of, read_body
 from .catalog_imports import ImportReads, takes_peer
 from .connection import Connections
-from .errors import BadRequest, BodyTooLarge
+from .errors import ApiError, BadRequest, BodyTooLarge
 from .handling import Answer, Call, CallHandler, Parts, ReadHandler, ReadRequest, keeps_all
 from .loopback_guard import check_caller
 from .permission import GuardKind
@@ -137,7 +137,13 @@ class Api:
             await self._connections.shutdown(SHUTDOWN_S)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        if self._elsewhere and not self._table.knows(request.rel_url.path):
+        if request.path == "/ui" or request.path.startswith("/ui/"):
+            try:
+                _check(request)
+                return ui_files.serve(request)
+            except ApiError as error:
+                reply = refuse(error)
+        elif self._elsewhere and not self._table.knows(request.rel_url.path):
             handed_on = await self._hand_on(request, self._elsewhere)
             if isinstance(handed_on, web.StreamResponse):
                 return handed_on

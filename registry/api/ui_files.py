@@ -1,0 +1,45 @@
+"""`/ui/*`: the files of the web UI. They hold no data, so they need no token."""
+
+from aiohttp import web
+
+from ..ui import files
+from .errors import NotFound, WrongMethod
+
+CONTENT_SECURITY_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "
+    "base-uri 'none'; form-action 'self'; frame-ancestors 'none'; "
+    "require-trusted-types-for 'script'; trusted-types 'none'"
+)
+_HEADERS = {
+    "Cache-Control": "no-cache",  # the browser revalidates, so it sees an upgrade at once
+    "Content-Security-Policy": CONTENT_SECURITY_POLICY,
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "same-origin",
+    "Vary": "Accept-Encoding",
+    "X-Content-Type-Options": "nosniff",
+}
+_METHODS = ("GET", "HEAD")
+
+
+def serve(request: web.BaseRequest) -> web.Response:
+    """Raises NotFound, WrongMethod."""
+    if request.method not in _METHODS:
+        raise WrongMethod(request.method, _METHODS)
+    if not request.path.startswith("/ui/"):
+        return redirect(request, "ui/")
+    file = files.find(request.path.removeprefix("/ui/"))
+    if file is None:
+        raise NotFound("The web UI has no such page: start at /ui/\n")
+    headers = {**_HEADERS, "ETag": f'W/"{file.digest}"'}  # weak, as both encodings share it
+    if any(tag.value in (file.digest, "*") for tag in request.if_none_match or ()):
+        return web.Response(status=304, headers=headers)
+    headers["Content-Type"] = file.content_type
+    if "gzip" in request.headers.get("Accept-Encoding", "").lower():
+        return web.Response(body=file.gzipped, headers={**headers, "Content-Encoding": "gzip"})
+    return web.Response(body=file.plain, headers=headers)
+
+
+def redirect(request: web.BaseRequest, path: str) -> web.Response:
+    """Keeps the query. A relative `path` also holds under a reverse proxy's prefix."""
+    query = request.rel_url.raw_query_string
+    return web.Response(status=302, headers={"Location": f"{path}?{query}" if query else path})
