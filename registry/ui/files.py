@@ -31,9 +31,9 @@ class File:
 
 
 def find(name: str) -> File | None:
-    """Returns the file at `/ui/<name>`. A page's address needs no `.html`. The name never reaches the disk."""
-    files = _files()
-    return files.get(name) or files.get(f"{name or 'index'}.html")
+    """Returns the file at `/ui/<name>`. All pages share one document. The name never reaches the disk."""
+    is_page = "." not in name and "/" not in name
+    return _files().get("index.html" if is_page else name)
 
 
 @cache

@@ -1,0 +1,85 @@
+// Signing in and out. The page keeps one half of a session, and a cookie that scripts cannot read holds the other.
+// Neither half works alone, and the browser never stores the token.
+
+import { dialog } from "./dialog.js";
+import { h } from "./dom.js";
+import { field, form } from "./form.js";
+import { button, card } from "./widgets.js";
+
+const ENDPOINT = new URL("../../v1/ui-session", import.meta.url);
+// One origin may serve several clusters, each under its own path.
+const STORAGE_NAME = `weft-session ${ENDPOINT.pathname}`;
+const SIGN_OUT_MS = 3000;
+
+const key = storedKey();
+
+// A page must not show the data of a session that ended in another tab, or before the Back button.
+for (const event of ["storage", "pageshow"]) {
+  addEventListener(event, () => storedKey() === key || location.reload());
+}
+
+/** The headers of every API request. "none" keeps an agent from using its default token. */
+export function sessionHeaders() {
+  return { "X-Weft-Session": key ?? "none" };
+}
+
+/** Says who is signed in. "Sign out" waits for no server, so a bad session locks nobody out. */
+export function accountPanel() {
+  const name = h("div", { class: "muted" });
+  const panel = h("div", { class: "stack" }, name, key !== null && button("Sign out", signOut));
+  identity().then((found) => {
+    if (!found) return;
+    if (!found.ACLs) name.append("Access control is off");
+    else if (key !== null) name.append(found.Description || `Token ${found.AccessorID.slice(0, 8)}`);
+    else name.replaceWith(button("Sign in", () => dialog("Sign in", "Sign in", signIn, fields())));
+  });
+  return panel;
+}
+
+export function signInForm() {
+  return card(key === null ? "Sign in" : "Sign in again", form("Sign in", signIn, fields()));
+}
+
+function fields() {
+  return [
+    field("Token", "token", { type: "password", required: true, hint: "An ACL token's secret, or a JWT." }),
+    field("Auth method", "method", { hint: "For a JWT only: the name of the method that verifies it." }),
+  ];
+}
+
+/** @returns {Promise<{ACLs: boolean, AccessorID: string, Description: string} | null>} */
+async function identity() {
+  const response = await fetch(ENDPOINT, { headers: sessionHeaders() }).catch(() => null);
+  return response?.ok ? response.json() : null;
+}
+
+/** @param {Record<string, string>} values */
+async function signIn({ token, method }) {
+  const proof = method.trim() ? { AuthMethod: method.trim(), BearerToken: token.trim() } : { Token: token.trim() };
+  const response = await fetch(ENDPOINT, { method: "POST", body: JSON.stringify(proof) });
+  if (!response.ok) throw new Error((await response.text()) || `The server answered ${response.status}.`);
+  localStorage.setItem(STORAGE_NAME, (await response.json()).Key);
+  await leaveSession();
+}
+
+async function signOut() {
+  localStorage.removeItem(STORAGE_NAME);
+  await leaveSession();
+}
+
+/** Ends the session with which this page loaded. Its key is gone already, so the request may fail. */
+async function leaveSession() {
+  if (key !== null) {
+    const options = { method: "DELETE", headers: sessionHeaders(), signal: AbortSignal.timeout(SIGN_OUT_MS) };
+    await fetch(ENDPOINT, options).catch(() => null);
+  }
+  location.reload();
+}
+
+function storedKey() {
+  try {
+    return localStorage.getItem(STORAGE_NAME);
+  } catch {
+    return null; // The browser blocks storage for this site.
+  }
+}
