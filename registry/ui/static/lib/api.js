@@ -1,0 +1,104 @@
+/** Requests to the HTTP API, in the user's session. Paths are relative to `/v1/`. */
+
+import { sessionHeaders } from "./session.js";
+
+/** @typedef {Record<string, string | number | boolean | string[] | null | undefined>} Query */
+/** @typedef {{query?: Query, json?: unknown, body?: BodyInit, signal?: AbortSignal}} Options */
+
+const BASE = new URL("../../v1/", import.meta.url); // relative, for proxies that add a sub-path
+const TIMEOUT_MS = 15_000;
+
+export class ApiError extends Error {
+  /**
+   * @param {number} status 0 if no response came.
+   * @param {string} message
+   */
+  constructor(status, message) {
+    super(message);
+    this.status = status;
+  }
+}
+
+/**
+ * A template tag that escapes its values.
+ * @param {TemplateStringsArray} parts
+ * @param {...string} values
+ */
+export function path(parts, ...values) {
+  if (values.some((it) => it === "." || it === "..")) {
+    throw new ApiError(400, 'A browser cannot request the names "." and "..". Use the command line.');
+  }
+  return String.raw(parts, ...values.map(encodeURIComponent));
+}
+
+/**
+ * Leaves out empty values, and repeats a name for each value of a list.
+ * @param {Query} query
+ */
+export function queryString(query) {
+  const pairs = Object.entries(query).flatMap(([name, values]) =>
+    [values]
+      .flat()
+      .filter((it) => it || it === 0)
+      .map((it) => [name, String(it)]),
+  );
+  return pairs.length ? `?${new URLSearchParams(pairs)}` : "";
+}
+
+/**
+ * Throws ApiError unless the request succeeds. A request with its own `signal` has no time limit.
+ * @param {string} method
+ * @param {string} route
+ * @param {Options} [options]
+ */
+export async function request(method, route, { query = {}, json, body, signal } = {}) {
+  const response = await fetch(BASE + route + queryString(query), {
+    method,
+    headers: sessionHeaders(),
+    body: json === undefined ? body : JSON.stringify(json),
+    cache: "no-store",
+    signal: signal ?? AbortSignal.timeout(TIMEOUT_MS),
+  }).catch(() => {
+    throw new ApiError(0, "The server does not answer.");
+  });
+  if (response.ok) return response;
+  const fromProxy = response.headers.get("Content-Type")?.includes("html");
+  const message = fromProxy ? "" : (await response.text()).trim();
+  throw new ApiError(response.status, message || `The server answered with status ${response.status}.`);
+}
+
+/**
+ * @param {string} method
+ * @param {string} route
+ * @param {Options} [options]
+ * @returns {Promise<any>} The response's JSON or text, or null if it is empty.
+ */
+export async function send(method, route, options) {
+  const response = await request(method, route, options);
+  const text = await response.text();
+  if (!text) return null;
+  return response.headers.get("Content-Type")?.includes("json") ? JSON.parse(text) : text;
+}
+
+/**
+ * @param {string} route
+ * @param {Query} [query]
+ */
+export function get(route, query) {
+  return send("GET", route, { query });
+}
+
+/**
+ * The result of a request, or null if it fails with one of `statuses`.
+ * @template T
+ * @param {number[]} statuses
+ * @param {Promise<T>} pending
+ */
+export async function unless(statuses, pending) {
+  try {
+    return await pending;
+  } catch (error) {
+    if (error instanceof ApiError && statuses.includes(error.status)) return null;
+    throw error;
+  }
+}

@@ -1,0 +1,130 @@
+/** Forms and their fields. */
+
+import { h, redraw, stateful } from "./dom.js";
+import { messageOf } from "./format.js";
+import { notice } from "./widgets.js";
+
+/** @import { Child } from "./dom.js" */
+/** @import { Page } from "./router.js" */
+/** @typedef {Record<string, string>} Values */
+
+/**
+ * @typedef {object} FieldOptions
+ * @property {string | number | boolean} [value]
+ * @property {Child} [hint]
+ * @property {string} [type]
+ * @property {string} [placeholder]
+ * @property {boolean} [required]
+ * @property {boolean} [readonly]
+ * @property {number} [rows] Makes a text area.
+ * @property {string[] | Values} [options] Makes a select: its values, or their titles by value.
+ * @property {string[]} [suggestions]
+ */
+
+let fieldCount = 0;
+
+/**
+ * @param {string} label
+ * @param {string} name
+ * @param {FieldOptions} [settings]
+ */
+export function field(label, name, { value = "", hint, options, suggestions, ...rest } = {}) {
+  const id = `field-${++fieldCount}`;
+  const common = {
+    ...rest,
+    id,
+    name,
+    autocomplete: "off",
+    spellcheck: "false",
+    "aria-describedby": hint ? `${id}-hint` : null,
+  };
+
+  function control() {
+    if (options) {
+      const pairs = Array.isArray(options) ? options.map((it) => [it, it]) : Object.entries(options);
+      return h(
+        "select",
+        common,
+        pairs.map(([it, title]) => h("option", { value: it, selected: it === value }, title)),
+      );
+    }
+    if (rest.rows) return h("textarea", common, String(value));
+    if (rest.type === "checkbox") return h("input", { ...common, checked: Boolean(value) });
+    return h("input", {
+      ...common,
+      value,
+      list: suggestions && `${id}-list`,
+      step: rest.type === "number" && "any",
+    });
+  }
+
+  return h(
+    "div",
+    { class: "field" },
+    h("label", { for: id }, label),
+    control(),
+    suggestions &&
+      h(
+        "datalist",
+        { id: `${id}-list` },
+        suggestions.map((it) => h("option", { value: it })),
+      ),
+    hint && h("small", { id: `${id}-hint`, class: "muted" }, hint),
+  );
+}
+
+/** @param {HTMLFormElement} element */
+export function valuesOf(element) {
+  return /** @type {Values} */ (Object.fromEntries(new FormData(element)));
+}
+
+/**
+ * Shows what `submit` throws, and keeps the input.
+ * @param {string} label
+ * @param {(values: Values) => unknown} submit
+ * @param {...Child} children
+ */
+export function form(label, submit, ...children) {
+  const problem = h("div", { role: "alert" });
+  const element = h(
+    "form",
+    { class: "stack" },
+    children,
+    problem,
+    h("div", { class: "row" }, h("button", { class: "primary" }, label)),
+  );
+  element.onsubmit = async (event) => {
+    event.preventDefault();
+    if (element.ariaBusy) return;
+    element.ariaBusy = "true";
+    redraw(problem);
+    try {
+      await submit(valuesOf(element));
+    } catch (error) {
+      redraw(problem, notice("bad", messageOf(error)));
+    } finally {
+      element.ariaBusy = null;
+    }
+  };
+  return stateful(element);
+}
+
+/**
+ * Keeps its text in the page's address.
+ * @param {Page} page
+ * @param {string} label
+ * @param {() => unknown} changed
+ */
+export function searchBox(page, label, changed, name = "q") {
+  const box = h("input", {
+    type: "search",
+    "aria-label": label,
+    placeholder: label,
+    value: page.param(name),
+  });
+  box.oninput = () => {
+    page.remember({ [name]: box.value });
+    changed();
+  };
+  return box;
+}

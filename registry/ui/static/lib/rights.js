@@ -1,0 +1,58 @@
+/** What the user's token may do. Pages offer only that; the server decides in any case. */
+
+import { ApiError, send } from "./api.js";
+
+/** @typedef {{Resource: string, Segment: string, Access: string}} Question */
+
+const QUESTIONS_MAX = 64; // the API's limit for one request
+
+/** @type {Map<string, Promise<boolean>>} */
+const known = new Map();
+/** @type {{questions: Question[], answers: Promise<boolean[]>} | null} */
+let batch = null;
+
+/**
+ * Questions that a page asks together share one request.
+ * @param {string} resource
+ * @param {string} name
+ * @param {"read" | "list" | "write"} access
+ */
+export function may(resource, name, access) {
+  const key = `${resource} ${access} ${name}`;
+  let answer = known.get(key);
+  if (!answer) {
+    answer = enqueue({ Resource: resource, Segment: name, Access: access });
+    known.set(key, answer);
+    answer.catch(() => known.delete(key));
+  }
+  return answer;
+}
+
+export function forgetRights() {
+  known.clear();
+}
+
+/** @param {Question} question */
+async function enqueue(question) {
+  if (!batch || batch.questions.length === QUESTIONS_MAX) {
+    /** @type {Question[]} */
+    const questions = [];
+    batch = { questions, answers: Promise.resolve(questions).then(ask) };
+  }
+  const position = batch.questions.push(question) - 1;
+  return (await batch.answers)[position];
+}
+
+/** @param {Question[]} questions */
+async function ask(questions) {
+  batch = null;
+  try {
+    /** @type {{Allow: boolean}[]} */
+    const answers = await send("POST", "internal/acl/authorize", { json: questions });
+    return answers.map((it) => it.Allow);
+  } catch (error) {
+    if (error instanceof ApiError && error.message.startsWith("ACL support disabled"))
+      return questions.map(() => true);
+    throw error;
+  }
+}

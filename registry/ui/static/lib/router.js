@@ -1,0 +1,159 @@
+/** Addresses and the life of a page. All pages lie at one depth, and their state is in the query. */
+
+import { ApiError, queryString } from "./api.js";
+import { byId, h, nodes, redraw } from "./dom.js";
+import { clock, messageOf } from "./format.js";
+import { Poll } from "./poll.js";
+
+/** @import { Query } from "./api.js" */
+/** @import { Child } from "./dom.js" */
+
+const BASE = new URL("../", import.meta.url);
+const POLL_MS = 2000;
+
+/** One visit of one address. */
+export class Page {
+  name = location.pathname.slice(BASE.pathname.length);
+  query = new URLSearchParams(location.search);
+  #visit = new AbortController();
+  /** Aborts when the user leaves. */
+  signal = this.#visit.signal;
+  /** @type {Poll[]} */
+  #polls = [];
+  #errorPage;
+
+  /** @param {(error: unknown) => Child} errorPage */
+  constructor(errorPage) {
+    this.#errorPage = errorPage;
+  }
+
+  /** @param {string} name */
+  param(name) {
+    return this.query.get(name) ?? "";
+  }
+
+  /** @param {...Child} children */
+  show(...children) {
+    if (this.signal.aborted) return;
+    byId("page").replaceChildren(...nodes(children));
+    document.title = `${document.querySelector("h1")?.textContent ?? this.name} · Weft`;
+  }
+
+  /**
+   * Puts state in the address. An empty value removes its name.
+   * @param {Record<string, string>} state
+   */
+  remember(state) {
+    if (this.signal.aborted) return;
+    for (const [name, value] of Object.entries(state)) {
+      if (value) this.query.set(name, value);
+      else this.query.delete(name);
+    }
+    history.replaceState(null, "", location.pathname + (this.query.size ? `?${this.query}` : ""));
+  }
+
+  /**
+   * Runs `work` now and then repeatedly. Rejects if the first run fails; later failures show a banner.
+   * @param {() => unknown} work
+   */
+  async poll(work, everyMs = POLL_MS) {
+    const poll = new Poll(work, everyMs, this.signal, () => this.#report());
+    this.#polls.push(poll);
+    await poll.run();
+    if (poll.error) throw poll.error;
+  }
+
+  /** Runs all polls now. */
+  async refresh() {
+    await Promise.all(this.#polls.map((it) => it.run()));
+  }
+
+  /** @param {unknown} error */
+  fail(error) {
+    if (this.signal.aborted) return;
+    this.show(this.#errorPage(error));
+    this.close();
+  }
+
+  close() {
+    this.#visit.abort();
+    redraw(byId("banner"));
+    for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+  }
+
+  #report() {
+    const failed = this.#polls.find((it) => it.error);
+    if (!failed) return redraw(byId("banner"));
+    const { error, succeededAt } = failed;
+    if (error instanceof ApiError && [401, 403].includes(error.status)) return this.fail(error);
+    redraw(
+      byId("banner"),
+      h("p", { class: "notice warn" }, `Not updated since ${clock(succeededAt)}. ${messageOf(error)}`),
+    );
+  }
+}
+
+/**
+ * @param {string} page
+ * @param {Query} [query]
+ */
+export function href(page, query = {}) {
+  return `./${page}${queryString(query)}`;
+}
+
+/**
+ * @param {string} page
+ * @param {Query} query
+ * @param {...Child} children
+ */
+export function link(page, query, ...children) {
+  return h("a", { href: href(page, query) }, children);
+}
+
+/**
+ * @param {string} page
+ * @param {Query} [query]
+ */
+export function go(page, query) {
+  navigate(href(page, query));
+}
+
+/** @param {string} address */
+function navigate(address) {
+  history.pushState(null, "", address);
+  scrollTo(0, 0);
+  dispatchEvent(new PopStateEvent("popstate"));
+}
+
+/** @param {MouseEvent} event */
+function followLink(event) {
+  if (event.defaultPrevented || event.ctrlKey || event.metaKey || event.shiftKey || event.altKey) return;
+  const anchor = event.target instanceof Element && event.target.closest("a");
+  if (!(anchor instanceof HTMLAnchorElement) || !anchor.href.startsWith(BASE.href)) return;
+  event.preventDefault();
+  if (anchor.hash) byId(anchor.hash.slice(1)).focus();
+  else navigate(anchor.href);
+}
+
+/**
+ * @param {(page: Page) => Promise<void>} open
+ * @param {(error: unknown) => Child} errorPage
+ */
+export function startRouter(open, errorPage) {
+  const main = byId("main");
+  /** @type {Page | undefined} */
+  let current;
+
+  async function visit() {
+    current?.close();
+    if (current) main.focus({ preventScroll: true });
+    const page = (current = new Page(errorPage));
+    main.ariaBusy = "true";
+    await open(page).catch((error) => page.fail(error));
+    if (page === current) main.ariaBusy = "false";
+  }
+
+  addEventListener("popstate", visit);
+  addEventListener("click", followLink);
+  visit();
+}

@@ -1,0 +1,20 @@
+/** Light or dark. The system decides until the user chooses. */
+
+import { h } from "./dom.js";
+
+const KEY = "weft.theme";
+
+export function themeSwitch() {
+  const select = h(
+    "select",
+    {},
+    ["system", "light", "dark"].map((it) => h("option", {}, it)),
+  );
+  const { dataset } = document.documentElement;
+  dataset.theme = select.value = localStorage.getItem(KEY) ?? "system";
+  select.onchange = () => {
+    dataset.theme = select.value;
+    localStorage.setItem(KEY, select.value);
+  };
+  return h("label", { class: "row spread muted" }, "Theme", select);
+}

@@ -1,0 +1,66 @@
+"""Drives the web UI in a real Chromium."""
+
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+
+from axe_playwright_python.sync_playwright import Axe
+from playwright.sync_api import Browser, Page, expect, sync_playwright
+
+WAIT_MS = 60_000  # on a busy machine
+FLAGS = (
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+)
+HOSTILE = """"'><img src=x onerror=alert(1)><script>alert(2)</script>&amp;${3}"""
+_REPORT_CSP = "addEventListener('securitypolicyviolation', (it) => reportError(Error(it.violatedDirective)))"
+
+expect.set_options(timeout=WAIT_MS)
+
+
+@contextmanager
+def chromium(path: str) -> Iterator[Browser]:
+    with sync_playwright() as driver, closing(driver.chromium.launch(executable_path=path, args=FLAGS)) as it:
+        yield it
+
+
+@contextmanager
+def checked_tab(browser: Browser, **options) -> Iterator[Page]:
+    """A tab with its own cookies and cache. Fails on a script error or a violation of the CSP."""
+    with browser.new_context(viewport={"width": 1440, "height": 860}, **options) as context:
+        problems = []
+        context.set_default_timeout(WAIT_MS)
+        context.add_init_script(_REPORT_CSP)
+        context.on("weberror", lambda it: problems.append(it.error.stack))
+        yield context.new_page()
+        assert not problems, problems
+
+
+def wait_until_drawn(tab: Page) -> None:
+    tab.wait_for_selector("main[aria-busy=false]")
+
+
+def visit(tab: Page, url: str) -> None:
+    tab.goto(url)
+    wait_until_drawn(tab)
+
+
+def sign_in(tab: Page, token: str) -> None:
+    """Signs in on the page that is open, by the side bar."""
+    tab.locator("#account").get_by_role("button", name="Sign in").click()
+    secret = tab.locator("dialog input[type=password]")
+    secret.fill(token)
+    with tab.expect_event("load"):
+        secret.press("Enter")
+    wait_until_drawn(tab)
+
+
+def assert_accessible(tab: Page) -> None:
+    """Runs all rules of axe in the light theme, and its contrast rules in the dark theme."""
+    for theme, rules in ("dark", {"runOnly": ["cat.color"]}), ("light", {}):
+        tab.emulate_media(color_scheme=theme)
+        found = Axe().run(tab, options={"resultTypes": ["violations"], "preload": 0, **rules})
+        assert not found.violations_count, f"{tab.url} ({theme}): {found.generate_report()}"

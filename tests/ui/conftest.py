@@ -1,0 +1,18 @@
+"""Chromium for the tests of the web UI."""
+
+import pytest
+
+from tests.support import peers
+from tests.support.browser import checked_tab, chromium
+
+
+@pytest.fixture(scope="module")  # Playwright holds the thread's event loop, which other modules need
+def browser():
+    with chromium(peers.require("chromium")) as running:
+        yield running
+
+
+@pytest.fixture
+def tab(browser):
+    with checked_tab(browser) as page:
+        yield page

@@ -1,0 +1,13 @@
+"""The UI's modules pass tsc, eslint and prettier."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+
+@pytest.mark.long
+@pytest.mark.peer("node", "npm")
+def test_types_code_and_formatting():
+    result = subprocess.run([Path(__file__).parent / "lint"], capture_output=True, text=True, timeout=300)
+    assert result.returncode == 0, result.stdout + result.stderr
