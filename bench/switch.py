@@ -259,7 +259,8 @@ def _identity(directory: Path, service: str):  # type: ignore[no-untyped-def]
     from cryptography.hazmat.primitives.asymmetric import ec
 
     from ca.authority import issue_leaf_for_key, new_root
-    from sidecar.control_plane.identity import Svid, tls_contexts
+    from sidecar.control_plane.identity import tls_contexts
+    from weft.mesh_client.identity import Svid
 
     now = datetime.now(UTC)
     root_file, key_file = directory / "root.der", directory / "root.key"

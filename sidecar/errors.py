@@ -2,8 +2,6 @@
 
 WeftError
 ├── InvalidResource         expected: the registry sent what we cannot obey; the delta is refused
-├── CredentialRejected      expected: the registry no longer knows our credential; we stop serving
-├── RegistryUnreachable     expected: serving goes on with what is known
 ├── WorkerLost              expected: a worker process is gone, or its supervisor; another is started
 ├── FetchFailed             expected: a document was not fetched; what is known of it stays in use
 ├── TapsFull                expected: as many taps are open as may be
@@ -29,7 +27,9 @@ WeftError
     └── NotParsed               bytes of an unknown protocol where rules read requests
 """
 
-from weft.kernel.errors import Unavailable, UsageError, WeftError
+from weft.kernel.errors import Unavailable, WeftError
+from weft.mesh_client.errors import CredentialRejected as CredentialRejected
+from weft.mesh_client.errors import RegistryUnreachable as RegistryUnreachable
 
 
 class InvalidResource(WeftError):
@@ -38,16 +38,6 @@ class InvalidResource(WeftError):
     def __init__(self, resource: str, why: str) -> None:
         super().__init__(f"resource {resource!r} {why}")
         self.resource = resource
-
-
-class CredentialRejected(UsageError):
-    """Expected. The credential was withdrawn, or its instance deregistered."""
-
-    exit_code = 1
-
-
-class RegistryUnreachable(Unavailable):
-    """Expected. The registry did not answer; what is served already stays served."""
 
 
 class WorkerLost(Unavailable):

@@ -21,10 +21,10 @@ from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
 from weft.kernel.tap_query import parse_tap
+from weft.mesh_client.identity import svid_of_pem
 from weft.pb.mesh.v1 import mesh_pb2
 
 from .config.traffic import Address
-from .control_plane.identity import svid_of_pem
 from .errors import WorkerLost
 from .h2.outbox import HELD_BYTES_MAX
 from .lifecycle import memory

@@ -15,10 +15,9 @@ from google.protobuf.message import DecodeError
 from weft.kernel.errors import ConfigError, DataDirProblem, EnvironmentProblem
 from weft.kernel.files import read_private, write_private
 from weft.kernel.limits import CONFIG_MESSAGE_BYTES_MAX
+from weft.mesh_client.errors import RegistryUnreachable
+from weft.mesh_client.identity import Svid, svid_of_pem
 from weft.pb.mesh.v1 import mesh_pb2
-
-from ..control_plane.identity import Svid, svid_of_pem
-from ..errors import RegistryUnreachable
 
 MAGIC = b"weft sidecar state "
 VERSION = b"1"

@@ -1,35 +1,18 @@
-"""The sidecar's own X.509-SVID. Its key is made here and never leaves this process, except into the
-state directory (mode 0600) where the operator asked for one.
-"""
+"""The TLS contexts that a sidecar makes of its X.509-SVID and its trust bundles."""
 
-import asyncio
-import contextlib
-import math
-import random
 import ssl
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
-
-import structlog
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from weft.kernel import tls
 from weft.kernel.clock import Clock
 from weft.kernel.spiffe import SpiffeId
-from weft.kernel.svid import Peer, UntrustedPeer, Verifier, issued_unix_s, spiffe_id
-from weft.pb.mesh.v1 import mesh_pb2
+from weft.kernel.svid import Peer, Verifier
+from weft.mesh_client.identity import Identity as Identity
+from weft.mesh_client.identity import Svid as Svid
 
 from ..config.traffic import PeerDomain
-from ..errors import RegistryUnreachable
-from ..policy.renewal import backoff_s, patience_s, renewal_after_rotation, renewal_at, renewal_for_peers
-from ..telemetry.stats import Telemetry
-
-SLEEP_MAX_S = 15.0  # wall clocks jump (suspended machines): look at it at least this often
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,166 +30,8 @@ class TlsContexts:
     not_after: float
     verify: Callable[[Sequence[bytes]], SpiffeId]
     peer: Callable[[Sequence[bytes]], Peer]
-    svid: "Svid"  # that they were made of
+    svid: Svid  # that they were made of
     peers: Mapping[str, PeerDomain] = field(default_factory=dict)  # by trust domain
-
-
-@dataclass(frozen=True, slots=True)
-class Svid:
-    """One certificate with its key. Times are seconds since the Unix epoch."""
-
-    key_pem: bytes = field(repr=False)
-    chain_der: tuple[bytes, ...] = field(repr=False)  # leaf first, without the root
-    identity: SpiffeId
-    not_after: float
-    renew_at: float
-    signer: bytes = b""  # subject key identifier of the root or intermediate that signed it
-    issued_at: float = 0.0
-
-    @property
-    def chain_pem(self) -> bytes:
-        return "".join(ssl.DER_cert_to_PEM_cert(der) for der in self.chain_der).encode()
-
-
-Sign = Callable[[bytes], Awaitable[mesh_pb2.SignCertificateResponse]]
-
-
-class Identity:
-    """Obtains certificates by `sign` (CSR in DER to answer), and the next one before the last is old.
-
-    `next_server` makes `sign` ask another server.
-    """
-
-    def __init__(
-        self,
-        sign: Sign,
-        clock: Clock,
-        rng: random.Random,
-        telemetry: Telemetry,
-        next_server: Callable[[], Awaitable[None]] | None = None,
-    ) -> None:
-        self._sign = sign
-        self._next_server = next_server
-        self._clock = clock
-        self._rng = rng
-        self._telemetry = telemetry
-        self._renew_at = math.inf
-        self._sooner = asyncio.Event()
-        self._hurried_for: bytes = b""
-        self._aged_for: tuple[Svid, int] | None = None
-
-    def peered_with(self, svid: Svid, peers: Mapping[str, PeerDomain]) -> None:
-        """Peers limit the age of our leaves as we limit theirs. Renews well before the strictest limit."""
-        age_max_s = min((it.leaf_age_max_s for it in peers.values() if it.leaf_age_max_s), default=0)
-        if not age_max_s or self._aged_for == (svid, age_max_s):
-            return
-        self._aged_for = svid, age_max_s
-        due = renewal_for_peers(self._clock.wall(), svid.issued_at, age_max_s, self._rng.random())
-        self._renew_at = min(self._renew_at, due)
-        self._sooner.set()
-
-    def signed_by(self, svid: Svid, signing_key_id: bytes) -> None:
-        """Told which root signs now. Where it is not the one that signed `svid`, renews soon."""
-        if not signing_key_id or not svid.signer or svid.signer == signing_key_id:
-            return
-        if self._hurried_for == signing_key_id + svid.signer:
-            return  # the time is drawn once, or every change of the configuration would draw again
-        self._hurried_for = signing_key_id + svid.signer
-        soon = renewal_after_rotation(self._clock.wall(), svid.not_after, self._rng.random())
-        log.info("the signing root has changed", renew_at=_iso(soon))
-        self._renew_at = min(self._renew_at, soon)
-        self._sooner.set()
-
-    async def obtain(self) -> Svid:
-        """A new key and its certificate. Raises RegistryUnreachable, CredentialRejected."""
-        key = ec.generate_private_key(ec.SECP256R1())
-        try:
-            answer = await self._sign(_csr(key))
-            svid = read_answer(key, answer.chain_der, self._clock.wall(), self._rng.random())
-        except Exception:
-            self._telemetry.certificate_failures += 1
-            raise
-        self._telemetry.certificate_renewals += 1
-        log.info("certificate obtained", spiffe_id=svid.identity.uri, not_after=_iso(svid.not_after))
-        return svid
-
-    async def keep_fresh(self, svid: Svid, take: Callable[[Svid], None]) -> None:
-        """Renews for ever, handing each new certificate to `take`. Raises CredentialRejected."""
-        while True:
-            self._renew_at = min(self._renew_at, svid.renew_at)
-            await self._until_due()
-            self._renew_at = math.inf
-            svid = await self._renewed(svid.not_after)
-            take(svid)
-
-    async def _renewed(self, not_after: float) -> Svid:
-        failures = 0
-        while True:
-            try:
-                async with asyncio.timeout(patience_s(self._clock.wall(), not_after)):
-                    return await self.obtain()
-            except TimeoutError:  # the server, or the leader behind it, may have lost its power
-                self._telemetry.certificate_failures += 1
-                log.warning("certificate not renewed", error="no answer in time")
-                if self._next_server:
-                    await self._next_server()
-            except RegistryUnreachable as error:
-                failures += 1
-                log.warning("certificate not renewed", error=str(error), failures=failures)
-                await asyncio.sleep(backoff_s(failures, self._rng.random()))
-
-    async def _until_due(self) -> None:
-        while (left := self._renew_at - self._clock.wall()) > 0:
-            self._sooner.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(left, SLEEP_MAX_S)):
-                    await self._sooner.wait()
-
-
-def read_answer(
-    key: ec.EllipticCurvePrivateKey, chain_der: Sequence[bytes], received_at: float, draw: float
-) -> Svid:
-    """The certificate as signed. Raises RegistryUnreachable when it is not one for `key`."""
-    try:
-        leaf = x509.load_der_x509_certificate(chain_der[0])
-        identity = spiffe_id(leaf)
-    except (IndexError, ValueError, UntrustedPeer) as error:
-        raise RegistryUnreachable(f"registry signed something unusable ({error})") from error
-    if leaf.public_key() != key.public_key():
-        raise RegistryUnreachable("registry signed another key than ours")
-    not_after = leaf.not_valid_after_utc.timestamp()
-    return Svid(
-        key_pem=key.private_bytes(
-            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-        ),
-        chain_der=tuple(chain_der),
-        identity=identity,
-        not_after=not_after,
-        renew_at=renewal_at(received_at, not_after, draw),
-        signer=_signer(leaf),
-        issued_at=min(received_at, issued_unix_s(leaf)),
-    )
-
-
-def svid_of_pem(pem: bytes, now: float) -> Svid:
-    """What `chain_pem + key_pem` says; due for renewal at `now`. Raises ValueError, RegistryUnreachable."""
-    chain = [
-        certificate.public_bytes(serialization.Encoding.DER)
-        for certificate in x509.load_pem_x509_certificates(pem)
-    ]
-    key = serialization.load_pem_private_key(pem[pem.index(b"-----BEGIN PRIVATE KEY-----") :], None)
-    if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise ValueError("its key is not an EC key")
-    return replace(read_answer(key, chain, received_at=now, draw=0.0), renew_at=now)
-
-
-def _signer(leaf: x509.Certificate) -> bytes:
-    """Whose key signed it; b"" where it does not say."""
-    try:
-        names = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
-    except (x509.ExtensionNotFound, ValueError):
-        return b""
-    return names.key_identifier or b""
 
 
 def tls_contexts(
@@ -236,13 +61,3 @@ def tls_contexts(
         svid=svid,
         peers=peers,
     )
-
-
-def _csr(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """Names nobody: the credential says who we are."""
-    request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-    return request.public_bytes(serialization.Encoding.DER)
-
-
-def _iso(unix_s: float) -> str:
-    return datetime.fromtimestamp(unix_s, UTC).isoformat(timespec="seconds")

@@ -10,15 +10,15 @@ from collections.abc import AsyncIterator, Callable
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.mesh_client.errors import RegistryUnreachable
+from weft.mesh_client.renewal import backoff_s
+from weft.mesh_client.session import Session
 from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
 
-from ..errors import RegistryUnreachable
-from ..policy.renewal import backoff_s
 from ..telemetry.stats import Telemetry
 from ..telemetry.tap_feed import OpenTap
 from .measurements import LoadMeter
 from .remote_taps import RemoteTaps
-from .session import Session
 
 PERIOD_S = 1.0  # until the registry says another
 PERIOD_MIN_S, PERIOD_MAX_S = 0.1, 60.0

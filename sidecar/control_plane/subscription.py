@@ -9,14 +9,15 @@ import structlog
 
 from weft import __version__
 from weft.kernel.peers import GATEWAYS, PEERING
+from weft.mesh_client.errors import RegistryUnreachable
+from weft.mesh_client.renewal import backoff_s
+from weft.mesh_client.session import Session
 from weft.pb.mesh.v1 import mesh_pb2
 
 from ..config.snapshot import Snapshot
-from ..errors import InvalidResource, RegistryUnreachable
+from ..errors import InvalidResource
 from ..policy.compile import compile_snapshot
-from ..policy.renewal import backoff_s
 from ..telemetry.stats import Telemetry
-from .session import Session
 
 FEATURES = (PEERING, GATEWAYS)
 REASON_CHARS_MAX = 500  # of a refusal, in its Ack

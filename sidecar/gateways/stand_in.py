@@ -10,9 +10,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from weft.kernel.clock import Clock
+from weft.mesh_client.identity import Sign
 from weft.pb.mesh.v1 import mesh_pb2
-
-from ..control_plane.identity import Sign
 
 LIFE = timedelta(days=365)  # for so long, the gateway can start without the registry
 

@@ -7,9 +7,10 @@ from typing import Any, Protocol
 
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import ConfigError, invariant
+from weft.mesh_client.identity import Svid
 
 from ..config.snapshot import Snapshot
-from ..control_plane.identity import Svid, TlsContexts, tls_contexts
+from ..control_plane.identity import TlsContexts, tls_contexts
 from ..errors import InvalidResource
 from ..h2.outbox import HELD_BYTES_MAX
 from ..telemetry.sinks import Sinks

@@ -5,7 +5,7 @@ Times are seconds of one monotonic clock.
 
 import math
 
-from .renewal import backoff_s
+from weft.mesh_client.renewal import backoff_s
 
 PAUSE_S_MIN = 1.0  # between fetches, whatever the configuration says
 # Tokens can name keys that nobody has, and whoever sends one must not make us ask each time: jose and Envoy

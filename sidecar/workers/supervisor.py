@@ -22,14 +22,15 @@ from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
 from weft.kernel.programs import ended, started
 from weft.kernel.tap_query import parse_tap
+from weft.mesh_client.identity import Svid
+from weft.mesh_client.renewal import backoff_s
 from weft.pb.mesh.v1 import mesh_pb2
 
 from ..config.snapshot import Snapshot
 from ..config.traffic import Address
-from ..control_plane.identity import Svid, TlsContexts
+from ..control_plane.identity import TlsContexts
 from ..errors import WorkerLost
 from ..lifecycle.sockets import Sockets
-from ..policy.renewal import backoff_s
 from ..telemetry.sinks import refuse_more
 from ..telemetry.stats import Telemetry
 from .channel import DESCRIPTORS_MAX, LOST_BYTES, Channel, Kind, Message

@@ -17,7 +17,6 @@ from sidecar.app import Sidecar
 from sidecar.config.options import SidecarConfig
 from sidecar.config.snapshot import Snapshot
 from sidecar.control_plane.identity import TlsContexts
-from sidecar.errors import CredentialRejected
 from sidecar.lifecycle.sockets import Binder
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import Telemetry
@@ -27,6 +26,7 @@ from tests.support.pki import Domain
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import PortTaken
+from weft.mesh_client.errors import CredentialRejected
 
 
 @dataclass

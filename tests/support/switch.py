@@ -30,7 +30,7 @@ from sidecar.config.traffic import (
     RetryPolicy,
     TextKind,
 )
-from sidecar.control_plane.identity import Svid, TlsContexts, tls_contexts
+from sidecar.control_plane.identity import TlsContexts, tls_contexts
 from sidecar.proxy.downstream import Downstream
 from sidecar.proxy.engine import Engine
 from sidecar.proxy.outbound import OutboundManager
@@ -39,6 +39,7 @@ from tests.support.pki import Domain
 from tests.support.wire import GRPC, App, Header, Wire, dial
 from weft.kernel.clock import SystemClock
 from weft.kernel.spiffe import SpiffeId
+from weft.mesh_client.identity import Svid
 
 FEATURES: dict[str, Any] = {
     "requests_max": 100_000,

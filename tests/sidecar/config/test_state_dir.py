@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from sidecar.config.state_dir import MAGIC, StateDir, StateWriter
-from sidecar.control_plane.identity import Identity, Svid
-from sidecar.control_plane.session import Session
 from sidecar.telemetry.stats import Telemetry
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import DataDirProblem
+from weft.mesh_client.identity import Identity, Svid
+from weft.mesh_client.session import Session
 
 
 @pytest.fixture

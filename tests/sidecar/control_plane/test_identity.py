@@ -13,9 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from ca.authority import key_identifier
 from sidecar.config.traffic import PeerDomain
-from sidecar.control_plane.identity import Identity, Svid, read_answer, tls_contexts
-from sidecar.control_plane.session import Session
-from sidecar.errors import CredentialRejected, RegistryUnreachable
+from sidecar.control_plane.identity import tls_contexts
 from sidecar.telemetry.stats import Telemetry
 from tests.support.fake_registry import FakeRegistry
 from tests.support.handshake import shake
@@ -23,6 +21,9 @@ from tests.support.pki import Domain
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
 from weft.kernel.svid import UntrustedPeer
+from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
+from weft.mesh_client.identity import Identity, Svid, read_answer
+from weft.mesh_client.session import Session
 
 NOBODY: frozenset[tuple[str, int]] = frozenset()
 

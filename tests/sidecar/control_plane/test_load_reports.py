@@ -9,8 +9,6 @@ from functools import partial
 import pytest
 
 from sidecar.control_plane.load_reports import LoadReporter
-from sidecar.control_plane.session import Session
-from sidecar.errors import CredentialRejected
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from sidecar.telemetry.tap_feed import tapped
@@ -19,6 +17,8 @@ from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock
 from weft.kernel.histogram import BOUNDS_S
+from weft.mesh_client.errors import CredentialRejected
+from weft.mesh_client.session import Session
 
 
 class Running:

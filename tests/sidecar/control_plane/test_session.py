@@ -8,13 +8,13 @@ import grpc
 import pytest
 
 from ca.bundle import der_to_pem
-from sidecar.control_plane.session import Session
-from sidecar.errors import CredentialRejected, RegistryUnreachable
 from tests.support.fake_registry import FakeRegistry
 from tests.support.late_port import late_port
 from tests.support.pki import csr
 from tests.support.processes import free_port
 from tests.support.waiting import until
+from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
+from weft.mesh_client.session import Session
 from weft.pb.mesh.v1 import mesh_pb2, observe_pb2
 
 

@@ -7,14 +7,15 @@ from typing import Any
 import pytest
 
 from sidecar.config.snapshot import Snapshot
-from sidecar.control_plane.session import Session
 from sidecar.control_plane.subscription import Resources, Subscription, version_of
-from sidecar.errors import CredentialRejected, InvalidResource
+from sidecar.errors import InvalidResource
 from sidecar.telemetry.stats import Telemetry
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
+from weft.mesh_client.errors import CredentialRejected
+from weft.mesh_client.session import Session
 
 ORDERS = make.target_id("orders")
 OF_ORDERS = ("upstream/orders", f"target/{ORDERS}", f"endpoints/{ORDERS}")

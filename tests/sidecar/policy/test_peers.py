@@ -7,9 +7,9 @@ from sidecar.errors import InvalidResource
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.failover import OUTAGE_S, RETURN_S, Capacity, index_at, shares
 from sidecar.policy.peer_link import DirectPath, judge_silence
-from sidecar.policy.renewal import renewal_for_peers
 from tests.support import resources as make
 from weft.kernel.peers import instance_sni
+from weft.mesh_client.renewal import renewal_for_peers
 
 ORDERS = make.target_id("orders")
 LONG_NAMED = instance_sni("west.weft", "dc1/n/" + "O" * 128)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sidecar.policy.renewal import (
+from weft.mesh_client.renewal import (
     BACKOFF_MAX_S,
     ROTATION_SPREAD_S,
     backoff_s,
