@@ -34,6 +34,10 @@ def generate(out: Path) -> None:
 
 
 def _with_vendor(scratch: Path) -> Path:
+    for stubs in list((scratch / "vendor").rglob("*_grpc.py")):
+        if "Servicer" not in stubs.read_text():  # most of Envoy's contracts have no service
+            stubs.unlink()
+            stubs.with_suffix(".pyi").unlink()
     shutil.move(scratch / "vendor", scratch / "weft" / "vendor")
     return scratch / "weft"
 
@@ -63,6 +67,7 @@ def _generate(out: Path, contracts: Path, top: Callable[[Path], Path], move: Cal
         [
             "protoc",
             f"-I{contracts}",
+            f"-I{Path(protoc.__file__).with_name('_proto')}",  # google/protobuf
             f"--plugin=protoc-gen-mypy={scripts / 'protoc-gen-mypy'}",
             f"--plugin=protoc-gen-mypy_grpc={scripts / 'protoc-gen-mypy_grpc'}",
             f"--python_out={scratch}",
