@@ -21,6 +21,10 @@ from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.programs import ended
+from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
+from weft.mesh_client.identity import Identity, Svid
+from weft.mesh_client.renewal import backoff_s
+from weft.mesh_client.session import Session
 
 from .admin.pages import Pages
 from .admin.server import Admin
@@ -28,11 +32,9 @@ from .config.options import SidecarConfig
 from .config.snapshot import Address, Snapshot
 from .config.state_dir import StateDir, StateWriter
 from .control_plane.drain_reports import DrainReports
-from .control_plane.identity import Identity, Svid, TlsContexts
+from .control_plane.identity import TlsContexts
 from .control_plane.load_reports import LoadReporter
-from .control_plane.session import Session
 from .control_plane.subscription import Resources, Subscription, version_of
-from .errors import CredentialRejected, RegistryUnreachable
 from .gateways.stand_in import signed
 from .lifecycle import memory
 from .lifecycle.handover import Handover, Takeover, inherit
@@ -40,7 +42,6 @@ from .lifecycle.serving import MakeSwitch, Serving, Switch, frame_switch
 from .lifecycle.sockets import Binder, Sockets
 from .lifecycle.successor import Successor
 from .policy.compile import compile_snapshot
-from .policy.renewal import backoff_s
 from .telemetry.exporters import Exporters
 from .telemetry.sinks import Sinks
 from .telemetry.stats import Telemetry
