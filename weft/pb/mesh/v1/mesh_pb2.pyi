@@ -200,7 +200,7 @@ class Hello(_message.Message):
 
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """What the sidecar can obey beyond the first release: "peering", "gateways".
+        """What the sidecar can obey beyond the first release: "peering", "gateways", "transparent".
         It refuses its whole configuration for one resource that it cannot obey.
         """
 
@@ -395,6 +395,7 @@ class Proxy(_message.Message):
     APP_CHECKS_FIELD_NUMBER: _builtins.int
     LOCALITY_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
+    TRANSPARENT_PORT_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -424,6 +425,8 @@ class Proxy(_message.Message):
     """The instance is being taken out: its callers are told to go elsewhere, and the registry wants to hear
     what is still open.
     """
+    transparent_port: _builtins.int
+    """The loopback port that takes redirected connections. 0: the proxy is not transparent."""
     @_builtins.property
     def normalization(self) -> Global___PathNormalization: ...
     @_builtins.property
@@ -471,10 +474,11 @@ class Proxy(_message.Message):
         app_checks: _abc.Iterable[Global___HealthCheck] | None = ...,
         locality: Global___Locality | None = ...,
         draining: _builtins.bool = ...,
+        transparent_port: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "telemetry", b"telemetry", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1745,6 +1749,7 @@ class Upstream(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     DEFAULT_TARGET_FIELD_NUMBER: _builtins.int
     PEER_FIELD_NUMBER: _builtins.int
+    ORIGINAL_DESTINATIONS_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """destination service"""
     datacenter: _builtins.str
@@ -1765,6 +1770,12 @@ class Upstream(_message.Message):
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___Route]:
         """the first that matches; the last matches everything"""
 
+    @_builtins.property
+    def original_destinations(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Redirected connections to these go to this upstream: its virtual address on any port, and real
+        ones as "address:port". The upstream of a transparent proxy needs no listener of its own.
+        """
+
     def __init__(
         self,
         *,
@@ -1779,10 +1790,11 @@ class Upstream(_message.Message):
         routes: _abc.Iterable[Global___Route] | None = ...,
         default_target: _builtins.str = ...,
         peer: _builtins.str = ...,
+        original_destinations: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_target", b"default_target", "name", b"name", "peer", b"peer", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bind_address", b"bind_address", "bind_port", b"bind_port", "bind_socket_mode", b"bind_socket_mode", "bind_socket_path", b"bind_socket_path", "datacenter", b"datacenter", "default_target", b"default_target", "name", b"name", "original_destinations", b"original_destinations", "peer", b"peer", "protocol", b"protocol", "routes", b"routes", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
