@@ -12,7 +12,7 @@ from ..catalog.tables.intentions import SERVICE_INTENTIONS
 from ..config_entries.api_rules import for_clients, taken
 from ..config_entries.entry import Entry
 from ..config_entries.errors import UnreadableEntry
-from ..config_entries.kinds import encoded, kind_of
+from ..config_entries.kinds import KINDS, encoded, kind_of
 from ..config_entries.mesh_wide import ExportedServices
 from ..config_entries.routing import ServiceResolver
 from ..config_entries.schema import show
@@ -31,6 +31,18 @@ KIND_OR_BOTH = "Must provide either a kind or both kind and name"
 
 async def put(call: Call) -> Reply:
     """Writes a config entry. Returns `true`, or `false` if the `?cas=` index does not match."""
+    return call.json(await _propose(call, await _write_of(call)))
+
+
+async def validate(call: Call) -> Reply:
+    """Checks a config entry as a write would, also against the other entries. It stores nothing."""
+    build = await _write_of(call)
+    await call.parts.log.read_index()
+    dry_run(call.parts.log.view(), call.parts.writer.stamped(build))
+    return call.json(True)
+
+
+async def _write_of(call: Call) -> Builder:
     try:
         entry = taken(call.body)
     except UnreadableEntry as error:
@@ -39,7 +51,7 @@ async def put(call: Call) -> Reply:
     _check_redirect(entry, call.parts.datacenter)
     _check_exports(entry)
     body, expected = encoded(await gateways.for_log(call, entry)), call.query.unsigned("cas")
-    return call.json(await _propose(call, lambda stamp: set_config_entry(stamp, body, expected)))
+    return lambda stamp: set_config_entry(stamp, body, expected)
 
 
 def _check_redirect(entry: Entry, here: str) -> None:
@@ -90,6 +102,13 @@ def get(reading: ReadRequest) -> Answer:
     if not kind:
         return Answer(None, 1, (), missing=KIND_OR_BOTH)
     return _one(reading, kind, name) if name else _all(reading, kind)
+
+
+def names(reading: ReadRequest) -> Answer:
+    """Lists the names of the config entries of every kind."""
+    found = {kind: _all(reading, kind) for kind in sorted(KINDS)}
+    shown = {kind: [row["Name"] for row in it.body] for kind, it in found.items()}
+    return answer(reading.state.read(None, *(key for it in found.values() for key in it.keys)), shown)
 
 
 def _one(reading: ReadRequest, kind: str, name: str) -> Answer:

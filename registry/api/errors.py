@@ -3,6 +3,7 @@
 ApiError            expected: the caller's request
 ├── BadRequest      400
 ├── AclDisabled     401
+├── SessionEnded    401
 ├── Forbidden       403
 ├── NotFound        404
 ├── WrongMethod     405
@@ -34,6 +35,13 @@ class AclDisabled(ApiError):
 
     def __init__(self) -> None:
         super().__init__("ACL support disabled")
+
+
+class SessionEnded(ApiError):
+    """Expected. A browser's session has expired, lacks its cookie, or has lost its token."""
+
+    def __init__(self) -> None:
+        super().__init__("Your session has ended. Sign in again.")
 
 
 class Forbidden(ApiError):

@@ -2,27 +2,39 @@
 
 A page in a browser can send requests to 127.0.0.1 by any name that resolves there (DNS rebinding), and
 cross-origin writes without reading the answer. The Host must therefore name loopback, and a request that
-says it comes from a page must come from this origin.
+says it comes from a page must come from this origin. `--ui-origin` adds a reverse proxy's host and origin.
 """
 
 import ipaddress
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 from .errors import Forbidden
 
 _SAME_SITE = frozenset(("same-origin", "none"))
+_PROXY_HINT = "Behind a reverse proxy, set --ui-origin."
 
 
-def check_caller(headers: Mapping[str, str]) -> None:
-    """Raises Forbidden for a Host that is not loopback, or a page of another origin."""
+def check_caller(
+    headers: Mapping[str, str], hosts: Container[str] = (), origins: Container[str] = ()
+) -> None:
+    """Checks a plaintext request. Raises Forbidden."""
+    check_host(headers, hosts)
+    check_page(headers, "http", origins)
+
+
+def check_host(headers: Mapping[str, str], hosts: Container[str]) -> None:
+    """Raises Forbidden unless the Host is loopback or one of `hosts`."""
     host = headers.get("Host", "")
-    if not names_loopback(host):
-        raise Forbidden(f"Host {host[:100]!r} is not served: use 127.0.0.1 or localhost")
-    origin = headers.get("Origin")
-    if origin is not None and origin.lower() != f"http://{host.lower()}":
-        raise Forbidden("Requests of web pages from another origin are not served")
-    if headers.get("Sec-Fetch-Site", "none") not in _SAME_SITE:
-        raise Forbidden("Requests of web pages from another origin are not served")
+    if not names_loopback(host) and host.lower() not in hosts:
+        raise Forbidden(f"Host {host[:100]!r} is not served: use 127.0.0.1 or localhost. {_PROXY_HINT}")
+
+
+def check_page(headers: Mapping[str, str], scheme: str, origins: Container[str]) -> None:
+    """Raises Forbidden for a page whose origin is neither the listener's nor one of `origins`."""
+    own = f"{scheme}://{headers.get('Host', '')}".lower()
+    origin = headers.get("Origin", own).lower()
+    if (origin != own and origin not in origins) or headers.get("Sec-Fetch-Site", "none") not in _SAME_SITE:
+        raise Forbidden(f"Requests of web pages from another origin are not served. {_PROXY_HINT}")
 
 
 def names_loopback(host: str) -> bool:

@@ -41,6 +41,7 @@ from ..local_services.errors import (
 from ..operator.errors import ArchiveInvalid, EngineHasNoMembers
 from ..operator.taps import TooManyTaps
 from ..raft.errors import ChangeRefused
+from ..ui.prometheus import PrometheusUnavailable
 from .errors import (
     AclDisabled,
     BadRequest,
@@ -53,6 +54,7 @@ from .errors import (
     NoSuchDatacenter,
     NoSuchPeer,
     NotFound,
+    SessionEnded,
     TooMuch,
     WrongMethod,
 )
@@ -116,6 +118,7 @@ _ANSWERS: tuple[tuple[type[WeftError], int, str], ...] = (
     (NotTtl, 500, "{}"),
     (BadRequest, 400, "{}"),
     (AclDisabled, 401, "{}"),
+    (SessionEnded, 401, "{}"),
     (Forbidden, 403, "{}"),
     (NotFound, 404, "{}"),
     (WrongMethod, 405, "{}"),
@@ -153,6 +156,7 @@ _ANSWERS: tuple[tuple[type[WeftError], int, str], ...] = (
     (NoServers, 500, "{}"),
     (OutcomeUnknown, 500, "{}"),
     (DiskFull, 500, "{}"),
+    (PrometheusUnavailable, 502, "{}"),
     (UsageError, 400, "{}"),
     (WeftError, 500, "{}"),
 )
@@ -170,6 +174,8 @@ def refuse(error: Exception) -> Reply:
 def _headers(error: Exception) -> dict[str, str]:
     if isinstance(error, WrongMethod):
         return {"Allow": ",".join(("OPTIONS", *error.allowed))}
+    if isinstance(error, SessionEnded):
+        return {"WWW-Authenticate": "Weft-Session"}
     return {"Retry-After": "1"} if isinstance(error, OverRate | TooManyWatches) else {}
 
 

@@ -32,20 +32,21 @@ from ..limits.requests import Kind
 from ..limits.settings import HEAD_TIMEOUT_S
 from ..limits.source import source_of
 from ..operator.forward import FORWARDED
-from . import blocking, origin, ui_files
+from ..ui.settings import DEFAULT_UI, UiSettings
+from . import blocking, origin
 from .audit import AuditContext
 from .body import blocks_of, read_body
 from .catalog_imports import ImportReads, takes_peer
 from .connection import Connections
-from .errors import ApiError, BadRequest, BodyTooLarge
+from .errors import BadRequest, BodyTooLarge
 from .handling import Answer, Call, CallHandler, Parts, ReadHandler, ReadRequest, keeps_all
-from .loopback_guard import check_caller
 from .permission import GuardKind
 from .query import Consistency, Query
 from .read_cache import ReadCache, key_of
 from .respond import JSON_TYPE, Encoded, Reply, compressed, json_reply, refuse
 from .route import Requires, Route
 from .routes import ROUTES, RouteTable
+from .ui.gate import BrowserGate
 
 log = structlog.get_logger(__name__)
 
@@ -83,11 +84,16 @@ class Api:
     """Serves a route table. `parts` are the rooms that handlers use; what it lacks goes `elsewhere`."""
 
     def __init__(
-        self, parts: Parts, routes: tuple[Route, ...] = ROUTES, elsewhere: Elsewhere | None = None
+        self,
+        parts: Parts,
+        routes: tuple[Route, ...] = ROUTES,
+        elsewhere: Elsewhere | None = None,
+        ui: UiSettings = DEFAULT_UI,
     ) -> None:
         self._parts = parts
         self._table = RouteTable(routes)
         self._elsewhere = elsewhere
+        self._gate = BrowserGate(parts, ui)
         self._memo = ReadCache()
         self._imports = ImportReads(parts)
         self._connections: Connections | None = None
@@ -137,19 +143,24 @@ class Api:
             await self._connections.shutdown(SHUTDOWN_S)
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        if request.path == "/ui" or request.path.startswith("/ui/"):
+        if self._gate.concerns(request):
             try:
-                _check(request)
-                return ui_files.serve(request)
-            except ApiError as error:
-                reply = refuse(error)
-        elif self._elsewhere and not self._table.knows(request.rel_url.path):
+                entered = await self._gate.enter(request)
+            except Exception as error:
+                return await self._respond(request, refuse(error))
+            if isinstance(entered, web.Response):
+                return entered
+            request = entered
+        if self._elsewhere and not self._table.knows(request.rel_url.path):
             handed_on = await self._hand_on(request, self._elsewhere)
             if isinstance(handed_on, web.StreamResponse):
                 return handed_on
             reply = handed_on
         else:
             reply = await self._audited(request)
+        return await self._respond(request, reply)
+
+    async def _respond(self, request: web.BaseRequest, reply: Reply) -> web.StreamResponse:
         reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
         headers = {**reply.headers, "Content-Type": reply.content_type, "Vary": "Accept-Encoding"}
         if request.path.startswith("/v1/"):
@@ -191,15 +202,21 @@ class Api:
     async def _hand_on(self, request: web.BaseRequest, to: Elsewhere) -> web.StreamResponse | Reply:
         """Raises ConnectionResetError where an answer that had begun broke off."""
         try:
-            _check(request)
+            self._check(request)
             return await to(request)
         except ConnectionResetError:
             raise
         except Exception as error:
             return refuse(error)
 
+    def _check(self, request: web.BaseRequest) -> None:
+        """Raises Forbidden, BadRequest."""
+        self._gate.check(request)
+        if not request.rel_url.path.isprintable():
+            raise BadRequest("Invalid URL path: it holds unprintable characters")
+
     async def _serve(self, request: web.BaseRequest, noted: AuditContext) -> Reply:
-        _check(request)
+        self._check(request)
         path = request.rel_url.path
         if request.method == "OPTIONS":
             methods, _ = self._table.find(path)
@@ -352,14 +369,6 @@ class Api:
         if isinstance(found.body, Encoded):
             return Reply(200, found.body.plain, JSON_TYPE, headers, encoded=found.body)
         return json_reply(found.body, pretty=query.flag("pretty"), headers=headers)
-
-
-def _check(request: web.BaseRequest) -> None:
-    """Raises Forbidden, BadRequest."""
-    if not request.secure:
-        check_caller(request.headers)  # plaintext is for programs on this machine
-    if not request.rel_url.path.isprintable():
-        raise BadRequest("Invalid URL path: it holds unprintable characters")
 
 
 def _filter(route: Route, query: Query) -> Callable[[Row], bool]:

@@ -15,7 +15,7 @@ async def peers(call: Call) -> Reply:
 
 async def index(_call: Call) -> Reply:
     return Reply(
-        body=b"Weft has no web UI in this version.\n"
+        body=b"The web UI is at /ui/, unless --no-ui turns it off.\n"
         b"The HTTP API is under /v1/, and /v1/openapi.json describes it.\n"
         b"The manual is the folder docs/ of the sources, and `weft --help` lists the commands.\n"
     )

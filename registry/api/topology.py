@@ -1,6 +1,5 @@
 """`/v1/internal/ui/service-topology/:service`: what a service calls and who calls it, as it is registered."""
 
-from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 
@@ -9,7 +8,7 @@ from weft.kernel.peers import split_qualified
 from ..catalog.health import ServiceEntry, read_service_nodes
 from ..catalog.imported import read_imported
 from ..catalog.state import State, WatchKey
-from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, WATCH_CHECKS
+from ..catalog.tables.checks import WATCH_CHECKS
 from ..catalog.tables.config_entries import get_config
 from ..catalog.tables.imported_services import watch_imported
 from ..catalog.tables.intentions import WATCH_INTENTIONS
@@ -26,6 +25,7 @@ from ..intentions.match import check
 from . import read_rights
 from .errors import BadRequest
 from .handling import Answer, ReadRequest, answer
+from .ui.catalog import summary
 from .views import Json
 
 REGISTRATION = "proxy-registration"  # Consul's word for what an upstream of a proxy says
@@ -82,19 +82,9 @@ def _summary(reading: ReadRequest, name: str, source: str, destination: str) -> 
     else:
         entries = keep(read_service_nodes(state, name).rows, read_rights.entry)
         has_proxy = _has_proxy(state, entries)
-    checks = Counter(it.status for entry in entries for it in entry.checks)
     return {
-        "Name": name,
-        "Datacenter": reading.parts.datacenter,
-        "Tags": sorted({tag for entry in entries for tag in entry.service.tags}),
-        "Nodes": sorted({entry.node.name for entry in entries}),
-        "ExternalSources": [],
-        "InstanceCount": len(entries),
-        "ChecksPassing": checks[PASSING],
-        "ChecksWarning": checks[WARNING],
-        "ChecksCritical": checks[CRITICAL],
+        **summary(name, reading.parts.datacenter, entries, (it for entry in entries for it in entry.checks)),
         "TransparentProxy": False,
-        "ConnectNative": any(entry.service.connect_native for entry in entries),
         "ConnectedWithProxy": has_proxy,
         "Source": REGISTRATION,
         # Only the peer knows its intentions.

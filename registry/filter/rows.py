@@ -44,6 +44,14 @@ SERVICE = struct(
     Locality=_LOCALITY,
 )
 
+NODE_INFO = struct(
+    text="ID Node Address PeerName",
+    TaggedAddresses=TEXT_MAP,
+    Meta=TEXT_MAP,
+    Services=ListOf(SERVICE),
+    Checks=ListOf(CHECK),
+)
+
 HEALTH_ENTRY = struct(Node=NODE, Service=SERVICE, Checks=ListOf(CHECK))
 
 CATALOG_SERVICE = struct(

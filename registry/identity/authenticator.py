@@ -8,6 +8,7 @@ from ca.errors import KeyUnusable
 from ca.sealing import NONCE_BYTES, Keyring
 
 from ..acl.authorizer import Authorizer
+from ..acl.browser_sessions import BrowserSession, SessionBox, halves_of
 from ..acl.caller import EVERYBODY, Caller
 from ..acl.login import read_config, read_rule
 from ..acl.resolve import TokenResolver
@@ -56,6 +57,7 @@ class Authenticator:
     ) -> None:
         self.default_allow = default_allow
         self.management = management
+        self.sessions = SessionBox(keyring.keys)
         self._keyring = keyring
         self._resolver = TokenResolver(datacenter, default_allow=default_allow)
         self._now_ms = now_ms
@@ -65,6 +67,8 @@ class Authenticator:
 
     def caller(self, state: State, secret: str) -> Caller:
         """Who has this token; "" is anonymous. Raises TokenUnknown."""
+        if session := self.session(secret):
+            secret = session.secret
         if self.management and self.management.is_it(secret):
             return Caller(_MANAGEMENT, self.management.accessor_id)
         if secret and state.cluster is None:
@@ -78,6 +82,11 @@ class Authenticator:
         if found is None:
             raise TokenUnknown("ACL not found")
         return Caller(found.may, found.token.accessor_id, found.is_anonymous)
+
+    def session(self, token: str) -> BrowserSession | None:
+        """Returns the browser's session that this token stands for, unless that has ended."""
+        halves = halves_of(token)
+        return self.sessions.open(halves, self._now_ms()) if halves else None
 
     def by_accessor(self, state: State, accessor_id: str) -> Caller | None:
         """What a token allows that is known by its accessor; None where it is gone or has expired."""

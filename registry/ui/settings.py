@@ -1,26 +1,51 @@
-"""Sans-IO. How a server or an agent serves the web UI."""
+"""How a server or an agent serves the web UI."""
 
-from dataclasses import dataclass
+import re
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from yarl import URL
+
+from weft.kernel.errors import ConfigError
+
+_HOST = re.compile(r"[\w.:-]+")
+_PREFIX = re.compile(r"(?!/(ui|v1)(/|$))(/[\w.~-]+)*", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class PublicAddress:
-    """Where browsers reach this process through a reverse proxy. The fields are spelt as browsers send them."""
+    """Where browsers reach this process through a reverse proxy."""
 
-    scheme: str
-    host: str  # with the port, unless that is the scheme's default
-    prefix: str = ""  # the path before `/ui/`, without a final slash
-
-    @property
-    def origin(self) -> str:
-        return f"{self.scheme}://{self.host}"
+    origin: str  # as browsers send it
+    hosts: tuple[str, ...]  # what a proxy may send as Host: with the port and without
+    prefix: str  # the path before `/ui/`
 
 
 @dataclass(frozen=True, slots=True)
 class UiSettings:
     enabled: bool = True
     addresses: tuple[PublicAddress, ...] = ()
-    prometheus_url: str = ""  # of the metrics proxy; "" turns that off
+    prometheus_url: str = field(default="", repr=False)  # "" turns the metrics proxy off
 
 
 DEFAULT_UI = UiSettings()
+
+
+def public_address(text: str) -> PublicAddress:
+    """Reads `--ui-origin`. The text may end in `/ui/`, as in the address bar. Raises ConfigError."""
+    url = http_url(text, "--ui-origin", "https://ops.example/weft")
+    prefix = url.raw_path.rstrip("/").removesuffix("/ui")
+    if not _PREFIX.fullmatch(prefix):
+        raise ConfigError("--ui-origin: use a path of letters, digits and ._~- that is not under /ui or /v1")
+    host = str(url.host_subcomponent)
+    return PublicAddress(f"{url.scheme}://{url.host_port_subcomponent}", (host, f"{host}:{url.port}"), prefix)
+
+
+def http_url(text: str, option: str, example: str) -> URL:
+    """Raises ConfigError, which does not repeat the text: that may hold a password."""
+    with suppress(ValueError):
+        url = URL(text.strip())
+        is_http = url.scheme in ("http", "https") and _HOST.fullmatch(url.raw_host or "") and url.port
+        if is_http and not url.query_string and not url.fragment:
+            return url
+    raise ConfigError(f"{option}: give an http or https URL without a query, such as {example}")

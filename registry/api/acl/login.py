@@ -26,8 +26,15 @@ META_PAIRS_MAX = 64
 
 async def login(call: Call) -> Reply:
     """Exchanges a bearer token for an ACL token."""
-    authenticator = enabled(call)
-    name, bearer_token, description = read_whole(decode_object(call.body), "", _wish)
+    enabled(call)
+    row, secret = await token_for_bearer(call, *read_whole(decode_object(call.body), "", _wish))
+    return call.json(views.token(row, newest(call), secret))
+
+
+async def token_for_bearer(
+    call: Call, name: str, bearer_token: str, description: str, ttl_ms_max: int = 0
+) -> tuple[Token, str]:
+    """Creates a token by the auth method `name`, and returns it with its secret. Raises Forbidden."""
     found = newest(call)
     method = found[AUTH_METHODS].get((name,))
     if method is None:
@@ -40,7 +47,8 @@ async def login(call: Call) -> Reply:
     except LoginRefused as error:
         raise Forbidden(f"Permission denied: {error}") from None
     accessor, secret = fresh_id(call), fresh_id(call)
-    box = authenticator.box(call.parts.log.view())
+    ttl_ms = min(filter(None, (method.max_token_ttl_ms, ttl_ms_max)), default=0)
+    box = enabled(call).box(call.parts.log.view())
     row = Token(
         accessor,
         box.seal(secret, accessor, call.parts.entropy(NONCE_BYTES)),
@@ -48,13 +56,13 @@ async def login(call: Call) -> Reply:
         grants,
         local=True,
         auth_method=name,
-        expires_ms=now_ms + method.max_token_ttl_ms if method.max_token_ttl_ms else 0,
+        expires_ms=now_ms + ttl_ms if ttl_ms else 0,
     )
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE))
     written = get_token(newest(call), accessor)
     if written is None:  # deleted at the same moment
         raise missing("token")
-    return call.json(views.token(written, newest(call), secret))
+    return written, secret
 
 
 async def _proven(call: Call, token: str, config: JwtConfig, now_s: float) -> Bearer:

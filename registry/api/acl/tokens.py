@@ -119,7 +119,8 @@ async def read(call: Call) -> Reply:
 async def read_self(call: Call) -> Reply:
     """Returns the request's own token. The call needs no permission.
 
-    A request without a token does not get the secret of this server's default token.
+    A request without a token does not get the secret of this server's default token. A browser's
+    session gets no secret either.
     """
     authenticator = enabled(call)
     state = call.parts.log.view()
@@ -127,7 +128,8 @@ async def read_self(call: Call) -> Reply:
     if row is None:
         raise TokenUnknown("ACL not found")
     own = ANONYMOUS_SECRET if call.caller.is_anonymous else HIDDEN
-    shown = views.token(row, state, token_of(call.query.text("token"), call.headers) or own)
+    given = token_of(call.query.text("token"), call.headers)
+    shown = views.token(row, state, given if given and not authenticator.session(given) else own)
     return call.json(shown | (views.expanded(row, state) if call.query.flag("expanded") else {}))
 
 

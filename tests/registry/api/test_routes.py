@@ -46,6 +46,7 @@ OPEN = {
     "/v1/openapi.json",  # what there is to be asked, and nothing of what is known
     "/v1/status/leader",
     "/v1/status/peers",
+    "/v1/ui-session",  # a sign-in judges the token in its body, and anybody may sign out
 }
 
 

@@ -2,8 +2,8 @@
 
 from aiohttp import web
 
-from ..ui import files
-from .errors import NotFound, WrongMethod
+from ...ui import files
+from ..errors import NotFound, WrongMethod
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "

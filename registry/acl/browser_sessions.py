@@ -1,0 +1,72 @@
+"""Sans-IO. Sessions of the web UI: a token's secret, sealed so that only servers can open it.
+
+A browser sends cookies to every port of a host, so a session has two halves. The cookie holds the ciphertext.
+The page holds a random key, which is the associated data of AES-GCM. Joined, the halves work as a token until
+the session ends. Agents and followers forward that token like any other, and no server stores it.
+"""
+
+import base64
+import struct
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from ca.sealing import NONCE_BYTES, OperatorKey
+
+from .secrets import derive
+
+LIFETIME_S = 8 * 3600  # one shift
+_KEY_BYTES = 32
+_PREFIX = "weft-session."
+_HEAD = struct.Struct("!Q?")  # ends_ms, owns_token
+
+
+@dataclass(frozen=True, slots=True)
+class BrowserSession:
+    secret: str = field(repr=False)
+    ends_ms: int
+    owns_token: bool = False  # the sign-in created the token, so the sign-out revokes it
+
+
+class Halves(NamedTuple):
+    key: str
+    cookie: str
+
+    @property
+    def token(self) -> str:
+        return f"{_PREFIX}{self.key}.{self.cookie}"
+
+
+def halves_of(token: str) -> Halves | None:
+    """Returns None for an ordinary token."""
+    if not token.startswith(_PREFIX):
+        return None
+    key, _, cookie = token.removeprefix(_PREFIX).partition(".")
+    return Halves(key, cookie)
+
+
+class SessionBox:
+    """The first operator key seals, and every key opens."""
+
+    def __init__(self, keys: Sequence[OperatorKey]) -> None:
+        self._ciphers = [AESGCM(derive(key, "", b"weft ui session 1")) for key in keys]
+
+    def seal(self, session: BrowserSession, entropy: Callable[[int], bytes]) -> Halves:
+        key, nonce = entropy(_KEY_BYTES).hex(), entropy(NONCE_BYTES)
+        plain = _HEAD.pack(session.ends_ms, session.owns_token) + session.secret.encode()
+        sealed = nonce + self._ciphers[0].encrypt(nonce, plain, key.encode())
+        return Halves(key, base64.urlsafe_b64encode(sealed).decode().rstrip("="))
+
+    def open(self, halves: Halves, now_ms: int) -> BrowserSession | None:
+        """Returns None if the halves do not belong together, or if the session has ended."""
+        for cipher in self._ciphers:
+            with suppress(InvalidTag, ValueError):
+                sealed = base64.urlsafe_b64decode(halves.cookie + "==")
+                plain = cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], halves.key.encode())
+                session = BrowserSession(plain[_HEAD.size :].decode(), *_HEAD.unpack_from(plain))
+                return session if now_ms < session.ends_ms else None
+        return None

@@ -1,0 +1,165 @@
+"""`/v1/internal/ui/*`: summaries of the catalog. Each counts only what the token may read."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+
+from ...catalog import any_case
+from ...catalog.health import ServiceEntry
+from ...catalog.state import WatchKey
+from ...catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, aggregate, checks_of
+from ...catalog.tables.nodes import NODES, WATCH_NODES, Node, watch_node
+from ...catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, SERVICES, TERMINATING_GATEWAY, read_node
+from ...catalog.tables.virtual_addresses import virtual_address
+from .. import gateways, read_rights, views
+from ..handling import Answer, ReadRequest, answer, keeps_all
+from ..views import Json
+
+
+class _Readable(NamedTuple):
+    """What the token may read of one node."""
+
+    node: Node
+    entries: list[ServiceEntry]
+    checks: list[Check]
+
+    @property
+    def status(self) -> str:
+        return aggregate(tuple(it for it in self.checks if not it.service_id))
+
+
+def nodes(reading: ReadRequest) -> Answer:
+    """Lists the nodes with their services and checks."""
+    shown = (_node(reading, it) for it in _catalog(reading))
+    return _answer(reading, [it for it in shown if reading.keeps(it)])
+
+
+def node(reading: ReadRequest) -> Answer:
+    """Returns one node with its services and checks."""
+    found = any_case.of_node(
+        reading.state, reading.needed("Missing node name"), partial(read_node, reading.state)
+    )
+    if found.rows is None or not read_rights.node(reading.caller.may, found.rows[0]):
+        return Answer(None, found.index, found.keys, missing="")
+    return answer(found, _node(reading, _readable(reading, found.rows[0])))
+
+
+def node_summaries(reading: ReadRequest) -> Answer:
+    """Lists the nodes with their health, and counts their instances by health."""
+    shown = [
+        {
+            "Node": it.node.name,
+            "Address": it.node.address,
+            "Status": it.status,
+            "Instances": _counts(entry.status for entry in it.entries),
+        }
+        for it in _catalog(reading)
+    ]
+    return _answer(reading, shown)
+
+
+def services(reading: ReadRequest) -> Answer:
+    """Summarises each service. `?filter=` selects instances, as in `/v1/health/service`."""
+    instances: dict[str, list[ServiceEntry]] = defaultdict(list)
+    proxies: dict[str, list[ServiceEntry]] = defaultdict(list)
+    for entry in (entry for it in _catalog(reading) for entry in it.entries):
+        if reading.keeps is keeps_all or reading.keeps(views.health_entry(entry, reading.state)):
+            instances[entry.service.name].append(entry)
+            if entry.service.kind == CONNECT_PROXY:
+                proxies[entry.service.connects_to].append(entry)
+    kinds = {name: entries[0].service.kind for name, entries in instances.items()}
+    links = {
+        name: gateways.services(replace(reading, name=name)) for name in kinds if kinds[name] in GATEWAY_KINDS
+    }
+    behind_gateway = {
+        row["Service"]["Name"]
+        for it in links.values()
+        for row in it.body
+        if row["GatewayKind"] == TERMINATING_GATEWAY
+    }
+    shown = [
+        {
+            **({"Kind": kinds[name]} if kinds[name] else {}),
+            **summary(name, reading.parts.datacenter, entries, _distinct_checks(entries + proxies[name])),
+            "GatewayConfig": {"AssociatedServiceCount": len(links[name].body)} if name in links else {},
+            "ConnectedWithProxy": bool(proxies[name]),
+            "ConnectedWithGateway": name in behind_gateway,
+        }
+        for name, entries in sorted(instances.items())
+    ]
+    return _answer(reading, shown, *(key for it in links.values() for key in it.keys))
+
+
+def overview(reading: ReadRequest) -> Answer:
+    """Counts the nodes, the instances of each service, and the checks of each name, by health."""
+    found = _catalog(reading)
+    shown = {
+        "Nodes": [_counts(it.status for it in found)] if found else [],
+        "Services": _counts_by_name((row.service.name, row.status) for it in found for row in it.entries),
+        "Checks": _counts_by_name((row.name, row.status) for it in found for row in it.checks),
+    }
+    return _answer(reading, shown)
+
+
+def summary(name: str, datacenter: str, entries: Sequence[ServiceEntry], checks: Iterable[Check]) -> Json:
+    """The fields that the list of services shares with a topology."""
+    statuses = Counter(it.status for it in checks)
+    return {
+        "Name": name,
+        "Datacenter": datacenter,
+        "Tags": sorted({tag for it in entries for tag in it.service.tags}),
+        "Nodes": sorted({it.node.name for it in entries}),
+        "ExternalSources": sorted({it.service.meta.get("external-source", "") for it in entries} - {""}),
+        "InstanceCount": len(entries),
+        "ChecksPassing": statuses[PASSING],
+        "ChecksWarning": statuses[WARNING],
+        "ChecksCritical": statuses[CRITICAL],
+        "ConnectNative": any(it.service.connect_native for it in entries),
+    }
+
+
+def _catalog(reading: ReadRequest) -> list[_Readable]:
+    rows = reading.read_filter.keep(reading.state[NODES].values(), read_rights.node)
+    return [_readable(reading, row) for row in rows]
+
+
+def _readable(reading: ReadRequest, row: Node) -> _Readable:
+    state, keep = reading.state, reading.read_filter.keep
+    instances = keep(state[SERVICES].prefix((row.name,)), read_rights.service)
+    entries = [ServiceEntry(row, it, checks_of(state, it)) for it in instances]
+    return _Readable(row, entries, keep(state[CHECKS].prefix((row.name,)), read_rights.check))
+
+
+def _answer(reading: ReadRequest, body: object, *keys: WatchKey) -> Answer:
+    """Every change to an instance or a check moves the watch key of its node."""
+    each_node = (watch_node(row.name) for row in reading.state[NODES].values())
+    return answer(reading.state.read(None, WATCH_NODES, *each_node, *keys), body)
+
+
+def _node(reading: ReadRequest, found: _Readable) -> Json:
+    state, instances = reading.state, (it.service for it in found.entries)
+    return {
+        **views.node(found.node),
+        "Services": [views.health_service(it, virtual_address(state, it.connects_to)) for it in instances],
+        "Checks": [views.catalog_check(it, state) for it in found.checks],
+    }
+
+
+def _distinct_checks(entries: Iterable[ServiceEntry]) -> Iterable[Check]:
+    """Instances on one node share that node's checks."""
+    return {(it.node, it.id): it for entry in entries for it in entry.checks}.values()
+
+
+def _counts(statuses: Iterable[str]) -> Json:
+    found = Counter(statuses)
+    total, passing, warning = found.total(), found[PASSING], found[WARNING]
+    return {"Total": total, "Passing": passing, "Warning": warning, "Critical": total - passing - warning}
+
+
+def _counts_by_name(pairs: Iterable[tuple[str, str]]) -> list[Json]:
+    statuses = defaultdict(list)
+    for name, status in pairs:
+        statuses[name].append(status)
+    return [{"Name": name, **_counts(found)} for name, found in sorted(statuses.items())]

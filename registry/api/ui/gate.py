@@ -1,0 +1,123 @@
+"""The first stop of a request from a browser or a reverse proxy.
+
+The gate serves the UI's files. It turns any other request into one that a program could have sent: without
+the proxy's prefix, and with a token in place of the session. Nothing behind the gate reads cookies.
+"""
+
+from aiohttp import web
+from multidict import CIMultiDict
+from yarl import URL
+
+from ...acl.browser_sessions import Halves
+from ...catalog.tables.acl_tokens import ANONYMOUS_SECRET
+from ...identity.errors import TokenUnknown
+from ...identity.management import token_of
+from ...ui.settings import UiSettings
+from ..current_caller import caller_by
+from ..errors import NotFound, SessionEnded
+from ..handling import Parts
+from ..loopback_guard import check_caller, check_host, check_page
+from ..origin import PASSED_ON_FOR
+from . import files, sessions
+
+SESSION_HEADER = "X-Weft-Session"
+SIGNED_OUT = "none"
+SESSION_CHARS_MAX = 4096  # browsers drop a larger cookie
+_READS = ("GET", "HEAD", "OPTIONS")
+
+
+class BrowserGate:
+    def __init__(self, parts: Parts, settings: UiSettings) -> None:
+        self._parts = parts
+        self._is_enabled = settings.enabled
+        self._origins = {it.origin for it in settings.addresses}
+        self._hosts = {host for it in settings.addresses for host in it.hosts}
+        self._prefixes = sorted({it.prefix for it in settings.addresses} - {""}, key=len, reverse=True)
+
+    def check(self, request: web.BaseRequest) -> None:
+        """Raises Forbidden for another site's page. Over TLS, only its writes are a danger."""
+        if not request.secure:
+            check_caller(request.headers, self._hosts, self._origins)
+        elif request.method not in _READS:
+            check_page(request.headers, "https", self._origins)
+
+    def concerns(self, request: web.BaseRequest) -> bool:
+        """False for the requests of programs, which need no `enter`."""
+        headers = request.headers
+        is_browser = SESSION_HEADER in headers or "Cookie" in headers or "Origin" in headers
+        return is_browser or not request.path.startswith("/v1/") or self._is_proxied(request)
+
+    async def enter(self, request: web.BaseRequest) -> web.BaseRequest | web.Response:
+        """Returns the answer, or the request for the API. Raises ApiError, TokenUnknown, NoServers."""
+        if request.path in self._prefixes:
+            return files.redirect(request, f"{request.rel_url.name}/")
+        request = self._without_prefix(request)
+        if request.path == "/ui" or request.path.startswith("/ui/"):
+            return self._file(request)
+        if request.path == "/" and self._is_enabled and "text/html" in request.headers.get("Accept", ""):
+            return self._file(request)
+        return request.clone(headers=await self._api_headers(request))
+
+    def _without_prefix(self, request: web.BaseRequest) -> web.BaseRequest:
+        """Some proxies remove their prefix, and others keep it."""
+        url = request.rel_url
+        for prefix in self._prefixes:
+            if url.raw_path.startswith(f"{prefix}/"):
+                path = "/" + url.raw_path.removeprefix(prefix).lstrip("/")
+                return request.clone(
+                    rel_url=URL.build(path=path, query_string=url.raw_query_string, encoded=True)
+                )
+        return request
+
+    def _file(self, request: web.BaseRequest) -> web.Response:
+        if not self._is_enabled:
+            raise NotFound("The web UI is off here: start this process without --no-ui\n")
+        if not _follows_link(request):
+            self.check(request)
+        elif not request.secure:
+            check_host(request.headers, self._hosts)
+        return files.serve(request)
+
+    async def _api_headers(self, request: web.BaseRequest) -> CIMultiDict[str]:
+        headers = CIMultiDict(request.headers)
+        key = headers.popall(SESSION_HEADER, [""])[0]
+        cookies = _session_cookies(headers.popall("Cookie", []))
+        is_proxied = self._is_proxied(request)
+        # A request without a token would get the default token, which is for this machine's programs.
+        if key == SIGNED_OUT:
+            headers["X-Consul-Token"] = headers.get("X-Consul-Token") or ANONYMOUS_SECRET
+        elif key:
+            token = Halves(key, cookies.get(sessions.cookie_name(key), "")).token
+            if (request.method, request.path) != ("DELETE", sessions.PATH):
+                await self._verify(token)
+            headers["X-Consul-Token"] = token
+        elif cookies or is_proxied:
+            headers["X-Consul-Token"] = token_of("", headers) or ANONYMOUS_SECRET
+        if is_proxied:
+            headers.add(PASSED_ON_FOR, "unknown")  # the proxy's users are not programs of this machine
+        if "Origin" in headers:
+            headers[sessions.SCHEME_HEADER] = "https" if headers["Origin"].startswith("https:") else "http"
+        return headers
+
+    async def _verify(self, token: str) -> None:
+        """Only the gate answers 401. An agent takes a server's 401 to mean that access control is off."""
+        if len(token) > SESSION_CHARS_MAX or not token.isprintable():
+            raise SessionEnded
+        try:
+            await caller_by(self._parts, token)
+        except TokenUnknown:
+            raise SessionEnded from None
+
+    def _is_proxied(self, request: web.BaseRequest) -> bool:
+        return request.headers.get("Host", "").lower() in self._hosts
+
+
+def _follows_link(request: web.BaseRequest) -> bool:
+    headers = request.headers
+    return (headers.get("Sec-Fetch-Mode"), headers.get("Sec-Fetch-Dest")) == ("navigate", "document")
+
+
+def _session_cookies(lines: list[str]) -> dict[str, str]:
+    """`http.cookies` drops all cookies if another application on the host has set a malformed one."""
+    pairs = (it.strip().partition("=") for line in lines for it in line.split(";"))
+    return {name: value for name, _, value in pairs if name.startswith(sessions.COOKIE_PREFIX)}

@@ -1,0 +1,80 @@
+"""`/v1/ui-session`: signing in and out. `acl.browser_sessions` explains the two halves of a session."""
+
+import hashlib
+
+from ...acl.browser_sessions import LIFETIME_S, BrowserSession, halves_of
+from ...catalog.cross_table.acl import delete_acl
+from ...identity.errors import TokenUnknown
+from ...identity.management import token_of
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..acl.context import enabled, newest
+from ..acl.login import token_for_bearer
+from ..errors import BadRequest, Forbidden
+from ..handling import Call
+from ..respond import Reply
+from ..views import rfc3339
+
+PATH = "/v1/ui-session"
+COOKIE_PREFIX = "weft-session-"
+SCHEME_HEADER = "X-Forwarded-Proto"
+
+
+def cookie_name(key: str) -> str:
+    """Each session has its own cookie, so clusters on two ports of a host do not sign each other out."""
+    return COOKIE_PREFIX + hashlib.sha256(key.encode(errors="replace")).hexdigest()[:12]
+
+
+async def identity(call: Call) -> Reply:
+    """Says whether access control is on, and whose token the request carries."""
+    authenticator = call.parts.server.authenticator
+    row = authenticator.token(newest(call), call.caller.accessor_id) if authenticator else None
+    shown = {"AccessorID": call.caller.accessor_id, "Description": row.description if row else ""}
+    return call.json({"ACLs": authenticator is not None, **shown})
+
+
+async def sign_in(call: Call) -> Reply:
+    """Starts a browser's session from `Token`, or from `AuthMethod` and `BearerToken`."""
+    authenticator = enabled(call)
+    method, secret = read_whole(decode_object(call.body), "", _proof)
+    if method:
+        _, secret = await token_for_bearer(call, method, secret, "web UI sign-in", LIFETIME_S * 1000)
+    elif authenticator.session(secret) or not _accessor_id(call, secret):  # a session cannot prolong itself
+        raise Forbidden(
+            "This token is unknown or has expired. Give its SecretID, or a JWT with its auth method."
+        )
+    session = BrowserSession(secret, call.parts.writer.now_ms() + LIFETIME_S * 1000, owns_token=bool(method))
+    key, cookie = authenticator.sessions.seal(session, call.parts.entropy)
+    shown = {"Key": key, "ExpirationTime": rfc3339(session.ends_ms)}
+    return call.json(shown, _set_cookie(call, key, cookie, LIFETIME_S))
+
+
+async def sign_out(call: Call) -> Reply:
+    """Removes the session's cookie, and revokes the token if the sign-in created it."""
+    authenticator, token = enabled(call), token_of("", call.headers)
+    session, halves = authenticator.session(token), halves_of(token)
+    if session and session.owns_token and (accessor_id := _accessor_id(call, session.secret)):
+        await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor_id))
+    return call.json(True, _set_cookie(call, halves.key, "", 0) if halves else None)
+
+
+def _proof(fields: Fields) -> tuple[str, str]:
+    """Returns the auth method, if any, and the secret. Raises BadRequest."""
+    method = fields.text("AuthMethod")
+    secret = fields.raw("BearerToken" if method else "Token")  # a JWT may be longer than other texts
+    if not secret or not isinstance(secret, str):
+        raise BadRequest("Give Token, or AuthMethod and BearerToken")
+    return method, secret
+
+
+def _accessor_id(call: Call, secret: str) -> str | None:
+    try:
+        return enabled(call).caller(newest(call), secret).accessor_id
+    except TokenUnknown:
+        return None
+
+
+def _set_cookie(call: Call, key: str, value: str, age_s: int) -> dict[str, str]:
+    """Without `Path`, the cookie belongs to `/v1` under any proxy's prefix (RFC 6265, 5.1.4)."""
+    secure = "; Secure" if call.headers.get(SCHEME_HEADER) == "https" else ""
+    cookie = f"{cookie_name(key)}={value}; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
+    return {"Set-Cookie": cookie, "Cache-Control": "no-store"}

@@ -1,0 +1,85 @@
+"""The client behind the metrics proxy.
+
+A browser opens six connections to a host, so queries that hang would stall its other pages. Therefore few
+queries run at once, and they fail immediately while Prometheus is down. The log tells of an outage once.
+"""
+
+import asyncio
+from collections.abc import Callable, Mapping
+
+import aiohttp
+import structlog
+from yarl import URL
+
+from weft.kernel.bodies import read_up_to
+from weft.kernel.errors import WeftError
+
+log = structlog.get_logger(__name__)
+
+TIMEOUT_S = 5.0
+RETRY_S = 10.0  # during an outage, one query in this time reaches out
+QUEUE_S = 0.5  # how long a query waits for its turn
+QUERIES_MAX = 4
+ANSWER_BYTES_MAX = 8 * 1024 * 1024
+_ANSWERS = (200, 400, 422)  # the last two say what is wrong with the query
+
+
+class PrometheusUnavailable(WeftError):
+    """Expected. Prometheus gave no answer that the proxy can pass on."""
+
+
+class Prometheus:
+    """`url` may hold a path, and a user and password for basic authentication."""
+
+    def __init__(self, url: str, monotonic: Callable[[], float]) -> None:
+        self._url = URL(url)
+        self._monotonic = monotonic
+        self._turns = asyncio.Semaphore(QUERIES_MAX)
+        self._outage = ""  # the message, while it lasts
+        self._retry_at = 0.0
+
+    async def get(self, path: str, query: Mapping[str, str]) -> tuple[int, bytes]:
+        """Returns the status and the JSON. Raises PrometheusUnavailable."""
+        if self._outage and self._monotonic() < self._retry_at:
+            raise PrometheusUnavailable(self._outage)
+        self._retry_at = self._monotonic() + RETRY_S
+        try:
+            async with asyncio.timeout(QUEUE_S):
+                await self._turns.acquire()
+        except TimeoutError:
+            raise PrometheusUnavailable(
+                f"Prometheus is busy with {QUERIES_MAX} queries: retry later"
+            ) from None
+        try:
+            return await self._fetch((self._url / path).with_query(query))
+        finally:
+            self._turns.release()
+
+    async def _fetch(self, url: URL) -> tuple[int, bytes]:
+        try:
+            async with (
+                asyncio.timeout(TIMEOUT_S),
+                aiohttp.request("GET", url, allow_redirects=False) as found,
+            ):
+                if found.status not in _ANSWERS or found.content_type != "application/json":
+                    raise self._failed(f"status {found.status}, {found.content_type}")
+                body = await read_up_to(found.content, ANSWER_BYTES_MAX + 1)
+        except TimeoutError:
+            raise self._failed(f"no answer in {TIMEOUT_S:g} s") from None
+        except aiohttp.ClientConnectorError as error:
+            raise self._failed(str(error.os_error)) from None
+        except aiohttp.ClientError:  # its text may hold the URL
+            raise self._failed("the answer broke off, or is not HTTP") from None
+        if self._outage:
+            log.info("Prometheus answers again")
+            self._outage = ""
+        if len(body) > ANSWER_BYTES_MAX:
+            raise PrometheusUnavailable(f"The answer has over {ANSWER_BYTES_MAX} bytes: narrow the query")
+        return found.status, body
+
+    def _failed(self, reason: str) -> PrometheusUnavailable:
+        if not self._outage:
+            log.warning("Prometheus is unavailable", url=str(self._url.with_user(None)), reason=reason)
+        self._outage = f"Prometheus is unavailable ({reason}): check it, and the servers' --ui-prometheus-url"
+        self._retry_at = self._monotonic() + RETRY_S
+        return PrometheusUnavailable(self._outage)

@@ -1,0 +1,43 @@
+"""The options for the web UI."""
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+if TYPE_CHECKING:
+    from registry.ui.settings import UiSettings
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+_NO_UI = click.option("--no-ui", is_flag=True, help="Do not serve the web UI at /ui/.")
+_ORIGIN = click.option(
+    "--ui-origin",
+    multiple=True,
+    metavar="URL",
+    help="The address at which a reverse proxy serves this process to browsers, such as "
+    "https://ops.example/weft. May be repeated.",
+)
+_PROMETHEUS = click.option(
+    "--ui-prometheus-url",
+    default="",
+    metavar="URL",
+    help="The Prometheus that answers /v1/internal/ui/metrics-proxy/. The web UI does not need one.",
+)
+
+
+def agent_ui_options(function: F) -> F:
+    return _NO_UI(_ORIGIN(function))
+
+
+def ui_options(function: F) -> F:
+    return agent_ui_options(_PROMETHEUS(function))
+
+
+def ui_settings(given: Mapping[str, Any]) -> "UiSettings":
+    """Raises ConfigError."""
+    from registry.ui.settings import UiSettings, http_url, public_address
+
+    text = given.get("ui_prometheus_url")
+    prometheus = str(http_url(text, "--ui-prometheus-url", "http://127.0.0.1:9090")) if text else ""
+    return UiSettings(not given["no_ui"], tuple(map(public_address, given["ui_origin"])), prometheus)
