@@ -39,6 +39,7 @@ from ..operator.taps import TapHub
 from ..peering.links import PeerLinks
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
+from ..ui.prometheus import Prometheus
 from .errors import BadRequest
 from .query import Query
 from .respond import Reply, json_reply
@@ -71,6 +72,7 @@ class ServerParts:
     authenticator: Authenticator | None  # None without ACLs
     to_leader: LeaderClient | None  # None in `weft dev`
     saver: SnapshotSaver | None  # None without scheduled snapshots
+    prometheus: Prometheus | None  # None without a metrics proxy
 
 
 @dataclass(frozen=True, slots=True)

@@ -56,6 +56,7 @@ from .route import kept as _kept
 from .route import read as _read
 from .route import secret as _secret
 from .route import write as _write
+from .ui import routes as ui
 
 WITHOUT_V1 = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
 UNKNOWN = "Invalid URL path: not a recognized HTTP API endpoint\n"
@@ -68,6 +69,7 @@ ROUTES: tuple[Route, ...] = (
     *mesh_routes.ROUTES,
     *enrolment.ROUTES,
     *peering.ROUTES,
+    *ui.ROUTES,
     _by(rows.CHECK, _ask("/v1/agent/checks", agent.checks, SIEVED)),
     _write("PUT", "/v1/agent/check/deregister/:id", agent.deregister_check, INSIDE),
     _write("PUT", "/v1/agent/check/fail/:id", agent.mark("fail"), INSIDE),

@@ -64,6 +64,7 @@ from ..local_services.runner import CheckRunner, Elsewhere
 from ..local_services.scripts import ScriptPolicy
 from ..local_services.service_definition import NodeRef as DefinedAt
 from ..replica.writer import Writer
+from ..ui.settings import DEFAULT_UI, UiSettings
 
 log = structlog.get_logger(__name__)
 
@@ -104,6 +105,7 @@ class AgentSettings:
     join_token: str = field(default="", repr=False)  # used where the agent is no member yet
     down_policy: DownPolicy = DownPolicy.EXTEND_CACHE  # who may do what while no server can say
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
+    ui: UiSettings = DEFAULT_UI
 
 
 class AgentProcess:
@@ -245,7 +247,7 @@ class AgentProcess:
     async def _listen(self, parts: Parts, tokens: TokenStore) -> None:
         reads = CachedReads(self.servers, self._callers, Cache(), self._clock.monotonic)
         forwarder = Forwarder(self.servers, reads, lambda: tokens.of("default"), self.node.name)
-        api = Api(parts, LOCAL_ROUTES, forwarder.handle)
+        api = Api(parts, LOCAL_ROUTES, forwarder.handle, self.settings.ui)
         self._closers.append(api.close)
         self.http = join(LOOPBACK, await api.start(LOOPBACK, self.settings.http_port))
         if https := self.settings.https:

@@ -78,6 +78,7 @@ from ..rpc.peering import Peering
 from ..rpc.registration import Registration
 from ..rpc.server import GrpcServer
 from ..rpc.servers import Servers
+from ..ui.prometheus import Prometheus
 from .agents_port import AgentsPort, AgentsPortParts
 from .data_keys import Keys, keys_of
 from .log_engine import open_log
@@ -252,6 +253,7 @@ class Registry:
             authenticator=self.authenticator,
             to_leader=to_leader,
             saver=saver(self.log, self.settings.snapshots, self._clock, self.tasks),
+            prometheus=Prometheus(url, monotonic) if (url := self.settings.ui.prometheus_url) else None,
         )
         parts = Parts(
             role=role,
@@ -335,7 +337,7 @@ class Registry:
         self.grpc = join(cluster.advertise if cluster else LOOPBACK, port)
 
     async def _listen(self, parts: Parts, server: GrpcServer) -> None:
-        api = Api(parts)
+        api = Api(parts, ui=self.settings.ui)
         self._closers.append(api.close)
         self.http = join(
             self.settings.loopback, await api.start(self.settings.loopback, self.settings.http_port)

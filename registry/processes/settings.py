@@ -15,6 +15,7 @@ from ..liveness.limits import PATIENCE_DEFAULT, AgentTimeouts
 from ..local_services.definitions import NO_DEFINITIONS, DefinitionPaths
 from ..local_services.scripts import ScriptPolicy
 from ..operator.snapshot_saver import Schedule
+from ..ui.settings import DEFAULT_UI, UiSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,3 +69,4 @@ class ServerSettings:
     cluster_id: str = ""  # at the first start; "" makes one
     snapshots: Schedule | None = None  # None: only when somebody asks for one
     peering: bool = True  # False: no tokens, no streams
+    ui: UiSettings = DEFAULT_UI

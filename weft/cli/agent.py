@@ -22,6 +22,7 @@ from .options import (
     seconds_between,
 )
 from .output import say
+from .ui_options import agent_ui_options, ui_settings
 
 if TYPE_CHECKING:
     from registry.processes.agent import AgentProcess, AgentSettings, HttpsSettings
@@ -111,6 +112,7 @@ def _server(text: str) -> str:
 @port_option("--http-port", 8500, "Consul's HTTP API, on 127.0.0.1 only")
 @port_option("--https-port", 8501, "The same API over TLS, if --tls-cert is given")
 @agent_dns_options
+@agent_ui_options
 @click.option(
     "--tls-ca",
     type=_FILE,
@@ -220,6 +222,7 @@ def settings_of(given: dict[str, Any]) -> "AgentSettings":
         http_port=given["http_port"],
         https=_https(given),
         dns=dns_settings(given),
+        ui=ui_settings(given),
         sync_interval_s=given["sync_interval"],
         scripts=script_policy(given),
         definitions=definition_paths(given),

@@ -16,6 +16,7 @@ from .limit_options import limit_options, limit_settings
 from .name_options import datacenter_name
 from .options import host_option, is_loopback, pair, script_options, script_policy, seconds
 from .output import say
+from .ui_options import ui_options, ui_settings
 
 if TYPE_CHECKING:
     from registry.processes.server import Registry
@@ -69,6 +70,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     help="Port of the gRPC API; 0 picks a free port.",
 )
 @dns_options
+@ui_options
 @audit_options
 @limit_options
 @click.option("--datacenter", default="dc1", show_default=True, callback=datacenter_name, metavar="NAME")
@@ -210,6 +212,7 @@ def command(
         default_allow=default_intention == "allow",
         operator_key_file=operator_key_file,
         dns=dns_settings(others),
+        ui=ui_settings(others),
         peering=not others["no_peering"],
         acl=AclSettings(acl_default_policy == "allow", management, key_list_policy) if acl else None,
         scripts=script_policy(others),

@@ -20,6 +20,7 @@ from .name_options import datacenter_name
 from .options import HOST, host, is_v6, port_option, script_options, script_policy
 from .output import say
 from .snapshot_options import schedule, snapshot_options
+from .ui_options import ui_options, ui_settings
 
 if TYPE_CHECKING:
     from registry.processes.server import Registry
@@ -128,6 +129,7 @@ def _address(text: str) -> str:
 @port_option("--grpc-port", 8502, "For sidecars and registration (TLS)")
 @port_option("--agent-port", 8301, "For agents: their leases and certificates (mTLS)")
 @dns_options
+@ui_options
 @audit_options
 @limit_options
 @founding_options
@@ -236,6 +238,7 @@ def settings_of(given: dict[str, Any]) -> "ServerSettings":
         agent_port=given["agent_port"],
         agent_timeouts=agent_timeouts(given),
         dns=dns_settings(given),
+        ui=ui_settings(given),
         acl=_acl(given),
         scripts=script_policy(given),
         consensus=given["consensus"],

@@ -108,6 +108,9 @@ ACL = (
     put("/v1/acl/bootstrap", NOBODY, {"BootstrapSecret": "secret-of-the-next"}),
     post("/v1/acl/login", NOBODY, {"AuthMethod": "~-method", "BearerToken": "x.y.z"}),
     post("/v1/acl/logout", NOBODY),
+    get("/v1/ui-session"),
+    post("/v1/ui-session", NOBODY, {"Token": "not-a-token"}),
+    delete("/v1/ui-session", OPEN),
     get("/v1/acl/policies", "acl:read"),
     put("/v1/acl/policy", "acl:write", {"Name": "~-new", "Rules": 'acl = "write"'}),
     get("/v1/acl/policy/<~-policy>", "acl:read"),
@@ -272,6 +275,15 @@ CATALOG = (
     get("/v1/internal/dns?dns=<~-by-node>", says="~-node"),
     get("/v1/internal/dns?dns=<~-by-address>"),
     get("/v1/internal/ui/service-topology/~-svc?kind=", SERVICE_READ),
+    get("/v1/internal/ui/catalog-overview", "operator:read"),
+    get("/v1/internal/ui/config-names"),
+    post("/v1/internal/ui/config-validate", SERVICE_WRITE, {"Kind": "service-resolver", "Name": "~-svc"}),
+    get("/v1/internal/ui/metrics-proxy/api/v1/query", "service:read * & node:read *", status=404),
+    get("/v1/internal/ui/node/~-node", status=0),
+    get("/v1/internal/ui/node-summaries"),
+    get("/v1/internal/ui/nodes"),
+    get("/v1/internal/ui/services"),
+    get('/v1/internal/ui/services?filter=Node.Node=="~-node"'),
 )
 
 ROWS = (
