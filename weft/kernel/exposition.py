@@ -1,0 +1,110 @@
+"""Sans-IO. Metrics as text, in Prometheus's format 0.0.4 and in OpenMetrics 1.0.
+
+The text comes series by series, so that a sidecar can serve calls while it writes a long page.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import Enum
+from itertools import accumulate
+from typing import Literal, NamedTuple
+
+
+class Format(Enum):
+    """Each value is a Content-Type."""
+
+    TEXT = "text/plain; version=0.0.4; charset=utf-8"
+    OPENMETRICS = "application/openmetrics-text; version=1.0.0; charset=utf-8"
+
+
+class Exemplar(NamedTuple):
+    trace_id: str
+    value: float
+    unix_s: float
+
+
+class Histogram(NamedTuple):
+    bounds: Sequence[float]
+    counts: Sequence[int]  # not cumulative; the last one is above all bounds
+    total: float
+    exemplars: Mapping[int, Exemplar]  # by position in `counts`
+
+
+Rows = Iterable[tuple[Sequence[str], float | Histogram]]
+"""For each series, the values of its labels and its own value."""
+Kind = Literal["counter", "gauge", "histogram", "info"]
+
+
+class Family(NamedTuple):
+    """`name` includes `_total` or `_info`. `help` is one line without quotes or backslashes."""
+
+    name: str
+    kind: Kind
+    help: str
+    labels: Sequence[str]
+    rows: Rows
+
+
+def single(name: str, kind: Kind, text: str, value: float) -> Family:
+    """A family without labels."""
+    return Family(name, kind, text, (), [((), value)])
+
+
+def negotiate(accept: str) -> Format:
+    """OpenMetrics if the Accept header ranks it no lower than plain text (RFC 9110 section 12.5.1)."""
+    weights = {"application/openmetrics-text": 0.0, "text/plain": 0.0}
+    for offer in accept.lower().split(","):
+        media, *parameters = (part.strip() for part in offer.split(";"))
+        if media in weights:
+            weights[media] = max(weights[media], _weight(parameters))
+    openmetrics, text = weights.values()
+    return Format.OPENMETRICS if openmetrics and openmetrics >= text else Format.TEXT
+
+
+def _weight(parameters: list[str]) -> float:
+    try:
+        return next((float(it[2:]) for it in parameters if it.startswith("q=")), 1.0)
+    except ValueError:
+        return 0.0
+
+
+def write(families: Iterable[Family], form: Format = Format.TEXT) -> Iterator[str]:
+    """The page in pieces of whole lines. Only OpenMetrics shows exemplars."""
+    for family in families:
+        yield _heading(family, form)
+        for values, value in family.rows:
+            named = sorted(zip(family.labels, values, strict=True))
+            labels = [f'{name}="{_escaped(text)}"' for name, text in named]
+            if isinstance(value, Histogram):
+                yield "".join(_histogram(family.name, labels, value, form))
+            else:
+                yield f"{_series(family.name, labels)} {value}\n"
+    if form is Format.OPENMETRICS:
+        yield "# EOF\n"
+
+
+def _heading(family: Family, form: Format) -> str:
+    name, kind = family.name, family.kind
+    if form is Format.OPENMETRICS:
+        name = name.removesuffix({"counter": "_total", "info": "_info"}.get(kind, ""))
+    elif kind == "info":
+        kind = "gauge"
+    return f"# HELP {name} {family.help}\n# TYPE {name} {kind}\n"
+
+
+def _histogram(name: str, labels: list[str], value: Histogram, form: Format) -> Iterator[str]:
+    exemplars = value.exemplars if form is Format.OPENMETRICS else {}
+    start = f"{name}_bucket{{{','.join((*labels, 'le='))}"
+    for at, (bound, count) in enumerate(zip((*value.bounds, "+Inf"), accumulate(value.counts), strict=True)):
+        it = exemplars.get(at)
+        exemplar = f' # {{trace_id="{it.trace_id}"}} {it.value} {it.unix_s:.3f}' if it else ""
+        yield f'{start}"{bound}"}} {count}{exemplar}\n'
+    yield f"{_series(f'{name}_count', labels)} {sum(value.counts)}\n"
+    yield f"{_series(f'{name}_sum', labels)} {value.total}\n"
+
+
+def _series(name: str, labels: list[str]) -> str:
+    return f"{name}{{{','.join(labels)}}}" if labels else name
+
+
+def _escaped(text: str) -> str:
+    return text.replace("\\", r"\\").replace("\n", r"\n").replace('"', r"\"")

@@ -1,0 +1,47 @@
+"""What a process uses, under the names of Prometheus's client libraries. The figures come from /proc."""
+
+import os
+import resource
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from .exposition import Family, single
+
+_PAGE_BYTES, _TICKS_PER_S = os.sysconf("SC_PAGE_SIZE"), os.sysconf("SC_CLK_TCK")
+
+
+class Usage(NamedTuple):
+    cpu_s: float
+    started_s: float  # after the machine's boot
+    virtual_bytes: int
+    resident_bytes: int
+
+
+def usage_of(pid: int | str = "self") -> Usage | None:
+    """None if the process has ended, or the system has no /proc."""
+    try:
+        stat = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    except OSError:
+        return None
+    user, system, started, virtual, resident = (int(stat[at]) for at in (11, 12, 19, 20, 21))
+    return Usage((user + system) / _TICKS_PER_S, started / _TICKS_PER_S, virtual, resident * _PAGE_BYTES)
+
+
+def process_families() -> Iterator[Family]:
+    if (used := usage_of()) is None:
+        return
+    yield single("process_cpu_seconds_total", "counter", "User and system CPU time.", used.cpu_s)
+    yield single("process_virtual_memory_bytes", "gauge", "Virtual memory.", used.virtual_bytes)
+    yield single("process_resident_memory_bytes", "gauge", "Resident memory.", used.resident_bytes)
+    yield single(
+        "process_max_fds", "gauge", "Limit of open files.", resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    )
+    try:
+        with os.scandir("/proc/self/fd") as files:
+            count = sum(1 for _ in files)
+        yield single("process_open_fds", "gauge", "Open files.", count)
+        booted = int(Path("/proc/stat").read_text().partition("\nbtime ")[2].split()[0])
+    except OSError:  # systemd's ProcSubset hides /proc/stat
+        return
+    yield single("process_start_time_seconds", "gauge", "Start, Unix time.", booted + used.started_s)
