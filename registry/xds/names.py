@@ -1,0 +1,28 @@
+"""The names that the compiler, the ADS server and the bootstrap files share."""
+
+TYPE_PREFIX = "type.googleapis.com/"
+LISTENER = f"{TYPE_PREFIX}envoy.config.listener.v3.Listener"
+ROUTE = f"{TYPE_PREFIX}envoy.config.route.v3.RouteConfiguration"
+CLUSTER = f"{TYPE_PREFIX}envoy.config.cluster.v3.Cluster"
+ENDPOINTS = f"{TYPE_PREFIX}envoy.config.endpoint.v3.ClusterLoadAssignment"
+SECRET = f"{TYPE_PREFIX}envoy.extensions.transport_sockets.tls.v3.Secret"
+
+LEAF_SECRET = "leaf"
+ROOTS_SECRET = "roots"  # of all trust domains, each bound to its own
+CERTIFICATE_PROVIDER = "mesh"
+SERVER_LISTENER_PREFIX = "grpc/server?xds.resource.listening_address="
+SERVER_LISTENER_TEMPLATE = f"{SERVER_LISTENER_PREFIX}%s"
+
+# Consul's names, which dashboards know.
+PUBLIC_LISTENER = "public_listener"
+APP_CLUSTER = "local_app"  # HTTP/1.1 and TCP
+APP_HTTP2_CLUSTER = "local_app_http2"
+APP_CLUSTERS = (APP_CLUSTER, APP_HTTP2_CLUSTER)
+
+ENVOY_RUNTIME = {"re2.max_program_size.error_level": 1 << 20}
+"""Envoy's bootstrap must set this. By default, Envoy refuses all but the shortest regular expressions."""
+
+
+def roots_secret(trust_domain: str) -> str:
+    """The secret with the roots of one trust domain."""
+    return f"{ROOTS_SECRET}/{trust_domain}"
