@@ -18,7 +18,7 @@ from sidecar.policy.balance import RoundRobin, least_request
 from sidecar.proxy.exchange import Exchange
 from sidecar.proxy.tracing import Tracer
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
-from weft.kernel.histogram import BOUNDS_S
+from weft.kernel.histogram import FINE_BOUNDS_S
 
 REQUESTS = 200_000
 REPEATS = 5
@@ -41,7 +41,7 @@ def counting_us() -> float:
         series.active += 1
         series.active -= 1
         series.ended[OUTCOME[200] + 0] += 1
-        series.buckets[bisect_left(BOUNDS_S, 0.0031)] += 1
+        series.fine[bisect_left(FINE_BOUNDS_S, 0.0031)] += 1
         series.sum_s += 0.0031
 
     return _best_us(count)

@@ -6,6 +6,7 @@ Calls do not depend on it: while the registry is away, or does not know the stre
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 
 import structlog
 
@@ -70,6 +71,7 @@ class _Stream:
         self._taps = RemoteTaps(open_tap, self._waiting.put)
         self._tasks = Tasks()
         self._period_s = PERIOD_S
+        self._paced = asyncio.Event()
         self._tasks.spawn(self._measure(LoadMeter(telemetry)), "measurements")
 
     async def close(self) -> None:
@@ -81,16 +83,30 @@ class _Stream:
             yield await self._waiting.get()
 
     async def _measure(self, measure: LoadMeter) -> None:
+        now = asyncio.get_running_loop().time
+        due = now()
         while True:
-            await asyncio.sleep(self._period_s)
+            due = await self._period_after(due)
+            if now() - due > self._period_s:  # the stream or the process stood still
+                due = now()
             gained = measure.take()
             if gained is not None:
                 await self._waiting.put(Observation(measurements=gained))
+
+    async def _period_after(self, start: float) -> float:
+        """Waits for the end of the period, which the server may change meanwhile. Returns that time."""
+        with suppress(TimeoutError):
+            while True:
+                self._paced.clear()
+                async with asyncio.timeout_at(start + self._period_s):
+                    await self._paced.wait()
+        return start + self._period_s
 
     def asked(self, request: ObservationRequest) -> None:
         match request.WhichOneof("kind"):
             case "pace":
                 self._period_s = min(PERIOD_MAX_S, max(PERIOD_MIN_S, request.pace.period_ms / 1000))
+                self._paced.set()
             case "tap":
                 self._taps.begin(request.tap.id, request.tap.query)
             case "end_tap":

@@ -119,7 +119,7 @@ class Exchange(Stream):
         self.request_state = None  # what features beyond sending it on remember of it
         self.observer = None  # who wants to know when it is over
         self.span = None  # its ids in a sampled trace
-        self.reason = ""  # why we answered it ourselves
+        self.reason = ""  # why we, or the called sidecar, answered it
 
 
 def answer(exchange: Exchange, how: LocalReply, message: str = "") -> None:

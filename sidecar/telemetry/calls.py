@@ -27,7 +27,7 @@ HEADERS_SHOWN_MAX = 64
 @dataclass(frozen=True, slots=True)
 class EndedCall:
     """`started_s` is Unix time. `grpc_status` is -1 and `http_status` 0 where there was none; `reason` says
-    why this proxy answered itself, "" where it did not."""
+    why this sidecar or the called one answered, "" where the application did."""
 
     call: CallLabels
     started_s: float

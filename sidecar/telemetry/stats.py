@@ -7,9 +7,10 @@ its plain numbers in line; names, labels and text are made by `prometheus` when 
 
 from collections.abc import Iterator
 from enum import Enum
+from operator import sub
 from typing import NamedTuple
 
-from weft.kernel.histogram import BOUNDS_S
+from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, coarsened
 
 GRPC_STATUS_MAX = 16
 # `Series.ended[OUTCOME[http_status] + grpc_status]`: 18 entries per class of HTTP status (none, 1xx .. 5xx,
@@ -17,7 +18,7 @@ GRPC_STATUS_MAX = 16
 _PER_CLASS = GRPC_STATUS_MAX + 2
 OUTCOME = tuple(min(http_status // 100, 6) * _PER_CLASS + 1 for http_status in range(1000))
 CLASSES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx", "other")
-# Series at most: each is 2 KiB here and some 25 lines of text. What is beyond it is counted as one.
+# Series at most: each is 3 KiB here and some 25 lines of text. What is beyond it is counted as one.
 SERIES_MAX = 4096
 COUNTS_MAX = 4096  # of one `CounterSpec`, for the same reason
 OTHER = "other"
@@ -68,12 +69,25 @@ class Outcome(NamedTuple):
 class Series:
     """Requests with the same labels. Fields are incremented in line by the switch.
 
-    `ended` is indexed as OUTCOME says, `buckets[bisect_left(BOUNDS_S, seconds)]` is the latency histogram.
-    `errors` counts refusals by `LocalReply.reason`, and `injected` the calls that a fault made fail, off
+    `ended` is indexed as OUTCOME says, `fine[bisect_left(FINE_BOUNDS_S, seconds)]` is the latency histogram.
+    `buckets` holds the requests that a worker of an older version timed, by BOUNDS_S.
+    `reasons` counts the ended requests that this sidecar or the called one answered, by `LocalReply.reason`.
+    `errors` counts this sidecar's own refusals, and `injected` the calls that a fault made fail, off
     the fast path.
     """
 
-    __slots__ = ("active", "buckets", "call", "ended", "errors", "injected", "requests", "sum_s")
+    __slots__ = (
+        "active",
+        "buckets",
+        "call",
+        "ended",
+        "errors",
+        "fine",
+        "injected",
+        "reasons",
+        "requests",
+        "sum_s",
+    )
 
     def __init__(self, call: CallLabels) -> None:
         self.call = call
@@ -81,18 +95,46 @@ class Series:
         self.active = 0
         self.ended = [0] * (len(CLASSES) * _PER_CLASS)
         self.buckets = [0] * (len(BOUNDS_S) + 1)
+        self.fine = [0] * FINE_BUCKETS
         self.sum_s = 0.0
+        self.reasons: dict[str, int] = {}
         self.errors: dict[str, int] = {}
         self.injected = 0
 
     def refuse(self, reason: str) -> None:
         self.errors[reason] = self.errors.get(reason, 0) + 1
 
+    def since(self, before: "Series | None") -> "Series":
+        """What the counters have gained since the copy `before`, or since the start."""
+        gain = Series(self.call)
+        before = before or Series(self.call)
+        gain.requests = self.requests - before.requests
+        gain.active = self.active - before.active
+        gain.sum_s = self.sum_s - before.sum_s
+        gain.injected = self.injected - before.injected
+        gain.ended = list(map(sub, self.ended, before.ended))
+        gain.buckets = list(map(sub, self.buckets, before.buckets))
+        gain.fine = list(map(sub, self.fine, before.fine))
+        gain.errors = _gained(self.errors, before.errors)
+        gain.reasons = _gained(self.reasons, before.reasons)
+        return gain
+
+    def copy(self) -> "Series":
+        return self.since(None)
+
+    def histogram(self) -> list[int]:
+        """All ended requests by BOUNDS_S."""
+        return [sum(pair) for pair in zip(self.buckets, coarsened(self.fine), strict=True)]
+
     def outcomes(self) -> Iterator[Outcome]:
         """What `ended` holds, without the zeroes."""
         for index, count in enumerate(self.ended):
             if count:
                 yield Outcome(CLASSES[index // _PER_CLASS], index % _PER_CLASS - 1, count)
+
+
+def _gained(now: dict[str, int], before: dict[str, int]) -> dict[str, int]:
+    return {name: gain for name, count in now.items() if (gain := count - before.get(name, 0))}
 
 
 class ConnectionSeries:

@@ -3,6 +3,7 @@
 Counters are told as differences, so that those of a worker that died stay counted; gauges as they are.
 """
 
+from itertools import zip_longest
 from typing import Any
 
 from ..telemetry.counters import EVENTS
@@ -28,8 +29,11 @@ class DeltaSource:
 
     def _all(self) -> Told:
         told = self._telemetry
+        moved = [it for series in list(told.all_series.values()) if (it := self._series(series))]
         return {
-            "series": [it for series in list(told.all_series.values()) if (it := self._series(series))],
+            "series": [counters for counters, _ in moved],
+            # One for each of "series", whose shape a supervisor of an older version relies on.
+            "details": [details for _, details in moved],
             "connections": [self._connections(it) for it in told.all_connections.values()],
             "pools": [self._pool(it) for it in told.all_pools.values()],
             # Apart from "pools", whose shape a supervisor of an older version relies on.
@@ -47,25 +51,24 @@ class DeltaSource:
         self._now[key] = value
         return int(value - before)
 
-    def _series(self, series: Series) -> list[Any] | None:
-        moved = (series.requests, series.active, series.sum_s, series.injected, sum(series.errors.values()))
+    def _series(self, series: Series) -> tuple[list[Any], list[Any]] | None:
         before = self._before.get(series)
-        if before is not None and before[0] == moved:
+        if before is not None and _totals(before) == _totals(series):
             self._now[series] = before
             return None
-        none = moved, [0] * len(series.ended), [0] * len(series.buckets), dict[str, int]()
-        old, ended, buckets, errors = before or ((0, 0, 0.0, 0, 0), *none[1:])
-        self._now[series] = moved, list(series.ended), list(series.buckets), dict(series.errors)
-        return [
+        self._now[series] = series.copy()
+        gain = series.since(before)
+        counters = [
             [series.call.direction.value, *series.call[1:]],
-            series.requests - old[0],
-            series.active - old[1],
-            series.sum_s - old[2],
-            series.injected - old[3],
-            _moved(series.ended, ended),
-            _moved(series.buckets, buckets),
-            {reason: count - errors.get(reason, 0) for reason, count in series.errors.items()},
+            gain.requests,
+            gain.active,
+            gain.sum_s,
+            gain.injected,
+            _sparse(gain.ended),
+            _sparse(gain.histogram()),
+            gain.errors,
         ]
+        return counters, [_sparse(gain.buckets), _sparse(gain.fine), gain.reasons]
 
     def _connections(self, it: ConnectionSeries) -> list[Any]:
         old = self._before.get(it, (0, 0, {}))
@@ -86,11 +89,14 @@ class DeltaSource:
         ]
 
 
-def _moved(now: list[int], before: list[int]) -> list[list[int]]:
-    """Positions and differences."""
-    return [
-        [at, one - other] for at, (one, other) in enumerate(zip(now, before, strict=True)) if one != other
-    ]
+def _totals(series: Series) -> tuple[float, ...]:
+    """One of them moves whenever the series does."""
+    return series.requests, series.active, series.sum_s, series.injected, sum(series.errors.values())
+
+
+def _sparse(counts: list[int]) -> list[list[int]]:
+    """Positions and counts, without the zeroes."""
+    return [[at, count] for at, count in enumerate(counts) if count]
 
 
 class DeltaMerger:
@@ -103,8 +109,8 @@ class DeltaMerger:
         self._pools: dict[PoolSeries, list[int]] = {}
 
     def add(self, told: Told) -> None:
-        for one in told["series"]:
-            self._add_series(*one)
+        for counters, details in zip_longest(told["series"], told.get("details", ())):
+            self._add_series(details, *counters)
         for direction, peer, opened, closed, refused in told["connections"]:
             found = self._telemetry.connections(Direction(direction), peer)
             found.opened += opened
@@ -132,6 +138,7 @@ class DeltaMerger:
 
     def _add_series(
         self,
+        details: list[Any] | None,
         call: list[str],
         requests: int,
         active: int,
@@ -149,8 +156,13 @@ class DeltaMerger:
         self._active[found] = self._active.get(found, 0) + active
         for at, count in ended:
             found.ended[at] += count
-        for at, count in buckets:
+        fine: list[list[int]]
+        coarse, fine, reasons = details or (buckets, [], errors)  # an older worker sends no details
+        for at, count in coarse:
             found.buckets[at] += count
+        for at, count in fine:
+            found.fine[at] += count
+        _add(found.reasons, reasons)
         _add(found.errors, errors)
 
     def _add_pools(self, told: list[list[Any]]) -> None:

@@ -66,6 +66,8 @@ def test_every_field_of_a_series_is_told_and_told_once() -> None:
         series.active += 1
         series.ended[40] += 7 * round_
         series.buckets[3] += 6 * round_
+        series.fine[40] += 7 * round_
+        series.reasons["denied"] = 8 * round_
         series.sum_s += 0.25 * round_
         series.injected += 5 * round_
         series.refuse("denied")

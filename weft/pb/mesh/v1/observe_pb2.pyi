@@ -84,7 +84,9 @@ Global___ObservationRequest: _TypeAlias = ObservationRequest  # noqa: Y015
 
 @_typing.final
 class Pace(_message.Message):
-    """How often measurements are wanted. The first request of a stream."""
+    """How often measurements are wanted. The first request of a stream. The server
+    sends another when it wants another period.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -233,6 +235,26 @@ class Measurement(_message.Message):
     SIDE_INBOUND: Measurement.Side.ValueType  # 2
     """to the application beside it"""
 
+    @_typing.final
+    class ReasonsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SIDE_FIELD_NUMBER: _builtins.int
     PEER_FIELD_NUMBER: _builtins.int
     ROUTE_FIELD_NUMBER: _builtins.int
@@ -241,6 +263,9 @@ class Measurement(_message.Message):
     LATENCY_FIELD_NUMBER: _builtins.int
     LATENCY_SUM_S_FIELD_NUMBER: _builtins.int
     INJECTED_FIELD_NUMBER: _builtins.int
+    REASONS_FIELD_NUMBER: _builtins.int
+    FINE_LATENCY_FIELD_NUMBER: _builtins.int
+    FINE_FIRST_FIELD_NUMBER: _builtins.int
     side: Global___Measurement.Side.ValueType
     peer: _builtins.str
     """The service called (OUTBOUND), or the one that calls (INBOUND)."""
@@ -251,12 +276,23 @@ class Measurement(_message.Message):
     latency_sum_s: _builtins.float
     injected: _builtins.int
     """of INBOUND: of the ended, those that a fault made fail"""
+    fine_latency: _builtins.bytes
+    """The calls of `latency` by the fine bounds, from bucket `fine_first` on:
+    32 bits each, little-endian. Older sidecars leave it empty.
+    """
+    fine_first: _builtins.int
     @_builtins.property
     def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ended]: ...
     @_builtins.property
     def latency(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """Ended calls by how long they took, as weft/kernel/histogram.py says; zeroes at
         the end are left out.
+        """
+
+    @_builtins.property
+    def reasons(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Of the ended, those that this sidecar or the called one answered, by the
+        reason that a tap shows.
         """
 
     def __init__(
@@ -270,10 +306,13 @@ class Measurement(_message.Message):
         latency: _abc.Iterable[_builtins.int] | None = ...,
         latency_sum_s: _builtins.float = ...,
         injected: _builtins.int = ...,
+        reasons: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        fine_latency: _builtins.bytes = ...,
+        fine_first: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "peer", b"peer", "route", b"route", "side", b"side", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "peer", b"peer", "reasons", b"reasons", "route", b"route", "side", b"side", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

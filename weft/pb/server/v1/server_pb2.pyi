@@ -88,21 +88,37 @@ class ReportRequest(_message.Message):
 
     CALLS_FIELD_NUMBER: _builtins.int
     NAMES_REPORTERS_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
+    INCOMPLETE_FIELD_NUMBER: _builtins.int
+    CONNECTED_FIELD_NUMBER: _builtins.int
     names_reporters: _builtins.bool
     """Whether `reporter` and the target of inbound calls are said where they
     matter. Servers of earlier versions do not know them.
     """
+    left_out: _builtins.int
+    """Calls that the sender could not pass on, since its last report that arrived."""
     @_builtins.property
     def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___CallTally]: ...
+    @_builtins.property
+    def incomplete(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Services whose canary or experiment lacks some of those calls."""
+
+    @_builtins.property
+    def connected(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Services that an experiment watches, and that have a sidecar at the sender."""
+
     def __init__(
         self,
         *,
         calls: _abc.Iterable[Global___CallTally] | None = ...,
         names_reporters: _builtins.bool = ...,
+        left_out: _builtins.int = ...,
+        incomplete: _abc.Iterable[_builtins.str] | None = ...,
+        connected: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "names_reporters", b"names_reporters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "names_reporters", b"names_reporters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -213,6 +229,26 @@ Global___ProxyStatus: _TypeAlias = ProxyStatus  # noqa: Y015
 class CallTally(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ReasonsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     INBOUND_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     DESTINATION_FIELD_NUMBER: _builtins.int
@@ -225,6 +261,10 @@ class CallTally(_message.Message):
     INJECTED_FIELD_NUMBER: _builtins.int
     REPORTER_FIELD_NUMBER: _builtins.int
     UNANSWERED_FIELD_NUMBER: _builtins.int
+    REFUSED_FIELD_NUMBER: _builtins.int
+    REASONS_FIELD_NUMBER: _builtins.int
+    FINE_LATENCY_FIELD_NUMBER: _builtins.int
+    FINE_FIRST_FIELD_NUMBER: _builtins.int
     inbound: _builtins.bool
     """as the called side saw it"""
     source: _builtins.str
@@ -242,9 +282,17 @@ class CallTally(_message.Message):
     """
     unanswered: _builtins.int
     """neither failed nor answered: the caller gave them up before"""
+    refused: _builtins.int
+    """a sidecar refused them, and they do not count as failed"""
+    fine_latency: _builtins.bytes
+    fine_first: _builtins.int
     @_builtins.property
     def latency(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """as in weft.mesh.v1.Measurement"""
+
+    @_builtins.property
+    def reasons(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """These three as in weft.mesh.v1.Measurement."""
 
     def __init__(
         self,
@@ -261,10 +309,14 @@ class CallTally(_message.Message):
         injected: _builtins.int = ...,
         reporter: _builtins.str = ...,
         unanswered: _builtins.int = ...,
+        refused: _builtins.int = ...,
+        reasons: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        fine_latency: _builtins.bytes = ...,
+        fine_first: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["destination", b"destination", "ended", b"ended", "failed", b"failed", "inbound", b"inbound", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "reporter", b"reporter", "route", b"route", "source", b"source", "target", b"target", "unanswered", b"unanswered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["destination", b"destination", "ended", b"ended", "failed", b"failed", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "inbound", b"inbound", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "reasons", b"reasons", "refused", b"refused", "reporter", b"reporter", "route", b"route", "source", b"source", "target", b"target", "unanswered", b"unanswered"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,41 @@
+"""Tells the local reply of the called sidecar from an answer of its application.
+
+Applications often pass on the error of a call that they made. Their sidecar marks such an answer, so that a
+denial counts only on the edge where it happened.
+"""
+
+from ..h2.block import Block, Extra, Literal
+from ..h2.primitives import encode_raw
+from ..policy.local_replies import LOCAL_REPLIES
+from ..telemetry.stats import Direction
+from .exchange import Exchange
+
+RELAYED = b"x-weft-relayed"
+_MARK = Literal(RELAYED, encode_raw(b"1"), never_indexed=False).wire()
+_BY_FIELD = {it.reason.encode(): it.reason for it in LOCAL_REPLIES.values()}
+_BY_MESSAGE = {it.grpc_message.encode(): it.reason for it in LOCAL_REPLIES.values()}
+
+
+def attribute(exchange: Exchange, error: Block, from_sidecar: bool) -> Block:
+    """Notes the reason that a sidecar gives in the head or trailers `error`. Returns the block to send on."""
+    reason = _reason(error)
+    if not reason or _value(error, RELAYED):
+        return error
+    if from_sidecar:
+        exchange.reason = reason
+    elif exchange.plan.series.call.direction is Direction.INBOUND:
+        return Block(error.head, Extra(error.extra.wire + _MARK))
+    return error
+
+
+def _reason(error: Block) -> str:
+    if error.head.grpc_status <= 0:
+        return _BY_FIELD.get(_value(error, b"x-weft-reason"), "")
+    message = _value(error, b"grpc-message")
+    if not message.startswith(b"weft: "):
+        return ""
+    return next((reason for start, reason in _BY_MESSAGE.items() if message.startswith(start)), "")
+
+
+def _value(block: Block, name: bytes) -> bytes:
+    return block.head.value(name) or block.extra.value(name) or b""
