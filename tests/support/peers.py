@@ -17,6 +17,7 @@ DEBIAN_PACKAGES = {
     "h2load": "nghttp2-client",
     "node": "nodejs",
     "npm": "npm",
+    "chromium": "chromium",
     "nghttp": "nghttp2-client",
     "nghttpd": "nghttp2-server",
     "etcd": "etcd-server",
