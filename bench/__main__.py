@@ -8,7 +8,9 @@ from weft.kernel.errors import WeftError
 
 from . import (
     envoy,
+    features,
     gateways,
+    haproxy,
     idle,
     load,
     mirrors,
@@ -20,14 +22,16 @@ from . import (
     report,
     results,
     run,
+    start,
 )
 from .processes import end_on_signals
 from .workloads import WORKLOADS
 
 _REGISTRY, _API, _IDLE, _MIRRORS = "registry", "registry-api", "W5", "mirrors"
-_GATEWAYS = "gateways"
-_PARTS = (*WORKLOADS, _IDLE, _MIRRORS, _GATEWAYS, _REGISTRY, _API)
+_GATEWAYS, _FEATURES, _START = "gateways", "features", "start"
+_PARTS = (*WORKLOADS, _IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _REGISTRY, _API)
 _PART, _SIDE = click.Choice(_PARTS), click.Choice(list(run.PAIRS))
+_FEATURE_PAIRS_PER_ROUND = 3  # of short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
 _MIRROR_PAIRS_PER_S = 42  # of windows: a p99 needs 200,000 requests of each kind, so --rounds 5 --seconds 6
 
@@ -38,14 +42,18 @@ _MIRROR_PAIRS_PER_S = 42  # of windows: a p99 needs 200,000 requests of each kin
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1, 100))
 @click.option("--seconds", default=3.0, show_default=True, type=click.FloatRange(0.05, 600), help="Of a run.")
 def main(only: tuple[str, ...], wanted: tuple[str, ...], rounds: int, seconds: float) -> None:
-    """Sidecars side by side with Envoy, the registry side by side with etcd."""
+    """Sidecars side by side with Envoy and HAProxy, the registry side by side with etcd."""
     end_on_signals()
     workloads = [name for name in WORKLOADS if name in (only or WORKLOADS)]
     try:
         if workloads:
             _sidecar(workloads, wanted or tuple(run.PAIRS), rounds, seconds)
         if _IDLE in (only or [_IDLE]):
-            _idle(wanted or tuple(run.PAIRS), min(rounds, _IDLE_ROUNDS_MAX))
+            _idle(wanted or ("weft", "envoy"), min(rounds, _IDLE_ROUNDS_MAX))
+        if _FEATURES in (only or [_FEATURES]) and not wanted:
+            _features(rounds * _FEATURE_PAIRS_PER_ROUND)
+        if _START in (only or [_START]) and not wanted:
+            _start(rounds)
         if _MIRRORS in (only or [_MIRRORS]) and not wanted:
             _mirrors(int(rounds * seconds * _MIRROR_PAIRS_PER_S))
         if _GATEWAYS in (only or [_GATEWAYS]) and not wanted:
@@ -73,21 +81,26 @@ def _idle(wanted: tuple[str, ...], rounds: int) -> None:
     if "ratio" not in found:
         return
     about = results.about(_command(), "bench.idle_callers", rounds, envoy.version())
-    kept = results.merge(results.load(), {"idle": {_IDLE: found}})
-    kept["about"] = results.merge(kept.get("about", {}), {"idle": {_IDLE: about}})
-    results.save(kept)
-    report.update_page("idle", idle.markdown(found, report.measured(about)))
-    click.echo(f"recorded in {results.LATEST} and {report.PAGE}")
+    _publish("idle", {_IDLE: found}, {_IDLE: about}, idle.markdown(found, report.measured(about)))
+
+
+def _features(rounds: int) -> None:
+    found = features.measure(rounds, click.echo)
+    about = results.about(_command(), load.generator_name(WORKLOADS["W1"]), rounds, "")
+    _publish(_FEATURES, found, about, f"{features.markdown(found)}\n\n{report.measured(about)}")
+
+
+def _start(rounds: int) -> None:
+    found = start.measure(rounds)
+    click.echo(table := start.markdown(found))
+    about = results.about(_command(), "", rounds, "")
+    _publish(_START, found, about, f"{table}\n\n{report.measured(about)}")
 
 
 def _mirrors(pairs: int) -> None:
     found = mirrors.measure(max(1, pairs), click.echo)
-    about = results.about(_command(), "bench.open_loop", pairs, envoy.version())
-    kept = results.merge(results.load(), {"mirrors": found})
-    kept["about"] = results.merge(kept.get("about", {}), {"mirrors": about})
-    results.save(kept)
-    report.update_page("mirrors", mirrors.markdown(found, report.measured(about)))
-    click.echo(f"recorded in {results.LATEST} and {report.PAGE}")
+    about = results.about(_command(), "bench.open_loop", pairs, "")
+    _publish(_MIRRORS, found, about, mirrors.markdown(found, report.measured(about)))
 
 
 def _gateways(rounds: int, seconds: float) -> None:
@@ -95,11 +108,7 @@ def _gateways(rounds: int, seconds: float) -> None:
     found = gateways.measure(rounds, seconds, click.echo)
     table = gateways.markdown(found, report.measured(about))
     click.echo(table)
-    kept = results.merge(results.load(), {_GATEWAYS: found})
-    kept["about"] = results.merge(kept.get("about", {}), {_GATEWAYS: about})
-    results.save(kept)
-    report.update_page(_GATEWAYS, table)
-    click.echo(f"recorded in {results.LATEST} and {report.PAGE}")
+    _publish(_GATEWAYS, found, about, table)
 
 
 def _registry(rounds: int, seconds: float) -> None:
@@ -107,23 +116,29 @@ def _registry(rounds: int, seconds: float) -> None:
     found = {**registry.consensus(rounds, seconds, click.echo), "scale": registry.scale(click.echo)}
     registry_report.print_tables(found)
     about = results.about(_command(), "bench.registry_load", rounds, version)
-    about["etcd"] = about.pop("envoy")
-    kept = results.merge(results.load(), {_REGISTRY: found})
-    kept["about"] = results.merge(kept.get("about", {}), {_REGISTRY: about})
-    results.save(kept)
-    report.update_page(_REGISTRY, registry_report.markdown(found, about))
-    click.echo(f"recorded in {results.LATEST} and {report.PAGE}")
+    about["etcd"] = about.pop("peers")
+    _publish(_REGISTRY, found, about, registry_report.markdown(found, about))
 
 
 def _api(rounds: int, seconds: float) -> None:
     found = registry_api.measure(rounds, seconds, click.echo)
     registry_api_report.print_tables(found)
     about = results.about(_command(), "bench.registry_clients", rounds, "")
-    kept = results.merge(results.load(), {_API: found})
-    kept["about"] = results.merge(kept.get("about", {}), {_API: about})
+    _publish(_API, found, about, registry_api_report.markdown(found, about))
+
+
+def _publish(part: str, found: results.Json, about: results.Json, text: str) -> None:
+    _save(part, found, about)
+    report.update_page(part, text)
+
+
+def _save(part: str, found: results.Json, about: results.Json) -> results.Json:
+    """Returns all results, with those of earlier runs."""
+    kept = results.merge(results.load(), {part: found})
+    kept["about"] = results.merge(kept.get("about", {}), {part: about})
     results.save(kept)
-    report.update_page(_API, registry_api_report.markdown(found, about))
     click.echo(f"recorded in {results.LATEST} and {report.PAGE}")
+    return kept
 
 
 def _command() -> str:
@@ -131,16 +146,14 @@ def _command() -> str:
 
 
 def _record(found: dict[str, results.Json], rounds: int) -> None:
-    version = envoy.version()
+    version = f"{envoy.version()}, {haproxy.version()}"
     about = {
         name: results.about(_command(), load.generator_name(WORKLOADS[name]), rounds, version)
         for name in found
     }
-    kept = results.merge(results.load(), {"sidecar": found})
-    kept["about"] = results.merge(kept.get("about", {}), {"sidecar": about})
-    results.save(kept)
+    kept = _save("sidecar", found, about)
     report.update_page("sidecar", report.markdown(kept["sidecar"], kept["about"]["sidecar"]))
-    click.echo(f"recorded in {results.LATEST} and {report.PAGE}")
+    report.update_page("headline", report.headline(kept["sidecar"]), report.README)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 from . import frames
@@ -25,7 +26,14 @@ def version() -> str:
     return subprocess.run(["h2load", "--version"], capture_output=True, text=True, check=True).stdout.strip()
 
 
-def run(workload: Workload, port: int, requests: int, directory: Path, timeout_s: float) -> Load:
+def run(
+    workload: Workload,
+    port: int,
+    requests: int,
+    directory: Path,
+    timeout_s: float,
+    headers: Sequence[str] = (),
+) -> Load:
     """One run. Raises LoadFailed unless every request got a 200."""
     body, log = directory / "request.bin", directory / "h2load.tsv"
     message = b"q" * workload.message_bytes
@@ -36,6 +44,7 @@ def run(workload: Workload, port: int, requests: int, directory: Path, timeout_s
         *("-n", str(requests), "-c", str(workload.connections), "-m", str(workload.streams)),
         *("-d", str(body), "--log-file", str(log)),
         *(_HTTP1 if workload.http1 else _GRPC),
+        *(f"--header={it}" for it in headers),
         f"http://127.0.0.1:{port}{path(workload.http1)}",
     ]
     try:

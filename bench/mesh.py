@@ -5,7 +5,8 @@ import os
 import sys
 import urllib.error
 import urllib.request
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from copy import deepcopy
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,7 @@ from .pki import Leaf
 from .processes import Child, free_port, listening
 from .workloads import path
 
-_CALLER, _CALLEE, _SHADOW = "bench-caller", "bench-callee", "bench-shadow"
+CALLER, CALLEE, _SHADOW = "bench-caller", "bench-callee", "bench-shadow"
 # As `bench.envoy_config` has it: retries within a budget, instances ejected by rows and shares of failures.
 # Requests join their traces and none is sampled, so nobody has to listen there.
 _RETRIES: dict[str, Any] = {
@@ -26,14 +27,14 @@ _RETRIES: dict[str, Any] = {
 }
 _ROUTER: dict[str, Any] = {
     "Kind": "service-router",
-    "Name": _CALLEE,
+    "Name": CALLEE,
     "Routes": [{"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": _RETRIES}],
 }
 _ENTRIES: tuple[dict[str, Any], ...] = (
     {"Kind": "proxy-defaults", "Name": "global", "Tracing": {"OTLPEndpoint": "grpc://127.0.0.1:1"}},
     {
         "Kind": "service-defaults",
-        "Name": _CALLER,
+        "Name": CALLER,
         "UpstreamConfig": {
             "Defaults": {"PassiveHealthCheck": {"Interval": "1s", "MaxFailures": 5, "FailurePercent": 85}}
         },
@@ -49,12 +50,43 @@ def start(stack: ExitStack, directory: Path, backend_port: int, http1: bool = Fa
     return _pair(stack, directory, _registry(stack, directory), backend_port, http1)
 
 
-def _pair(stack: ExitStack, directory: Path, http: str, backend_port: int, http1: bool) -> Pair:
+def start_with(
+    stack: ExitStack, directory: Path, backend_port: int, entries: Sequence[dict[str, Any]]
+) -> tuple[Pair, str]:
+    """As `start`, with these config entries instead of the usual ones; also the HTTP address."""
+    http = _registry(stack, directory)
+    return _pair(stack, directory, http, backend_port, False, entries), http
+
+
+@contextmanager
+def configured(http: str, pair: Pair, entries: Sequence[dict[str, Any]]) -> Iterator[None]:
+    """While both sidecars obey these entries too."""
+
+    def is_applied() -> bool:
+        proxies = json.loads(_ask(urllib.request.Request(f"{http}/v1/mesh/proxies")))["Proxies"]
+        return all(it["Index"] == it["SentIndex"] and not it["Refused"] for it in proxies)
+
+    for entry in entries:
+        _put(f"{http}/v1/config", entry)
+    pair.first.wait_until(is_applied, "it had its configuration")
+    yield
+    for entry in reversed(entries):
+        _ask(urllib.request.Request(f"{http}/v1/config/{entry['Kind']}/{entry['Name']}", method="DELETE"))
+
+
+def _pair(
+    stack: ExitStack,
+    directory: Path,
+    http: str,
+    backend_port: int,
+    http1: bool,
+    entries: Sequence[dict[str, Any]] = (),
+) -> Pair:
     port, peer_port = free_port(), free_port()
-    callee = _register(http, directory, _service(_CALLEE, backend_port, peer_port, []))
-    upstream = {"DestinationName": _CALLEE, "LocalBindAddress": "127.0.0.1", "LocalBindPort": port}
-    caller = _register(http, directory, _service(_CALLER, free_port(), free_port(), [upstream]))
-    for entry in (_protocol(_CALLEE, http1), *_ENTRIES, _intention(_CALLEE, http1)):
+    callee = _register(http, directory, _service(CALLEE, backend_port, peer_port, []))
+    upstream = {"DestinationName": CALLEE, "LocalBindAddress": "127.0.0.1", "LocalBindPort": port}
+    caller = _register(http, directory, _service(CALLER, free_port(), free_port(), [upstream]))
+    for entry in (_protocol(CALLEE, http1), *(entries or (*_ENTRIES, intention(CALLEE, http1)))):
         _put(f"{http}/v1/config", entry)
     second = _sidecar(stack, directory, "weft-second", callee)
     first = _sidecar(stack, directory, "weft-first", caller)
@@ -72,7 +104,7 @@ def start_with_shadow(stack: ExitStack, directory: Path, backend_port: int, shad
     mirrors = [{"Service": _SHADOW, "Percent": 100}]
     router = deepcopy(_ROUTER)
     router["Routes"].insert(0, {"Match": match, "Destination": _RETRIES | {"Mirrors": mirrors}})
-    for entry in (_protocol(_SHADOW, False), _intention(_SHADOW, False), router):
+    for entry in (_protocol(_SHADOW, False), intention(_SHADOW, False), router):
         _put(f"{http}/v1/config", entry)
     third = _sidecar(stack, directory, "weft-shadow", shadow)
     third.wait_until(listening(peer_port), "it listened")
@@ -91,13 +123,13 @@ def start_peered(stack: ExitStack, directory: Path, backend_port: int, mode: str
     token = json.loads(_put(f"{west}/v1/peering/token", {"PeerName": "east"}, "POST"))["PeeringToken"]
     _put(f"{east}/v1/peering/establish", {"PeerName": "west", "PeeringToken": token}, "POST")
     port, peer_port = free_port(), free_port()
-    callee = _register(west, directory, _service(_CALLEE, backend_port, peer_port, []))
-    upstream = {"DestinationName": _CALLEE, "DestinationPeer": "west", "LocalBindPort": port}
-    caller = _register(east, directory, _service(_CALLER, free_port(), free_port(), [upstream]))
-    intention = _intention(_CALLEE, False)
-    intention["Sources"][0]["Peer"] = "east"
-    export = {"Kind": "exported-services", "Services": [{"Name": _CALLEE, "Consumers": [{"Peer": "east"}]}]}
-    for entry in (_protocol(_CALLEE, False), *_ENTRIES, intention, export):
+    callee = _register(west, directory, _service(CALLEE, backend_port, peer_port, []))
+    upstream = {"DestinationName": CALLEE, "DestinationPeer": "west", "LocalBindPort": port}
+    caller = _register(east, directory, _service(CALLER, free_port(), free_port(), [upstream]))
+    allowed = intention(CALLEE, False)
+    allowed["Sources"][0]["Peer"] = "east"
+    export = {"Kind": "exported-services", "Services": [{"Name": CALLEE, "Consumers": [{"Peer": "east"}]}]}
+    for entry in (_protocol(CALLEE, False), *_ENTRIES, allowed, export):
         _put(f"{west}/v1/config", entry)
     for entry in (_ENTRIES[0] | {"MeshGateway": {"Mode": mode}}, _ENTRIES[1]):
         _put(f"{east}/v1/config", entry)
@@ -138,10 +170,10 @@ def _protocol(service: str, http1: bool) -> dict[str, Any]:
     return {"Kind": "service-defaults", "Name": service, "Protocol": "http" if http1 else "grpc"}
 
 
-def _intention(service: str, http1: bool) -> dict[str, Any]:
+def intention(service: str, http1: bool) -> dict[str, Any]:
     """Of the caller, only what it really asks."""
     permission = {"Action": "allow", "HTTP": {"PathExact": path(http1), "Methods": ["POST"]}}
-    source = {"Name": _CALLER, "Permissions": [permission]}
+    source = {"Name": CALLER, "Permissions": [permission]}
     return {"Kind": "service-intentions", "Name": service, "Sources": [source]}
 
 
@@ -160,7 +192,7 @@ def _register(http: str, directory: Path, service: dict[str, Any]) -> Path:
 
 def _leaf(http: str, directory: Path) -> Leaf:
     """A certificate of the caller as its agent hands it out."""
-    issued = json.loads(_ask(urllib.request.Request(f"{http}/v1/agent/connect/ca/leaf/{_CALLER}")))
+    issued = json.loads(_ask(urllib.request.Request(f"{http}/v1/agent/connect/ca/leaf/{CALLER}")))
     leaf = Leaf(directory / "caller.pem", directory / "caller.key")
     for file, pem in ((leaf.chain, issued["CertPEM"]), (leaf.key, issued["PrivateKeyPEM"])):
         file.touch(mode=0o600)

@@ -1,4 +1,4 @@
-"""A CA for the Envoy pair: the same kind of keys and X.509-SVIDs that Weft's CA issues (ECDSA P-256)."""
+"""A CA for the peers' pairs: the same kind of keys and X.509-SVIDs that Weft's CA issues (ECDSA P-256)."""
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -7,7 +7,7 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 _LIFE = timedelta(days=1)
 _BACKDATED = timedelta(minutes=1)
@@ -28,10 +28,12 @@ class Authority:
         self._directory = directory
         self._trust_domain = trust_domain
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = x509.Name([])
+        # OpenSSL takes a leaf for self-signed if its subject equals its issuer, also if both are empty.
+        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, trust_domain)])
         usage = _usage(signs_certificates=True)
         root = (
             self._builder(f"spiffe://{trust_domain}", self._key.public_key())
+            .subject_name(self._name)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(usage, critical=True)
             .sign(self._key, hashes.SHA256())
@@ -45,6 +47,7 @@ class Authority:
         both = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
         leaf = (
             self._builder(uri, key.public_key())
+            .subject_name(x509.Name([]))
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
             .add_extension(_usage(signs_certificates=False), critical=True)
             .add_extension(both, critical=False)
@@ -60,7 +63,6 @@ class Authority:
         now = datetime.now(UTC)
         return (
             x509.CertificateBuilder()
-            .subject_name(self._name)
             .issuer_name(self._name)
             .public_key(public_key)
             .serial_number(x509.random_serial_number())

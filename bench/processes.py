@@ -1,11 +1,13 @@
 """Child processes of the benchmark: started, waited for, and ended by pid whatever happens."""
 
 import json
+import os
 import signal
 import socket
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -16,13 +18,23 @@ from .errors import NotReady
 
 _POLL_S = 0.02
 _END_GRACE_S = 10.0
+_HELD_MAX = 64  # more ports than one setup chooses before it listens
+_held: deque[int] = deque()
 
 
 def free_port() -> int:
-    """A TCP port of 127.0.0.1 that was free a moment ago."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+    """A TCP port of 127.0.0.1 that the kernel gives to nobody else.
+
+    A socket holds it without listening. A server can still bind it, because both set SO_REUSEADDR.
+    """
+    with socket.socket() as holder:
+        holder.bind(("127.0.0.1", 0))
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        port = int(holder.getsockname()[1])
+        _held.append(holder.detach())
+    if len(_held) > _HELD_MAX:
+        os.close(_held.popleft())
+    return port
 
 
 class Child:

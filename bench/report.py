@@ -1,6 +1,6 @@
 """Figures for people: a table on the terminal, and the generated part of docs/reference/benchmarks.md."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,70 +13,88 @@ from .workloads import WORKLOADS
 Json = dict[str, Any]
 
 PAGE = Path(__file__).parent.parent / "docs" / "reference" / "benchmarks.md"
-_COLUMNS = ("", "side", "CPU µs/request", "by hop", "p50 ms", "p99 ms", "requests/s", "RSS MB", "others' CPU")
-_WIDTH = 130  # of the table, also where the output is not a terminal
-_SIDES = {"weft": "Weft pair", "envoy": "Envoy pair", "direct": "no proxy"}
+README = PAGE.parents[2] / "README.md"
+SIDES = {
+    "weft": "Weft",
+    "envoy": "Envoy",
+    "haproxy": "HAProxy",
+    "haproxy-tuned": "HAProxy, tuned",
+    "direct": "no proxy",
+}
+_COLUMNS = (
+    *("", "side", "CPU µs/request", "Weft's CPU to it (rounds)", "p50 ms", "p99 ms (rounds)"),
+    *("requests/s", "RSS MB", "others' CPU"),
+)
+_WIDTH = 160  # of the table, also where the output is not a terminal
 
 
 def rows(parts: Mapping[str, Json]) -> Iterator[tuple[str, ...]]:
-    """One row per workload and side, and one with the ratios Weft/Envoy."""
-    for name, found in parts.items():
+    """One row per workload and side."""
+    for name, found in sorted(parts.items()):
         title = f"{name} {WORKLOADS[name].shape}"
-        for side in (side for side in _SIDES if side in found):
-            yield title, _SIDES[side], *_figures(found[side])
+        for side in (side for side in SIDES if side in found):
+            yield title, SIDES[side], *_figures(found[side])
             title = ""
-        if "ratio" in found:
-            yield "", "Weft/Envoy", *_ratios(found["ratio"])
 
 
 def _figures(side: Json) -> Iterator[str]:
-    hops = side.get("hops", [])
-    yield f"{side['cpu_us_per_request']:.1f}" if hops else ""
+    hops, ratio = side.get("hops", []), side.get("ratio")
     yield " + ".join(f"{hop['cpu_us_per_request']:.1f}" for hop in hops)
+    yield f"{ratio['cpu_us_per_request']:.2f}× {_spread(ratio['cpu_per_round'])}" if ratio else ""
     yield f"{side['p50_ms']:.2f}"
-    yield f"{side['p99_ms']:.2f}"
+    yield f"{side['p99_ms']:.2f} {_spread(side['p99_ms_per_round'])}"
     yield f"{side['rps']:,}"
     yield " + ".join(f"{hop['rss_mb']:.0f}" for hop in hops)
-    yield f"{side['others_cpu_share']:.0%}" if "others_cpu_share" in side else ""
+    yield f"{side['others_cpu_share']:.0%}"
 
 
-def _ratios(ratio: Json) -> Iterator[str]:
-    per_round = ratio["cpu_per_round"]
-    yield f"{ratio['cpu_us_per_request']:.2f}×"
-    yield f"rounds {min(per_round):.2f}–{max(per_round):.2f}"
-    for key in ("p50_ms", "p99_ms", "rps", "rss_mb"):
-        yield f"{ratio[key]:.2f}×"
-    yield ""
+def _spread(values: list[float]) -> str:
+    return f"({min(values):.2f}–{max(values):.2f})"
 
 
 def print_table(parts: Mapping[str, Json]) -> None:
-    table = Table(title="Pair of proxies with mTLS between, 100-byte messages, median of rounds")
+    shown = Table(title="Pair of proxies with mTLS between, median of rounds")
     for column in _COLUMNS:
-        table.add_column(column, no_wrap=True)
+        shown.add_column(column, no_wrap=True)
     for row in rows(parts):
-        table.add_row(*row, end_section=row[1] == "Weft/Envoy")
-    Console(width=_WIDTH).print(table)
+        shown.add_row(*row, end_section=row[1] == SIDES["direct"])
+    Console(width=_WIDTH).print(shown)
+
+
+def table(columns: Sequence[str], cells: Iterable[Sequence[str]]) -> str:
+    """In Markdown."""
+    head, *body = ("| " + " | ".join(row) + " |" for row in (columns, *cells))
+    return "\n".join([head, "|---" * len(columns) + "|", *body])
+
+
+def headline(parts: Mapping[str, Json]) -> str:
+    """For the README: Weft's CPU per request to each peer's."""
+    peers = [side for side in SIDES if side not in ("weft", "direct")]
+    cells = [
+        (WORKLOADS[name].shape, *(f"{found[it]['ratio']['cpu_us_per_request']:.2f}×" for it in peers))
+        for name, found in sorted(parts.items())
+    ]
+    return table(("Connections × calls", *(SIDES[it] for it in peers)), cells)
 
 
 def markdown(parts: Mapping[str, Json], about: Mapping[str, Json]) -> str:
     """The table, then one line per distinct way of measuring."""
-    lines = ["| " + " | ".join(_COLUMNS) + " |", "|---" * len(_COLUMNS) + "|"]
-    lines += ["| " + " | ".join(row) + " |" for row in rows(parts)]
-    lines.append("")
     by_run: dict[str, list[str]] = {}
-    for name in parts:
+    for name in sorted(parts):
         by_run.setdefault(measured(about.get(name, {})), []).append(name)
-    lines += [f"{', '.join(names)}: {how}" for how, names in by_run.items()]
-    return "\n".join(lines)
+    runs = [f"{', '.join(names)}: {how}" for how, names in by_run.items()]
+    return "\n".join([table(_COLUMNS, rows(parts)), "", *runs])
 
 
 def measured(about: Json) -> str:
     """Where and how, as a line."""
     if not about:
         return "measured by an older harness.\n"
+    programs = ", ".join(filter(None, (f"CPython {about['python']}", about["peers"])))
+    load = f"load from {about['load']}; " if about["load"] else ""
     return (
         f"{about['cpu']}, {about['cores']} cores, Linux {about['kernel']}; "
-        f"CPython {about['python']}, {about['envoy']}; load from {about['load']}; "
+        f"{programs}; {load}"
         f"{about['rounds']} rounds; `{about['command']}`.\n"
     )
 

@@ -29,6 +29,7 @@ def figures(samples: list[Sample]) -> Json:
     seen: Json = {
         "p50_ms": _rounded(median(s.load.p50_ms for s in samples)),
         "p99_ms": _rounded(median(s.load.p99_ms for s in samples)),
+        "p99_ms_per_round": [_rounded(s.load.p99_ms) for s in samples],
         "rps": round(median(s.load.rps for s in samples)),
         "others_cpu_share": _rounded(median(s.others for s in samples)),
     }
@@ -50,21 +51,17 @@ def figures(samples: list[Sample]) -> Json:
 
 
 def compared(samples: Mapping[str, list[Sample]]) -> Json:
-    """The figures of each side, and the ratios weft/envoy where both were measured."""
+    """The figures of each side. A peer's figures include the `ratio` of Weft's to its own."""
     found = {name: figures(rounds) for name, rounds in samples.items()}
-    if "weft" in found and "envoy" in found:
-        weft, envoy = found["weft"], found["envoy"]
-        by_round = [
-            w.cpu_us_per_request / e.cpu_us_per_request
-            for w, e in zip(samples["weft"], samples["envoy"], strict=True)
-        ]
-        found["ratio"] = {key: _rounded(weft[key] / envoy[key]) for key in _RATIOS} | {
-            "cpu_per_round": [_rounded(ratio) for ratio in by_round]
-        }
+    for peer in found.keys() - {"weft", "direct"} if "weft" in found else ():
+        pairs = zip(samples["weft"], samples[peer], strict=True)
+        by_round = [_rounded(ours.cpu_us_per_request / theirs.cpu_us_per_request) for ours, theirs in pairs]
+        ratios = {key: _rounded(found["weft"][key] / found[peer][key]) for key in _RATIOS}
+        found[peer]["ratio"] = ratios | {"cpu_per_round": by_round}
     return found
 
 
-def about(command: str, generator: str, rounds: int, envoy: str) -> Json:
+def about(command: str, generator: str, rounds: int, peers: str) -> Json:
     """When, where and how a workload was measured."""
     return {
         "date": datetime.now(UTC).strftime("%Y-%m-%d %H:%M UTC"),
@@ -72,7 +69,7 @@ def about(command: str, generator: str, rounds: int, envoy: str) -> Json:
         "cores": os.cpu_count(),
         "kernel": platform.release(),
         "python": platform.python_version(),
-        "envoy": envoy,
+        "peers": peers,
         "load": generator,
         "rounds": rounds,
         "command": command,

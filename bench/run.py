@@ -3,15 +3,21 @@
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
-from . import envoy, mesh, results
+from . import envoy, haproxy, mesh, results
 from .measure import Bench, Sample, Side
 from .pair import Start
 from .processes import start_backend
 from .workloads import WORKLOADS
 
-PAIRS: dict[str, Start] = {"weft": mesh.start, "envoy": envoy.start}
+PAIRS: dict[str, Start] = {
+    "weft": mesh.start,
+    "envoy": envoy.start,
+    "haproxy": haproxy.start,
+    "haproxy-tuned": partial(haproxy.start, reuse="always"),
+}
 
 
 def compare(

@@ -3,7 +3,7 @@
     one    a caller -> plaintext -> the inbound half of an engine -> plaintext -> the backend
     pair   a caller -> engine -> mTLS -> engine -> the backend; both hops are shown
 
-The figures of record come from `python -m bench`, side by side with Envoy; this is the tool for working on
+The figures of record come from `python -m bench`, beside other proxies; this is the tool for working on
 `sidecar/h2` and `sidecar/proxy`: it needs a few seconds. `--profile` prints where an engine spends its time.
 """
 
@@ -46,7 +46,12 @@ def main() -> None:
     parser.add_argument("--requests", type=int, default=60_000)
     parser.add_argument("--profile", action="store_true")
     parser.add_argument(
-        "--routes", choices=list(ROUTES), default="plain", help="what the first hop's route asks"
+        "--routes",
+        choices=[*ROUTES, "all"],
+        nargs="?",
+        const="all",
+        default="plain",
+        help="what the first hop's route asks; without a value, a table of each feature's price",
     )
     parser.add_argument("--only", default="", help="a regular expression on the lines' names")
     parser.add_argument("--loop", choices=("uvloop", "asyncio"), default="uvloop")
@@ -54,6 +59,11 @@ def main() -> None:
     options = parser.parse_args()
     if options.engine:
         _engine_process(json.loads(options.engine), options.profile, options.loop)
+        return
+    if options.routes == "all":
+        from . import features
+
+        print(features.markdown(features.measure(9, lambda line: print(line, file=sys.stderr))))
         return
     with tempfile.TemporaryDirectory() as directory:
         _run_all(options, Path(directory))

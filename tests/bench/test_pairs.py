@@ -1,4 +1,4 @@
-"""Both pairs of the comparison have the same switched on, seen from outside."""
+"""What the pairs of the comparison have switched on, seen from outside."""
 
 import http.client
 import threading
@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from bench import run
+from bench import features, haproxy, run, start
+from bench.pki import Authority
 from bench.processes import listening
 from bench.workloads import HTTP1_PATH
 
@@ -56,7 +57,7 @@ def call(port: int, method: str, path: str, **headers: str) -> int:
         connection.close()
 
 
-@pytest.mark.parametrize("side", list(run.PAIRS))
+@pytest.mark.parametrize("side", ["weft", "envoy"])
 def test_a_pair_asks_permission_and_joins_traces_that_nobody_samples(side: str, tmp_path: Path) -> None:
     if side == "envoy":
         pytest.importorskip("envoy", reason="needs the bench extra")
@@ -71,3 +72,30 @@ def test_a_pair_asks_permission_and_joins_traces_that_nobody_samples(side: str, 
     begun, came = (context for _, _, context in asked[-2:])
     assert begun.startswith("00-") and begun.endswith("-00") and len(begun) == len(CONTEXT)
     assert came[:36] == CONTEXT[:36] and came.endswith("-00")
+
+
+@pytest.mark.peer("haproxy")
+@pytest.mark.parametrize("stranger", ["", "caller", "callee"])
+def test_haproxy_has_its_rule_and_verifies_both_certificates(stranger, tmp_path, monkeypatch) -> None:
+    (tmp_path / "other").mkdir()
+    other, issue = Authority(tmp_path / "other", "other"), Authority.issue
+    monkeypatch.setattr(Authority, "issue", lambda own, name: issue(other if name == stranger else own, name))
+    with ExitStack() as stack, application() as (app_port, asked):
+        pair = haproxy.start(stack, tmp_path, app_port, True)
+        if stranger:
+            assert call(pair.port, "POST", HTTP1_PATH) >= 500
+            assert not asked
+        else:
+            requests = ("POST", HTTP1_PATH), ("GET", HTTP1_PATH), ("POST", "/admin")
+            assert [call(pair.port, *it) for it in requests] == [200, 403, 403]
+
+
+@pytest.mark.peer("h2load")
+def test_every_priced_feature_is_accepted_and_carries_the_load() -> None:
+    found = features.measure(1, print, requests=200)
+    assert list(found) == list(features.features())
+    assert "| mirror of every request | " in features.markdown(found)
+
+
+def test_each_start_is_measured() -> None:
+    assert [cpu_s > 0 for cpu_s in start.measure(1).values()] == [True] * 3

@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 import sys
 import time
@@ -12,6 +13,7 @@ import pytest
 from bench import bystanders, procfs, report, results
 from bench.errors import BenchError
 from bench.measure import Hop, Sample
+from bench.processes import free_port, listening
 from bench.workloads import Load, percentile
 
 
@@ -36,17 +38,34 @@ def test_a_pair_counts_as_the_sum_of_both() -> None:
 
 
 def test_a_side_without_proxies_has_no_cpu() -> None:
-    assert set(results.figures(samples(0.0, hops=0))) == {"p50_ms", "p99_ms", "rps", "others_cpu_share"}
+    assert set(results.figures(samples(0.0, hops=0))) == {
+        "p50_ms",
+        "p99_ms",
+        "p99_ms_per_round",
+        "rps",
+        "others_cpu_share",
+    }
 
 
-def test_ratios_are_weft_over_envoy() -> None:
-    found = results.compared({"weft": samples(10.0, 12.0), "envoy": samples(40.0, 40.0)})
-    assert found["ratio"]["cpu_us_per_request"] == pytest.approx(0.275)
-    assert found["ratio"]["cpu_per_round"] == [0.25, 0.3]
+def test_ratios_are_weft_over_each_peer() -> None:
+    sides = {"weft": samples(10.0, 12.0), "envoy": samples(40.0, 40.0), "haproxy": samples(22.0, 22.0)}
+    found = results.compared(sides | {"haproxy-tuned": samples(10.0, 10.0)})
+    assert found["envoy"]["ratio"]["cpu_us_per_request"] == pytest.approx(0.275)
+    assert found["envoy"]["ratio"]["cpu_per_round"] == [0.25, 0.3]
+    assert report.headline({"W1": found}).endswith("| 10×10 | 0.28× | 0.50× | 1.10× |")
 
 
 def test_one_side_has_no_ratio() -> None:
-    assert "ratio" not in results.compared({"envoy": samples(40.0)})
+    assert "ratio" not in results.compared({"envoy": samples(40.0)})["envoy"]
+
+
+def test_a_chosen_port_is_held_for_its_server() -> None:
+    port = free_port()
+    with socket.socket() as other, pytest.raises(OSError, match="in use"):
+        other.bind(("127.0.0.1", port))
+    assert not listening(port)()
+    with socket.create_server(("127.0.0.1", port)):
+        assert listening(port)()
 
 
 def test_a_run_replaces_only_what_it_measured(tmp_path: Path) -> None:
@@ -88,10 +107,9 @@ def test_a_page_without_marks_is_refused(tmp_path: Path) -> None:
 def test_the_table_has_a_row_per_side_and_the_ratios() -> None:
     found = results.compared({"weft": samples(10.0), "envoy": samples(40.0), "direct": samples(0.0, hops=0)})
     text = report.markdown({"W1": found}, {})
-    assert "| W1 10×10 | Weft pair | 10.0 | 5.0 + 5.0 | 2.00 | 4.00 | 2,000 | 50 + 50 | 0% |" in text
-    assert "| Envoy pair | 40.0 |" in text
+    assert "| W1 10×10 | Weft | 5.0 + 5.0 |  | 2.00 | 4.00 (4.00–4.00) | 2,000 | 50 + 50 | 0% |" in text
+    assert "| Envoy | 20.0 + 20.0 | 0.25× (0.25–0.25) |" in text
     assert "| no proxy |  |  | 2.00 |" in text
-    assert "| Weft/Envoy | 0.25× | rounds 0.25–0.25 |" in text
 
 
 def test_rss_is_in_megabytes_of_a_million_bytes() -> None:

@@ -23,7 +23,7 @@ def test_weft_and_envoy_side_by_side() -> None:
             figures = found[name][side]
             assert {"cpu_us_per_request", "p50_ms", "p99_ms", "rps", "rss_mb"} <= set(figures)
             assert all(hop["cpu_us_per_request"] > 0 and hop["rss_mb"] > 1 for hop in figures["hops"])
-        assert found[name]["ratio"]["cpu_us_per_request"] > 0
+        assert found[name]["envoy"]["ratio"]["cpu_us_per_request"] > 0
     assert children() == before
 
 

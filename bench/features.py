@@ -1,0 +1,140 @@
+"""The price of each feature: what it adds to the CPU time of a request through two real sidecars.
+
+The same processes run with and without the feature in turns, and config entries switch it.
+"""
+
+import base64
+import json
+import tempfile
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from statistics import median
+from typing import Any, NamedTuple
+
+import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
+from jwt.algorithms import ECAlgorithm
+
+from . import h2load, mesh, procfs, report
+from .errors import LoadFailed, PeerMissing
+from .measure import Bench, Side
+from .mesh import CALLEE, CALLER
+from .processes import start_backend
+from .workloads import WORKLOADS
+
+Json = dict[str, Any]
+
+REQUESTS = 10_000  # of one sample
+_LOAD_TIMEOUT_S = 120.0
+_BY_AGENT = [{"Field": "header", "FieldValue": "user-agent"}]
+
+
+class Feature(NamedTuple):
+    entries: Sequence[Json] = ()
+    headers: Sequence[str] = ()
+
+
+def features() -> dict[str, Feature]:
+    edit = {"Set": {"x-side": "a"}}
+    subsets = _entry("service-resolver", Subsets={"a": {}, "b": {}})
+    split = _entry("service-splitter", Splits=[{"Weight": 50, "ServiceSubset": it} for it in "ab"])
+    ring = {"Policy": "ring_hash", "HashPolicies": _BY_AGENT}
+    ends_at = (datetime.now(UTC) + timedelta(hours=1)).isoformat(timespec="seconds")
+    fault = {"Name": "rare", "Percent": 0.01, "Delay": {"Fixed": "1ms"}, "EndsAt": ends_at}
+    limit = {"Name": "wide", "RequestsPerSecond": 1_000_000, "PerCaller": True}
+    collector = {"OTLPEndpoint": "grpc://127.0.0.1:1"}
+    return {
+        "nothing (the noise)": Feature(),
+        "intention on path and method": Feature([mesh.intention(CALLEE, False)]),
+        "retries": Feature([_route(NumRetries=2, RetryOn=["unavailable"])]),
+        "time-outs of request and attempt": Feature([_route(RequestTimeout="15s", PerTryTimeout="5s")]),
+        "the caller's deadline": Feature(headers=["grpc-timeout: 15S"]),
+        "header edits, both ways": Feature([_route(RequestHeaders=edit, ResponseHeaders=edit)]),
+        "split": Feature([subsets, split]),
+        "sticky split": Feature([subsets, split | {"Sticky": _BY_AGENT}]),
+        "ring hash": Feature([_entry("service-resolver", LoadBalancer=ring)]),
+        "rate limit per caller": Feature([_entry("service-rate-limits", Limits=[limit])]),
+        "fault on 0.01 %": Feature([_entry("service-faults", Faults=[fault])]),
+        "JWT, the same token": _jwt(),
+        "trace propagation": Feature([_entry("proxy-defaults", Name="global", Tracing=collector)]),
+        "access log of errors": Feature(
+            [_entry("proxy-defaults", Name="global", AccessLogs={"Errors": True})]
+        ),
+        "mirror of every request": Feature([_route(Mirrors=[{"Service": CALLEE, "Percent": 100}])]),
+    }
+
+
+def _entry(kind: str, **fields: object) -> Json:
+    return {"Kind": kind, "Name": CALLEE, **fields}
+
+
+def _route(**destination: object) -> Json:
+    return _entry("service-router", Routes=[{"Destination": destination}])
+
+
+def _jwt() -> Feature:
+    key = ec.generate_private_key(ec.SECP256R1())
+    keys = json.dumps({"keys": [ECAlgorithm.to_jwk(key.public_key(), as_dict=True)]})
+    local = {"Local": {"JWKS": base64.b64encode(keys.encode()).decode()}}
+    provider = _entry("jwt-provider", Issuer="bench", JSONWebKeySet=local)
+    token = jwt.encode({"iss": "bench", "exp": datetime.now(UTC) + timedelta(hours=1)}, key, "ES256")
+    required = mesh.intention(CALLEE, False) | {"JWT": {"Providers": [{"Name": CALLEE}]}}
+    return Feature([provider, required], [f"authorization: Bearer {token}"])
+
+
+class _Rig:
+    """A pair with mTLS, one intention and its counters."""
+
+    def __init__(self, stack: ExitStack, requests: int) -> None:
+        self._requests = requests
+        self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-bench-")))
+        self._backend, port = start_backend(stack, self._directory)
+        allow = _entry("service-intentions", Name="*", Sources=[{"Name": CALLER, "Action": "allow"}])
+        self._pair, self._http = mesh.start_with(stack, self._directory, port, [allow])
+        Bench(self._backend, self._directory, 1.0).wait_for_answer(Side.of("weft", self._pair))
+
+    def cpu_us(self, feature: Feature) -> list[float]:
+        """Per request, of each sidecar."""
+        pids = self._pair.first.pid, self._pair.second.pid
+        with mesh.configured(self._http, self._pair, feature.entries):
+            self._load(feature, max(self._requests // 10, 100))
+            before = [procfs.cpu_s(pid) for pid in pids]
+            self._load(feature, self._requests)
+            used = [procfs.cpu_s(pid) - was for pid, was in zip(pids, before, strict=True)]
+        return [it / self._requests * 1e6 for it in used]
+
+    def _load(self, feature: Feature, requests: int) -> None:
+        before = self._backend.ask()["requests"]
+        port = self._pair.port
+        h2load.run(WORKLOADS["W1"], port, requests, self._directory, _LOAD_TIMEOUT_S, feature.headers)
+        if (seen := self._backend.ask()["requests"] - before) < requests:
+            raise LoadFailed(f"{requests} requests were answered, but the backend saw {seen}")
+
+
+def measure(rounds: int, progress: Callable[[str], None], requests: int = REQUESTS) -> Json:
+    """Feature -> medians of what it adds. Raises BenchError."""
+    if not h2load.program():
+        raise PeerMissing("h2load is not installed: run `apt-get install nghttp2-client`")
+    found = {}
+    with ExitStack() as stack:
+        rig = _Rig(stack, requests)
+        for name, feature in features().items():
+            samples = [(rig.cpu_us(Feature()), rig.cpu_us(feature)) for _ in range(rounds)]
+            found[name] = {
+                "caller_us": round(median(on[0] - off[0] for off, on in samples), 2),
+                "callee_us": round(median(on[1] - off[1] for off, on in samples), 2),
+                "share": round(median(sum(on) / sum(off) - 1 for off, on in samples), 3),
+            }
+            progress(f"{name}: {found[name]['share']:+.0%}")
+    return found
+
+
+def markdown(found: Json) -> str:
+    columns = ("feature", "caller's sidecar, µs", "callee's sidecar, µs", "pair")
+    rows = [
+        (name, f"{it['caller_us']:+.1f}", f"{it['callee_us']:+.1f}", f"{it['share']:+.0%}")
+        for name, it in found.items()
+    ]
+    return report.table(columns, rows)
