@@ -116,6 +116,9 @@ class Authorizer:
         labels = self._labels.get(resource)
         return labels.allows_any(access, self._default) if labels else self._default
 
+    def allows_any_intention(self, access: Access) -> bool:
+        return self._intentions.allows_any(access, self._default)
+
     def allows_intention(self, destination: str, access: Access) -> bool:
         """May the intentions on calls to `destination` be read, or written? "*" is all services: reading
         takes a right to read some of them, writing takes all."""

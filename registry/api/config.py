@@ -20,7 +20,7 @@ from ..errors import Conflict
 from ..intentions.entry import IntentionsEntry, entries_of, entry_of
 from ..intentions.precedence import precedence
 from . import gateways
-from .config_permission import may, require, require_write
+from .config_permission import may, may_create, require, require_write
 from .errors import BadRequest, EntryUnreadable, NotFound
 from .handling import Answer, Call, ReadRequest, answer
 from .respond import Reply
@@ -31,18 +31,19 @@ KIND_OR_BOTH = "Must provide either a kind or both kind and name"
 
 async def put(call: Call) -> Reply:
     """Writes a config entry. Returns `true`, or `false` if the `?cas=` index does not match."""
-    return call.json(await _propose(call, await _write_of(call)))
+    _, build = await _write_of(call)
+    return call.json(await _propose(call, build))
 
 
 async def validate(call: Call) -> Reply:
     """Checks a config entry as a write would, also against the other entries. It stores nothing."""
-    build = await _write_of(call)
+    entry, build = await _write_of(call)
     await call.parts.log.read_index()
     dry_run(call.parts.log.view(), call.parts.writer.stamped(build))
-    return call.json(True)
+    return call.json({"Kind": entry.kind, "Name": entry.name})
 
 
-async def _write_of(call: Call) -> Builder:
+async def _write_of(call: Call) -> tuple[Entry, Builder]:
     try:
         entry = taken(call.body)
     except UnreadableEntry as error:
@@ -51,7 +52,7 @@ async def _write_of(call: Call) -> Builder:
     _check_redirect(entry, call.parts.datacenter)
     _check_exports(entry)
     body, expected = encoded(await gateways.for_log(call, entry)), call.query.unsigned("cas")
-    return lambda stamp: set_config_entry(stamp, body, expected)
+    return entry, lambda stamp: set_config_entry(stamp, body, expected)
 
 
 def _check_redirect(entry: Entry, here: str) -> None:
@@ -105,9 +106,21 @@ def get(reading: ReadRequest) -> Answer:
 
 
 def names(reading: ReadRequest) -> Answer:
-    """Lists the names of the config entries of every kind."""
+    """Lists the names of the config entries of every kind, and says which the token may write."""
     found = {kind: _all(reading, kind) for kind in sorted(KINDS)}
-    shown = {kind: [row["Name"] for row in it.body] for kind, it in found.items()}
+    rights = reading.caller.may
+    shown = [
+        {
+            "Kind": kind,
+            "OnlyName": KINDS[kind].ONLY_NAME,
+            "MayCreate": may_create(rights, kind),
+            "Entries": [
+                {"Name": row["Name"], "MayWrite": may(rights, kind, row["Name"], Access.WRITE)}
+                for row in it.body
+            ],
+        }
+        for kind, it in found.items()
+    ]
     return answer(reading.state.read(None, *(key for it in found.values() for key in it.keys)), shown)
 
 

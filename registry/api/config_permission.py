@@ -17,6 +17,15 @@ def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
     return authorizer.allows(*_resource(kind, name), access)
 
 
+def may_create(authorizer: Authorizer, kind: str) -> bool:
+    """Whether the UI offers a new entry of this kind, before its name is known."""
+    if kind == SERVICE_INTENTIONS:
+        return authorizer.allows_any_intention(Access.WRITE)
+    if _resource(kind, "")[0] == "service":
+        return authorizer.allows_any("service", Access.WRITE)
+    return may(authorizer, kind, "", Access.WRITE)
+
+
 def require(caller: Caller, kind: str, name: str, access: Access) -> None:
     """Raises PermissionDenied."""
     if kind == SERVICE_INTENTIONS:

@@ -41,7 +41,7 @@ def node(reading: ReadRequest) -> Answer:
     found = any_case.of_node(
         reading.state, reading.needed("Missing node name"), partial(read_node, reading.state)
     )
-    if found.rows is None or not read_rights.node(reading.caller.may, found.rows[0]):
+    if found.rows is None or not reading.read_filter.keep([found.rows[0]], read_rights.node):
         return Answer(None, found.index, found.keys, missing="")
     return answer(found, _node(reading, _readable(reading, found.rows[0])))
 

@@ -1,5 +1,7 @@
-// Signing in and out. The page keeps one half of a session, and a cookie that scripts cannot read holds the other.
-// Neither half works alone, and the browser never stores the token.
+/**
+ * Signing in and out. The page keeps one half of a session. The other half is a cookie that scripts cannot read.
+ * Neither half works alone, and the browser never stores the token.
+ */
 
 import { dialog } from "./dialog.js";
 import { h } from "./dom.js";
@@ -37,7 +39,7 @@ export function accountPanel() {
 }
 
 export function signInForm() {
-  return card(key === null ? "Sign in" : "Sign in again", form("Sign in", signIn, fields()));
+  return card(null, form("Sign in", signIn, fields()));
 }
 
 function fields() {
@@ -55,7 +57,9 @@ async function identity() {
 
 /** @param {Record<string, string>} values */
 async function signIn({ token, method }) {
-  const proof = method.trim() ? { AuthMethod: method.trim(), BearerToken: token.trim() } : { Token: token.trim() };
+  const proof = method.trim()
+    ? { AuthMethod: method.trim(), BearerToken: token.trim() }
+    : { Token: token.trim() };
   const response = await fetch(ENDPOINT, { method: "POST", body: JSON.stringify(proof) });
   if (!response.ok) throw new Error((await response.text()) || `The server answered ${response.status}.`);
   localStorage.setItem(STORAGE_NAME, (await response.json()).Key);

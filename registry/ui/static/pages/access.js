@@ -1,0 +1,123 @@
+/** Access control: a list of tokens, policies or roles, and with `?id=` one of them. */
+
+import { get, path, send } from "../lib/api.js";
+import { confirm, dialog } from "../lib/dialog.js";
+import { h, redraw } from "../lib/dom.js";
+import { may } from "../lib/rights.js";
+import { go, link } from "../lib/router.js";
+import { handOver } from "../lib/secret.js";
+import { table } from "../lib/table.js";
+import { button, card, heading, notice, tabs } from "../lib/widgets.js";
+import { KINDS } from "./access/kinds.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @import { Kind, Row } from "./access/kinds.js" */
+
+const TITLE = "Access control";
+const POLL_MS = 15_000; // the server unseals every token for a list
+const BUILT_IN = "00000000-0000-0000-0000-00000000000"; // all but the last digit of such an id
+
+/** @param {Page} page */
+export default async function access(page) {
+  const [{ ACLs }, mayWrite] = await Promise.all([get("ui-session"), may("acl", "", "write")]);
+  if (!ACLs) {
+    return page.show(
+      heading(TITLE),
+      notice("info", "Access control is off, so everyone may do everything. Turn it on with weft dev --acl."),
+    );
+  }
+  const sections = tabs(page, { tokens: "Tokens", policies: "Policies", roles: "Roles" });
+  const kind = KINDS[sections.current];
+  if (page.param("id")) return showOne(page, kind, mayWrite);
+  const list = table({
+    label: kind.tab,
+    empty: `There is no ${kind.noun} yet.`,
+    search: page,
+    columns: [
+      {
+        title: "Name",
+        value: nameOf,
+        cell: (it) => link("access", { tab: kind.tab, id: idOf(it) }, nameOf(it)),
+      },
+      ...kind.columns,
+    ],
+  });
+  const actions = mayWrite && button(`New ${kind.noun}`, () => create(kind), "primary");
+  page.show(
+    heading(TITLE, { about: "Who may read and change what in this cluster.", actions }),
+    sections.element,
+    list.element,
+  );
+  await page.poll(async () => {
+    /** @type {Row[]} */
+    const rows = await get(`acl/${kind.tab}`);
+    list.update(rows.sort((a, b) => nameOf(a).localeCompare(nameOf(b))));
+  }, POLL_MS);
+}
+
+/** @type {(row: Row) => string} */
+const idOf = (row) => row.AccessorID ?? row.ID;
+
+/** @type {(row: Row) => string} */
+const nameOf = (row) => row.Name || row.Description.trim() || idOf(row);
+
+/** @type {(kind: Kind, id: string) => string} */
+const routeOf = (kind, id) => path`acl/${kind.noun}/${id}`;
+
+/** @type {(page: Page, kind: Kind, mayWrite: boolean) => Promise<void>} */
+async function showOne(page, kind, mayWrite) {
+  const id = page.param("id");
+  const isBuiltIn = id.startsWith(BUILT_IN);
+  const body = h("div", { class: "stack" });
+  await page.poll(async () => {
+    const row = await get(routeOf(kind, id));
+    const actions = mayWrite && [
+      !isBuiltIn && button("Delete", () => remove(kind, row), "danger"),
+      !(isBuiltIn && kind === KINDS.policies) && button("Edit", () => edit(page, kind, id), "primary"),
+    ];
+    const parent = link("access", { tab: kind.tab }, `All ${kind.tab}`);
+    redraw(body, heading(nameOf(row), { parent, actions }), card(null, kind.details(row)));
+  }, POLL_MS);
+  page.show(body);
+}
+
+/** @param {Kind} kind */
+async function create(kind) {
+  /** @type {Row} */
+  let row = {};
+  /** @param {Record<string, string>} values */
+  const save = async (values) =>
+    (row = await send("PUT", `acl/${kind.noun}`, { json: kind.read(values, row) }));
+  if (!(await dialog(`New ${kind.noun}`, "Create", save, await kind.fields(row)))) return;
+  if (row.SecretID)
+    await handOver("Token created", row.SecretID, h("p", {}, "The UI shows this secret only now."));
+  go("access", { tab: kind.tab, id: idOf(row) });
+}
+
+/** @type {(page: Page, kind: Kind, id: string) => Promise<boolean>} */
+async function edit(page, kind, id) {
+  const route = routeOf(kind, id);
+  const row = await get(route);
+  /** @param {Record<string, string>} values */
+  async function save(values) {
+    // These routes have no compare-and-set.
+    if ((await get(route)).Hash !== row.Hash)
+      throw new Error(`Someone changed this ${kind.noun} meanwhile. Cancel, and edit it again.`);
+    await send("PUT", route, { json: { ...row, ...kind.read(values, row) } });
+    await page.refresh();
+  }
+  return dialog(`Edit ${kind.noun}`, "Save", save, await kind.fields(row));
+}
+
+/** @type {(kind: Kind, row: Row) => Promise<boolean>} */
+function remove(kind, row) {
+  return confirm(
+    `Delete ${kind.noun}`,
+    `Everyone who uses "${nameOf(row)}" loses its rights at once.`,
+    "Delete",
+    async () => {
+      await send("DELETE", routeOf(kind, idOf(row)));
+      go("access", { tab: kind.tab });
+    },
+  );
+}

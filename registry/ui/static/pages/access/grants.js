@@ -1,0 +1,109 @@
+/** What a token or a role grants: policies, roles and identities. */
+
+import { get } from "../../lib/api.js";
+import { h } from "../../lib/dom.js";
+import { field } from "../../lib/form.js";
+import { link } from "../../lib/router.js";
+import { tags } from "../../lib/widgets.js";
+
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { Values } from "../../lib/form.js" */
+/** @typedef {{ID: string, Name: string}} Link */
+/** @typedef {"Policies" | "Roles"} Group */
+
+/**
+ * @typedef {object} Grants
+ * @property {Link[]} [Policies]
+ * @property {Link[]} [Roles]
+ * @property {{ServiceName: string}[]} [ServiceIdentities]
+ * @property {{NodeName: string}[]} [NodeIdentities]
+ * @property {{TemplateName: string, TemplateVariables?: {Name: string}}[]} [TemplatedPolicies]
+ */
+
+const CHOICES_MAX = 8; // more get a search box
+
+/** @param {Grants} grants */
+function identities({ ServiceIdentities = [], NodeIdentities = [], TemplatedPolicies = [] }) {
+  return [
+    ...ServiceIdentities.map((it) => `service ${it.ServiceName}`),
+    ...NodeIdentities.map((it) => `node ${it.NodeName}`),
+    ...TemplatedPolicies.map((it) => `${it.TemplateName} ${it.TemplateVariables?.Name ?? ""}`),
+  ];
+}
+
+/** @param {Grants} grants */
+export function grantNames({ Policies = [], Roles = [], ...rest }) {
+  return [...Policies.map((it) => it.Name), ...Roles.map((it) => `role ${it.Name}`), ...identities(rest)];
+}
+
+/** @param {Grants} grants */
+export function grantFacts(grants) {
+  /** @param {Group} group */
+  const links = (group) => [
+    group,
+    tags(grants[group]?.map((it) => link("access", { tab: group.toLowerCase(), id: it.ID }, it.Name))),
+  ];
+  return [links("Policies"), links("Roles"), ["Identities", tags(identities(grants))]];
+}
+
+/** @type {(grants: Grants, groups: Group[]) => Promise<Child>} */
+export async function grantFields(grants, groups) {
+  const value = grants.ServiceIdentities?.map((it) => it.ServiceName).join(", ");
+  return [
+    await Promise.all(groups.map((it) => choices(it, grants[it] ?? []))),
+    field("Service identities", "services", { value, hint: "Service names, separated by commas." }),
+  ];
+}
+
+/** @type {(values: Values, old: Grants, groups: Group[]) => Grants} */
+export function readGrants(values, { ServiceIdentities = [] }, groups) {
+  const ticked = Object.keys(values).map((it) => it.split(" "));
+  const links = groups.map((group) => [
+    group,
+    ticked.filter(([it]) => it === group).map(([, ID]) => ({ ID })),
+  ]);
+  const kept = Map.groupBy(ServiceIdentities, (it) => it.ServiceName); // with their limits to datacenters
+  const names = values.services.split(/[\s,]+/).filter(Boolean);
+  return {
+    ...Object.fromEntries(links),
+    ServiceIdentities: names.flatMap((it) => kept.get(it) ?? { ServiceName: it }),
+  };
+}
+
+/** @type {(group: Group, chosen: Link[]) => Promise<Child>} */
+async function choices(group, chosen) {
+  /** @type {Link[]} */
+  const all = await get(`acl/${group.toLowerCase()}`);
+  const boxes = all
+    .sort((a, b) => a.Name.localeCompare(b.Name))
+    .map(({ ID, Name }) => {
+      const input = h("input", {
+        type: "checkbox",
+        name: `${group} ${ID}`,
+        checked: chosen.some((it) => it.ID === ID),
+      });
+      return { text: Name.toLowerCase(), input, label: h("label", { class: "row" }, input, Name) };
+    });
+  const prompt = `Search ${all.length} ${group.toLowerCase()}`;
+  const search = h("input", { type: "search", "aria-label": prompt, placeholder: prompt, oninput: draw });
+  const list = h("div");
+
+  function draw() {
+    const found = boxes.filter((it) => it.text.includes(search.value.toLowerCase())).slice(0, CHOICES_MAX);
+    list.replaceChildren(
+      ...boxes.filter((it) => it.input.checked || found.includes(it)).map((it) => it.label),
+    );
+  }
+
+  draw();
+  return (
+    all.length > 0 &&
+    h(
+      "div",
+      { class: "field", role: "group", "aria-label": group },
+      h("strong", {}, group),
+      all.length > CHOICES_MAX && search,
+      list,
+    )
+  );
+}

@@ -1,0 +1,122 @@
+/** The certificate authority: its roots, its settings, and the rotation of the root. */
+
+import { get, send } from "../lib/api.js";
+import { confirm, dialog } from "../lib/dialog.js";
+import { h, redraw } from "../lib/dom.js";
+import { field } from "../lib/form.js";
+import { may } from "../lib/rights.js";
+import { badge, button, card, code, facts, heading, notice, time } from "../lib/widgets.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @typedef {{ID: string, Active: boolean, NotBefore: string, NotAfter: string, RootCert: string, SigningKeyID: string}} Root */
+/** @typedef {{Config: Record<string, string | number>, State: Record<string, string>, ModifyIndex: number}} Settings */
+
+const SETTINGS = "connect/ca/configuration";
+
+/** @param {Page} page */
+export default async function ca(page) {
+  const [mayRead, mayWrite] = await Promise.all([may("operator", "", "read"), may("operator", "", "write")]);
+  const [actions, body] = [h("div", { class: "row" }), h("div", { class: "stack" })];
+  page.show(
+    heading("Certificate authority", { about: "It signs the certificate of every sidecar.", actions }),
+    body,
+  );
+  await page.poll(async () => {
+    /** @type {[{TrustDomain: string, Roots: Root[]}, Settings | null]} */
+    const [{ TrustDomain, Roots }, settings] = await Promise.all([
+      get("connect/ca/roots"),
+      mayRead ? get(SETTINGS) : null,
+    ]);
+    redraw(
+      actions,
+      mayWrite &&
+        settings && [
+          button("Edit settings", () => edit(page, settings)),
+          settings.State.Rotation === "steady" && button("Rotate the root", () => rotate(page, settings)),
+        ],
+    );
+    redraw(
+      body,
+      settings
+        ? rotation(settings.State)
+        : notice("info", "Your token needs operator:read to see the settings and the rotation."),
+      card(
+        null,
+        facts([
+          ["Trust domain", TrustDomain],
+          ["Leaf lifetime", settings?.Config.LeafCertTTL],
+          ["Root lifetime", settings?.Config.RootCertTTL],
+          ["Signatures per second", settings && (settings.Config.CSRMaxPerSecond || "no limit")],
+        ]),
+      ),
+      Roots.sort((a, b) => Number(b.Active) - Number(a.Active)).map(root),
+    );
+  });
+}
+
+/** @param {Settings["State"]} state */
+function rotation({ Rotation, OldRootRetiresAt, WaitsForPeersUntil, PeersWithoutNewRoot = "some peers" }) {
+  return [
+    Rotation === "requested" && notice("info", "The leader is creating a new root."),
+    OldRootRetiresAt &&
+      notice("info", "The new root signs. The old root retires ", time(OldRootRetiresAt), "."),
+    WaitsForPeersUntil &&
+      notice(
+        "warn",
+        `The new root has not reached ${PeersWithoutNewRoot}. The CA stops waiting `,
+        time(WaitsForPeersUntil),
+        ".",
+      ),
+  ];
+}
+
+/** @param {Root} it */
+function root(it) {
+  return card(
+    it.Active ? "Active root" : "Old root",
+    facts([
+      ["State", it.Active ? badge("good", "signs") : badge("idle", "still trusted")],
+      ["Valid from", it.NotBefore],
+      ["Expires", [`${it.NotAfter}, `, time(it.NotAfter)]],
+      ["ID", h("span", { class: "mono" }, it.ID)],
+    ]),
+    h("details", {}, h("summary", {}, "Certificate"), code(it.RootCert)),
+  );
+}
+
+/** @type {(page: Page, settings: Settings) => Promise<boolean>} */
+function edit(page, { Config, ModifyIndex }) {
+  /** @param {Record<string, string>} values */
+  async function save({ rate, ...lifetimes }) {
+    const json = { Config: { ...lifetimes, CSRMaxPerSecond: Number(rate) } };
+    await send("PUT", SETTINGS, { query: { cas: ModifyIndex }, json });
+    await page.refresh();
+  }
+  return dialog(
+    "CA settings",
+    "Save",
+    save,
+    field("Leaf lifetime", "LeafCertTTL", { value: Config.LeafCertTTL, required: true }),
+    field("Root lifetime", "RootCertTTL", {
+      value: Config.RootCertTTL,
+      required: true,
+      hint: "Applies to the next root.",
+    }),
+    field("Signatures per second", "rate", {
+      value: Config.CSRMaxPerSecond,
+      type: "number",
+      required: true,
+      hint: "0 means no limit.",
+    }),
+  );
+}
+
+/** @type {(page: Page, settings: Settings) => Promise<boolean>} */
+function rotate(page, { ModifyIndex }) {
+  const text =
+    "The CA creates a new root, and every sidecar renews its certificate. The old root stays trusted until its leaves expire.";
+  return confirm("Rotate the root", text, "Rotate", async () => {
+    await send("PUT", SETTINGS, { query: { rotate: true, cas: ModifyIndex }, json: {} });
+    await page.refresh();
+  });
+}

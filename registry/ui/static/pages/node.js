@@ -1,0 +1,84 @@
+/** One node: its addresses, instances and checks. */
+
+import { ApiError, get, path, unless } from "../lib/api.js";
+import { h, redraw } from "../lib/dom.js";
+import { link } from "../lib/router.js";
+import { table } from "../lib/table.js";
+import { card, code, facts, heading, health, tags } from "../lib/widgets.js";
+import { severity } from "./nodes.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @typedef {{Status: string, ServiceID: string}} Check */
+
+/** @param {Page} page */
+export default async function node(page) {
+  const name = page.param("name");
+  const [about, instances, checks] = [h("div"), instanceTable(), checkTable()];
+  page.show(
+    heading(name, { parent: link("nodes", {}, "Nodes") }),
+    card(null, about),
+    card("Instances", instances.element),
+    card("Checks", checks.element),
+  );
+  await page.poll(async () => {
+    const found = await unless([404], get(path`internal/ui/node/${name}`));
+    if (!found) throw new ApiError(404, `The node "${name}" does not exist, or your token may not read it.`);
+    /** @type {{Checks: Check[], Services: {ID: string}[]}} */
+    const { Checks, Services } = found;
+    checks.update(Checks.sort(worstFirst));
+    /** @param {string} id The node's own checks count for each instance. */
+    const statusOf = (id) => Checks.find((it) => ["", id].includes(it.ServiceID))?.Status ?? "passing";
+    instances.update(Services.map((it) => ({ ...it, Status: statusOf(it.ID) })).sort(worstFirst));
+    redraw(
+      about,
+      facts([
+        ["Health", health(statusOf(""))],
+        ["Address", found.Address],
+        ["Tagged addresses", pairs(found.TaggedAddresses)],
+        ["Metadata", pairs(found.Meta)],
+        ["ID", found.ID],
+      ]),
+    );
+  });
+}
+
+/** @type {(a: {Status: string}, b: {Status: string}) => number} */
+const worstFirst = (a, b) => severity(b) - severity(a);
+
+/** @param {Record<string, string>} values */
+const pairs = (values) => tags(Object.entries(values).map(([name, value]) => `${name}: ${value}`));
+
+function instanceTable() {
+  return table({
+    label: "Instances",
+    empty: "This node has no instance that your token may read.",
+    columns: [
+      { title: "ID", value: (it) => it.ID },
+      {
+        title: "Service",
+        value: (it) => it.Service,
+        cell: (it) => link("service", { name: it.Proxy.DestinationServiceName ?? it.Service }, it.Service),
+      },
+      { title: "Health", value: (it) => it.Status, cell: (it) => health(it.Status) },
+      { title: "Port", value: (it) => it.SocketPath ?? (it.Port || "") },
+      { title: "Tags", cell: (it) => tags(it.Tags) },
+    ],
+  });
+}
+
+function checkTable() {
+  return table({
+    label: "Checks",
+    empty: "This node has no check.",
+    columns: [
+      {
+        title: "Check",
+        value: (it) => it.Name,
+        cell: (it) => [it.Name, h("div", { class: "muted" }, it.Notes)],
+      },
+      { title: "Status", value: (it) => it.Status, cell: (it) => health(it.Status) },
+      { title: "Instance", value: (it) => it.ServiceID || "all" },
+      { title: "Last output", cell: (it) => it.Output && code(it.Output) },
+    ],
+  });
+}

@@ -1,0 +1,47 @@
+/** The nodes of the catalog, the unhealthy ones first. */
+
+import { get } from "../lib/api.js";
+import { plural } from "../lib/format.js";
+import { link } from "../lib/router.js";
+import { table } from "../lib/table.js";
+import { badge, heading, health } from "../lib/widgets.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @typedef {{Total: number, Passing: number, Critical: number}} Counts */
+/** @typedef {{Node: string, Address: string, Status: string, Instances: Counts}} Summary */
+
+const SEVERITY = ["passing", "warning", "critical"];
+
+/** @param {Page} page */
+export default async function nodes(page) {
+  const list = table({
+    label: "Nodes",
+    empty: "Your token may read no node. It needs node:read.",
+    search: page,
+    columns: [
+      { title: "Name", value: (it) => it.Node, cell: (it) => link("node", { name: it.Node }, it.Node) },
+      { title: "Health", value: (it) => it.Status, cell: (it) => health(it.Status) },
+      { title: "Address", value: (it) => it.Address },
+      { title: "Instances", value: failing, cell: (it) => instances(it.Instances) },
+    ],
+  });
+  page.show(heading("Nodes", { about: "The machines of this datacenter." }), list.element);
+  await page.poll(async () => {
+    /** @type {Summary[]} */
+    const rows = await get("internal/ui/node-summaries");
+    list.update(rows.sort((a, b) => severity(b) - severity(a) || failing(b) - failing(a)));
+  });
+}
+
+/** @param {{Status: string}} row A node or a check. */
+export const severity = (row) => SEVERITY.indexOf(row.Status);
+
+/** @param {Summary} row */
+const failing = (row) => row.Instances.Total - row.Instances.Passing;
+
+/** @param {Counts} counts */
+function instances({ Total, Passing, Critical }) {
+  if (!Total) return "none";
+  const tone = Critical ? "bad" : Passing < Total ? "warn" : "good";
+  return badge(tone, `${Passing} of ${plural(Total, "instance")} passing`);
+}

@@ -1,0 +1,176 @@
+/** The peered clusters, and the gateways of this one. */
+
+import { get, path, send } from "../lib/api.js";
+import { confirm, dialog } from "../lib/dialog.js";
+import { h, redraw } from "../lib/dom.js";
+import { field } from "../lib/form.js";
+import { duration, messageOf, millis } from "../lib/format.js";
+import { may } from "../lib/rights.js";
+import { link } from "../lib/router.js";
+import { handOver } from "../lib/secret.js";
+import { table } from "../lib/table.js";
+import { badge, button, card, empty, facts, heading, health, notice, tags, time } from "../lib/widgets.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @import { Tone } from "../lib/widgets.js" */
+
+/** @type {Record<string, Tone>} */
+const TONES = { ACTIVE: "good", FAILING: "bad", PENDING: "info", ESTABLISHING: "info" };
+const POLL_MS = 5000;
+
+/** @param {Page} page */
+export default async function peers(page) {
+  const [mayRead, mayWrite] = await Promise.all([may("peering", "", "read"), may("peering", "", "write")]);
+  const [actions, peerings, gateways] = [
+    h("div", { class: "row" }),
+    h("div", { class: "stack" }),
+    gatewayTable(),
+  ];
+  page.show(
+    heading("Peers and gateways", { about: "Where calls enter and leave this cluster.", actions }),
+    peerings,
+    card("Gateways", gateways.element),
+  );
+
+  async function drawPeers() {
+    if (!mayRead)
+      return redraw(peerings, card("Peers", empty("Your token needs peering:read to see the peers.")));
+    try {
+      /** @type {unknown[]} */
+      const rows = await get("peerings");
+      redraw(
+        peerings,
+        rows.length
+          ? rows.map((it) => peer(page, it, mayWrite))
+          : card("Peers", empty("This cluster has no peer.")),
+      );
+      redraw(
+        actions,
+        mayWrite && [
+          button("Accept a token", () => accept(page)),
+          button("Invite a peer", () => invite(page), "primary"),
+        ],
+      );
+    } catch (error) {
+      // Servers with --no-peering still have gateways.
+      redraw(peerings, card("Peers", notice("warn", messageOf(error))));
+    }
+  }
+
+  async function drawGateways() {
+    gateways.update(await get("internal/ui/services", { filter: 'Service.Kind matches "-gateway$"' }));
+  }
+
+  await Promise.all([page.poll(drawPeers), page.poll(drawGateways, POLL_MS)]);
+}
+
+/** @type {(page: Page, peering: any, mayWrite: boolean) => HTMLElement} */
+function peer(page, { Name, State, Remote, StreamStatus, Link }, mayWrite) {
+  return card(
+    `Peer ${Name}`,
+    Link.LastError && notice(State === "ACTIVE" ? "info" : "bad", `Last error: ${Link.LastError}`),
+    warnings(Link),
+    facts([
+      ["State", badge(TONES[State] ?? "idle", State.toLowerCase())],
+      ["Token expires", Link.TokenExpirationTime && time(Link.TokenExpirationTime)],
+      ["Datacenter", Remote.Datacenter],
+      ["Trust domain", Remote.TrustDomain],
+      ["Age of its data", Link.AgeSeconds !== null && duration(Link.AgeSeconds)],
+      ["Round trip", Link.RoundTripMs !== null && millis(Link.RoundTripMs)],
+      ["Its healthy gateways", Link.Gateways],
+      ["Imported", tags(StreamStatus.ImportedServices) ?? "nothing"],
+      ["Exported", tags(StreamStatus.ExportedServices) ?? "nothing"],
+      ["Exported, not allowed", tags(Link.ExportedNotAllowed)],
+      ["Allowed, not exported", tags(Link.AllowedNotExported)],
+    ]),
+    mayWrite &&
+      h(
+        "div",
+        {},
+        button(`Delete ${Name}`, () => remove(page, Name), "danger"),
+      ),
+  );
+}
+
+/** @param {{Warnings?: string[]}} answer */
+const warnings = ({ Warnings = [] }) => Warnings.map((it) => notice("warn", it));
+
+const nameField = () =>
+  field("Peer name", "PeerName", { required: true, hint: "What this cluster calls the other one." });
+
+/** @param {Page} page */
+async function invite(page) {
+  let created = { PeeringToken: "", Warnings: [] };
+  /** @param {Record<string, string>} json */
+  const create = async (json) => (created = await send("POST", "peering/token", { json }));
+  if (!(await dialog("Invite a peer", "Create token", create, nameField()))) return;
+  page.refresh();
+  await handOver(
+    "Peering token",
+    created.PeeringToken,
+    warnings(created),
+    h("p", {}, "Give this token to the other cluster's operator. It works once."),
+  );
+}
+
+/** @param {Page} page */
+function accept(page) {
+  /** @param {Record<string, string>} json */
+  async function submit(json) {
+    const establish = () => send("POST", "peering/establish", { json });
+    const found = warnings(await send("POST", "peering/establish", { json, query: { "dry-run": true } }));
+    await (found.length
+      ? dialog("Exports for this peer exist", "Peer anyway", establish, found)
+      : establish());
+    await page.refresh();
+  }
+  return dialog(
+    "Accept a token",
+    "Establish",
+    submit,
+    nameField(),
+    field("Peering token", "PeeringToken", { type: "password", required: true }),
+  );
+}
+
+/** @type {(page: Page, name: string) => Promise<boolean>} */
+function remove(page, name) {
+  return confirm(
+    "Delete peering",
+    `All calls to and from ${name} fail at once. A new peering needs a new token.`,
+    "Delete",
+    async () => {
+      await send("DELETE", path`peering/${name}`);
+      await page.refresh();
+    },
+  );
+}
+
+function gatewayTable() {
+  return table({
+    label: "Gateways",
+    empty: "No gateway is registered that your token may read. Start one with weft gateway.",
+    columns: [
+      { title: "Name", value: (it) => it.Name, cell: (it) => link("service", { name: it.Name }, it.Name) },
+      { title: "Kind", value: (it) => it.Kind },
+      {
+        title: "Worst check",
+        cell: (it) => health(it.ChecksCritical ? "critical" : it.ChecksWarning ? "warning" : "passing"),
+      },
+      { title: "Nodes", cell: (it) => tags(it.Nodes) },
+      { title: "Instances", numeric: true, value: (it) => it.InstanceCount },
+      {
+        title: "Services",
+        numeric: true,
+        value: (it) => it.GatewayConfig.AssociatedServiceCount,
+        cell: (it) => servicesBehind(it),
+      },
+    ],
+  });
+}
+
+/** @param {{Kind: string, Name: string, GatewayConfig: {AssociatedServiceCount: number}}} gateway */
+function servicesBehind({ Kind, Name, GatewayConfig: { AssociatedServiceCount: total } }) {
+  if (Kind === "mesh-gateway") return "all exports";
+  return total && link("config", { kind: Kind, name: Name }, total);
+}

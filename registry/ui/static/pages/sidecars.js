@@ -1,0 +1,84 @@
+/** The proxies, and whether each runs the newest configuration. */
+
+import { get } from "../lib/api.js";
+import { h, redraw } from "../lib/dom.js";
+import { count } from "../lib/format.js";
+import { link } from "../lib/router.js";
+import { table } from "../lib/table.js";
+import { badge, card, code, heading, notice, stats, time } from "../lib/widgets.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @import { Tone } from "../lib/widgets.js" */
+/** @typedef {{State: string, Version: string, Refused: string, CertificateExpires?: string, Gaps?: string[]}} Sidecar */
+
+const POLL_MS = 5000; // the server asks all other servers
+
+/** @type {Record<string, Tone>} The worst state comes first. */
+const TONES = { refused: "bad", absent: "warn", waiting: "info", synced: "good" };
+const STATES = Object.keys(TONES);
+
+/** @param {Page} page */
+export default async function sidecars(page) {
+  const summary = h("div", { class: "stack" });
+  const list = table({
+    label: "Sidecars",
+    empty: "No sidecar is registered that your token may read. Start one with weft run.",
+    search: page,
+    columns: [
+      { title: "Instance", value: (it) => it.Instance },
+      {
+        title: "Service",
+        value: (it) => it.Service,
+        cell: (it) => link("service", { name: it.Service }, it.Service),
+      },
+      { title: "State", value: (it) => it.State, cell: state },
+      { title: "Version", value: (it) => it.Version },
+      { title: "Certificate expires", value: (it) => it.CertificateExpires ?? "", cell: certificate },
+      { title: "Server", value: (it) => it.Server },
+      { title: "Connected", value: (it) => it.Since, cell: (it) => it.Since && time(it.Since) },
+    ],
+  });
+  const about =
+    "A sidecar that refuses a configuration keeps its last one. No server hears from an absent sidecar.";
+  page.show(heading("Sidecars", { about }), summary, list.element);
+  await page.poll(async () => {
+    /** @type {{Proxies: Sidecar[], Silent: string[]}} */
+    const { Proxies, Silent } = await get("mesh/proxies");
+    redraw(
+      summary,
+      card(
+        null,
+        stats(STATES.map((name) => [name, count(Proxies.filter((it) => it.State === name).length)])),
+      ),
+      Silent.length > 0 &&
+        notice("warn", `These servers do not answer, so their sidecars are missing: ${Silent.join(", ")}.`),
+      versions(Proxies),
+    );
+    list.update(Proxies.sort((a, b) => STATES.indexOf(a.State) - STATES.indexOf(b.State)));
+  }, POLL_MS);
+}
+
+/** @param {Sidecar} row */
+function state({ State, Refused, Gaps }) {
+  return [
+    badge(TONES[State] ?? "idle", State),
+    Refused && code(Refused),
+    !!Gaps?.length && h("details", {}, h("summary", {}, "Unsupported settings"), code(Gaps.join("\n"))),
+  ];
+}
+
+/** @param {Sidecar} row */
+function certificate({ CertificateExpires: end }) {
+  if (end === undefined) return "unknown"; // an older server answered
+  return Date.parse(end) > Date.now() ? time(end) : badge("bad", "no valid certificate");
+}
+
+/** @param {Sidecar[]} rows */
+function versions(rows) {
+  const groups = Map.groupBy(
+    rows.filter((it) => it.Version),
+    (it) => it.Version,
+  );
+  const counts = [...groups].map(([version, members]) => `${count(members.length)} on ${version}`);
+  return counts.length > 1 && notice("info", `The versions differ: ${counts.sort().join(", ")}.`);
+}
