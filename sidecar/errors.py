@@ -28,8 +28,6 @@ WeftError
 """
 
 from weft.kernel.errors import Unavailable, WeftError
-from weft.mesh_client.errors import CredentialRejected as CredentialRejected
-from weft.mesh_client.errors import RegistryUnreachable as RegistryUnreachable
 
 
 class InvalidResource(WeftError):

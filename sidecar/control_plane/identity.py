@@ -9,8 +9,7 @@ from weft.kernel import tls
 from weft.kernel.clock import Clock
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import Peer, Verifier
-from weft.mesh_client.identity import Identity as Identity
-from weft.mesh_client.identity import Svid as Svid
+from weft.mesh_client.identity import Svid
 
 from ..config.traffic import PeerDomain
 
