@@ -1,0 +1,18 @@
+"""The xds:/// programs in Go, Java and Node, which tests/interop/build-xds-clients builds.
+
+Each reads GRPC_XDS_BOOTSTRAP. It makes one unary call with an empty message for each line of its input, and
+prints one line. Tabs separate the fields:
+
+    in:  TARGET  /package.Service/Method  TIMEOUT_MS  [key=value]...
+    out: STATUS_CODE  the reply, or the status message
+
+With the arguments `serve HOST:PORT`, it is a server. /matrix.Echo/Get and /matrix.Echo/Put answer "ok".
+"""
+
+from tests.support import peers
+
+LANGUAGES = ("go", "java", "node")
+
+
+def client_command(language):
+    return [peers.require(f"xds-{language}")]
