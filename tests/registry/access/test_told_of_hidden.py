@@ -7,7 +7,13 @@ from tests.registry.access.requests import Ask, requests
 from tests.registry.access.world import World, filled
 
 FILTERED = "X-Consul-Results-Filtered-By-ACLs"
-SILENT = ("/v1/catalog/connect/", "/v1/health/connect/", "/v1/internal/dns", "/v1/acl/token/self")
+SILENT = (
+    "/v1/catalog/connect/",
+    "/v1/health/connect/",
+    "/v1/internal/dns",
+    "/v1/acl/token/self",
+    "/v1/ui-session",
+)
 """Who may not read a service is not told whether it is in the mesh (Consul's rule); DNS has no such header;
 each token is itself."""
 
