@@ -24,6 +24,9 @@ SPAN_S = 10.0
 REQUESTS_MIN = 20
 """Fewer in that time are not judged: one failure of three calls is no rate."""
 
+BLIND_S = 12.0
+"""An experiment stops after so long without sight. Sidecars reconnect sooner, and callers report sooner."""
+
 CHARS_MAX = 256
 LIMIT_S_MAX = 3600.0
 _TEXT = re.compile(r"(?:(?P<service>\S+) +)?(?P<metric>[a-z0-9-]+) *> *(?P<limit>\S+)")
@@ -91,9 +94,13 @@ def _seconds(text: str, path: str) -> float:
     return seconds
 
 
+def _reached(tally: Tally) -> int:
+    return tally.ended - tally.injected - tally.refused
+
+
 def own_error_rate(tally: Tally) -> float:
-    """Share of the calls that failed and were not made to, of those that were not made to."""
-    ended = tally.ended - tally.injected
+    """Share of the calls that failed and were not made to, of those that reached the application."""
+    ended = _reached(tally)
     return max(0, tally.failed - tally.injected) / ended if ended > 0 else 0.0
 
 
@@ -122,6 +129,27 @@ class Finding:
         return f"{told} {self.condition.limit_told}"
 
 
+@dataclass(frozen=True, slots=True)
+class Sight:
+    """How well the leader has seen a service in the last SPAN_S seconds."""
+
+    is_connected: bool  # one of its sidecars has a stream to a server
+    has_losses: bool
+    sent: int  # calls to it, as its callers report
+    answered: int  # as its own sidecars report
+
+    @property
+    def gap(self) -> str:
+        """Why a condition cannot be judged; "" where it can, or where the service is merely idle."""
+        if self.has_losses:
+            return "measurements were lost"
+        if not (self.is_connected or self.answered):
+            return "no sidecar reports"
+        if self.sent >= REQUESTS_MIN and self.answered * 2 < self.sent:
+            return f"sidecars report {self.answered} of {self.sent} calls"
+        return ""
+
+
 WITHOUT_ONE = " without the instance that tells of most successes"
 
 
@@ -136,5 +164,5 @@ def judge(condition: Condition, service: str, instances: Sequence[Tally]) -> Fin
 
 def _finding(condition: Condition, service: str, parts: Iterable[Tally], without: str = "") -> Finding:
     found = Tally.of(parts)
-    judged = found if found.ended - found.injected >= REQUESTS_MIN else None
+    judged = found if _reached(found) >= REQUESTS_MIN else None
     return Finding(condition, condition.about(service), judged, found.ended, without)

@@ -48,11 +48,19 @@ def check(state: State, source: str, destination: str, *, default_allow: bool) -
 
     Four rows can match; they are looked up in that order. A source such as `web@east` meets only intentions
     that name its peer, and its default is deny."""
-    peer = split_qualified(source)[1]
     keys = map(watch_intention_destination, dict.fromkeys((destination, WILDCARD)))
-    for head in (destination, WILDCARD):
-        for caller in (source, qualified(WILDCARD, peer)):
-            row = state[INTENTIONS].get((head, caller))
-            if row is not None:
-                return state.read(Decision(row.allow, row), *keys)
-    return state.read(Decision(default_allow and not peer, None), *keys)
+    for key in candidates(source, destination):
+        if (row := state[INTENTIONS].get(key)) is not None:
+            return state.read(Decision(row.allow, row), *keys)
+    return state.read(Decision(default_for(source, default_allow), None), *keys)
+
+
+def candidates(source: str, destination: str) -> tuple[tuple[str, str], ...]:
+    """The keys of the intentions that can match a call, highest precedence first."""
+    anybody = qualified(WILDCARD, split_qualified(source)[1])
+    return (destination, source), (destination, anybody), (WILDCARD, source), (WILDCARD, anybody)
+
+
+def default_for(source: str, default_allow: bool) -> bool:
+    """Whether `source` may call where no intention matches."""
+    return default_allow and not split_qualified(source)[1]

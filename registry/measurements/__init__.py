@@ -1,4 +1,4 @@
-"""Sans-IO. What sidecars measure of the calls between services, added up over the last minute.
+"""Sans-IO. What sidecars measure of the calls between services: a minute of reports and an hour of counters.
 
-It is of passing worth: held in memory, by the leader for all servers, and never in the log.
+The leader holds them in memory for all servers. They never enter the log.
 """

@@ -39,12 +39,13 @@ class Evidence:
     def __init__(self, rows: Mapping[_Key, Row] | None = None) -> None:
         self._rows = dict(rows or {})  # each is replaced, never changed: copies share them
 
-    def add(self, edge: Edge, tally: Tally) -> None:
-        """Of calls to the version. What does not fit any more is dropped."""
+    def add(self, edge: Edge, tally: Tally) -> bool:
+        """Of calls to the version. Returns whether they fitted."""
         key = _Key(edge.inbound, edge.source, edge.reporter)
         if len(self._rows) >= ROWS_MAX and key not in self._rows:
-            return
+            return False
         self._rows[key] = [*map(add, self._rows.get(key, _NONE), _row(tally))]
+        return True
 
     def copy(self) -> "Evidence":
         return Evidence(self._rows)
@@ -134,12 +135,14 @@ def _sum(rows: Iterable[Row]) -> list[int]:
 
 
 def _row(tally: Tally) -> Row:
+    """Refused calls never reached the version, so they say nothing about it."""
     slower = [*accumulate(reversed(tally.buckets))][-2::-1]
-    return [tally.ended - tally.unanswered, tally.unanswered, tally.failed, *slower]
+    reached = tally.ended - tally.refused
+    return [reached - tally.unanswered, tally.unanswered, tally.failed, *(min(it, reached) for it in slower)]
 
 
 def _tally(good: int, bad: Row) -> Tally:
     failed, *slower = bad
     ended = good + failed
     tails = [*accumulate((ended, *slower), min), 0]
-    return Tally(ended, failed, [*map(sub, tails, tails[1:])])
+    return Tally(ended, failed, [max(0, it) for it in map(sub, tails, tails[1:])])

@@ -9,10 +9,10 @@ RECENT_S = 30  # what counts as lately, however long the whole is
 
 
 class Meter:
-    """`since_s` is when it began. Times are seconds of a clock that does not go back.
+    """`since_s` is when it began, or last lost calls. Times are seconds of a clock that does not go back.
 
     `is_blind` where a server of an earlier version passes measurements on, which does not say what the called
-    side saw.
+    side saw. `has_losses` where calls are missing, which may have been the bad ones.
 
     Callers in other clusters report to their own servers, so nobody confirms their calls here. Those are no
     evidence, and `peer_calls` counts them (trap 30).
@@ -22,6 +22,7 @@ class Meter:
         self.target = target
         self.since_s = since_s
         self.is_blind = False
+        self.has_losses = False
         self.peer_calls = 0
         self.whole = Evidence()
         self._marks = [(since_s, Evidence())] * 2  # the whole as it was, half of RECENT_S apart
@@ -29,8 +30,8 @@ class Meter:
     def add(self, edge: Edge, tally: Tally) -> None:
         if split_qualified(edge.source)[1]:
             self.peer_calls += tally.ended
-        else:
-            self.whole.add(edge, tally)
+        elif not self.whole.add(edge, tally):
+            self.has_losses = True
 
     def recent(self, now_s: float) -> Evidence:
         """What came in the last seconds: about RECENT_S at most and half of that at least, if it is asked for

@@ -4,25 +4,41 @@ What a sidecar tells is the word of whoever holds its credential. It counts for 
 Where something is decided by it, the instance that tells it is named, so that its word can be weighed.
 """
 
+from functools import partial
+from operator import is_
+from typing import NamedTuple
+
 from weft.kernel.peers import split_qualified
+from weft.pb.mesh.v1.observe_pb2 import Measurements
 
 from ..catalog.health import read_service
 from ..catalog.state import WATCH_EVERYTHING, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.experiments import EXPERIMENTS
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
-from ..catalog.tables.intentions import INTENTIONS
+from ..catalog.tables.intentions import INTENTIONS, Intention
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import Service, instance_key, sidecars_of, split_instance_key
 from ..intentions.match import check
 from ..mesh.rows import row_of
-from .graph import service_and_subset
+from .graph import arrives_at
 from .monitored import Monitored, judged_by
+from .pace import PERIODS_S, period_s
 from .tally import Edge
+from .wire import CALLS_MAX, Counted, of_sidecar
 
 PAIRS_MAX = 65_536  # then all are forgotten
+GRACE_REPORTS = 2  # after an intention turns to deny, so many reports may still hold calls from before
 NO_SERVICES = frozenset(("egress", "other", "(outside)"))
 """What sidecars name where calls leave or enter the mesh, and where there are too many names."""
+
+
+class Ruling(NamedTuple):
+    """What intentions say about the calls of one service to another."""
+
+    action: str  # allow, deny or permissions
+    intention: Intention | None  # None: the default decides
+    lets_any_in: bool
 
 
 class Rules:
@@ -31,22 +47,27 @@ class Rules:
 
     def __init__(self, default_allow: bool) -> None:
         self._default_allow = default_allow
-        self._pairs: dict[tuple[str, str], bool] = {}
+        self.watched: dict[Reporter, str] = {}  # connected sidecars of services that an experiment watches
+        self._pairs: dict[tuple[str, str], Ruling] = {}
         self._pairs_of: object = None
         self._judged: tuple[object, object, Monitored] | None = None
 
-    def may_call(self, state: State, source: str, destination: str) -> bool:
-        """Whether intentions let any call of the one to the other in."""
+    def ruling(self, state: State, source: str, destination: str) -> Ruling:
         if self._pairs_of is not state[INTENTIONS] or len(self._pairs) >= PAIRS_MAX:
             self._pairs, self._pairs_of = {}, state[INTENTIONS]
         pair = source, destination
         found = self._pairs.get(pair)
         if found is None:
-            decision = check(state, source, destination, default_allow=self._default_allow).rows
-            permissions = decision.intention.permissions if decision.intention else ()
-            allows = any(it.action == "allow" for it in permissions) if permissions else decision.allowed
-            found = self._pairs[pair] = allows
+            allowed, row = check(state, source, destination, default_allow=self._default_allow).rows
+            if row is not None and row.permissions_json:
+                found = Ruling("permissions", row, any(it.action == "allow" for it in row.permissions))
+            else:
+                found = Ruling("allow" if allowed else "deny", row, allowed)
+            self._pairs[pair] = found
         return found
+
+    def may_call(self, state: State, source: str, destination: str) -> bool:
+        return self.ruling(state, source, destination).lets_any_in
 
     def judged(self, state: State) -> Monitored:
         known = self._judged
@@ -65,6 +86,50 @@ class Reporter:
         self.instance = _application(row)
         self._stamp: tuple[object, ...] = ()
         self._target = ""
+        self._reports = 0
+        self._allowed_in: dict[Edge, int] = {}  # the last report in which each edge was allowed
+        self._credits: dict[Edge, Edge | None] = {}
+        self._credits_of: tuple[object, ...] = (None,) * 4
+
+    def count(self, state: State, message: Measurements) -> Counted:
+        """What counts of one report. Raises InvalidMeasurement."""
+        self._reports += 1
+        judged = self._rules.judged(state)
+        inputs = state[INTENTIONS], state[IMPORTED_SERVICES], judged, self._own_target(state, judged)
+        if len(self._credits) > CALLS_MAX or not all(map(is_, inputs, self._credits_of)):
+            self._credits, self._credits_of = {}, inputs
+        if len(self._allowed_in) > CALLS_MAX:
+            self._allowed_in.clear()
+        return of_sidecar(message, self.service, partial(self._cached_credit, state), self._was_allowed)
+
+    def _cached_credit(self, state: State, edge: Edge) -> Edge | None:
+        try:
+            found = self._credits[edge]
+        except KeyError:
+            found = self._credits[edge] = self.credit(state, edge)
+        if found is not None:
+            self._allowed_in[edge] = self._reports
+        return found
+
+    def _was_allowed(self, edge: Edge) -> bool:
+        return edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS
+
+    def period_s(self, state: State) -> int:
+        """How often the sidecar is to report: each second if a canary or an experiment depends on it."""
+        judged = self._rules.judged(state)
+        calls_a_canary = judged.versions and any(arrives_at(it) in judged.versions for it in self._allowed_in)
+        if calls_a_canary or self.service in judged.versions or self.service in judged.watched:
+            return PERIODS_S[0]
+        return period_s(state)
+
+    def attend(self, state: State) -> None:
+        """The sidecar is connected, so its silence means that there are no calls."""
+        self.leave()
+        if self.service in self._rules.judged(state).watched:
+            self._rules.watched[self] = self.service
+
+    def leave(self) -> None:
+        self._rules.watched.pop(self, None)
 
     def credit(self, state: State, edge: Edge) -> Edge | None:
         """The edge as it counts; None for calls that are not allowed."""
@@ -80,7 +145,7 @@ class Reporter:
             return edge
         if not edge.target and edge.destination in NO_SERVICES:
             return edge
-        reached = service_and_subset(edge.target)[0] or edge.destination
+        reached = arrives_at(edge)
         name, peer = split_qualified(reached)
         if peer:  # the peer's intentions decide, and we do not know them
             return edge if (peer, name) in state[IMPORTED_SERVICES] else None

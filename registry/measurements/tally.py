@@ -2,16 +2,21 @@
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from operator import add
-from typing import NamedTuple, Self
+from itertools import zip_longest
+from typing import Any, NamedTuple, Self
 
 from weft.kernel.grpc_status import FAILED
-from weft.kernel.histogram import BOUNDS_S, quantile_s
+from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, coarsened, fine_quantiles_s, quantile_s
+
+from .packed import Packing
 
 BUCKETS = len(BOUNDS_S) + 1
-_ZEROES = (0,) * BUCKETS
+COARSE, FINE = Packing("Q", BUCKETS), Packing("I", FINE_BUCKETS)
 
-NO_GRPC_STATUS, CANCELLED, PERMISSION_DENIED = -1, 1, 7
+Row = tuple[Any, ...]
+"""A tally's numbers, frozen."""
+
+NO_GRPC_STATUS, CANCELLED, PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED = -1, 1, 7, 8, 16
 NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS = 0, 4, 5
 
 
@@ -27,9 +32,14 @@ def is_unanswered(status_class: int, grpc_status: int) -> bool:
     return status_class == NO_STATUS_CLASS and grpc_status == CANCELLED
 
 
-def is_refused(status_class: int, grpc_status: int) -> bool:
+def may_be_denied(status_class: int, grpc_status: int) -> bool:
     """Whether such calls may have ended as those that intentions deny."""
     return grpc_status == PERMISSION_DENIED or (status_class, grpc_status) == (CLIENT_ERRORS, NO_GRPC_STATUS)
+
+
+def may_be_refused(status_class: int, grpc_status: int) -> bool:
+    """Whether such calls may have ended as those that a sidecar refuses, without counting as failed."""
+    return may_be_denied(status_class, grpc_status) or grpc_status in (RESOURCE_EXHAUSTED, UNAUTHENTICATED)
 
 
 class Edge(NamedTuple):
@@ -56,9 +66,13 @@ class Edge(NamedTuple):
 
 
 class Tally:
-    """Mutable; two are added entry by entry."""
+    """Mutable. `coarse`, `fine` and `reasons` are packed counters.
 
-    __slots__ = ("buckets", "ended", "failed", "injected", "sum_s", "unanswered")
+    A call is timed in `fine`, or in `coarse` if an older sidecar or server reported it. `refused` calls are
+    neither failed nor unanswered.
+    """
+
+    __slots__ = ("coarse", "ended", "failed", "fine", "injected", "reasons", "refused", "sum_s", "unanswered")
 
     def __init__(
         self,
@@ -73,15 +87,19 @@ class Tally:
         fail were given up."""
         self.ended = ended
         self.failed = failed
-        self.buckets = [*buckets, *_ZEROES[len(buckets) :]]
+        self.coarse = COARSE.pack(buckets) if buckets else 0
         self.sum_s = sum_s
         self.injected = injected
         self.unanswered = unanswered
+        self.fine = self.refused = self.reasons = 0
 
     def add(self, other: "Tally") -> None:
         self.ended += other.ended
         self.failed += other.failed
-        self.buckets = list(map(add, self.buckets, other.buckets))
+        self.coarse += other.coarse
+        self.fine += other.fine
+        self.refused += other.refused
+        self.reasons += other.reasons
         self.sum_s += other.sum_s
         self.injected += other.injected
         self.unanswered += other.unanswered
@@ -95,6 +113,26 @@ class Tally:
         return made
 
     @property
+    def row(self) -> Row:
+        return (self.ended, self.failed, self.refused, self.injected, self.unanswered,
+                self.sum_s, self.coarse, self.fine, self.reasons)  # fmt: skip
+
+    @classmethod
+    def of_rows(cls, rows: Sequence[Row]) -> Self:
+        """All of them together; there is at least one."""
+        total: Iterable[Any] = rows[0] if len(rows) == 1 else map(sum, zip(*rows, strict=True))
+        made = cls.__new__(cls)
+        (made.ended, made.failed, made.refused, made.injected, made.unanswered,
+         made.sum_s, made.coarse, made.fine, made.reasons) = total  # fmt: skip
+        return made
+
+    @property
+    def buckets(self) -> list[int]:
+        """All calls by BOUNDS_S."""
+        both = zip_longest(coarsened(FINE.unpack(self.fine)), COARSE.unpack(self.coarse), fillvalue=0)
+        return [one + other for one, other in both]
+
+    @property
     def error_rate(self) -> float:
         """Share of the ended calls that failed, 0 to 1."""
         return self.failed / self.ended if self.ended else 0.0
@@ -105,4 +143,10 @@ class Tally:
 
     def quantile_s(self, share: float) -> float:
         """How long at most the fastest `share` of the calls took, in seconds."""
-        return quantile_s(self.buckets, share)
+        return self.quantiles_s(share)[0]
+
+    def quantiles_s(self, *shares: float) -> list[float]:
+        if not self.coarse and (fine := FINE.unpack(self.fine)):
+            return fine_quantiles_s(fine, shares)
+        buckets = self.buckets
+        return [quantile_s(buckets, share) for share in shares]

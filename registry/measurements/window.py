@@ -1,12 +1,16 @@
-"""The last minute of measurements, second by second. Times are seconds of a clock that does not go back."""
+"""The reports of the last minute, each with its time. Times are seconds of a clock that does not go back."""
 
-from collections.abc import Callable, Iterator
+import math
+from collections import deque
+from collections.abc import Callable, Sequence
+from itertools import takewhile
+from typing import NamedTuple
 
-from .tally import Edge, Tally
+from .tally import Edge, Row, Tally
 
 SPAN_S = 60  # how far back it reaches
-TALLIES_MAX = 100_000  # in all seconds together, each some 400 bytes: 40 MB
-
+SPAN_MIN_S = 20  # a full window keeps so much: a step of the history, and the time to record it
+TALLIES_MAX = 300_000  # each some 500 bytes: 150 MB
 
 Wanted = Callable[[Edge], bool]
 
@@ -15,43 +19,67 @@ def every(_: Edge) -> bool:
     return True
 
 
+class Batch(NamedTuple):
+    """Tallies that arrived together."""
+
+    at_s: float
+    edges: Sequence[Edge]
+    rows: Sequence[Row]
+
+
 class Window:
-    """Tallies by second and edge. What does not fit any more is dropped, and counted in `dropped`."""
+    """A full window forgets its oldest reports, so that the rest stays true.
+
+    It holds all reports after `whole_since_s`. If even SPAN_MIN_S does not fit, it drops new tallies and
+    counts them in `dropped`.
+    """
 
     def __init__(self) -> None:
-        self._seconds: dict[int, dict[Edge, Tally]] = {}  # oldest first
-        self._held = 0
+        self._batches: deque[Batch] = deque()  # oldest first
+        self.held = 0
+        self.added = 0
         self.dropped = 0
+        self.whole_since_s = -math.inf
 
-    def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
-        second = self._second(int(now_s))
-        held = second.get(edge)
-        if held is not None:
-            held.add(tally)
-        elif self._held < TALLIES_MAX:
-            second[edge] = Tally.of((tally,))
-            self._held += 1
-        else:
-            self.dropped += 1
+    def add(self, now_s: float, edge: Edge, tally: Tally) -> bool:
+        """Returns whether it fitted."""
+        return self.add_batch(Batch(now_s, (edge,), (tally.row,)))
 
-    def _second(self, at: int) -> dict[Edge, Tally]:
-        """Of this moment; what is too old goes."""
-        found = self._seconds.get(at)
-        if found is None:
-            for old in [second for second in self._seconds if second <= at - SPAN_S]:
-                self._held -= len(self._seconds.pop(old))
-            found = self._seconds.setdefault(at, {})
-        return found
+    def add_batch(self, batch: Batch) -> bool:
+        """Returns whether it fitted."""
+        size = len(batch.rows)
+        self.expire(batch.at_s)
+        while self.held + size > TALLIES_MAX:
+            if not self._forget_one(batch.at_s - SPAN_MIN_S):
+                self.dropped += size
+                return False
+        self._batches.append(batch)
+        self.held += size
+        self.added += size
+        return True
+
+    def expire(self, now_s: float) -> None:
+        while self._forget_one(now_s - SPAN_S):
+            pass
+
+    def _forget_one(self, until_s: float) -> bool:
+        if not self._batches or self._batches[0].at_s > until_s:
+            return False
+        oldest = self._batches.popleft()
+        self.held -= len(oldest.rows)
+        self.whole_since_s = oldest.at_s
+        return True
+
+    def batches(self, since_s: float, until_s: float) -> list[Batch]:
+        """Those after `since_s`, up to and including `until_s`."""
+        recent = takewhile(lambda it: it.at_s > since_s, reversed(self._batches))
+        return [it for it in recent if it.at_s <= until_s]
 
     def edges(self, now_s: float, span_s: float = SPAN_S, wanted: Wanted = every) -> dict[Edge, Tally]:
         """What was added in the last `span_s` seconds, by edge."""
-        found: dict[Edge, Tally] = {}
-        for edge, tally in self._since(now_s - span_s):
-            if wanted(edge):
-                found.setdefault(edge, Tally()).add(tally)
-        return found
-
-    def _since(self, since_s: float) -> Iterator[tuple[Edge, Tally]]:
-        for second, tallies in self._seconds.items():
-            if second >= int(since_s):  # the second in which it begins counts whole
-                yield from tallies.items()
+        found: dict[Edge, list[Row]] = {}
+        for batch in self.batches(now_s - span_s, now_s):
+            for edge, row in zip(batch.edges, batch.rows, strict=True):
+                if wanted(edge):
+                    found.setdefault(edge, []).append(row)
+        return {edge: Tally.of_rows(rows) for edge, rows in found.items()}

@@ -1,17 +1,23 @@
 """Measurements as messages: read and bounded where they come in, packed where they go on to the leader."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import islice
+from collections.abc import Callable, Iterator, Mapping
+from functools import lru_cache
+from itertools import product
 
+from weft.kernel.histogram import FINE_BUCKETS
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
 from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest
 
 from .errors import InvalidMeasurement
-from .tally import BUCKETS, Edge, Tally, is_failed, is_refused, is_unanswered
+from .reasons import DENIED, REFUSALS, pack_reasons, unpack_reasons
+from .tally import BUCKETS, COARSE, FINE, Edge, Tally, is_failed, is_unanswered, may_be_denied, may_be_refused
 
 CALLS_MAX = 4100  # of one message of a sidecar: it counts 4096 series, and what is beyond as one or two
-REPORT_CALLS_MAX = 20_000  # of one report: 3 MiB; what is beyond goes with the next
+REPORT_CALLS_MAX = 20_000  # of one report, as older servers send them
 NAME_CHARS_MAX = 512  # of a target id: four names of 128, and some
+REASONS_MAX = 64  # of one measurement; sidecars know some twenty
+EDGES_CACHED = 32_768  # checked once, and shared by all their tallies in the window
+_FINE_BYTES = FINE.bits // 8
 COUNT_MAX = 10**12
 SECONDS_MAX = 10.0**12
 STATUS_CLASS_MAX, GRPC_STATUS_MIN, GRPC_STATUS_MAX = 6, -1, 16
@@ -19,44 +25,78 @@ STATUS_CLASS_MAX, GRPC_STATUS_MIN, GRPC_STATUS_MAX = 6, -1, 16
 AN_EARLIER_SERVER = "?"
 """The reporter of all that a server passes on which does not name reporters."""
 
+NOT_ALLOWED = Edge(False, "", "")
+"""Stands for calls that intentions deny, and that their sidecar does not report as refused."""
+
 Counted = Iterator[tuple[Edge, Tally]]
 Credit = Callable[[Edge], Edge | None]
 
+_OUTCOMES = {
+    status: (is_failed(*status), is_unanswered(*status), may_be_refused(*status))
+    for status in product(range(STATUS_CLASS_MAX + 1), range(GRPC_STATUS_MIN, GRPC_STATUS_MAX + 1))
+}
 
-def of_sidecar(message: Measurements, service: str, credit: Credit = lambda edge: edge) -> Counted:
-    """What a sidecar of `service` has measured. `credit` gives each edge as it counts, and None for calls
-    that are not allowed: those count where all of them were refused. Raises InvalidMeasurement."""
+
+def of_sidecar(
+    message: Measurements,
+    service: str,
+    credit: Credit = lambda edge: edge,
+    was_allowed: Callable[[Edge], bool] = lambda _: False,
+) -> Counted:
+    """What a sidecar of `service` has measured. Raises InvalidMeasurement.
+
+    `credit` gives each edge as it counts, and None for calls that are not allowed. Of those only the denied
+    ones count, unless the edge `was_allowed` a moment ago.
+    """
     _refuse_unless(len(message.calls) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
     for call in message.calls:
-        _check_names(call.peer, call.route, call.target)
-        tally, edge = _tally(call), _edge(call, service)
+        tally, edge = _tally(call), _sidecar_edge(service, call.side, call.peer, call.route, call.target)
         if (credited := credit(edge)) is not None:
             yield credited, tally
-        elif all(is_refused(it.status_class, it.grpc_status) for it in call.ended):
-            yield edge, tally
+        else:
+            yield from _of_denied(call, edge, tally, was_allowed(edge))
 
 
-def _edge(call: Measurement, service: str) -> Edge:
-    if call.side == Measurement.SIDE_OUTBOUND:
-        return Edge(False, service, call.peer, call.route, call.target)
-    _refuse_unless(call.side == Measurement.SIDE_INBOUND, "calls of a side that is not known")
-    return Edge(True, call.peer, service)
+def _of_denied(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -> Counted:
+    """The status is enough here, so this holds for older sidecars too, which name no reasons."""
+    denied = sum(it.requests for it in call.ended if may_be_denied(it.status_class, it.grpc_status))
+    if denied < tally.ended and not was_allowed:
+        yield NOT_ALLOWED, Tally(tally.ended - denied)
+        tally = Tally(denied)
+    if not (was_allowed and tally.fine):
+        tally.refused, tally.reasons = denied, pack_reasons({DENIED: denied})
+    if tally.ended:
+        yield edge, tally
+
+
+@lru_cache(maxsize=EDGES_CACHED)
+def _sidecar_edge(service: str, side: int, peer: str, route: str, target: str) -> Edge:
+    _check_names(peer, route, target)
+    if side == Measurement.SIDE_OUTBOUND:
+        return Edge(False, service, peer, route, target)
+    _refuse_unless(side == Measurement.SIDE_INBOUND, "calls of a side that is not known")
+    return Edge(True, peer, service)
 
 
 def _tally(call: Measurement) -> Tally:
-    ended = failed = unanswered = 0
+    tally, refusable = Tally(), 0
     for outcome in call.ended:
-        _refuse_unless(
-            outcome.status_class <= STATUS_CLASS_MAX
-            and GRPC_STATUS_MIN <= outcome.grpc_status <= GRPC_STATUS_MAX,
-            "a status that does not exist",
-        )
-        ended += outcome.requests
-        if is_failed(outcome.status_class, outcome.grpc_status):
-            failed += outcome.requests
-        elif is_unanswered(outcome.status_class, outcome.grpc_status):
-            unanswered += outcome.requests
-    return _checked(ended, failed, call.latency, call.latency_sum_s, min(failed, call.injected), unanswered)
+        kind, requests = _OUTCOMES.get((outcome.status_class, outcome.grpc_status)), outcome.requests
+        if kind is None:
+            raise _invalid("a status that does not exist")
+        fails, is_given_up, is_refusable = kind
+        tally.ended += requests
+        if fails:
+            tally.failed += requests
+        elif is_given_up:
+            tally.unanswered += requests
+        elif is_refusable:
+            refusable += requests
+    if tally.failed:
+        tally.injected = min(tally.failed, call.injected)
+    if refusable:
+        tally.refused = min(refusable, sum(call.reasons[it] for it in call.reasons if it in REFUSALS))
+    return _completed(tally, call)
 
 
 def of_server(message: ReportRequest) -> Counted:
@@ -65,47 +105,67 @@ def of_server(message: ReportRequest) -> Counted:
         len(message.calls) <= REPORT_CALLS_MAX, f"more than {REPORT_CALLS_MAX} calls in one report"
     )
     for call in message.calls:
-        _check_names(call.source, call.destination, call.route, call.target, call.reporter)
         reporter = call.reporter if message.names_reporters else AN_EARLIER_SERVER
-        edge = Edge(call.inbound, call.source, call.destination, call.route, call.target, reporter)
-        counts = call.ended, call.failed, call.latency, call.latency_sum_s, call.injected, call.unanswered
-        yield edge, _checked(*counts)
+        edge = _server_edge(call.inbound, call.source, call.destination, call.route, call.target, reporter)
+        tally = Tally(call.ended, call.failed, injected=call.injected, unanswered=call.unanswered)
+        tally.refused = call.refused
+        _refuse_unless(tally.injected <= tally.failed, "more failures on purpose than there were")
+        yield edge, _completed(tally, call)
+
+
+@lru_cache(maxsize=EDGES_CACHED)
+def _server_edge(inbound: bool, *names: str) -> Edge:
+    _check_names(*names)
+    return Edge(inbound, *names)
 
 
 def report(tallies: Mapping[Edge, Tally]) -> ReportRequest:
-    """The first of them, as many as one report may have."""
-    return ReportRequest(
-        names_reporters=True,
-        calls=[
-            CallTally(
-                inbound=edge.inbound,
-                source=edge.source,
-                destination=edge.destination,
-                route=edge.route,
-                target=edge.target,
-                ended=tally.ended,
-                failed=tally.failed,
-                latency=tally.buckets,
-                latency_sum_s=tally.sum_s,
-                injected=tally.injected,
-                reporter=edge.reporter,
-                unanswered=tally.unanswered,
-            )
-            for edge, tally in islice(tallies.items(), REPORT_CALLS_MAX)
-        ],
+    return ReportRequest(names_reporters=True, calls=[_call_tally(*it) for it in tallies.items()])
+
+
+def _call_tally(edge: Edge, tally: Tally) -> CallTally:
+    fine = b"" if tally.coarse else FINE.to_bytes(tally.fine)
+    first = (len(fine) - len(fine.lstrip(b"\0"))) // _FINE_BYTES
+    return CallTally(
+        inbound=edge.inbound,
+        source=edge.source,
+        destination=edge.destination,
+        route=edge.route,
+        target=edge.target,
+        ended=tally.ended,
+        failed=tally.failed,
+        latency=tally.buckets,
+        latency_sum_s=tally.sum_s,
+        injected=tally.injected,
+        reporter=edge.reporter,
+        unanswered=tally.unanswered,
+        refused=tally.refused,
+        reasons=unpack_reasons(tally.reasons),
+        fine_latency=fine[first * _FINE_BYTES :],
+        fine_first=first,
     )
 
 
-def _checked(
-    ended: int, failed: int, buckets: Sequence[int], sum_s: float, injected: int, unanswered: int
-) -> Tally:
-    _refuse_unless(injected <= failed, "more failures on purpose than there were")
-    _refuse_unless(len(buckets) <= BUCKETS, f"a histogram of more than {BUCKETS} entries")
-    _refuse_unless(
-        failed + unanswered <= ended <= COUNT_MAX and sum(buckets) <= COUNT_MAX, "counts that cannot be"
-    )
-    _refuse_unless(0.0 <= sum_s <= SECONDS_MAX, "a sum of seconds that cannot be")  # NaN neither
-    return Tally(ended, failed, buckets, sum_s, injected, unanswered)
+def _completed(tally: Tally, call: Measurement | CallTally) -> Tally:
+    """Checks the counts, and adds the fields that both messages share."""
+    if not tally.failed + tally.unanswered + tally.refused <= tally.ended <= COUNT_MAX:
+        raise _invalid("counts that cannot be")
+    tally.sum_s = call.latency_sum_s
+    if not 0.0 <= tally.sum_s <= SECONDS_MAX:  # NaN too
+        raise _invalid("a sum of seconds that cannot be")
+    if fine := call.fine_latency:
+        first = call.fine_first
+        if len(fine) % _FINE_BYTES or first + len(fine) // _FINE_BYTES > FINE_BUCKETS:
+            raise _invalid(f"a fine histogram that is not within {FINE_BUCKETS} entries")
+        tally.fine = int.from_bytes(fine, "little") << first * FINE.bits
+    else:
+        _refuse_unless(len(call.latency) <= BUCKETS, f"a histogram of more than {BUCKETS} entries")
+        _refuse_unless(sum(call.latency) <= COUNT_MAX, "counts that cannot be")
+        tally.coarse = COARSE.pack(call.latency)
+    if reasons := call.reasons:
+        _refuse_unless(len(reasons) <= REASONS_MAX, f"more than {REASONS_MAX} reasons")
+        tally.reasons = pack_reasons({it: min(reasons[it], tally.ended) for it in reasons})
+    return tally
 
 
 def _check_names(*names: str) -> None:
@@ -117,4 +177,8 @@ def _check_names(*names: str) -> None:
 
 def _refuse_unless(condition: bool, reason: str) -> None:
     if not condition:
-        raise InvalidMeasurement(f"measurements hold {reason}; run the same version everywhere")
+        raise _invalid(reason)
+
+
+def _invalid(reason: str) -> InvalidMeasurement:
+    return InvalidMeasurement(f"measurements hold {reason}; run the same version everywhere")

@@ -1,32 +1,42 @@
-"""What sidecars measure, brought together: each server is told by its own sidecars, and tells the leader.
+"""Brings measurements together: sidecars report to their server, and each server reports to the leader.
 
-It is lost without harm, so nothing is repeated: a report that does not get through is dropped. What counts of
-a sidecar's word is decided where it comes in (`measurements/reporter.py`).
+A report is never repeated, because it might count twice. The next one says how many calls were lost.
+`measurements/reporter.py` decides which of a sidecar's measurements count.
 """
 
 import asyncio
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Iterable
+from itertools import islice
 
 import grpc
 import structlog
 
 from weft.kernel.errors import WeftError
+from weft.pb.server.v1.server_pb2 import ReportRequest
 
+from ..chaos.conditions import Sight
 from ..identity.server_proof import ServerProof
+from ..measurements.graph import arrives_at, service_and_subset
 from ..measurements.meter import Meter
 from ..measurements.reporter import Rules
 from ..measurements.tally import Edge, Tally
-from ..measurements.window import Wanted, Window, every
-from ..measurements.wire import AN_EARLIER_SERVER, REPORT_CALLS_MAX, Counted, report
+from ..measurements.window import SPAN_S, Batch, Window
+from ..measurements.wire import AN_EARLIER_SERVER, NOT_ALLOWED, Counted, of_server, report
 from .forward import LeaderClient
+from .traffic import Reading, TrafficStore
 
 log = structlog.get_logger(__name__)
 
 REPORT_S = 1.0
+REPORT_EDGES = 1000  # in one message: some 10 ms of work, and below gRPC's 4 MiB with the longest names
+UNTOLD_MAX = 50_000  # edges that wait for the next report
+CONNECTED_S = 3.0  # how long a server's word holds that a sidecar is connected to it
+ELECTION_S = 5.0  # losses that a new leader hears of so soon are those of the election, from before its time
 
 
 class Aggregator:
-    """`window` has what this server knows: of its own sidecars, and, where it leads, of all.
+    """`store` has what this server knows: of its own sidecars, and, where it leads, of all.
 
     `to_leader` is None where this is the only server. `now` is a clock that does not go back, in seconds.
     `default_allow` decides about calls that no intention matches.
@@ -40,63 +50,154 @@ class Aggregator:
         default_allow: bool,
     ) -> None:
         self.rules = Rules(default_allow)
-        self.window = Window()
-        self._answers = Window()  # by the instance that answered, where experiments are judged by it
         self.meters: tuple[Meter, ...] = ()  # of whoever needs more than the window
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
-        self._untold: dict[Edge, Tally] = {}
-        self._hears_since = now()
+        self._begin(leads=to_leader is None)
 
-    def recent(self, span_s: float, wanted: Wanted = every) -> tuple[dict[Edge, Tally], float]:
-        """What was measured in the last `span_s` seconds, and of how many of them this server knows: fewer
-        where it has begun, or has begun to lead, within them. At least one."""
-        now = self._now()
-        return self.window.edges(now, span_s, wanted), max(1.0, min(span_s, now - self._hears_since))
+    def _begin(self, *, leads: bool) -> None:
+        """A follower hears only a part of the mesh, so what it heard must not mix with the whole."""
+        self.leads = leads
+        self._hears_since = self._now()
+        self.store = TrafficStore(self._hears_since)
+        self._answers = Window()  # by the instance that answered, where experiments are judged by it
+        self._untold: dict[Edge, Tally] = {}
+        self._untold_losses = 0
+        self._incomplete: dict[str, float] = {}  # when calls of a judged service were last lost
+        self._connected: dict[str, float] = {}  # when another server last had a sidecar of a watched service
+
+    def now(self) -> float:
+        """The time of the measurements. Begins anew if this server's role has changed."""
+        if self._to_leader is not None and self._to_leader.is_elsewhere == self.leads:
+            self._begin(leads=not self.leads)
+        return self._now()
+
+    @property
+    def window(self) -> Window:
+        return self.store.window
+
+    @property
+    def hears_since_s(self) -> float:
+        return self._hears_since
+
+    async def live(self, span_s: float, period_s: int) -> Reading:
+        """The last `span_s` seconds of a mesh whose sidecars report every `period_s`."""
+        now = self.now()
+        return await self.store.live(now, span_s, now - self._hears_since, period_s)
 
     def answers(self, service: str, span_s: float) -> tuple[Tally, ...]:
         """How each instance of a service says that it has answered calls in the last `span_s` seconds."""
-        found = self._answers.edges(self._now(), span_s, lambda edge: edge.destination == service)
-        return tuple(found.values())
+        now = self.now()
+        return tuple(self._answers.edges(now, span_s, lambda edge: edge.destination == service).values())
+
+    def sight(self, service: str, span_s: float) -> Sight:
+        """How much of a watched service's calls `answers` has."""
+        now = self.now()
+        sent = self.window.edges(now, span_s, lambda edge: not edge.inbound and arrives_at(edge) == service)
+        is_elsewhere = now - self._connected.get(service, -math.inf) < CONNECTED_S
+        return Sight(
+            is_connected=is_elsewhere or service in self.rules.watched.values(),
+            has_losses=now - self._incomplete.get(service, -math.inf) < span_s,
+            sent=sum(it.ended - it.refused for it in sent.values()),
+            answered=sum(it.ended for it in self.answers(service, span_s)),
+        )
 
     def take(self, counted: Counted) -> None:
-        """From a sidecar of this server. Raises InvalidMeasurement; what came before it stands."""
-        for edge, tally in counted:
-            self._count(edge, tally)
-            if self._to_leader and (edge in self._untold or len(self._untold) < REPORT_CALLS_MAX):
+        """From a sidecar of this server. Raises InvalidMeasurement, and then counts nothing."""
+        tallies = list(counted)
+        self._count(tallies)
+        if self.leads:
+            return
+        for edge, tally in tallies:
+            if edge in self._untold or len(self._untold) < UNTOLD_MAX:
                 self._untold.setdefault(edge, Tally()).add(tally)
+            else:
+                self._not_told([(edge, tally)])
 
     def take_report(self, counted: Counted) -> None:
-        """From another server, which takes this one for the leader. Raises InvalidMeasurement."""
-        for edge, tally in counted:
-            self._count(edge, tally)
+        """The calls of another server's sidecars. Raises InvalidMeasurement."""
+        self._count(list(counted))
 
-    def _count(self, edge: Edge, tally: Tally) -> None:
-        now = self._now()
-        self.window.add(now, edge.shown, tally)
+    def take_request(self, request: ReportRequest) -> None:
+        """From another server, which takes this one for the leader. Raises InvalidMeasurement."""
+        self.take_report(of_server(request))
+        now = self.now()
+        self._connected |= dict.fromkeys(request.connected, now)
+        self.store.leave_out(now, not_allowed=request.not_allowed)
+        if now - self._hears_since >= ELECTION_S:
+            self.store.leave_out(now, lost=request.left_out)
+            self._incomplete |= dict.fromkeys(request.incomplete, now)
+            for meter in self.meters:
+                meter.has_losses |= service_and_subset(meter.target)[0] in request.incomplete
+
+    def _count(self, tallies: list[tuple[Edge, Tally]]) -> None:
+        now, edges, rows = self.now(), [], []
+        for edge, tally in tallies:
+            if edge is NOT_ALLOWED:
+                self.store.leave_out(now, not_allowed=tally.ended)
+            elif tally.ended:
+                edges.append(edge.shown)
+                rows.append(tally.row)
+                if edge.reporter or self.meters:
+                    self._count_judged(now, edge, tally)
+        if rows and not self.window.add_batch(Batch(now, edges, rows)):
+            self.store.leave_out(now, lost=Tally.of_rows(rows).ended)
+
+    def _count_judged(self, now: float, edge: Edge, tally: Tally) -> None:
+        """Apart from the window, so that other traffic cannot crowd these out."""
         if edge.inbound and edge.reporter:
-            self._answers.add(now, Edge(True, "", edge.destination, reporter=edge.reporter), tally)
+            instance = Edge(True, "", edge.destination, reporter=edge.reporter)
+            if not self._answers.add(now, instance, tally):
+                self._incomplete[edge.destination] = now
         for meter in self.meters:
             meter.is_blind |= edge.reporter == AN_EARLIER_SERVER
             if meter.target == edge.target:
                 meter.add(edge, tally)
 
     async def run(self) -> None:
-        """For ever: tells the leader, where that is another server."""
-        while self._to_leader is not None:
-            await asyncio.sleep(REPORT_S)
-            untold, self._untold = self._untold, {}
-            if self._to_leader.is_elsewhere:
-                self._hears_since = self._now()  # of others, nothing
-                await self._report(self._to_leader, untold)
+        """For ever: records the history, or reports to the leader."""
+        while True:
+            await asyncio.sleep(REPORT_S - self._now() % REPORT_S)  # a beat that does not drift
+            await self.turn()
 
-    async def _report(self, to_leader: LeaderClient, untold: dict[Edge, Tally]) -> None:
-        if not untold:
-            return
-        try:
-            await to_leader.report(report(untold), (self._proof.metadata(),))
-        except grpc.aio.AioRpcError as error:
-            log.debug("measurements are lost", reason=f"{error.code().name}: {error.details()}")
-        except WeftError as error:
-            log.debug("measurements are lost", reason=str(error))
+    async def turn(self) -> None:
+        now = self.now()
+        self.store.expire(now)
+        self._answers.expire(now)
+        self._connected = {name: at for name, at in self._connected.items() if now - at < SPAN_S}
+        if self._to_leader is not None and not self.leads:
+            await self._report(self._to_leader)
+        else:
+            self._incomplete = {name: at for name, at in self._incomplete.items() if now - at < SPAN_S}
+            await self.store.record(now)
+
+    async def _report(self, to_leader: LeaderClient) -> None:
+        untold, self._untold = self._untold, {}
+        losses, self._untold_losses = self._untold_losses, 0
+        incomplete, self._incomplete = self._incomplete, {}
+        request = ReportRequest(
+            left_out=losses,
+            not_allowed=untold.pop(NOT_ALLOWED, Tally()).ended,
+            incomplete=list(incomplete),
+            connected=set(self.rules.watched.values()),
+        )
+        rest = iter(untold.items())
+        while (part := dict(islice(rest, REPORT_EDGES))) or request.ByteSize():
+            request.MergeFrom(report(part))
+            try:
+                await to_leader.report(request, (self._proof.metadata(),))
+            except (grpc.aio.AioRpcError, WeftError) as error:
+                log.debug("measurements are lost", reason=str(error))
+                if not self.leads:
+                    self._untold_losses += request.left_out
+                    self._incomplete |= incomplete
+                    self._not_told([*part.items(), *rest])
+                return
+            request = ReportRequest()
+
+    def _not_told(self, tallies: Iterable[tuple[Edge, Tally]]) -> None:
+        for edge, tally in tallies:
+            self._untold_losses += tally.ended
+            if edge.reporter:
+                self._incomplete[arrives_at(edge)] = self._now()

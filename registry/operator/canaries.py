@@ -85,6 +85,10 @@ class Canaries:
             key: self._meters.get(key) or Meter(target_of(state, canary), now)
             for key, canary in wanted.items()
         }
+        for (name, _), meter in self._meters.items():
+            if meter.has_losses:
+                log.warning("measurements were lost, so a canary's interval begins anew", service=name)
+                meter.since_s, meter.has_losses = now, False
         self._aggregator.meters = tuple(self._meters.values())
 
     async def _look(self, row: ConfigEntry, canary: ServiceCanary) -> None:
@@ -122,7 +126,7 @@ class Canaries:
             since_ms=unix_ms(canary.state.since, "Since"),
             splitter_index=modify_index(state, SPLITTER, canary.name),
             has_instances=bool(canary.state.step) or _has_instances(state, canary),
-            watched_s=now - meter.since_s,
+            watched_s=0.0 if meter.has_losses else now - meter.since_s,
             step=step.sure,
             worst=step.worst,
             recent=_weighed(state, canary, meter, meter.recent(now)).sure,

@@ -1,4 +1,5 @@
-"""What the leader does about experiments: ends those whose time is over, and those that do harm.
+"""What the leader does about experiments: ends those whose time is over, those that do harm, and
+those whose stop conditions it cannot see.
 
 Sidecars end faults by themselves at the time that they were told; this only tidies up, and stops early.
 """
@@ -11,7 +12,7 @@ from ..audit.event import Event, Outcome
 from ..audit.log import Audit
 from ..catalog.tables import experiments
 from ..catalog.tables.experiments import EXPERIMENTS, Experiment
-from ..chaos.conditions import SPAN_S, Condition, Finding, judge, parse
+from ..chaos.conditions import BLIND_S, SPAN_S, Condition, Finding, judge, parse
 from ..replica.writer import Writer
 from .aggregator import Aggregator
 
@@ -37,19 +38,34 @@ class Experiments:
         self._writer = writer
         self._aggregator = aggregator
         self._audit = audit
+        self._blind_since: dict[tuple[int, Condition], float] = {}  # by the index that started the experiment
 
     async def look(self) -> None:
         """Raises what `Log.propose` raises."""
-        for row in self._writer.view()[EXPERIMENTS].values():
-            if row.runs and (reason := self._over(row)):
+        running = {it.indexes.create: it for it in self._writer.view()[EXPERIMENTS].values() if it.runs}
+        self._blind_since = {key: at for key, at in self._blind_since.items() if key[0] in running}
+        for row in running.values():
+            if reason := self._over(row):
                 await self._end(row, reason)
 
     def _over(self, row: Experiment) -> str:
         """Why it is; "" where it goes on."""
         if self._writer.now_ms() >= row.ends_ms:
             return OVER
-        met = [it.told for it in findings(self._aggregator, row) if it.is_met]
-        return met[0] if met else ""
+        reasons = (it.told if it.is_met else self._blind(row, it) for it in findings(self._aggregator, row))
+        return next(filter(None, reasons), "")
+
+    def _blind(self, row: Experiment, finding: Finding) -> str:
+        """Why the experiment must stop for lack of measurements; "" where it goes on."""
+        key, sight = (row.indexes.create, finding.condition), self._aggregator.sight(finding.service, SPAN_S)
+        if not sight.gap:
+            self._blind_since.pop(key, None)
+            return ""
+        now = self._aggregator.now()
+        since = max(self._blind_since.setdefault(key, now), self._aggregator.hears_since_s)
+        if now - since < BLIND_S and not sight.has_losses:
+            return ""
+        return f"a stop condition is blind: {sight.gap} {finding.condition.limit_told}"
 
     async def _end(self, row: Experiment, reason: str) -> None:
         endings = ((row.name, row.indexes.create),)

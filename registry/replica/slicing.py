@@ -9,10 +9,10 @@ from weft.kernel.gc_schedule import freeze
 T = TypeVar("T")
 
 
-async def in_slices(steps: Generator[None, None, T], slice_s: float) -> T:
+async def in_slices(steps: Generator[None, None, T], slice_s: float, *, lasting: bool = True) -> T:
     """What the steps return at their end. Other work has its turn after every `slice_s` of them.
 
-    What they make is taken to live long: the garbage collector never walks it.
+    If what they make is `lasting`, the garbage collector never walks it.
     """
     clock = asyncio.get_running_loop().time
     while True:
@@ -25,5 +25,6 @@ async def in_slices(steps: Generator[None, None, T], slice_s: float) -> T:
             result: T = done.value
             return result
         finally:
-            freeze()
+            if lasting:
+                freeze()
         await asyncio.sleep(0)

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 import grpc
@@ -12,16 +11,18 @@ from weft.kernel.aio import Tasks
 from weft.pb.mesh.v1 import observe_pb2 as pb
 
 from ..catalog.state import State
+from ..catalog.tables.config_entries import watch_config_kind
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
+from ..catalog.tables.experiments import WATCH_EXPERIMENTS
 from ..catalog.tables.services import Service, get_instance, watch_instance
+from ..config_entries.canary import ServiceCanary
 from ..identity.credentials import REFUSED, still_valid
 from ..identity.errors import Unauthenticated
 from ..measurements.reporter import Reporter, Rules
-from ..measurements.wire import Counted, of_sidecar
+from ..measurements.wire import Counted
 from ..operator.taps import TapHub
 from ..replica.port import Log
 
-PERIOD_MS = 1000
 MEASUREMENTS_EVERY_S = 0.1
 """At most. What a sidecar sends faster waits in it, by flow control: each message costs the others time."""
 CALLS_PER_S = 2000
@@ -56,6 +57,7 @@ class ObserveStream:
         self._tap_hub = tap_hub
         self._reporter = Reporter(rules, _row_of(log.view(), self._key))
         self.service = self._reporter.service
+        self._period_s = 0  # that the sidecar was asked for
         self._next_at = 0.0  # when measurements are read again
         self._asked: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(ASKED_MAX)
 
@@ -67,7 +69,7 @@ class ObserveStream:
     async def run(self) -> None:
         """Until the sidecar hangs up. Raises Unauthenticated when the credential is withdrawn, and
         InvalidMeasurement."""
-        self.ask(pb.ObservationRequest(pace=pb.Pace(period_ms=PERIOD_MS)))
+        self._set_pace(self._log.view())
         with self._tap_hub.connected(self):
             await self._first_of(
                 self._tasks.spawn(self._read(), f"observation {self._key}"),
@@ -95,21 +97,35 @@ class ObserveStream:
             match message.WhichOneof("kind"):
                 case "measurements":
                     await self._paced(len(message.measurements.calls))
-                    credit = partial(self._reporter.credit, self._log.view())
-                    self._take(of_sidecar(message.measurements, self.service, credit))
+                    state = self._log.view()
+                    self._take(self._reporter.count(state, message.measurements))
+                    self._set_pace(state)
                 case "tapped":
                     self._tap_hub.take(self, message.tapped)
 
+    def _set_pace(self, state: State) -> None:
+        period_s = self._reporter.period_s(state)
+        if period_s != self._period_s and not self._asked.full():
+            self._period_s = period_s
+            self.ask(pb.ObservationRequest(pace=pb.Pace(period_ms=period_s * 1000)))
+
     async def _paced(self, calls: int) -> None:
         now = asyncio.get_running_loop().time()
-        await asyncio.sleep(max(0.0, self._next_at - now))
+        if now < self._next_at:
+            await asyncio.sleep(self._next_at - now)
         self._next_at = max(self._next_at, now) + max(MEASUREMENTS_EVERY_S, calls / CALLS_PER_S)
 
     async def _until_withdrawn(self) -> None:
-        """Raises NotReady when the log closes."""
-        keys = frozenset((watch_credential(self._key), watch_instance(self._key)))
-        while still_valid(state := self._log.view(), self._record):
-            await self._log.wait(keys, state.index, RECHECK_S)
+        """Follows canaries and experiments meanwhile. Raises NotReady when the log closes."""
+        judges = WATCH_EXPERIMENTS, watch_config_kind(ServiceCanary.KIND)
+        keys = frozenset((watch_credential(self._key), watch_instance(self._key), *judges))
+        try:
+            while still_valid(state := self._log.view(), self._record):
+                self._reporter.attend(state)
+                self._set_pace(state)
+                await self._log.wait(keys, state.index, RECHECK_S)
+        finally:
+            self._reporter.leave()
 
 
 def service_of(state: State, key: str) -> str:

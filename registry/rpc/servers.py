@@ -12,7 +12,6 @@ from weft.pb.server.v1 import server_pb2_grpc
 
 from ..identity.errors import Unauthenticated
 from ..identity.server_proof import METADATA_KEY, ServerProof
-from ..measurements.wire import of_server
 from ..operator.agents import AgentLiveness
 from ..operator.aggregator import Aggregator
 from ..operator.proxies import Proxies, proxies_response
@@ -44,7 +43,7 @@ class Servers(server_pb2_grpc.ServersServicer):
     async def Report(self, request: pb.ReportRequest, context: Context) -> pb.ReportResponse:
         try:
             self._check(context)
-            self._aggregator.take_report(of_server(request))
+            self._aggregator.take_request(request)
         except Exception as error:
             await abort(context, error)
         return pb.ReportResponse()

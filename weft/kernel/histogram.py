@@ -41,7 +41,7 @@ def coarsened(fine: Sequence[int]) -> list[int]:
 
 
 def fine_quantiles_s(fine: Sequence[int], shares: Sequence[float]) -> list[float]:
-    """Quantiles of a fine histogram that holds calls, in seconds. From 0.1 ms to 100 s they are within 5 %."""
+    """Quantiles of a fine histogram that holds calls, in seconds: within 5 % from 0.1 ms to 100 s."""
     ranks = list(accumulate(fine))
     return [_MIDDLES_S[bisect_left(ranks, share * ranks[-1])] for share in shares]
 

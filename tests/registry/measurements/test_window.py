@@ -43,7 +43,7 @@ def test_only_the_seconds_asked_for_count() -> None:
     window = Window()
     for second in range(30):
         window.add(second + 0.5, WEB, calls(1))
-    assert total(window, 29.9, 10).ended == 11, "the second in which the span begins counts whole"
+    assert total(window, 29.9, 10).ended == 10, "an eleventh report would make the rate 10 % too high"
     assert total(window, 29.9, 0.5).ended == 1
     assert total(window, 1000.0, 10).ended == 0
 
@@ -62,10 +62,10 @@ def test_it_is_bounded() -> None:
         for at in range(4):
             window.add(1.0, Edge(False, "web", f"s{at}"), calls(1))
         window.add(1.0, Edge(False, "web", "s0"), calls(1))
-        assert window.dropped == 2
-        assert total(window, 1.0).ended == 3
+        assert window.dropped == 3
+        assert total(window, 1.0).ended == 2
         window.add(1.0 + SPAN_S, WEB, calls(1))
-        assert window.dropped == 2, "what went made room"
+        assert window.dropped == 3, "what went made room"
     finally:
         module.TALLIES_MAX = before
 

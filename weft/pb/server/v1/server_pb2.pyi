@@ -91,12 +91,15 @@ class ReportRequest(_message.Message):
     LEFT_OUT_FIELD_NUMBER: _builtins.int
     INCOMPLETE_FIELD_NUMBER: _builtins.int
     CONNECTED_FIELD_NUMBER: _builtins.int
+    NOT_ALLOWED_FIELD_NUMBER: _builtins.int
     names_reporters: _builtins.bool
     """Whether `reporter` and the target of inbound calls are said where they
     matter. Servers of earlier versions do not know them.
     """
     left_out: _builtins.int
     """Calls that the sender could not pass on, since its last report that arrived."""
+    not_allowed: _builtins.int
+    """Calls that sidecars reported as not refused, though intentions deny them."""
     @_builtins.property
     def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___CallTally]: ...
     @_builtins.property
@@ -115,10 +118,11 @@ class ReportRequest(_message.Message):
         left_out: _builtins.int = ...,
         incomplete: _abc.Iterable[_builtins.str] | None = ...,
         connected: _abc.Iterable[_builtins.str] | None = ...,
+        not_allowed: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "names_reporters", b"names_reporters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,117 @@
+"""`python -m bench.figures`: what the measurements of a large mesh cost the leader.
+
+leader   CPU and memory of one server that receives all reports, without readers and with open tabs
+hour     memory of a full history
+serve    runs such a mesh to look at, and prints its address
+"""
+
+import argparse
+import asyncio
+import json
+import random
+import resource
+import tempfile
+import time
+from collections import deque
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from registry.measurements.flows import Figures, Flow, LeftOut, Traffic
+from registry.measurements.history import HOUR_S, STEP_S, History
+from weft.kernel.aio import Tasks
+from weft.kernel.histogram import FINE_BOUNDS_S
+
+from . import registry_servers
+from .processes import end_on_signals
+from .procfs import cpu_s, rss_mb
+from .registry_clients import Http
+from .reporting_mesh import CALLS_PER_S, Plan, plan, reporting
+
+TABS, POLL_S = 20, 2.0
+PHASE_S = 30  # a multiple of the sidecars' period and of the history's step
+
+
+async def leader(pid: int, http: str, grpc: str, mesh: Plan) -> None:
+    async with reporting(http, [grpc], mesh):
+        await asyncio.sleep(STEP_S)
+        print(f"{len(mesh)} sidecars are connected: {rss_mb(pid):.0f} MB")
+        await _phase(pid, "receiving and recording")
+        tabs = Tasks()
+        for _ in range(TABS):
+            tabs.spawn(_tab(http), "tab")
+        await _phase(pid, f"the same with {TABS} open tabs")
+        await tabs.close()
+        await _compare(http, mesh)
+
+
+async def _phase(pid: int, name: str) -> None:
+    before = cpu_s(pid)
+    await asyncio.sleep(PHASE_S)
+    print(f"{name}: {(cpu_s(pid) - before) / PHASE_S:.1%} of a core, {rss_mb(pid):.0f} MB")
+
+
+async def _tab(http: str) -> None:
+    lane = await Http.connect(http, "")
+    try:
+        while True:
+            await lane.call("GET", "/v1/mesh/picture")
+            await asyncio.sleep(POLL_S)
+    finally:
+        lane.close()
+
+
+async def _compare(http: str, mesh: Plan) -> None:
+    lane = await Http.connect(http, "")
+    graph = json.loads((await lane.call("GET", "/v1/mesh/graph"))[1])
+    lane.close()
+    edges, rate = sum(map(len, mesh.values())) // 2, sum(it["RequestsPerSecond"] for it in graph["Edges"])
+    print(
+        f"the graph has {len(graph['Edges'])} of {edges} edges and {rate / edges / CALLS_PER_S:.1%} of the rate"
+    )
+    print(f"left out: {graph['LeftOut']}")
+
+
+def hour(mesh: Plan) -> None:
+    """Random figures, which compress worse than real ones."""
+    rng, history = random.Random(1), History()
+    time_us = partial(rng.choice, [round(it * 1e6) for it in FINE_BOUNDS_S[20:100]])
+    flows = [
+        Flow(*edge[:2], Figures(rng.randrange(1, 10_000), rng.randrange(3), 0, time_us(), time_us(), {}))
+        for edge in sorted({edge for edges in mesh.values() for edge in edges})
+    ]
+    for at in range(0, HOUR_S + STEP_S, STEP_S):
+        began = time.process_time()
+        deque(history.record(Traffic(at, at + STEP_S, STEP_S, LeftOut(), flows)), 0)
+    print(f"{len(flows)} edges, {len(history.steps)} steps: {history.bytes / 1e6:.0f} MB")
+    print(f"one step in and one out: {(time.process_time() - began) * 1000:.0f} ms")
+
+
+async def serve(http: str, grpc: str, mesh: Plan, seconds: float) -> None:
+    async with reporting(http, [grpc], mesh):
+        print(f"http://{http}/ui/", flush=True)
+        await asyncio.sleep(seconds)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("what", choices=("leader", "hour", "serve"))
+    parser.add_argument("--services", type=int, default=1000)
+    parser.add_argument("--edges", type=int, help="both ends report each; default 5000, and 2200 for serve")
+    parser.add_argument("--seconds", type=float, default=600, help="of serve")
+    asked = parser.parse_args()
+    mesh = plan(asked.services, asked.edges or (2200 if asked.what == "serve" else 5000))
+    if asked.what == "hour":
+        hour(mesh)
+        return
+    end_on_signals()
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    with tempfile.TemporaryDirectory() as directory, ExitStack() as stack:
+        server, told = registry_servers.dev(stack, Path(directory))
+        where = told["http"][0], told["grpc"], mesh
+        asyncio.run(serve(*where, asked.seconds) if asked.what == "serve" else leader(server.pid, *where))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,236 @@
+"""What the graph and the picture share: the requested span, a token's view of it, and kept answers."""
+
+from collections.abc import Callable, Iterable
+from functools import cache, partial
+from typing import NamedTuple
+
+from weft.kernel.durations import InvalidDuration, parse_duration_s
+from weft.kernel.peers import split_qualified
+
+from ..acl.access import Access
+from ..catalog.imported import read_qualified
+from ..catalog.state import State
+from ..catalog.tables.checks import PASSING
+from ..catalog.tables.experiments import EXPERIMENTS
+from ..catalog.tables.intentions import INTENTIONS
+from ..catalog.tables.services import SERVICES_BY_CONNECT
+from ..config_entries.errors import InvalidEntry
+from ..config_entries.inbound import unix_ms
+from ..measurements.flows import Figures, Flow, LeftOut, Steps, Traffic
+from ..measurements.history import STEP_S
+from ..measurements.pace import period_s
+from ..measurements.verdict import Health, Judge, Rule, why
+from ..measurements.window import SPAN_S
+from ..operator.traffic import Reading, sliced
+from . import read_rights
+from .errors import BadRequest
+from .handling import Call
+from .read_cache import key_of
+from .respond import JSON_TYPE, Encoded, Reply, json_bytes
+from .views import Json, rfc3339
+
+WINDOW_S = 30.0  # where the query says nothing
+ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # kept with one reading; then the oldest go
+_UNIX_DIGITS_MAX = 11
+
+
+class TrafficView:
+    """Traffic as one token may see it. `wanted_s` is the live window, and None for a step of the history."""
+
+    def __init__(self, call: Call, traffic: Traffic | None, wanted_s: float | None) -> None:
+        self.call = call
+        self.state = call.parts.log.view()
+        self._aggregator = call.parts.server.aggregator
+        self._wanted_s = wanted_s
+        self.is_known = traffic is not None
+        now = self._aggregator.now()
+        self.traffic = traffic or Traffic(now, now, STEP_S, LeftOut())
+        span_ms = _unix_ms(call, self.traffic.since_s), _unix_ms(call, self.traffic.until_s)
+        self.judge = Judge(self.state, self._aggregator.rules, None if wanted_s else span_ms)
+        self._may_read = cache(partial(read_rights.mesh_name, call.caller.may))
+
+    def flows(self) -> list[Flow]:
+        may_read = self._may_read
+        return self.call.read_filter.keep(
+            self.traffic.flows, lambda _, it: may_read(it.source) and may_read(it.destination)
+        )
+
+    def readable(self, names: Iterable[str]) -> list[str]:
+        return self.call.read_filter.keep(sorted(names), lambda _, name: self._may_read(name))
+
+    def in_mesh(self) -> set[str]:
+        """The services that could have calls, readable or not."""
+        return {row.connects_to for row in self.state[SERVICES_BY_CONNECT].values()}
+
+    def instances(self, name: str) -> tuple[int, int]:
+        """How many the service has, and how many of them pass their checks."""
+        readable = read_rights.imported_entry if split_qualified(name)[1] else read_rights.entry
+        rows = self.call.read_filter.keep(read_qualified(self.state, name).rows, readable)
+        return len(rows), sum(row.status == PASSING for row in rows)
+
+    def rates(self, figures: Figures) -> Json:
+        requests = figures.requests
+        return {
+            "Requests": requests,
+            "RequestsPerSecond": round(requests / self.traffic.span_s, 3),
+            "Errors": figures.errors,
+            "ErrorRate": round(figures.errors / (requests or 1), 6),
+            "Refused": figures.refused,
+            "RefusedRate": round(figures.refused / (requests or 1), 6),
+            "Reasons": figures.reasons,
+            "P50Ms": figures.p50_us / 1000,
+            "P99Ms": figures.p99_us / 1000,
+        }
+
+    def verdict(self, flow: Flow, health: Health) -> Json:
+        rule = self.judge.rule(flow, health)
+        if rule is not None and not self._may_know(rule):
+            rule = None
+        return {
+            "State": health.word,
+            "Why": why(flow.figures, health, rule),
+            "Rule": _rule(rule) if rule else None,
+        }
+
+    def _may_know(self, rule: Rule) -> bool:
+        """As `intentions/match`, which shows wildcards too, to who may read the service's intentions."""
+        may = self.call.caller.may
+        return self._may_read(rule.service) and (
+            not rule.action or may.allows_intention(rule.service, Access.READ)
+        )
+
+    def coverage(self) -> Json:
+        steps, call = self._aggregator.store.history.steps, self.call
+        return {
+            "Window": f"{self._wanted_s or STEP_S:g}s",
+            "HistorySince": _time(call, steps[0].since_s) if steps else None,
+            "HistoryUntil": _time(call, steps[-1].until_s) if steps else None,
+            "ReportSeconds": period_s(self.state),
+            **covered(call, self.traffic, self._span_note()),
+        }
+
+    def _span_note(self) -> str:
+        traffic, wanted_s = self.traffic, self._wanted_s
+        if not self.is_known:
+            return "The history does not hold this time."
+        if wanted_s is None:
+            return ""
+        if traffic.until_s - self._aggregator.hears_since_s < wanted_s:
+            return start_note(self.call)
+        if traffic.span_s == wanted_s:
+            return ""
+        period = period_s(self.state)
+        is_full = wanted_s - traffic.span_s >= period or period == 1
+        cause = "the window is full" if is_full else f"sidecars report every {period} s"
+        return f"The figures cover {traffic.span_s:.0f} s, because {cause}."
+
+
+def start_note(call: Call) -> str:
+    since = _time(call, call.parts.server.aggregator.hears_since_s)
+    return f"The figures begin at {since}, when this server started or the leader changed."
+
+
+def covered(call: Call, traffic: Traffic, note: str) -> Json:
+    """What the figures cover and lack. Only who may read all services learns how many calls they lack."""
+    aggregator, (lost, not_allowed) = call.parts.server.aggregator, traffic.left_out
+    reads_all = call.caller.may.allows_all("service", Access.READ)
+    notes = [note] if note else []
+    if not aggregator.leads:
+        notes.append("This server does not lead, so it knows only the calls of its own sidecars.")
+    if lost:
+        some = f"Up to {lost:,}" if reads_all else "Some"
+        notes.append(f"{some} calls are left out, because reports were lost or the window was full.")
+    if not_allowed and reads_all:
+        notes.append(
+            f"Up to {not_allowed:,} calls are left out: intentions deny them, but they ended otherwise."
+        )
+    return {
+        "Since": _time(call, max(traffic.since_s, aggregator.hears_since_s)),
+        "Until": _time(call, traffic.until_s),
+        "LeftOut": lost + not_allowed if reads_all else 0,
+        "Notes": notes,
+    }
+
+
+def _rule(rule: Rule) -> Json:
+    row = rule.intention
+    source, destination = (row.source, row.destination) if row else ("", "" if rule.action else rule.service)
+    return {
+        "Kind": rule.kind,
+        "Name": rule.name,
+        "Source": source,
+        "Destination": destination,
+        "Action": rule.action,
+    }
+
+
+def _unix_ms(call: Call, at_s: float) -> int:
+    """Of a time of the measurements."""
+    return int((at_s + call.parts.clock.wall() - call.parts.clock.monotonic()) * 1000)
+
+
+def _time(call: Call, at_s: float) -> str:
+    return rfc3339(_unix_ms(call, at_s) // 1000 * 1000)
+
+
+class _Kept(NamedTuple):
+    body: Encoded
+    is_filtered: bool
+    state: State
+
+
+async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]) -> Reply:
+    """Makes the document once for each reading, query and set of rights (traps 11 and 26)."""
+    if not call.caller.may.allows_any("service", Access.READ):
+        raise call.caller.denied("service:read")
+    reading, wanted_s = await _reading(call)
+    key, answers = key_of(document.__module__, "", call.query, call.caller.may), reading.answers
+    async with reading.answering:
+        kept: _Kept | None = answers.pop(key, None)
+        if kept is None or not _stands(kept, reading, call.parts.log.view()):
+            view = TrafficView(call, reading.traffic, wanted_s)
+            body = json_bytes(await sliced(document(view)), pretty=call.query.flag("pretty"))
+            kept = _Kept(Encoded(body), call.read_filter.left_out, view.state)
+        answers[key] = kept
+        while (
+            len(answers) > ANSWERS_MAX
+            or sum(len(it.body.plain) for it in answers.values()) > ANSWER_BYTES_MAX
+        ):
+            del answers[next(iter(answers))]
+    call.read_filter.left_out = kept.is_filtered
+    return Reply(200, kept.body.plain, JSON_TYPE, encoded=kept.body)
+
+
+def _stands(kept: _Kept, reading: Reading, state: State) -> bool:
+    """A changed rule shows at once. In a large mesh, instances wait for the next reading."""
+    if reading.cheap_at is not None:
+        return kept.state is state
+    return kept.state[INTENTIONS] is state[INTENTIONS] and kept.state[EXPERIMENTS] is state[EXPERIMENTS]
+
+
+async def _reading(call: Call) -> tuple[Reading, float | None]:
+    aggregator, wanted_s = call.parts.server.aggregator, _window_s(call.query.text("window"))
+    if at := call.query.text("at"):
+        now = aggregator.now()
+        # Answers show whole seconds, so a step holds the second in which it begins.
+        return await aggregator.store.past(now, _unix_s(at) + 1 - _unix_ms(call, 0) / 1000), None
+    return await aggregator.live(wanted_s, period_s(call.parts.log.view())), wanted_s
+
+
+def _window_s(text: str) -> float:
+    try:
+        found = parse_duration_s(text) if text else WINDOW_S
+    except InvalidDuration as error:
+        raise BadRequest(f"window: {error}") from None
+    if not 1 <= found <= SPAN_S:
+        raise BadRequest(f"window {text}: use 1s to {SPAN_S}s")
+    return found
+
+
+def _unix_s(text: str) -> int:
+    if text.isdecimal() and len(text) <= _UNIX_DIGITS_MAX:
+        return int(text)
+    try:
+        return unix_ms(text, "at") // 1000
+    except InvalidEntry:
+        raise BadRequest(f"at {text[:40]!r}: write 2026-03-01T10:00:00Z, or Unix seconds") from None

@@ -1,0 +1,13 @@
+"""How often sidecars report. All servers derive it from the catalog, so they agree without a message."""
+
+from ..catalog.state import State
+from ..catalog.tables.services import SERVICES_BY_CONNECT
+
+PERIODS_S = (1, 2, 5, 10)  # each divides a step of the history and the default window
+REPORTS_PER_S = 100  # of all sidecars: receiving a message costs a server more than counting it
+
+
+def period_s(state: State) -> int:
+    """For sidecars that no canary and no experiment depends on."""
+    sidecars = len(state[SERVICES_BY_CONNECT])
+    return next((it for it in PERIODS_S if sidecars <= it * REPORTS_PER_S), PERIODS_S[-1])

@@ -1,0 +1,26 @@
+"""A vector of counters in one integer. Adding two integers adds all counters, 20 times faster than lists."""
+
+import struct
+from collections.abc import Sequence
+
+
+class Packing:
+    """Up to `length` counters of the `struct` type `code`, the first in the lowest bits."""
+
+    def __init__(self, code: str, length: int) -> None:
+        self.bits = 8 * struct.calcsize(f"<{code}")
+        self._mask = (1 << self.bits * length) - 1  # a sum of absurd reports may carry past the end
+        self._structs = [struct.Struct(f"<{count}{code}") for count in range(length + 1)]
+
+    def pack(self, counts: Sequence[int]) -> int:
+        return int.from_bytes(self._structs[len(counts)].pack(*counts), "little")
+
+    def unpack(self, packed: int) -> tuple[int, ...]:
+        """The counters, without the zeroes at the end."""
+        data = self.to_bytes(packed)
+        return self._structs[len(data) * 8 // self.bits].unpack(data)
+
+    def to_bytes(self, packed: int) -> bytes:
+        """Likewise, little-endian."""
+        packed &= self._mask
+        return packed.to_bytes(-(-packed.bit_length() // self.bits) * self.bits // 8, "little")

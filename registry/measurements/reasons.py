@@ -1,0 +1,30 @@
+"""Why a sidecar answers a call itself, in the words that taps and access logs use."""
+
+from collections.abc import Mapping
+
+from .packed import Packing
+
+DENIED, EGRESS_DENIED, RATE_LIMITED, FAULT = "denied", "egress_denied", "rate_limited", "fault"
+REFUSALS = (
+    *(DENIED, EGRESS_DENIED, RATE_LIMITED, "unauthenticated", "not_parsed"),
+    *("no_route", "ambiguous", "malformed", "headers_too_large"),
+)
+REASONS = (
+    *REFUSALS,
+    *(FAULT, "no_instance", "connect_failed", "deadline_exceeded", "upstream_lost"),
+    *("connections_full", "requests_full", "pending_full", "app_unreachable", "app_unhealthy"),
+    *("malformed_response", "max_forwards"),
+    "other",  # a word of a newer sidecar
+)
+_PLACES = {reason: place for place, reason in enumerate(REASONS)}
+_PACKING = Packing("Q", len(REASONS))
+
+
+def pack_reasons(counts: Mapping[str, int]) -> int:
+    return sum(counts[it] << _PACKING.bits * _PLACES.get(it, len(REASONS) - 1) for it in counts)
+
+
+def unpack_reasons(packed: int) -> dict[str, int]:
+    if not packed:
+        return {}
+    return {reason: count for reason, count in zip(REASONS, _PACKING.unpack(packed), strict=False) if count}

@@ -1,0 +1,1 @@
+"""Sans-IO. The picture of the mesh: which services it shows, and where."""

@@ -1,0 +1,59 @@
+"""Gives each service a column, so that calls go from left to right."""
+
+from collections import deque
+from collections.abc import Collection, Iterable, Mapping
+
+COLUMNS_MAX = 8
+
+Callees = Mapping[str, list[str]]
+
+
+def columns(names: Iterable[str], pairs: Collection[tuple[str, str]]) -> dict[str, int]:
+    """By the longest path from an entry. A mesh that is too deep for that goes by the shortest."""
+    callees: dict[str, list[str]] = {name: [] for name in sorted(names)}
+    for source, destination in sorted(pairs):
+        callees[source].append(destination)
+    called = {destination for source, destination in pairs if source != destination}
+    entries = [name for name in callees if name not in called]
+    order = _callers_first(callees, entries)
+    found = _longest(callees, order)
+    return found if max(found.values(), default=0) < COLUMNS_MAX else _shortest(callees, entries, order)
+
+
+def _callers_first(callees: Callees, entries: list[str]) -> list[str]:
+    """Reverse postorder: only the edges that close a cycle point backwards."""
+    seen, done = set(), []
+    stack = [("", iter([*entries, *callees]))]
+    while stack:
+        for name in stack[-1][1]:
+            if name not in seen:
+                seen.add(name)
+                stack.append((name, iter(callees[name])))
+                break
+        else:
+            done.append(stack.pop()[0])
+    return done[-2::-1]
+
+
+def _longest(callees: Callees, order: list[str]) -> dict[str, int]:
+    found, done = dict.fromkeys(order, 0), set()
+    for name in order:
+        done.add(name)
+        for callee in callees[name]:
+            if callee not in done and found[callee] <= found[name]:
+                found[callee] = found[name] + 1
+    return found
+
+
+def _shortest(callees: Callees, entries: list[str], order: list[str]) -> dict[str, int]:
+    found: dict[str, int] = {}
+    for starts in (entries, *([name] for name in order)):  # no entry leads to a closed cycle
+        queue = deque(name for name in starts if name not in found)
+        found.update(dict.fromkeys(queue, 0))
+        while queue:
+            name = queue.popleft()
+            for callee in callees[name]:
+                if callee not in found:
+                    found[callee] = min(found[name] + 1, COLUMNS_MAX - 1)
+                    queue.append(callee)
+    return found

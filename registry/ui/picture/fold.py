@@ -1,0 +1,75 @@
+"""Folds a mesh into as many boxes and edges as a person can read.
+
+The choice depends on names and states, never on rates, so the picture holds still under changing load.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping
+from itertools import chain
+from typing import NamedTuple
+
+from ...measurements.flows import Pair
+from ...measurements.verdict import Health
+from .columns import COLUMNS_MAX, columns
+
+BOXES_MAX = 80
+EDGES_MAX = 240
+ROWS_MAX = 16  # healthy services fill the columns of a folded picture up to here
+FOLDED = "\tfolded-"  # begins the id of a folded box; no service has a tab in its name
+
+
+class Box(NamedTuple):
+    column: int
+    members: list[str]  # worst first
+
+
+class Folded(NamedTuple):
+    """`edges` join boxes, and hold the pairs of services behind them. Both are worst first."""
+
+    boxes: dict[str, Box]
+    edges: dict[Pair, list[Pair]]
+
+
+def fold(
+    services: Mapping[str, Health], calls: Mapping[Pair, Health], wanted: Collection[str] = ()
+) -> Folded:
+    """Shows the `wanted` services first, then sick ones with their callers, then those with most edges."""
+    column = columns(services, calls)
+    degree = Counter(chain.from_iterable(calls))
+    # Both ends of a sick edge get the same rank, so that the edge is shown whole.
+    urgency = {name: (health, ("~", name)) for name, health in services.items() if health < Health.OK}
+    for pair, health in calls.items():
+        if health < Health.OK:
+            for name in pair:
+                urgency[name] = min(urgency.get(name, (health, pair)), (health, pair))
+    ranked = sorted(
+        services, key=lambda it: (it not in wanted, urgency.get(it, (Health.OK,)), -degree[it], it)
+    )
+    shown = _shown(ranked, column, {*urgency, *wanted})
+    hidden = Counter(column[name] for name in ranked if name not in shown)
+    box_of = {it: it if it in shown or hidden[column[it]] == 1 else f"{FOLDED}{column[it]}" for it in ranked}
+    boxes: dict[str, Box] = {}
+    for name in sorted(ranked, key=services.__getitem__):
+        boxes.setdefault(box_of[name], Box(column[name], [])).members.append(name)
+    return Folded(boxes, _edges(calls, box_of))
+
+
+def _shown(ranked: list[str], column: Mapping[str, int], urgent: set[str]) -> set[str]:
+    if len(ranked) <= BOXES_MAX:
+        return set(ranked)
+    filled: Counter[int] = Counter()
+    rows = {}
+    for name in ranked:
+        rows[name] = -1 if name in urgent else filled[column[name]]
+        filled[column[name]] += 1
+    return {
+        it for it in sorted(ranked, key=rows.__getitem__)[: BOXES_MAX - COLUMNS_MAX] if rows[it] < ROWS_MAX
+    }
+
+
+def _edges(calls: Mapping[Pair, Health], box_of: Mapping[str, str]) -> dict[Pair, list[Pair]]:
+    found: dict[Pair, list[Pair]] = defaultdict(list)
+    for pair in sorted(calls, key=calls.__getitem__):
+        found[box_of[pair[0]], box_of[pair[1]]].append(pair)
+    ranked = sorted(found, key=lambda it: (calls[found[it][0]], it != found[it][0], -len(found[it]), it))
+    return {ends: found[ends] for ends in ranked[:EDGES_MAX]}
