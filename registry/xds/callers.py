@@ -1,0 +1,73 @@
+"""Who is calling: principals, and revoked certificates.
+
+Envoy's own principal also matches DNS names and the subject, which a peer's CA may choose freely. So Envoy's
+first filter copies the URI and the serial of the verified certificate to headers, and the rules read those.
+The route removes both headers.
+"""
+
+from collections import defaultdict
+
+from weft.kernel.peers import split_qualified
+from weft.pb.vendor.envoy.v3 import header_mutation_pb2, mutation_rules_pb2
+from weft.pb.vendor.envoy.v3.matcher_pb2 import StringMatcher
+from weft.pb.vendor.envoy.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
+from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher
+
+from .context import Context
+from .matching import header, literal, regex
+from .messages import header_option
+
+ANY_SERVICE = "*"
+CALLER, SERIAL = "x-weft-peer-uri", "x-weft-peer-serial"
+SERIALS_MAX = 256  # in one pattern, which keeps it far below RE2's memory limit
+
+IDENTIFY = header_mutation_pb2.HeaderMutation(
+    mutations=header_mutation_pb2.Mutations(
+        request_mutations=[
+            mutation_rules_pb2.HeaderMutation(append=header_option(name, value, replaces=True))
+            for name, value in ((CALLER, "%DOWNSTREAM_PEER_URI_SAN%"), (SERIAL, "%DOWNSTREAM_PEER_SERIAL%"))
+        ]
+    )
+)
+
+
+def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacenter: str = "") -> Principal:
+    """Matches the service's certificates. No principal matches an agent's."""
+    uri = regex(_uri_pattern(domain, service, datacenter))
+    if context.is_envoy:
+        return Principal(header=header(CALLER, uri))
+    return Principal(authenticated=Principal.Authenticated(principal_name=uri))
+
+
+def source_matcher(context: Context, sources: list[str]) -> HeaderMatcher:
+    """For Envoy. A source is `web` or `web@east`."""
+    domains = {it.peer: it.trust_domain for it in context.bundles.values()} | {"": context.proxy.trust_domain}
+    known = [(domains[peer], name) for name, peer in map(split_qualified, sources) if peer in domains]
+    return header(CALLER, regex("|".join(_uri_pattern(*it) for it in known)))
+
+
+def _uri_pattern(domain: str, service: str, datacenter: str = "") -> str:
+    namespace, name = ("[^/]+", "[^/]+") if service == ANY_SERVICE else ("default", literal(service))
+    return f"spiffe://{literal(domain)}/ns/{namespace}/dc/{literal(datacenter) or '[^/]+'}/svc/{name}"
+
+
+def revocation_rules(context: Context) -> RBAC:
+    """For Envoy. Unlike a CRL, these need no root's key, and they hold on open connections."""
+    serials = defaultdict(list)
+    for leaf in context.revocations.leaves:
+        serials[leaf.trust_domain].append(leaf.serial.hex().lstrip("0"))
+    policies = {
+        domain: Policy(
+            principals=[principal(context, domain)],
+            permissions=[
+                Permission(header=header(SERIAL, _one_of(revoked[at : at + SERIALS_MAX])))
+                for at in range(0, len(revoked), SERIALS_MAX)
+            ],
+        )
+        for domain, revoked in serials.items()
+    }
+    return RBAC(action=RBAC.DENY, policies=policies)
+
+
+def _one_of(serials: list[str]) -> StringMatcher:
+    return regex(f"(?i)0*(?:{'|'.join(serials)})")

@@ -1,0 +1,260 @@
+"""Clusters: one for each target, and Envoy's two for the application."""
+
+from collections.abc import Iterator, Sequence
+
+from google.protobuf.any_pb2 import Any
+from google.protobuf.wrappers_pb2 import UInt32Value, UInt64Value
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import core_pb2, least_request_pb2, type_pb2, upstream_http_pb2, wrr_locality_pb2
+from weft.pb.vendor.envoy.v3.cluster_pb2 import (
+    CircuitBreakers,
+    Cluster,
+    LoadBalancingPolicy,
+    OutlierDetection,
+)
+from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment, Endpoint
+
+from ..catalog.rules import is_ip
+from ..mesh.targets import EJECTION_FAILURES, NEVER
+from . import tls
+from .context import Context
+from .endpoints import HASHING, Host, assignment, hosts_of, with_failover
+from .messages import ADS, NO_TIMEOUT, address, duration, extension, packed, uint
+from .names import APP_CLUSTER, APP_HTTP2_CLUSTER
+from .planes import Plane
+
+CONNECTION_MS_MAX = 30 * 60_000  # Envoy checks a certificate only in the handshake
+HEADERS_MAX = 2048  # the sidecar limits only their size; Envoy's default is 100
+UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
+# The sidecar's defaults, where those of xDS differ.
+EJECTED_PERCENT = 50
+CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
+
+_POLICIES = {
+    pb.Target.BALANCE_ROUND_ROBIN: Cluster.ROUND_ROBIN,
+    pb.Target.BALANCE_RANDOM: Cluster.RANDOM,
+    pb.Target.BALANCE_RING_HASH: Cluster.RING_HASH,
+    pb.Target.BALANCE_MAGLEV: Cluster.MAGLEV,
+}
+
+
+def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignment]:
+    retries = {
+        split.target: route.retry
+        for upstream in context.upstreams.values()
+        for route in upstream.routes
+        for split in route.splits
+        if route.HasField("retry")
+    }
+    for target in context.targets.values():
+        hosts = hosts_of(context, target)
+        if context.is_envoy:
+            cluster = _envoy_cluster(context, target, hosts, retries.get(target.id))
+        else:
+            cluster = _grpc_cluster(context, target)
+        endpoints = assignment(context, target, hosts)
+        if all(is_ip(it.endpoint.address) for it in hosts):
+            cluster.type = Cluster.EDS
+            cluster.eds_cluster_config.eds_config.CopyFrom(ADS)
+            yield endpoints
+        else:
+            _resolve_names(cluster)
+            cluster.load_assignment.CopyFrom(endpoints)
+        yield cluster
+
+
+def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
+    at = Endpoint(address=address(proxy.app_address, proxy.app_port, proxy.app_socket_path))
+    for name in (APP_CLUSTER, APP_HTTP2_CLUSTER):
+        made = Cluster(
+            name=name,
+            connect_timeout=duration(proxy.local_connect_timeout_ms),
+            load_assignment=ClusterLoadAssignment(cluster_name=name),
+            circuit_breakers=_breakers(pb.Target()),
+            typed_extension_protocol_options=_protocol(http2=name == APP_HTTP2_CLUSTER, in_mesh=False),
+        )
+        if proxy.app_port or proxy.app_socket_path:
+            made.load_assignment.endpoints.add().lb_endpoints.add(endpoint=at)
+        if not (proxy.app_socket_path or is_ip(proxy.app_address)):
+            _resolve_names(made)
+        yield made
+
+
+def _resolve_names(cluster: Cluster) -> None:
+    cluster.type, cluster.dns_lookup_family = Cluster.STRICT_DNS, Cluster.V4_PREFERRED
+
+
+# Envoy
+
+
+def _envoy_cluster(
+    context: Context, target: pb.Target, hosts: Sequence[Host], retry: pb.RetryPolicy | None
+) -> Cluster:
+    made = Cluster(
+        name=target.id,
+        connect_timeout=duration(target.connect_timeout_ms),
+        lb_policy=_POLICIES.get(target.balance, Cluster.LEAST_REQUEST),
+        common_lb_config=Cluster.CommonLbConfig(
+            healthy_panic_threshold=type_pb2.Percent(value=target.panic_percent),
+            update_merge_window=NO_TIMEOUT,  # by default, a change of health waits for a second
+        ),
+        circuit_breakers=_breakers(target, retry),
+        outlier_detection=_ejection(target, len(hosts)),
+        typed_extension_protocol_options=_protocol(http2=True, in_mesh=True),
+        transport_socket=tls.envoy_client(target),
+        health_checks=[_health_check(target)] if target.HasField("health_check") else [],
+        ignore_health_on_host_removal=True,
+    )
+    others = {it.handshake: it for it in hosts if it.handshake != target.spiffe_id}
+    for name, host in sorted(others.items()):
+        socket = tls.envoy_client(host.target, host.endpoint.sni)
+        made.transport_socket_matches.add(name=name, match=host.label, transport_socket=socket)
+    slow_start = Cluster.SlowStartConfig(slow_start_window=duration(target.slow_start_ms))
+    if made.lb_policy == Cluster.LEAST_REQUEST:
+        made.least_request_lb_config.choice_count.value = max(2, target.choice_count)
+        made.least_request_lb_config.slow_start_config.CopyFrom(slow_start)
+    elif made.lb_policy == Cluster.ROUND_ROBIN:
+        made.round_robin_lb_config.slow_start_config.CopyFrom(slow_start)
+    else:
+        context.note_ignored(f"target {target.id}", SlowStart=target.slow_start_ms)
+    if made.lb_policy == Cluster.RING_HASH:
+        made.ring_hash_lb_config.CopyFrom(_ring(target))
+    return made
+
+
+def _protocol(*, http2: bool, in_mesh: bool) -> dict[str, Any]:
+    options = upstream_http_pb2.HttpProtocolOptions()
+    common, version = options.common_http_protocol_options, options.explicit_http_config
+    common.max_headers_count.value = HEADERS_MAX
+    if http2:
+        version.http2_protocol_options.allow_connect = in_mesh
+    else:
+        version.http_protocol_options.enable_trailers = True
+    if in_mesh:
+        common.max_connection_duration.FromMilliseconds(CONNECTION_MS_MAX)
+    return {options.DESCRIPTOR.full_name: packed(options)}
+
+
+def _health_check(target: pb.Target) -> core_pb2.HealthCheck:
+    said = target.health_check
+    interval = duration(said.interval_ms or CHECK_INTERVAL_MS)
+    made = core_pb2.HealthCheck(
+        interval=interval,
+        no_traffic_interval=interval,
+        timeout=duration(said.timeout_ms or CHECK_TIMEOUT_MS),
+        unhealthy_threshold=uint(said.unhealthy_threshold or CHECKS_TO_FAIL),
+        healthy_threshold=uint(said.healthy_threshold or CHECKS_TO_PASS),
+    )
+    if said.http_path:
+        http = made.http_health_check
+        http.host, http.path, http.codec_client_type = target.service, said.http_path, type_pb2.HTTP2
+        http.expected_statuses.add(start=200, end=400)
+    elif said.tcp:
+        made.tcp_health_check.SetInParent()
+    else:
+        made.grpc_health_check.authority = target.service
+        made.grpc_health_check.service_name = said.grpc_service
+    return made
+
+
+# gRPC
+
+
+def _grpc_cluster(context: Context, target: pb.Target) -> Cluster:
+    subject, ejection = f"target {target.id}", target.ejection
+    context.note_ignored(
+        subject,
+        MaxConnections=target.max_connections,
+        MaxPendingRequests=target.max_pending_requests,
+        SlowStart=target.slow_start_ms,
+        PanicPercent=target.panic_percent,
+        HealthCheck=target.HasField("health_check"),
+    )
+    if (
+        ejection.consecutive_failures not in (EJECTION_FAILURES, NEVER)
+        or ejection.consecutive_gateway_failures
+    ):
+        context.note(subject, "does not count failures in a row; set FailurePercent and Interval")
+    if target.proportional_failover and target.failover:
+        context.note(subject, "fails over only when no instance is left")
+    by_rates = ejection.interval_ms and (ejection.success_rate_stdev_milli or ejection.failure_percent)
+    made = Cluster(
+        name=target.id,
+        circuit_breakers=_breakers(target),
+        outlier_detection=_ejection(target, 0) if by_rates else None,
+        transport_socket=tls.grpc_client(with_failover(context, target)),
+    )
+    if target.balance in HASHING:
+        made.lb_policy = Cluster.RING_HASH
+        made.ring_hash_lb_config.CopyFrom(_ring(target))
+    elif target.balance not in _POLICIES and context.plane in (Plane.GRPC_GO, Plane.GRPC_JAVA):
+        least = least_request_pb2.LeastRequest(choice_count=uint(max(2, target.choice_count)))
+        picking = _first_known(packed(least), extension("load_balancing_policies.round_robin.v3.RoundRobin"))
+        by_locality = wrr_locality_pb2.WrrLocality(endpoint_picking_policy=picking)
+        made.load_balancing_policy.CopyFrom(_first_known(packed(by_locality)))
+    return made
+
+
+def _first_known(*policies: Any) -> LoadBalancingPolicy:
+    configs = (core_pb2.TypedExtensionConfig(name=it.TypeName(), typed_config=it) for it in policies)
+    return LoadBalancingPolicy(
+        policies=[LoadBalancingPolicy.Policy(typed_extension_config=it) for it in configs]
+    )
+
+
+# Both
+
+
+def _ring(target: pb.Target) -> Cluster.RingHashLbConfig:
+    least, most = (
+        UInt64Value(value=it) if it else None for it in (target.ring_size_min, target.ring_size_max)
+    )
+    return Cluster.RingHashLbConfig(minimum_ring_size=least, maximum_ring_size=most)
+
+
+def _breakers(target: pb.Target, retry: pb.RetryPolicy | None = None) -> CircuitBreakers:
+    """Envoy keeps a retry budget for each cluster, not for each route."""
+    limits = CircuitBreakers.Thresholds(
+        max_connections=uint(target.max_connections or UNLIMITED),
+        max_pending_requests=uint(target.max_pending_requests),
+        max_requests=uint(target.max_requests or UNLIMITED),
+        max_retries=uint(UNLIMITED),
+    )
+    if retry:
+        limits.retry_budget.CopyFrom(
+            limits.RetryBudget(
+                budget_percent=type_pb2.Percent(value=retry.budget_percent) if retry.budget_percent else None,
+                min_retry_concurrency=uint(retry.budget_min),
+            )
+        )
+    return CircuitBreakers(thresholds=[limits])
+
+
+def _ejection(target: pb.Target, hosts: int) -> OutlierDetection:
+    said = target.ejection
+    percent = 100 if target.failover else said.max_ejection_percent or EJECTED_PERCENT
+    made = OutlierDetection(
+        interval=duration(said.interval_ms or 1000),  # ejected hosts also return at this interval
+        base_ejection_time=duration(said.base_ejection_ms),
+        max_ejection_time=duration(max(said.base_ejection_ms, said.max_ejection_ms)),
+        max_ejection_percent=uint(percent),
+        consecutive_5xx=uint(said.consecutive_failures),
+        consecutive_gateway_failure=uint(said.consecutive_gateway_failures),
+        enforcing_consecutive_gateway_failure=_enforced(said.consecutive_gateway_failures),
+        enforcing_success_rate=_enforced(said.interval_ms and said.success_rate_stdev_milli),
+        success_rate_stdev_factor=uint(said.success_rate_stdev_milli),
+        success_rate_minimum_hosts=uint(said.success_rate_min_hosts),
+        success_rate_request_volume=uint(said.success_rate_min_requests),
+        enforcing_failure_percentage=_enforced(said.interval_ms and said.failure_percent),
+        failure_percentage_threshold=uint(said.failure_percent),
+        failure_percentage_minimum_hosts=uint(1 if target.failover else 2),
+        failure_percentage_request_volume=uint(said.failure_percent_min_requests),
+    )
+    if hosts > 1 and percent < 50:  # as in the sidecar, one of several hosts may always be ejected
+        made.always_eject_one_host.value = True
+    return made
+
+
+def _enforced(setting: int) -> UInt32Value:
+    return UInt32Value(value=100 if setting else 0)

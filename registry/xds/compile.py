@@ -1,0 +1,48 @@
+"""From the resources that a sidecar would get to those of xDS. Secrets are the ADS server's part."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from .clusters import target_resources
+from .context import Context, Gap
+from .envoy import envoy_resources
+from .messages import packed
+from .names import CLUSTER, ENDPOINTS, LISTENER, ROUTE
+from .planes import Plane
+from .proxyless import grpc_resources
+
+_NAME_FIELDS = {CLUSTER: "name", ENDPOINTS: "cluster_name", LISTENER: "name", ROUTE: "name"}
+
+
+@dataclass(frozen=True, slots=True)
+class Compiled:
+    """Equal inputs give equal bytes."""
+
+    resources: dict[str, dict[str, bytes]]  # by type URL and name
+    gaps: tuple[Gap, ...]
+    expires_unix_ms: int | None  # a fault ends then, and the caller must compile again
+
+
+def compile_xds(
+    view: Iterable[pb.Resource], plane: Plane, *, now_unix_ms: int, listeners: Iterable[str] = ()
+) -> Compiled:
+    """`listeners` are the names that gRPC asks for. Raises UnsupportedProxy for a gateway."""
+    context = Context(view, plane)
+    proxy, telemetry = context.proxy, context.proxy.telemetry
+    context.note_ignored(
+        f"service {proxy.service}",
+        HealthChecks=proxy.app_checks,
+        AccessLogs=telemetry.access_log_ppm or telemetry.access_log_errors,
+        Tracing=telemetry.otlp_endpoint,
+    )
+    if context.egress.bind_port:
+        context.note("egress", "opens no forward proxy")
+    faults = [it for it in proxy.faults if it.ends_unix_ms > now_unix_ms]
+    own = envoy_resources(context, faults) if context.is_envoy else grpc_resources(context, faults, listeners)
+    resources: dict[str, dict[str, bytes]] = {type_url: {} for type_url in _NAME_FIELDS}
+    for message in (*own, *target_resources(context)):
+        body = packed(message)
+        resources[body.type_url][getattr(message, _NAME_FIELDS[body.type_url])] = body.value
+    return Compiled(resources, context.gaps, min((it.ends_unix_ms for it in faults), default=None))

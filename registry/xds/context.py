@@ -1,0 +1,62 @@
+"""One compilation: the proxy's mesh configuration, its data plane, and what that plane cannot do."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from .planes import Plane, UnsupportedProxy
+
+_GATEWAYS = ("mesh_gateway", "terminating_gateway", "ingress")
+
+
+class Gap(NamedTuple):
+    """A setting that the data plane does not carry out as Weft's sidecar does."""
+
+    subject: str
+    text: str
+    denies: bool = False  # the plane refuses calls that Weft's sidecar allows
+
+    def __str__(self) -> str:
+        return f"{self.subject}: {self.text}"
+
+
+class Context:
+    """The resources of `registry.mesh` by kind. Raises UnsupportedProxy for a gateway."""
+
+    def __init__(self, view: Iterable[pb.Resource], plane: Plane) -> None:
+        resources = {it.name: it for it in sorted(view, key=lambda it: it.name)}
+
+        def of_kind(*kinds: str) -> list[pb.Resource]:
+            return [it for it in resources.values() if it.WhichOneof("body") in kinds]
+
+        self.plane = plane
+        self.is_envoy = plane is Plane.ENVOY
+        self.proxy = resources["proxy"].proxy
+        if of_kind(*_GATEWAYS):
+            raise UnsupportedProxy(
+                f"{self.proxy.service_id} is a gateway, and xDS serves only sidecars; run `weft gateway`"
+            )
+        self.intentions = resources.get("intentions", pb.Resource()).intentions
+        self.revocations = resources.get("revocations", pb.Resource()).revocations
+        self.egress = resources.get("egress", pb.Resource()).egress
+        self.bundles = {it.bundle.trust_domain: it.bundle for it in of_kind("bundle")}
+        self.providers = {it.jwt_provider.name: it.jwt_provider for it in of_kind("jwt_provider")}
+        self.upstreams = {it.name.removeprefix("upstream/"): it.upstream for it in of_kind("upstream")}
+        self.targets = {it.target.id: it.target for it in of_kind("target")}
+        self.endpoints = {it.name.removeprefix("endpoints/"): it.endpoints for it in of_kind("endpoints")}
+        self._gaps: set[Gap] = set()
+
+    @property
+    def gaps(self) -> tuple[Gap, ...]:
+        """Those that deny come first."""
+        return tuple(sorted(self._gaps, key=lambda it: (not it.denies, it)))
+
+    def note(self, subject: str, predicate: str, *, denies: bool = False) -> None:
+        """Records a gap. The plane's name and `predicate` form a sentence."""
+        self._gaps.add(Gap(subject, f"{'Envoy' if self.is_envoy else 'gRPC'} {predicate}", denies))
+
+    def note_ignored(self, subject: str, **settings: object) -> None:
+        """Records those of the settings that are in use, by their keys in config entries."""
+        if used := [key for key, value in settings.items() if value]:
+            self.note(subject, f"ignores {', '.join(used)}")

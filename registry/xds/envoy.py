@@ -1,0 +1,197 @@
+"""Envoy's listeners. Between proxies, everything travels on HTTP/2, and a TCP connection is a CONNECT."""
+
+from collections.abc import Iterator, Sequence
+
+from google.protobuf.message import Message
+from google.protobuf.wrappers_pb2 import UInt64Value
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import connection_limit_pb2, core_pb2, rbac_filter_pb2
+from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager, HttpFilter
+from weft.pb.vendor.envoy.v3.listener_pb2 import FilterChain, Listener
+from weft.pb.vendor.envoy.v3.route_pb2 import Route, RouteConfiguration, RouteMatch
+from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
+
+from . import tls
+from .callers import CALLER, IDENTIFY, SERIAL, revocation_rules
+from .clusters import CONNECTION_MS_MAX, HEADERS_MAX, application_clusters
+from .context import Context
+from .inbound_filters import IDLE_FILTERS, filter_configs
+from .intentions import DENY_ALL, INTENTIONS, intention_rules, per_route, reads_requests
+from .matching import header
+from .messages import (
+    EVERY_REQUEST,
+    FALSE,
+    NO_TIMEOUT,
+    address,
+    connection_manager,
+    duration,
+    extension,
+    http_filter,
+    network_filter,
+    route_configuration,
+    uint,
+)
+from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, PUBLIC_LISTENER
+from .routes import limited_action, routes_name, upstream_routes
+from .tokens import token_filters, withheld_headers
+
+STREAM_MS_MAX = 24 * 3600_000  # Envoy authorises a stream only when it begins
+HANDSHAKE_MS_MAX = 10_000
+# As in the sidecar.
+HEADERS_KB = 64
+DETECT_MS = 1000  # a caller that stays silent for so long speaks TCP
+
+_REVOCATIONS = f"{INTENTIONS}/revocations"
+_SLASHES = {
+    pb.PathNormalization.ESCAPED_SLASHES_REJECT: HttpConnectionManager.REJECT_REQUEST,
+    pb.PathNormalization.ESCAPED_SLASHES_UNESCAPE: HttpConnectionManager.UNESCAPE_AND_FORWARD,
+}
+_UNDERSCORES = {
+    pb.PathNormalization.UNDERSCORED_HEADERS_REJECT: core_pb2.HttpProtocolOptions.REJECT_REQUEST,
+    pb.PathNormalization.UNDERSCORED_HEADERS_DROP: core_pb2.HttpProtocolOptions.DROP_HEADER,
+}
+
+
+def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Message]:
+    """All but the targets' clusters and endpoints."""
+    yield _public_listener(context)
+    yield _public_routes(context, faults)
+    yield from application_clusters(context.proxy)
+    for bundle in context.bundles.values():
+        if bundle.leaf_age_max_s:
+            context.note(
+                f"peer {bundle.peer}", "accepts its certificates until they expire, whatever their age"
+            )
+    for name, upstream in context.upstreams.items():
+        yield _upstream_listener(context.proxy, name, upstream)
+        if upstream.protocol != pb.PROTOCOL_TCP:
+            yield upstream_routes(context, name)
+
+
+def _manager(proxy: pb.Proxy, routes: str, *filters: HttpFilter) -> HttpConnectionManager:
+    """Turns off the time-outs and headers that Envoy has by default and the sidecar has not."""
+    made = connection_manager(routes, *filters)
+    made.stream_idle_timeout.CopyFrom(NO_TIMEOUT)
+    made.generate_request_id.value = False
+    made.server_header_transformation = made.PASS_THROUGH
+    made.max_request_headers_kb.value = proxy.max_request_headers_kb or HEADERS_KB
+    made.common_http_protocol_options.max_headers_count.value = HEADERS_MAX
+    made.http2_protocol_options.allow_connect = True
+    made.upgrade_configs.add(upgrade_type="websocket")
+    return made
+
+
+# Inbound
+
+
+def _public_listener(context: Context) -> Listener:
+    proxy = context.proxy
+    chain = FilterChain(
+        transport_socket=tls.envoy_server(), transport_socket_connect_timeout=duration(HANDSHAKE_MS_MAX)
+    )
+    if proxy.max_inbound_connections:
+        most = UInt64Value(value=proxy.max_inbound_connections)
+        limit = connection_limit_pb2.ConnectionLimit(stat_prefix=PUBLIC_LISTENER, max_connections=most)
+        chain.filters.append(network_filter("connection_limit", limit))
+    chain.filters.append(network_filter("http_connection_manager", _public_manager(context)))
+    return Listener(
+        name=PUBLIC_LISTENER,
+        address=address(proxy.public_address, proxy.public_port),
+        traffic_direction=core_pb2.INBOUND,
+        enable_reuse_port=FALSE,
+        filter_chains=[chain],
+    )
+
+
+def _public_manager(context: Context) -> HttpConnectionManager:
+    made = _manager(
+        context.proxy,
+        PUBLIC_LISTENER,
+        http_filter("envoy.filters.http.header_mutation", IDENTIFY),
+        http_filter(_REVOCATIONS, rbac_filter_pb2.RBAC()),
+        *token_filters(context),
+        DENY_ALL,
+        *IDLE_FILTERS,
+    )
+    made.codec_type = made.HTTP2
+    made.forward_client_cert_details = made.SANITIZE_SET
+    made.set_current_client_cert_details.uri = True
+    paths, common = context.proxy.normalization, made.common_http_protocol_options
+    common.max_connection_duration.FromMilliseconds(CONNECTION_MS_MAX)
+    common.max_stream_duration.FromMilliseconds(STREAM_MS_MAX)
+    common.headers_with_underscores_action = _UNDERSCORES.get(paths.underscored_headers, common.ALLOW)
+    if not paths.disabled:
+        made.normalize_path.value = True
+        made.merge_slashes = paths.merge_slashes
+        made.path_with_escaped_slashes_action = _SLASHES.get(paths.escaped_slashes, made.KEEP_UNCHANGED)
+    return made
+
+
+def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfiguration:
+    proxy = context.proxy
+
+    def to(cluster: str, match: RouteMatch, timeout_ms: int = proxy.local_request_timeout_ms) -> Route:
+        route = Route(match=match, route=limited_action(timeout_ms))
+        route.route.cluster = cluster
+        return route
+
+    tunnel = to(APP_CLUSTER, RouteMatch(connect_matcher=RouteMatch.ConnectMatcher()), 0)
+    if proxy.app_protocol in (pb.PROTOCOL_UNSPECIFIED, pb.PROTOCOL_TCP) and not reads_requests(
+        context.intentions
+    ):
+        tunnel.route.upgrade_configs.add(upgrade_type="CONNECT").connect_config.SetInParent()
+    else:  # trap 14
+        tunnel.direct_response.status = 403
+    speaks_http2 = proxy.app_protocol in (pb.PROTOCOL_HTTP2, pb.PROTOCOL_GRPC)
+    routes = [
+        tunnel,
+        to(APP_CLUSTER, RouteMatch(prefix="", headers=[header("upgrade")])),
+        to(APP_HTTP2_CLUSTER, RouteMatch(prefix="", grpc=RouteMatch.GrpcRouteMatchOptions())),
+        to(APP_HTTP2_CLUSTER if speaks_http2 else APP_CLUSTER, EVERY_REQUEST),
+    ]
+    filters = filter_configs(context, faults)
+    filters[INTENTIONS] = per_route(intention_rules(context))
+    filters[_REVOCATIONS] = per_route(revocation_rules(context))
+    made = route_configuration(PUBLIC_LISTENER, routes, filters)
+    made.virtual_hosts[0].request_headers_to_remove.extend([CALLER, SERIAL, *withheld_headers(context)])
+    return made
+
+
+# Outbound
+
+
+def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Listener:
+    made = Listener(
+        name=routes_name(name),
+        address=address(
+            upstream.bind_address, upstream.bind_port, upstream.bind_socket_path, upstream.bind_socket_mode
+        ),
+        traffic_direction=core_pb2.OUTBOUND,
+        enable_reuse_port=FALSE,  # two services would share a port, and call under each other's identity
+    )
+    if upstream.protocol != pb.PROTOCOL_TCP:
+        manager = _manager(proxy, made.name)
+        manager.http_protocol_options.CopyFrom(
+            core_pb2.Http1ProtocolOptions(
+                accept_http_10=True, default_host_for_http_10=upstream.name, enable_trailers=True
+            )
+        )
+        made.filter_chains.add(name="http", filters=[network_filter("http_connection_manager", manager)])
+    if upstream.protocol in (pb.PROTOCOL_TCP, pb.PROTOCOL_UNSPECIFIED):
+        tunnel = TcpProxy(
+            stat_prefix=made.name,
+            cluster=upstream.default_target,
+            tunneling_config=TcpProxy.TunnelingConfig(hostname=upstream.name),
+            max_connect_attempts=uint(2),
+        )
+        made.filter_chains.add(name="tcp", filters=[network_filter("tcp_proxy", tunnel)])
+    if upstream.protocol == pb.PROTOCOL_UNSPECIFIED:
+        made.filter_chains[0].filter_chain_match.application_protocols.extend(("http/1.0", "http/1.1", "h2c"))
+        made.listener_filters.add(
+            name="envoy.filters.listener.http_inspector",
+            typed_config=extension("filters.listener.http_inspector.v3.HttpInspector"),
+        )
+        made.listener_filters_timeout.FromMilliseconds(DETECT_MS)
+        made.continue_on_listener_filters_timeout = True
+    return made

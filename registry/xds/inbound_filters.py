@@ -1,0 +1,125 @@
+"""Rate limits and faults in Envoy. The route configures both, so a change drains no connection."""
+
+import re
+from collections.abc import Sequence
+
+from google.protobuf.message import Message
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import core_pb2, fault_filter_pb2, fault_pb2, rate_limit_pb2, type_pb2
+from weft.pb.vendor.envoy.v3.rate_limit_filter_pb2 import LocalRateLimit
+from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher, RateLimit
+
+from .callers import CALLER, source_matcher
+from .context import Context
+from .matching import header, header_matchers, literal, method_matcher, path_matcher, regex
+from .messages import MILLION, UINT32_MAX, duration, http_filter, share, uint
+
+FAULTS_MAX = 8  # the listener has one idle filter for each
+CALLERS_MAX = 4096  # buckets of one limit, as in the sidecar
+FILL_S = 3600  # Envoy fills a bucket smoothly, so a long interval only allows fractional rates
+_LIMITS = "envoy.filters.http.local_ratelimit"
+_FAULTS = [f"envoy.filters.http.fault/{at}" for at in range(FAULTS_MAX)]
+_ALWAYS = core_pb2.RuntimeFractionalPercent(default_value=share(MILLION))
+_Entry = rate_limit_pb2.RateLimitDescriptor.Entry
+
+IDLE_FILTERS = (
+    http_filter(_LIMITS, LocalRateLimit(stat_prefix="inbound"), disabled=True),
+    *(http_filter(name, fault_filter_pb2.HTTPFault(), disabled=True) for name in _FAULTS),
+)
+
+
+def filter_configs(context: Context, faults: Sequence[pb.Fault]) -> dict[str, Message]:
+    """The route's settings for `IDLE_FILTERS`. `faults` are those that have not ended."""
+    for said in faults[FAULTS_MAX:]:
+        context.note(f"fault {said.name}", f"ignores it, and injects only the first {FAULTS_MAX}")
+    configs: dict[str, Message | None] = {_LIMITS: _limits(context)}
+    configs |= {name: _fault(context, said) for name, said in zip(_FAULTS, faults, strict=False)}
+    return {name: config for name, config in configs.items() if config}
+
+
+def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[HeaderMatcher] | None:
+    """These filters match only headers. None: headers cannot express the match."""
+    if match.query:
+        context.note(subject, "ignores it, because it matches query parameters")
+        return None
+    found = list(header_matchers(match))
+    if match.methods:
+        found.append(method_matcher(match))
+    if match.sources:
+        found.append(source_matcher(context, list(match.sources)))
+    if path := path_matcher(match):
+        if not path.prefix:  # the header ends with the query
+            whole = literal(path.exact, ignore_case=path.ignore_case) or _without_ends(path.safe_regex.regex)
+            path = regex(rf"{whole}(?:\?\C*)?")
+        found.append(header(":path", path))
+    return found
+
+
+def _without_ends(pattern: str) -> str:
+    """Drops the anchors at the ends of alternatives."""
+    tokens = r"(\\Q.*?\\E|\\[^z]|\[\^?\]?(?:\[:\w+:\]|\\.|[^\]\\])*\])|(?:\$|\\z)(?=[|)])"
+    return re.sub(tokens, lambda found: found[1] or "", pattern)
+
+
+def _limits(context: Context) -> LocalRateLimit | None:
+    made = LocalRateLimit(
+        stat_prefix="inbound",
+        # Envoy demands a bucket for all requests.
+        token_bucket=type_pb2.TokenBucket(
+            max_tokens=UINT32_MAX, tokens_per_fill=uint(UINT32_MAX), fill_interval=duration(1000)
+        ),
+        filter_enabled=_ALWAYS,
+        filter_enforced=_ALWAYS,
+        rate_limited_as_resource_exhausted=True,
+        max_dynamic_descriptors=uint(CALLERS_MAX),
+    )
+    for at, said in enumerate(context.proxy.rate_limits):
+        if (matchers := _matchers(context, f"rate limit {said.name}", said.match)) is None:
+            continue
+        matched = RateLimit.Action.HeaderValueMatch(
+            descriptor_value=str(at), headers=matchers or [header(CALLER)]
+        )
+        actions, entries = (
+            [RateLimit.Action(header_value_match=matched)],
+            [_Entry(key="header_match", value=str(at))],
+        )
+        if said.per_caller:  # an entry without a value has a bucket for each value
+            caller = RateLimit.Action.RequestHeaders(header_name=CALLER, descriptor_key="caller")
+            actions.append(RateLimit.Action(request_headers=caller))
+            entries.append(_Entry(key="caller"))
+        bucket = type_pb2.TokenBucket(
+            max_tokens=said.burst,
+            tokens_per_fill=uint(round(said.requests_per_second * FILL_S)),
+            fill_interval=duration(FILL_S * 1000),
+        )
+        made.rate_limits.add(actions=actions)
+        made.descriptors.add(entries=entries, token_bucket=bucket)
+    return made if made.descriptors else None
+
+
+def _fault(context: Context, said: pb.Fault) -> fault_filter_pb2.HTTPFault | None:
+    subject, percentage = f"fault {said.name}", share(said.ppm)
+    if (matchers := _matchers(context, subject, said.match)) is None:
+        return None
+    context.note_ignored(subject, Reset=said.reset, Distribution=said.delay.distribution)
+    made = fault_filter_pb2.HTTPFault(headers=matchers)
+    if mean := duration(_mean_ms(said.delay)):
+        made.delay.CopyFrom(fault_pb2.FaultDelay(fixed_delay=mean, percentage=percentage))
+    if said.HasField("abort"):
+        made.abort.percentage.CopyFrom(percentage)
+        http, grpc = said.abort.http_status, said.abort.grpc_status
+        if grpc and (not http or context.proxy.app_protocol == pb.PROTOCOL_GRPC):
+            made.abort.grpc_status = grpc
+        else:
+            made.abort.http_status = http
+    if said.bytes_per_second:
+        made.response_rate_limit.fixed_limit.limit_kbps = max(1, round(said.bytes_per_second / 1024))
+        made.response_rate_limit.percentage.CopyFrom(percentage)
+    return made
+
+
+def _mean_ms(delay: pb.Fault.Delay) -> int:
+    if delay.distribution == pb.Fault.DISTRIBUTION_UNIFORM:
+        return (delay.least_ms + delay.most_ms) // 2
+    return delay.mean_ms if delay.distribution else delay.fixed_ms

@@ -1,0 +1,68 @@
+"""Intentions as RBAC policies.
+
+The first intention that matches decides, but RBAC allows a call if any policy matches. So each policy
+excludes the callers of earlier intentions.
+"""
+
+from collections import defaultdict
+
+from weft.kernel.peers import qualified
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import rbac_filter_pb2
+from weft.pb.vendor.envoy.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
+
+from .callers import ANY_SERVICE, principal
+from .context import Context
+from .messages import http_filter
+from .permissions import allowed_requests
+
+INTENTIONS = "envoy.filters.http.rbac"
+DENY_ALL = http_filter(INTENTIONS, rbac_filter_pb2.RBAC(rules=RBAC(action=RBAC.ALLOW)))
+"""The route overrides this. A new route holds on open connections, but a new listener must drain them."""
+
+
+def per_route(rules: RBAC) -> rbac_filter_pb2.RBACPerRoute:
+    return rbac_filter_pb2.RBACPerRoute(rbac=rbac_filter_pb2.RBAC(rules=rules))
+
+
+def reads_requests(intentions: pb.Intentions) -> bool:
+    """Whether any rule needs a parsed request."""
+    return intentions.HasField("jwt") or any(it.permissions or it.HasField("jwt") for it in intentions.rules)
+
+
+def intention_rules(context: Context) -> RBAC:
+    own, policies = context.proxy.trust_domain, {}
+    default = pb.Intentions.Rule(
+        source=ANY_SERVICE, source_trust_domain=own, allow=context.intentions.default_allow
+    )
+    ranked = [*sorted(context.intentions.rules, key=lambda it: -it.precedence), default]
+    seen: dict[str, dict[str, list[Principal]]] = defaultdict(dict)  # by trust domain and source
+    for at, rule in enumerate(ranked):
+        domain, earlier = rule.source_trust_domain, seen[rule.source_trust_domain]
+        subject = "default intention" if rule is default else _subject(context, rule)
+        callers = principal(context, domain, rule.source, rule.source_datacenter)
+        overlapping = list(earlier) if rule.source == ANY_SERVICE else [rule.source, ANY_SERVICE]
+        decided = [it for source in overlapping for it in earlier.get(source, ())]
+        earlier.setdefault(rule.source, []).append(callers)
+        if callers in decided or (requests := allowed_requests(context, subject, rule)) is False:
+            continue
+        if domain != own and not context.is_envoy:
+            context.note(subject, "trusts only this cluster's roots, and denies these calls", denies=True)
+            continue
+        policies[f"{at} {subject}"] = Policy(
+            principals=[_without(callers, decided)],
+            permissions=[Permission(any=True) if requests is True else requests],
+        )
+    return RBAC(action=RBAC.ALLOW, policies=policies)
+
+
+def _subject(context: Context, rule: pb.Intentions.Rule) -> str:
+    peer = context.bundles.get(rule.source_trust_domain, pb.TrustBundle()).peer
+    return f"intention {qualified(rule.source, peer)} -> {context.proxy.service}"
+
+
+def _without(callers: Principal, others: list[Principal]) -> Principal:
+    if not others:
+        return callers
+    nobody_else = Principal(not_id=Principal(or_ids=Principal.Set(ids=others)))
+    return Principal(and_ids=Principal.Set(ids=[callers, nobody_else]))

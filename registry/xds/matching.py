@@ -1,0 +1,98 @@
+"""The conditions of an `HttpMatch` as xDS matchers."""
+
+import re
+from collections.abc import Iterator
+from urllib.parse import quote
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3.matcher_pb2 import RegexMatcher, StringMatcher
+from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher
+
+from .planes import Plane
+
+_ASCII = "".join(map(chr, range(0x80)))
+_SPECIAL = re.compile(r"[\\.+*?()|\[\]{}^$]")
+# RE2's syntax that a plane's own library refuses or reads differently. Node uses JavaScript's RegExp.
+_ANY_BYTE = re.compile(r"\\C")
+_FOREIGN_SYNTAX = {
+    Plane.GRPC_GO: _ANY_BYTE,
+    Plane.GRPC_JAVA: _ANY_BYTE,
+    Plane.GRPC_NODE: re.compile(r"\(\?[^:]|\\[aACpPQz0-9]|\\x\{|\[:|\[\^?\]|(?:(?<!\[)\^|\$|\\[bB])[*+?{]"),
+}
+
+
+def regex(pattern: str) -> StringMatcher:
+    """Matches the whole text. The group is for Node, which puts bare anchors around a pattern."""
+    return StringMatcher(safe_regex=RegexMatcher(regex=f"(?:{pattern})"))
+
+
+def literal(text: str, *, ignore_case: bool = False) -> str:
+    """A pattern for the text that every plane reads alike."""
+    escaped = _SPECIAL.sub(r"\\\g<0>", text)
+    if not ignore_case:
+        return escaped
+    return re.sub("[A-Za-z]", lambda letter: f"[{letter[0].lower()}{letter[0].upper()}]", escaped)
+
+
+def closed(pattern: str) -> str:
+    r"""A user's pattern that more syntax may follow. RE2 lets \Q quote up to the end."""
+    tokens = re.findall(r"\\Q.*?(?:\\E|\Z)|\\.", pattern, re.DOTALL)
+    is_open = tokens and tokens[-1].startswith(r"\Q") and not tokens[-1].endswith(r"\E")
+    return pattern + r"\E" if is_open else pattern
+
+
+def can_run(plane: Plane, pattern: str) -> bool:
+    """Whether the plane reads the pattern as RE2 does."""
+    return plane not in _FOREIGN_SYNTAX or not _FOREIGN_SYNTAX[plane].search(pattern)
+
+
+def can_read(plane: Plane, name: str) -> bool:
+    """Whether the plane's matchers see the header (gRFC A28, A41)."""
+    return plane is Plane.ENVOY or not (name.startswith("grpc-") or name.endswith("-bin") or name == "te")
+
+
+def fits_grpc(match: pb.HttpMatch) -> bool:
+    """A gRPC call is a POST without a query."""
+    return not match.query and (not match.methods or "POST" in map(str.upper, match.methods))
+
+
+def path_matcher(match: pb.HttpMatch) -> StringMatcher | None:
+    """Tests the path without its query. None: any path."""
+    service, method = match.grpc_service, match.grpc_method
+    if service:
+        return StringMatcher(exact=f"/{service}/{method}") if method else regex(f"/{literal(service)}/[^/]*")
+    if method:
+        return regex(f"/.*/{literal(method)}")
+    if match.path_exact:
+        return StringMatcher(exact=quote(match.path_exact, _ASCII), ignore_case=match.case_insensitive)
+    if match.path_prefix:
+        return StringMatcher(prefix=quote(match.path_prefix, _ASCII), ignore_case=match.case_insensitive)
+    return regex(closed(match.path_regex)) if match.path_regex else None
+
+
+def value_matcher(said: pb.HeaderMatch) -> StringMatcher:
+    """Tests the header's value, without `invert`."""
+    kind = said.WhichOneof("kind")
+    if kind == "regex":
+        return regex(closed(said.regex))
+    return StringMatcher(ignore_case=said.ignore_case, **{str(kind): getattr(said, str(kind))})
+
+
+def header(name: str, value: StringMatcher | None = None, *, invert: bool = False) -> HeaderMatcher:
+    """Without `value`, the header must be present."""
+    name = ":authority" if name == "host" else name
+    if value is None:
+        return HeaderMatcher(name=name, present_match=True, invert_match=invert)
+    return HeaderMatcher(name=name, string_match=value, invert_match=invert)
+
+
+def header_matchers(match: pb.HttpMatch) -> Iterator[HeaderMatcher]:
+    for said in match.headers:
+        if said.invert and not said.present:  # the planes disagree about a missing header
+            yield header(said.name)
+        yield header(said.name, None if said.present else value_matcher(said), invert=said.invert)
+
+
+def method_matcher(match: pb.HttpMatch, *, ignore_case: bool = False) -> HeaderMatcher:
+    names = (literal(it.upper(), ignore_case=ignore_case) for it in match.methods)
+    return header(":method", regex("|".join(names)))

@@ -1,0 +1,161 @@
+"""The requests that one intention allows, as an RBAC permission.
+
+A condition that the plane cannot decide takes the value `in_doubt`. That is false in a permission that
+allows, and true in one that denies. Either way, the doubt ends in a denial.
+"""
+
+import re
+from dataclasses import dataclass
+from itertools import groupby
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3.matcher_pb2 import PathMatcher, StringMatcher
+from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission
+
+from .conditions import Condition, all_of, any_of, negated
+from .context import Context
+from .matching import (
+    can_read,
+    can_run,
+    fits_grpc,
+    header,
+    literal,
+    method_matcher,
+    path_matcher,
+    regex,
+    value_matcher,
+)
+from .tokens import has_token
+
+# Spellings that an application may read as another path, and that Envoy's normalisation can leave.
+_AMBIGUOUS = (
+    r"//|\\",
+    r"/\.\.?(?:;|%3[Bb])",  # a dot segment with a parameter
+    r"%.?(?:[^0-9A-Fa-f]|$)|%00",
+    r"(?i:%(?:2[DE]|3[0-9]|[46][1-9A-F]|[57][0-9A]|5F|7E))",  # an escape of an unreserved character
+)
+_ESCAPED_SLASH = "(?i:%2F|%5C)"
+_LOWER_CASE_ESCAPE = "%.?[a-f]"
+
+
+def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -> Condition:
+    """`subject` names the rule in gaps."""
+    if not (any(it.allow for it in rule.permissions) if rule.permissions else rule.allow):
+        return False
+    translate = _Translator(context, subject)
+    tokens = [translate.token(it, in_doubt=False) for it in (context.intentions.jwt, rule.jwt)]
+    allowed: list[Condition] = []
+    denied: list[Condition] = []
+    for allows, group in groupby(rule.permissions, lambda it: it.allow):
+        matches = any_of(*map(translate.permission, group))
+        if allows:
+            allowed.append(all_of(matches, negated(any_of(*denied))))
+        else:
+            denied.append(matches)
+    return all_of(*tokens, _has_plain_path(context, rule), any_of(*allowed) if rule.permissions else True)
+
+
+def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
+    """Trap 14. A gRPC server needs no such test, because it finds methods by their exact paths."""
+    paths = list(filter(None, (path_matcher(it.match) for it in rule.permissions)))
+    policy = context.proxy.normalization
+    if not paths or policy.disabled or not context.is_envoy:
+        return True
+    ambiguous = list(_AMBIGUOUS)
+    if policy.escaped_slashes == policy.ESCAPED_SLASHES_UNSPECIFIED:
+        ambiguous.append(_ESCAPED_SLASH)
+    if any("%" in it.exact + it.prefix + it.safe_regex.regex for it in paths):
+        ambiguous.append(_LOWER_CASE_ESCAPE)
+    return all_of(_path(regex("[!-~]*")), negated(_path(regex(f".*(?:{'|'.join(ambiguous)}).*"))))
+
+
+@dataclass(frozen=True, slots=True)
+class _Translator:
+    context: Context
+    subject: str
+
+    def permission(self, said: pb.Permission) -> Condition:
+        match, in_doubt = said.match, not said.allow
+        if not (self.context.is_envoy or fits_grpc(match)):
+            return False
+        terms = [self.token(said.jwt, in_doubt), *(self._header(it, in_doubt) for it in match.headers)]
+        if not can_run(self.context.plane, match.path_regex):
+            terms.append(self._undecided(f"run the pattern {match.path_regex!r}", in_doubt))
+        elif path := path_matcher(match):
+            terms.append(_path(path))
+        if match.methods and self.context.is_envoy:
+            terms.append(Permission(header=method_matcher(match, ignore_case=in_doubt)))
+        if match.query:
+            terms.append(self._undecided("authorise by query parameters", in_doubt))
+        return all_of(*terms)
+
+    def token(self, requirement: pb.JwtRequirement, in_doubt: bool) -> Condition:
+        if not requirement.providers:
+            return True
+        if not self.context.is_envoy:
+            return self._undecided("verify a JWT", in_doubt)
+        return any_of(
+            *(
+                has_token(it)
+                if self.context.providers.get(it.name, pb.JwtProvider()).jwks
+                else self._undecided(f"use the remote key set of {it.name}", in_doubt)
+                for it in requirement.providers
+            )
+        )
+
+    def _header(self, said: pb.HeaderMatch, in_doubt: bool) -> Condition:
+        if not can_read(self.context.plane, said.name):
+            return self._undecided(f"read the header {said.name}", in_doubt)
+        if not can_run(self.context.plane, said.regex):
+            return self._undecided(f"run the pattern {said.regex!r}", in_doubt)
+        present = _header(said.name)
+        if said.present:
+            return negated(present) if said.invert else present
+        value = self._any_value(said) if in_doubt != said.invert else self._every_value(said)
+        return all_of(present, negated(value) if said.invert else value)
+
+    # The planes join a header's lines with commas, but an application may read any one of them.
+
+    def _every_value(self, said: pb.HeaderMatch) -> Condition:
+        whole = _header(said.name, value_matcher(said))
+        if said.exact or said.contains or said.name in ("host", "cookie"):
+            return whole
+        self._note(f"check each value of {said.name} if it has a comma")
+        return all_of(whole, negated(_header(said.name, StringMatcher(contains=","))))
+
+    def _any_value(self, said: pb.HeaderMatch) -> Condition:
+        name, is_host = said.name, said.name == "host"
+        separator = ";" if name == "cookie" else ","
+        if said.regex:
+            # The pattern may have anchors, so it cannot be a part of a larger one.
+            several = "a port, a capital or a last dot" if is_host else f"a {separator!r}"
+            self._note(f"check each value of {name} if it has {several}")
+            single = regex("[^:A-Z]*[^:A-Z.]" if is_host else f"[^{separator}]*")
+            whole = value_matcher(said)
+            if is_host:
+                if not can_run(self.context.plane, "(?i)"):
+                    return self._undecided("ignore the case of a host", in_doubt=True)
+                whole = regex(f"(?i){whole.safe_regex.regex}")
+            return any_of(_header(name, whole), negated(_header(name, single)))
+        text = said.exact or said.prefix or said.suffix or said.contains
+        before = ".*" if said.suffix or said.contains else rf"(?:.*{separator})?\s*"
+        end = r"\.*(?::.*)?" if is_host else rf"\s*(?:{separator}.*)?"
+        member = re.sub(", ?", ", ?", literal(text, ignore_case=said.ignore_case or is_host))
+        pattern = before + member + (".*" if said.prefix or said.contains else end)
+        is_text = _header(name, regex(".*"))  # no pattern matches bytes that are not UTF-8
+        return any_of(_header(name, regex(pattern)), negated(is_text))
+
+    def _undecided(self, task: str, in_doubt: bool) -> bool:
+        self._note(task)
+        return in_doubt
+
+    def _note(self, task: str) -> None:
+        self.context.note(self.subject, f"cannot {task}, and denies the calls that depend on it", denies=True)
+
+
+def _header(name: str, value: StringMatcher | None = None) -> Permission:
+    return Permission(header=header(name, value))
+
+
+def _path(path: StringMatcher) -> Permission:
+    return Permission(url_path=PathMatcher(path=path))

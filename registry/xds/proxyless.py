@@ -1,0 +1,86 @@
+"""The listeners that gRPC asks for by name: one for each channel's target, and one for each server."""
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from urllib.parse import unquote
+
+from google.protobuf.message import Message
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import core_pb2
+from weft.pb.vendor.envoy.v3.listener_pb2 import ApiListener, FilterChain, Listener
+from weft.pb.vendor.envoy.v3.route_pb2 import NonForwardingAction, Route, RouteConfiguration
+
+from . import tls
+from .context import Context
+from .intentions import DENY_ALL, INTENTIONS, intention_rules, per_route
+from .messages import EVERY_REQUEST, address, connection_manager, network_filter, packed, route_configuration
+from .names import PUBLIC_LISTENER, SERVER_LISTENER_PREFIX
+from .routes import routes_name, upstream_routes
+
+_SERVER = re.compile(re.escape(SERVER_LISTENER_PREFIX) + r"\[?(?P<host>[^\[\]]+)\]?:(?P<port>[0-9]{1,5})")
+
+
+def grpc_resources(
+    context: Context, faults: Sequence[pb.Fault], listeners: Iterable[str]
+) -> Iterator[Message]:
+    """All but the targets' clusters and endpoints."""
+    serves = False
+    for name in listeners:
+        if found := _SERVER.fullmatch(name):
+            serves = True
+            yield _server_listener(context, name, found["host"], int(found["port"]))
+        else:
+            yield _client_listener(context, name)
+    if serves:
+        yield _server_routes(context, faults)
+    for name in context.upstreams:
+        yield upstream_routes(context, name)
+
+
+def _client_listener(context: Context, name: str) -> Listener:
+    """A missing listener would cost each call 15 s. One without a virtual host fails calls at once."""
+    upstream = unquote(name).partition(":")[0]
+    manager = connection_manager(routes_name(upstream))
+    if upstream not in context.upstreams:
+        context.note(
+            f"channel {name[:128]!r}",
+            f"fails its calls; add the service to Proxy.Upstreams of {context.proxy.service_id}",
+        )
+        manager.route_config.name = name
+    return Listener(name=name, api_listener=ApiListener(api_listener=packed(manager)))
+
+
+def _server_listener(context: Context, name: str, host: str, port: int) -> Listener:
+    if port != context.proxy.public_port:
+        context.note(
+            f"server on port {port}",
+            f"gets no calls there; listen on port {context.proxy.public_port}, which callers dial",
+        )
+    manager = network_filter("http_connection_manager", connection_manager(PUBLIC_LISTENER, DENY_ALL))
+    return Listener(
+        name=name,
+        address=address(host, port),
+        traffic_direction=core_pb2.INBOUND,
+        filter_chains=[
+            FilterChain(name=PUBLIC_LISTENER, filters=[manager], transport_socket=tls.grpc_server())
+        ],
+    )
+
+
+def _server_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfiguration:
+    proxy = context.proxy
+    context.note_ignored(
+        f"service {proxy.service}",
+        MaxInboundConnections=proxy.max_inbound_connections,
+        LocalRequestTimeoutMs=proxy.local_request_timeout_ms,
+        MaxRequestHeadersKB=proxy.max_request_headers_kb,
+        RateLimits=proxy.rate_limits,
+        Faults=faults,
+    )
+    if context.revocations.leaves:
+        context.note(
+            "revocations", "accepts a revoked certificate until it expires; deny its service by intention"
+        )
+    route = Route(match=EVERY_REQUEST, non_forwarding_action=NonForwardingAction())
+    return route_configuration(PUBLIC_LISTENER, [route], {INTENTIONS: per_route(intention_rules(context))})

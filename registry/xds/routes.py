@@ -1,0 +1,236 @@
+"""The routes of an upstream."""
+
+from collections import Counter
+from collections.abc import Iterable
+
+from google.protobuf.duration_pb2 import Duration
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import core_pb2
+from weft.pb.vendor.envoy.v3.matcher_pb2 import StringMatcher
+from weft.pb.vendor.envoy.v3.route_pb2 import (
+    RetryPolicy,
+    Route,
+    RouteAction,
+    RouteConfiguration,
+    RouteMatch,
+    WeightedCluster,
+)
+
+from .context import Context
+from .matching import (
+    can_read,
+    can_run,
+    closed,
+    fits_grpc,
+    header_matchers,
+    literal,
+    method_matcher,
+    path_matcher,
+    regex,
+)
+from .messages import NO_TIMEOUT, duration, extension, header_option, route_configuration, share, uint
+
+GRPC_ATTEMPTS_MAX = 5  # gRFC A6
+HOST_PICKS_MAX = 16  # to find an instance that the request has not tried
+BACKOFF_BASE_MS, BACKOFF_MAX_MS = 25, 250  # the sidecar's defaults
+_UNPROCESSED = ("connect-failure", "refused-stream")  # the sidecar and gRPC retry these without a policy
+_GRPC_STATUSES = ("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable")
+_ANOTHER_HOST = RetryPolicy.RetryHostPredicate(
+    name="envoy.retry_host_predicates.previous_hosts",
+    typed_config=extension("retry.host.previous_hosts.v3.PreviousHostsPredicate"),
+)
+
+
+def routes_name(upstream: str) -> str:
+    return f"upstream.{upstream}"
+
+
+def upstream_routes(context: Context, name: str) -> RouteConfiguration:
+    build = _envoy_route if context.is_envoy else _grpc_route
+    routes = (
+        build(context, f"route {it.name} of upstream {name}", it) for it in context.upstreams[name].routes
+    )
+    made = route_configuration(routes_name(name), list(filter(None, routes)))
+    made.most_specific_header_mutations_wins = True  # a split's edits follow the route's
+    return made
+
+
+def limited_action(timeout_ms: int) -> RouteAction:
+    """Limits the whole stream. Envoy's `timeout` tells a gRPC caller UNAVAILABLE, and defaults to 15 s."""
+    limit = RouteAction.MaxStreamDuration(max_stream_duration=duration(timeout_ms))
+    return RouteAction(timeout=NO_TIMEOUT, max_stream_duration=limit if timeout_ms else None)
+
+
+def _route(said: pb.Route) -> Route:
+    """The part that all planes share."""
+    match = RouteMatch(headers=header_matchers(said.match))
+    path = path_matcher(said.match) or StringMatcher()
+    if path.HasField("safe_regex"):
+        match.safe_regex.CopyFrom(path.safe_regex)
+    elif path.exact:
+        match.path = path.exact
+    else:
+        match.prefix = path.prefix
+    if path.ignore_case:
+        match.case_sensitive.value = False
+    return Route(name=said.name, match=match, route=limited_action(said.request_timeout_ms))
+
+
+def _hash_inputs(context: Context, subject: str, said: pb.Route) -> Iterable[pb.HashPolicy.Input]:
+    """xDS has one hash for a route and all its targets."""
+    policies = [context.targets[it.target].hash for it in said.splits]
+    if context.is_envoy and len(said.splits) > 1:
+        policies.insert(0, said.sticky)
+    first, *others = [it for it in policies if it.inputs] or [pb.HashPolicy()]
+    if any(it != first for it in others):
+        context.note(subject, "uses the first hash policy for the split and for all its targets")
+    return first.inputs
+
+
+def _retry(said: pb.RetryPolicy, conditions: Iterable[str]) -> RetryPolicy:
+    base_ms = said.backoff_base_ms or BACKOFF_BASE_MS
+    most_ms = max(base_ms, said.backoff_max_ms or BACKOFF_MAX_MS)
+    return RetryPolicy(
+        retry_on=",".join(dict.fromkeys(conditions)),
+        num_retries=uint(max(1, said.attempts_max - 1)),
+        retry_back_off=RetryPolicy.RetryBackOff(
+            base_interval=duration(base_ms), max_interval=duration(most_ms)
+        ),
+    )
+
+
+# Envoy
+
+
+def _envoy_route(context: Context, subject: str, said: pb.Route) -> Route | None:
+    made = _route(said)
+    action = made.route
+    if said.match.methods:
+        made.match.headers.append(method_matcher(said.match))
+    for query in said.match.query:
+        value = regex(closed(query.regex)) if query.regex else StringMatcher(exact=query.exact)
+        made.match.query_parameters.add(name=query.name, string_match=None if query.present else value)
+    _edit_headers(made, said)
+    for split in said.splits:
+        _edit_headers(
+            action.weighted_clusters.clusters.add(name=split.target, weight=uint(split.weight)), split
+        )
+    if said.sticky.inputs:
+        action.weighted_clusters.use_hash_policy.value = True
+    action.hash_policy.extend(map(_envoy_hash, _hash_inputs(context, subject, said)))
+    _rewrite(made, said)
+    if said.idle_timeout_ms:
+        action.idle_timeout.FromMilliseconds(said.idle_timeout_ms)
+    action.retry_policy.CopyFrom(_envoy_retry(said.retry))
+    for mirror in said.mirrors:
+        fraction = core_pb2.RuntimeFractionalPercent(default_value=share(mirror.ppm))
+        action.request_mirror_policies.add(cluster=mirror.target, runtime_fraction=fraction)
+    return made
+
+
+def _edit_headers(made: Route | WeightedCluster.ClusterWeight, said: pb.Route | pb.Split) -> None:
+    for edits, added, removed in (
+        (said.request_headers, made.request_headers_to_add, made.request_headers_to_remove),
+        (said.response_headers, made.response_headers_to_add, made.response_headers_to_remove),
+    ):
+        removed.extend(edits.remove)
+        for values, replaces in ((edits.set, True), (edits.add, False)):
+            for name, value in sorted(values.items()):
+                # The application has no certificate, and no other text may become one of Envoy's variables.
+                text = value.replace("%DOWNSTREAM_PEER_URI%", "-").replace("%", "%%")
+                added.append(header_option(name, text, replaces=replaces))
+
+
+def _rewrite(made: Route, said: pb.Route) -> None:
+    prefix = made.match.prefix
+    if prefix and said.prefix_rewrite.endswith("/"):  # `prefix_rewrite` would turn /api/x into //x
+        rewrite = made.route.regex_rewrite
+        rewrite.pattern.regex = f"(?i)^{literal(prefix)}/?"
+        rewrite.substitution = said.prefix_rewrite.replace("\\", r"\\")
+    elif prefix or said.match.path_exact:
+        made.route.prefix_rewrite = said.prefix_rewrite
+
+
+def _envoy_hash(said: pb.HashPolicy.Input) -> RouteAction.HashPolicy:
+    made = RouteAction.HashPolicy(terminal=said.terminal)
+    if said.header:
+        made.header.header_name = said.header
+    elif said.query_parameter:
+        made.query_parameter.name = said.query_parameter
+    elif said.cookie:
+        ttl = Duration(seconds=said.cookie_ttl_s) if said.cookie_generate else None
+        made.cookie.CopyFrom(made.Cookie(name=said.cookie, ttl=ttl, path=said.cookie_path))
+    else:
+        made.connection_properties.source_ip = True
+    return made
+
+
+def _envoy_retry(said: pb.RetryPolicy) -> RetryPolicy:
+    made = _retry(
+        said, [*_UNPROCESSED, *said.on, *(["retriable-status-codes"] if said.on_status_codes else [])]
+    )
+    made.retriable_status_codes.extend(said.on_status_codes)
+    made.retry_host_predicate.append(_ANOTHER_HOST)
+    made.host_selection_retry_max_attempts = HOST_PICKS_MAX
+    if said.per_try_timeout_ms:
+        made.per_try_timeout.FromMilliseconds(said.per_try_timeout_ms)
+    return made
+
+
+# gRPC
+
+
+def _grpc_route(context: Context, subject: str, said: pb.Route) -> Route | None:
+    if not fits_grpc(said.match):
+        return None
+    if task := _unmatchable(context, said.match):
+        context.note(subject, f"skips it, because it cannot {task}")
+        return None
+    editors: list[pb.Route | pb.Split] = [said, *said.splits]
+    context.note_ignored(
+        subject,
+        PrefixRewrite=said.prefix_rewrite,
+        RequestHeaders=any(it.HasField("request_headers") for it in editors),
+        ResponseHeaders=any(it.HasField("response_headers") for it in editors),
+        IdleTimeout=said.idle_timeout_ms,
+        PerTryTimeout=said.retry.per_try_timeout_ms,
+        RetryOnStatusCodes=said.retry.on_status_codes,
+        Mirrors=said.mirrors,
+        Sticky=len(said.splits) > 1 and said.sticky.inputs,
+    )
+    made, weights = _route(said), Counter[str]()
+    for split in said.splits:
+        weights[split.target] += split.weight
+    for target, weight in weights.items():
+        made.route.weighted_clusters.clusters.add(name=target, weight=uint(weight))
+    for it in _hash_inputs(context, subject, said):
+        if it.header:
+            made.route.hash_policy.add(terminal=it.terminal).header.header_name = it.header
+        elif it.source_address:
+            made.route.hash_policy.add(terminal=it.terminal).filter_state.key = "io.grpc.channel_id"
+        else:
+            context.note(subject, "does not hash cookies or query parameters")
+    if retry := _grpc_retry(context, subject, said.retry):
+        made.route.retry_policy.CopyFrom(retry)
+    return made
+
+
+def _unmatchable(context: Context, match: pb.HttpMatch) -> str:
+    """The first thing that the client cannot do to decide the match, or ""."""
+    for it in match.headers:
+        if it.name == "host" or not can_read(context.plane, it.name):
+            return f"read the header {it.name}"
+    for pattern in (match.path_regex, *(it.regex for it in match.headers)):
+        if not can_run(context.plane, pattern):
+            return f"run the pattern {pattern!r}"
+    return ""
+
+
+def _grpc_retry(context: Context, subject: str, said: pb.RetryPolicy) -> RetryPolicy | None:
+    if others := [it for it in said.on if it not in (*_GRPC_STATUSES, *_UNPROCESSED)]:
+        context.note(subject, f"does not retry on {', '.join(others)}; name gRPC statuses in RetryOn")
+    if said.attempts_max > GRPC_ATTEMPTS_MAX:
+        context.note(subject, f"makes at most {GRPC_ATTEMPTS_MAX} attempts")
+    statuses = [it for it in said.on if it in _GRPC_STATUSES]
+    return _retry(said, statuses) if statuses else None

@@ -1,0 +1,83 @@
+"""Mutual TLS. Envoy gets its certificates by SDS, and gRPC reads them from files."""
+
+from collections.abc import Iterable
+
+from google.protobuf.message import Message
+from google.protobuf.wrappers_pb2 import UInt32Value
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import tls_pb2
+from weft.pb.vendor.envoy.v3.core_pb2 import TransportSocket
+from weft.pb.vendor.envoy.v3.matcher_pb2 import StringMatcher
+
+from .messages import ADS, TRUE, packed
+from .names import CERTIFICATE_PROVIDER, LEAF_SECRET, ROOTS_SECRET, roots_secret
+
+_VERSION = tls_pb2.TlsParameters.TLSv1_3
+_FILES = tls_pb2.CertificateProviderPluginInstance(instance_name=CERTIFICATE_PROVIDER)
+
+
+def envoy_server() -> TransportSocket:
+    """Sessions never resume (trap 7)."""
+    common = _envoy_common()
+    common.validation_context_sds_secret_config.CopyFrom(_secret(ROOTS_SECRET))
+    return _socket(
+        tls_pb2.DownstreamTlsContext(
+            common_tls_context=common,
+            require_client_certificate=TRUE,
+            disable_stateless_session_resumption=True,
+            disable_stateful_session_resumption=True,
+        )
+    )
+
+
+def envoy_client(target: pb.Target, sni: str = "") -> TransportSocket:
+    """Accepts only the target's identity, under the roots of its own trust domain (trap 8)."""
+    common = _envoy_common()
+    validation = common.combined_validation_context
+    validation.validation_context_sds_secret_config.CopyFrom(_secret(roots_secret(target.trust_domain)))
+    validation.default_validation_context.match_typed_subject_alt_names.add(
+        san_type="URI", matcher=StringMatcher(exact=target.spiffe_id)
+    )
+    return _socket(
+        tls_pb2.UpstreamTlsContext(common_tls_context=common, sni=sni, max_session_keys=UInt32Value())
+    )
+
+
+def grpc_server() -> TransportSocket:
+    return _socket(
+        tls_pb2.DownstreamTlsContext(common_tls_context=_grpc_common(()), require_client_certificate=TRUE)
+    )
+
+
+def grpc_client(targets: Iterable[pb.Target]) -> TransportSocket:
+    """Accepts the identity of any of the targets."""
+    return _socket(
+        tls_pb2.UpstreamTlsContext(common_tls_context=_grpc_common({it.spiffe_id for it in targets}))
+    )
+
+
+def _envoy_common() -> tls_pb2.CommonTlsContext:
+    return tls_pb2.CommonTlsContext(
+        tls_params=tls_pb2.TlsParameters(
+            tls_minimum_protocol_version=_VERSION, tls_maximum_protocol_version=_VERSION
+        ),
+        tls_certificate_sds_secret_configs=[_secret(LEAF_SECRET)],
+        alpn_protocols=["h2"],
+    )
+
+
+def _grpc_common(identities: Iterable[str]) -> tls_pb2.CommonTlsContext:
+    validation = tls_pb2.CertificateValidationContext(
+        ca_certificate_provider_instance=_FILES,
+        match_subject_alt_names=[StringMatcher(exact=it) for it in sorted(identities)],
+    )
+    return tls_pb2.CommonTlsContext(tls_certificate_provider_instance=_FILES, validation_context=validation)
+
+
+def _secret(name: str) -> tls_pb2.SdsSecretConfig:
+    return tls_pb2.SdsSecretConfig(name=name, sds_config=ADS)
+
+
+def _socket(context: Message) -> TransportSocket:
+    return TransportSocket(name="envoy.transport_sockets.tls", typed_config=packed(context))

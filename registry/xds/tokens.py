@@ -1,0 +1,86 @@
+"""JSON Web Tokens in Envoy. A filter verifies tokens and refuses none. RBAC then reads their claims."""
+
+from collections.abc import Iterator
+
+from google.protobuf.empty_pb2 import Empty
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import core_pb2, http_pb2, jwt_pb2
+from weft.pb.vendor.envoy.v3.matcher_pb2 import ListMatcher, MetadataMatcher, StringMatcher, ValueMatcher
+from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission, SourcedMetadata
+
+from .conditions import Condition, all_of, any_of
+from .context import Context
+from .messages import EVERY_REQUEST, http_filter
+
+CLOCK_SKEW_S = 30  # the sidecar's default; Envoy's is 60
+_FILTER = "envoy.filters.http.jwt_authn"
+_BEARER = pb.JwtProvider.Location(header=pb.JwtProvider.Header(name="authorization", value_prefix="Bearer "))
+_VERIFY = jwt_pb2.RequirementRule(
+    match=EVERY_REQUEST, requires=jwt_pb2.JwtRequirement(allow_missing_or_failed=Empty())
+)
+
+
+def token_filters(context: Context) -> Iterator[http_pb2.HttpFilter]:
+    """One for each provider with local keys. A shared filter would try only one provider of an issuer."""
+    for name, said in context.providers.items():
+        if said.jwks:
+            config = jwt_pb2.JwtAuthentication(providers={name: _provider(said)}, rules=[_VERIFY])
+            yield http_filter(f"{_FILTER}/{name}", config)
+
+
+def withheld_headers(context: Context) -> list[str]:
+    """The headers that the route removes, once all rules have read them.
+
+    These are tokens that the application must not see, and payloads that only a caller could have written.
+    """
+    local = [it for it in context.providers.values() if it.jwks]
+    tokens = {at.header.name for it in local for at in _locations(it) if not at.header.forward}
+    payloads = {it.forward_header for it in context.providers.values()} - {it.forward_header for it in local}
+    return sorted((tokens | payloads) - {""})
+
+
+def _locations(said: pb.JwtProvider) -> list[pb.JwtProvider.Location]:
+    return list(said.locations) or [_BEARER]
+
+
+def _provider(said: pb.JwtProvider) -> jwt_pb2.JwtProvider:
+    locations = _locations(said)
+    return jwt_pb2.JwtProvider(
+        issuer=said.issuer,
+        audiences=said.audiences,
+        local_jwks=core_pb2.DataSource(inline_string=said.jwks),
+        clock_skew_seconds=said.clock_skew_s or CLOCK_SKEW_S,
+        from_headers=[
+            jwt_pb2.JwtHeader(name=it.header.name, value_prefix=it.header.value_prefix)
+            for it in locations
+            if it.header.name
+        ],
+        from_params=[it.query_parameter for it in locations if it.query_parameter],
+        from_cookies=[it.cookie for it in locations if it.cookie],
+        forward=True,
+        forward_payload_header=said.forward_header,
+        pad_forward_payload_header=said.pad_forward_header,
+        header_in_metadata=f"{said.name}/header",
+        payload_in_metadata=f"{said.name}/payload",
+    )
+
+
+def has_token(asked: pb.JwtRequirement.Provider) -> Condition:
+    """The request has a valid token of the provider, with all the claims."""
+    # `present_match` holds only for plain values, and every token has an algorithm.
+    terms: list[Condition] = [_metadata([f"{asked.name}/header", "alg"], ValueMatcher(present_match=True))]
+    for claim in asked.claims:
+        path, equal = (
+            [f"{asked.name}/payload", *claim.path],
+            ValueMatcher(string_match=StringMatcher(exact=claim.value)),
+        )
+        listed = ValueMatcher(list_match=ListMatcher(one_of=equal))
+        terms.append(all(path) and any_of(_metadata(path, equal), _metadata(path, listed)))
+    return all_of(*terms)
+
+
+def _metadata(path: list[str], value: ValueMatcher) -> Permission:
+    segments = [MetadataMatcher.PathSegment(key=key) for key in path]
+    matcher = MetadataMatcher(filter=_FILTER, path=segments, value=value)
+    return Permission(sourced_metadata=SourcedMetadata(metadata_matcher=matcher))
