@@ -58,6 +58,7 @@ SANS_IO = (
     "registry.peering.status",
     "registry.peering.token",
     "registry.raft",
+    "registry.ui.picture",
     "registry.replica.etcd.layout",
     "registry.replica.etcd.order",
     "registry.replica.lanes",
