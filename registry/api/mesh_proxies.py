@@ -4,6 +4,7 @@ from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..acl.secrets import HIDDEN
 from ..catalog.state import State
+from ..catalog.tables.leaves import LEAVES
 from ..catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND, instance_key
 from ..operator.proxies import ConnectedProxy, ProxyStatus
 from . import read_rights
@@ -32,7 +33,15 @@ async def list_all(call: Call) -> Reply:
     may = call.caller.may
     kinds = {it.instance_key: {"Kind": it.kind} for it in call.parts.log.view()[SERVICES_BY_KIND].values()}
     told = [row | {"Server": _server(may, row["Server"])} | kinds.get(row["Instance"], {}) for row in shown]
+    for row in told:
+        row["CertificateExpires"] = _certificate_expiry(call.parts.log.view(), row["Instance"])
     return call.json({"Proxies": told, "Silent": [_server(may, name) for name in silent]})
+
+
+def _certificate_expiry(state: State, key: str) -> str:
+    """When the newest leaf that the CA signed for the instance expires; "" without one."""
+    newest = max(state[LEAVES].prefix((key,)), key=lambda it: it.index, default=None)
+    return rfc3339(newest.not_after_ms) if newest else ""
 
 
 def _is_readable(may: Authorizer, row: Json) -> bool:
