@@ -91,6 +91,7 @@ class Parts:
     entropy: Entropy
     default_allow: bool  # what is decided where no intention matches
     key_list_policy: bool = False  # reading many keys at once takes the right to list them
+    xds_port: Callable[[], int] = lambda: -1  # -1: xDS is not served
     leaving: asyncio.Event = field(default_factory=asyncio.Event)  # set: the process is to end
     tokens: AgentTokens = field(default_factory=AgentTokens)  # of this agent itself
     audit: Audit = field(default_factory=Unaudited)

@@ -70,3 +70,4 @@ class ServerSettings:
     snapshots: Schedule | None = None  # None: only when somebody asks for one
     peering: bool = True  # False: no tokens, no streams
     ui: UiSettings = DEFAULT_UI
+    xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one
