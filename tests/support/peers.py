@@ -40,6 +40,7 @@ DEBIAN_PACKAGES = {
 BUILT = {
     "grpc-go-client": "tests/interop/build-grpc-go",
     "grpc-go-server": "tests/interop/build-grpc-go",
+    **{f"xds-{it}": f"tests/interop/build-xds-clients {it}" for it in ("go", "java", "node")},
 }
 """Program -> what builds it, where Debian has none."""
 
