@@ -2,7 +2,8 @@
 
 aiohttp bounds what a head and a body may hold, and how long an idle connection stays. This adds how many
 there may be, and how long a head may take to arrive and an answer to be taken: a sweep over all connections,
-every other second, costs a request nothing.
+every other second, costs a request nothing. It also offers each parsed request to `RepeatedReads`, before
+aiohttp's task sees it.
 """
 
 import asyncio
@@ -12,6 +13,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from aiohttp import web
+from aiohttp.http import RawRequestMessage
 from aiohttp.web_protocol import RequestHandler
 
 from weft.kernel.aio import Tasks
@@ -20,6 +22,7 @@ from ..limits import settings as bounds
 from ..limits.guard import Limits
 from ..limits.refusals import Limit
 from ..limits.source import source_of
+from .repeated_reads import RepeatedReads
 
 SWEEP_S = 2.0
 _ACKED_AT, _NOT_SENT_AT = 120, 144  # of tcpi_bytes_acked (64 bits) and tcpi_notsent_bytes (32)
@@ -61,11 +64,49 @@ class Connection(RequestHandler):
     def data_received(self, data: bytes) -> None:
         if not self._place:
             return
-        super().data_received(data)
-        if self._waiter is None or self._waiter.done():
+        # aiohttp's task sleeps on `_waiter` between requests. It is hidden here, so the parser only queues.
+        waiter, self._waiter = self._waiter, None
+        is_idle = waiter is not None and not waiter.done() and not self._messages
+        try:
+            super().data_received(data)
+        finally:
+            self._waiter = waiter
+        if not is_idle:
             self._head_since = None
+        elif self._messages:
+            self._head_since = None
+            self._offer()
         elif self._head_since is None:
             self._head_since = self._loop.time()
+
+    def _offer(self) -> None:
+        """aiohttp keeps the first request, which starts its idle timer, and clients that read slowly."""
+        message, payload = self._messages[0]
+        is_whole = isinstance(message, RawRequestMessage) and payload.is_eof()
+        repeated = self._connections.repeated
+        if (
+            repeated
+            and is_whole
+            and len(self._messages) == 1
+            and self._request_count > 1
+            and not self._paused
+        ):
+            self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+            repeated.answer(message, self._is_tls, self._answered)
+        else:
+            self._answered(None)
+
+    def _answered(self, response: bytes | None) -> None:
+        """Sends the response to the first request of the queue, and wakes aiohttp's task for the rest."""
+        if self.transport is None or self.transport.is_closing():
+            return
+        if response is not None:
+            self._messages.popleft()
+            if consumed := getattr(self._parser, "message_consumed", None):  # newer parsers count the queue
+                consumed()
+            self.transport.write(response)
+        if self._messages and self._waiter is not None and not self._waiter.done():
+            self._waiter.set_result(None)
 
     def overdue(self, now: float) -> Limit | None:
         """What this client has taken too long for."""
@@ -117,8 +158,15 @@ def progress(wire: asyncio.Transport) -> tuple[int, int]:
 class Connections(web.Server):
     """All of a server's, on every port; makes them for the event loop. `sweep` has to run."""
 
-    def __init__(self, handler: Callable[..., Any], limits: Limits, **options: Any) -> None:
+    def __init__(
+        self,
+        handler: Callable[..., Any],
+        limits: Limits,
+        repeated: RepeatedReads | None = None,
+        **options: Any,
+    ) -> None:
         super().__init__(handler, **options)
+        self.repeated = repeated
         self._limits = limits
         self._open: set[Connection] = set()
         self._tasks = Tasks()

@@ -102,6 +102,12 @@ class Parts:
         """None: everybody on this machine may do everything."""
         return self.role.authenticator if isinstance(self.role, ServerParts) else self.role
 
+    @property
+    def default_policy(self) -> str:
+        """Of access control, where no rule matches."""
+        callers = self.callers
+        return "deny" if callers and not callers.default_allow else "allow"
+
     async def refresh_token(self, secret: str) -> None:
         """An agent asks the servers what the token may do. Raises NoServers."""
         if not isinstance(self.role, ServerParts):

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import IO, NamedTuple, cast
+from typing import IO, cast
 
 import structlog
 from aiohttp import web
@@ -17,13 +17,11 @@ from multidict import CIMultiDict
 
 from weft.kernel.errors import PortTaken
 
-from ..acl.caller import EVERYBODY, Caller, PermissionDenied, ReadFilter
+from ..acl.caller import Caller, PermissionDenied, ReadFilter
 from ..audit.errors import AuditUnavailable
 from ..audit.trail import following
-from ..catalog.state import State
 from ..errors import NoServers, NotReady
 from ..filter.expression import Row, filter_of
-from ..identity.authenticator import caller_of
 from ..identity.errors import TokenUnknown
 from ..identity.management import token_of
 from ..limits.errors import TooSlow
@@ -33,17 +31,17 @@ from ..limits.settings import HEAD_TIMEOUT_S
 from ..limits.source import source_of
 from ..operator.forward import FORWARDED
 from ..ui.settings import DEFAULT_UI, UiSettings
-from . import blocking, origin
+from . import blocking, origin, reads
 from .audit import AuditContext
 from .body import blocks_of, read_body
 from .catalog_imports import ImportReads, takes_peer
 from .connection import Connections
 from .errors import BadRequest, BodyTooLarge
-from .handling import Answer, Call, CallHandler, Parts, ReadHandler, ReadRequest, keeps_all
-from .permission import GuardKind
-from .query import Consistency, Query
-from .read_cache import ReadCache, key_of
-from .respond import JSON_TYPE, Encoded, Reply, compressed, json_reply, refuse
+from .handling import Call, CallHandler, Parts, keeps_all
+from .query import Query
+from .reads import ParsedRead, Reads, query_meta, sifted
+from .repeated_reads import RepeatedReads
+from .respond import Reply, compressed, headers_of, refuse
 from .route import Requires, Route
 from .routes import ROUTES, RouteTable
 from .ui.gate import BrowserGate
@@ -55,18 +53,6 @@ FILE_BLOCK_BYTES = 256 * 1024
 KEEPALIVE_S = 75.0
 BACKLOG = 1024  # connections that wait to be taken
 SHUTDOWN_S = 2.0  # parked queries are ended, and nothing else takes long
-
-
-class ParsedRead(NamedTuple):
-    """A read, as it came."""
-
-    name: str
-    query: Query
-    headers: Mapping[str, str]
-    keeps: Callable[[Row], bool]
-    body: bytes
-    secret: str  # of the token
-    source: str  # whom limits count it to
 
 
 _WITH_QUERY_META = ("/v1/acl/", "/v1/snapshot", "/v1/operator/", "/v1/connect/", "/v1/query")
@@ -94,8 +80,9 @@ class Api:
         self._table = RouteTable(routes)
         self._elsewhere = elsewhere
         self._gate = BrowserGate(parts, ui)
-        self._memo = ReadCache()
         self._imports = ImportReads(parts)
+        self._reads = Reads(parts, self._imports)
+        self._repeated = RepeatedReads(parts, self._reads)
         self._connections: Connections | None = None
         self._listeners: list[asyncio.Server] = []
 
@@ -127,6 +114,7 @@ class Api:
         return Connections(
             self.handle,
             self._parts.limits,
+            self._repeated,
             handler_cancellation=True,  # a parked query ends when its client has gone
             access_log=None,
             keepalive_timeout=KEEPALIVE_S,
@@ -141,6 +129,7 @@ class Api:
             await self._connections.end()
             self._connections.pre_shutdown()
             await self._connections.shutdown(SHUTDOWN_S)
+        await self._repeated.close()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         if self._gate.concerns(request):
@@ -162,9 +151,7 @@ class Api:
 
     async def _respond(self, request: web.BaseRequest, reply: Reply) -> web.StreamResponse:
         reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
-        headers = {**reply.headers, "Content-Type": reply.content_type, "Vary": "Accept-Encoding"}
-        if request.path.startswith("/v1/"):
-            headers["X-Consul-Default-ACL-Policy"] = self._default_policy
+        headers = headers_of(reply, self._parts.default_policy if request.path.startswith("/v1/") else "")
         if reply.stream:
             with reply.file or nullcontext():
                 return await _send_stream(request, reply.stream, headers)
@@ -237,9 +224,13 @@ class Api:
             return await self._ask_leader(request, secret)
         if route.needs is Requires.STATE:
             body = await read_body(request) if route.method == "POST" else b""
-            return await self._read(
-                route, ParsedRead(name, query, request.headers, keeps, body, secret, source), noted
+            options = blocking.QueryOptions(
+                query.consistency(request.headers), query.max_stale_s(), query.index(), query.wait_s()
             )
+            asked = ParsedRead(route, name, query, options, keeps, body, secret)
+            if not self._gate.concerns(request):
+                self._repeated.remember(request, asked)
+            return await self._reads.read(asked, source, noted)
         body = b""
         if route.needs is Requires.BODY:
             body = await read_body(request, route.too_large)
@@ -261,33 +252,19 @@ class Api:
                 reply = await handler(call)
         if route.method == "GET" and route.path.startswith(_WITH_QUERY_META):
             reply = replace(
-                reply, headers={**self._query_meta(self._parts.log.view().index), **reply.headers}
+                reply, headers={**query_meta(self._parts, self._parts.log.view().index), **reply.headers}
             )
         if reply.stream or reply.file:
             return replace(reply, stream=_while_admitted(reply, admit))
         if not route.changes:  # what is done is told
             await admit()
-        return _sifted(reply, call.caller, call.read_filter)
+        return sifted(reply, call.caller, call.read_filter)
 
     async def _admit_now(self, route: Route, name: str, secret: str, noted: AuditContext) -> Caller:
         """Who asks, as of this moment: looked up before the work, and again before an answer that may have
-        taken its time (trap 26). Raises as `_admit`; NoServers where nobody could be asked."""
+        taken its time (trap 26). Raises as `reads.admit`; NoServers where nobody could be asked."""
         await self._parts.refresh_token(secret)
-        return self._admit(route, name, secret, self._parts.log.view(), noted)
-
-    @property
-    def _default_policy(self) -> str:
-        callers = self._parts.callers
-        return "deny" if callers and not callers.default_allow else "allow"
-
-    def _admit(self, route: Route, name: str, secret: str, state: State, noted: AuditContext) -> Caller:
-        """Raises TokenUnknown, PermissionDenied. An open route is open to every token, known or not."""
-        if route.guard.how is GuardKind.OPEN:
-            return EVERYBODY
-        caller = caller_of(self._parts.callers, state, secret)
-        noted.trail.accessor_id = caller.accessor_id
-        route.guard.check(caller, name, self._parts.agent.node.name)
-        return caller
+        return reads.admit(self._parts, route, name, secret, self._parts.log.view(), noted)
 
     def _is_for_leader(self, route: Route, query: Query) -> bool:
         leader = self._parts.server.to_leader if route.at_leader else None
@@ -304,72 +281,6 @@ class Api:
         headers = dict(found.headers)
         return Reply(found.status, found.body, headers.pop("Content-Type", ""), headers)
 
-    async def _read(self, route: Route, asked: "ParsedRead", noted: AuditContext) -> Reply:
-        """The token is resolved anew for each look: what is parked answers by the rules of its end."""
-        handler, query = cast(ReadHandler, route.handler), asked.query
-        wish = blocking.QueryOptions(
-            query.consistency(asked.headers), query.max_stale_s(), query.index(), query.wait_s()
-        )
-
-        caller = EVERYBODY
-        read_filter = ReadFilter(caller)
-
-        def look(state: State) -> Answer:
-            nonlocal caller, read_filter
-            caller = self._admit(route, asked.name, asked.secret, state, noted)
-            read_filter = ReadFilter(caller)
-            reading = ReadRequest(
-                state, query, asked.name, self._parts, caller, read_filter, asked.keeps, asked.body
-            )
-            return self._kept(route, reading) if route.is_kept else handler(reading)
-
-        parts = self._parts
-        found, sure = await blocking.read(
-            parts.log,
-            look,
-            wish,
-            draw=parts.draw,
-            monotonic=parts.clock.monotonic,
-            parked=lambda: parts.limits.watch(caller.accessor_id, asked.source),
-        )
-        if peer := query.peer():
-            found = self._imports.with_age(found, peer, caller)
-        return _sifted(self._reply(found, query, sure), caller, read_filter)
-
-    def _kept(self, route: Route, reading: ReadRequest) -> Answer:
-        """What was answered before to the same question, if it still holds; else made and kept."""
-        key = key_of(route.path, reading.name, reading.query, reading.caller.may)
-        if kept := self._memo.find(key, reading.state):
-            reading.read_filter.left_out = kept.left_out
-            return kept.answer
-        found = cast(ReadHandler, route.handler)(reading)
-        return self._memo.keep(
-            key, found, left_out=reading.read_filter.left_out, pretty=reading.query.flag("pretty")
-        )
-
-    def _query_meta(self, index: int) -> dict[str, str]:
-        status = self._parts.log.status()
-        return {
-            "X-Consul-Index": str(max(index, 1)),
-            "X-Consul-KnownLeader": "true" if status.leader else "false",
-            "X-Consul-LastContact": str(int(status.last_contact_s * 1000)),
-        }
-
-    def _reply(self, found: Answer, query: Query, consistency: Consistency) -> Reply:
-        headers = {
-            **found.headers,
-            **self._query_meta(found.index),
-            "X-Consul-Effective-Consistency": consistency.value,
-            "X-Consul-Query-Backend": "blocking-query",
-        }
-        if found.missing is not None:
-            return Reply(404, found.missing.encode(), headers=headers)
-        if found.content_type:
-            return Reply(200, found.body, found.content_type, headers)
-        if isinstance(found.body, Encoded):
-            return Reply(200, found.body.plain, JSON_TYPE, headers, encoded=found.body)
-        return json_reply(found.body, pretty=query.flag("pretty"), headers=headers)
-
 
 def _filter(route: Route, query: Query) -> Callable[[Row], bool]:
     """What `?filter=` says. Raises BadRequest where nothing can be filtered, InvalidFilter."""
@@ -379,13 +290,6 @@ def _filter(route: Route, query: Query) -> Callable[[Row], bool]:
     if route.filters is None:
         raise BadRequest("Filter expressions are not supported by this endpoint: leave out ?filter=")
     return filter_of(text, route.filters)
-
-
-def _sifted(reply: Reply, caller: Caller, read_filter: ReadFilter) -> Reply:
-    """Tells that a list is not all there is; the anonymous are not told (Consul's rule)."""
-    if not read_filter.left_out or caller.is_anonymous:
-        return reply
-    return replace(reply, headers={**reply.headers, "X-Consul-Results-Filtered-By-ACLs": "true"})
 
 
 async def _send_stream(

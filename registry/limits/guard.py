@@ -21,7 +21,7 @@ class Limits:
     def __init__(self, settings: LimitSettings, monotonic: Callable[[], float]) -> None:
         self._monotonic = monotonic
         self._requests = RequestLimits(settings.rates)
-        self._is_limited = settings.rates.mode is not Mode.DISABLED
+        self.has_rates = settings.rates.mode is not Mode.DISABLED
         self._refusals = Refusals()
         self.connections = ConcurrencyLimit(bounds.HTTP_CONNECTIONS_MAX, Limit.HTTP_CONNECTIONS).each(
             settings.http_connections_per_source, Limit.HTTP_CONNECTIONS_OF_SOURCE
@@ -37,7 +37,7 @@ class Limits:
 
     def request(self, kind: Kind, source: str) -> None:
         """One more request. Raises OverRate where rates are enforced."""
-        if not self._is_limited:
+        if not self.has_rates:
             return
         limit = self._requests.exceeded(kind, source, self._monotonic())
         if limit is None:

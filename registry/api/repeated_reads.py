@@ -1,0 +1,107 @@
+"""Reads that came before, byte for byte, skip aiohttp's request, task and response objects.
+
+Only the parsing and the checks of the request's text are remembered. Each repeat passes the consistency gate,
+resolves its token and reads the current state. A refusal goes the ordinary way, which also audits it.
+"""
+
+from collections.abc import Callable, Hashable
+from email.utils import formatdate
+from functools import lru_cache
+from http.client import responses
+
+from aiohttp import web
+from aiohttp.http import SERVER_SOFTWARE, HttpVersion11, RawRequestMessage
+
+from weft.kernel.aio import Tasks
+
+from . import blocking
+from .handling import Parts
+from .query import Consistency
+from .reads import ParsedRead, Reads
+from .respond import Reply, compressed, headers_of, refuse
+
+REQUESTS_MAX = 4096  # then all are forgotten
+REQUEST_BYTES_MAX = 1024  # of the target and the headers
+BATCH_MAX = 64  # reads behind one gate: they are answered in one turn of the loop
+
+Done = Callable[[bytes | None], None]
+"""Takes the whole response. None: the request must go the ordinary way."""
+
+_Waiting = tuple[ParsedRead, RawRequestMessage, Done]
+
+
+class RepeatedReads:
+    """Of one server. Reads that arrive together share one read index."""
+
+    def __init__(self, parts: Parts, reads: Reads) -> None:
+        self._parts = parts
+        self._reads = reads
+        self._known: dict[Hashable, ParsedRead] = {}
+        self._batches: dict[Consistency, list[_Waiting]] = {}
+        self._tasks = Tasks()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    def remember(self, request: web.BaseRequest, asked: ParsedRead) -> None:
+        """Takes a request that has passed every check of its text, if it needs no more than `answer` does."""
+        parts, route, options = self._parts, asked.route, asked.options
+        if options.after_index or options.max_stale_s is not None or asked.query.peer():
+            return
+        if route.method != "GET" or route.at_leader or route.is_audited or request.body_exists:
+            return
+        if not parts.is_server or parts.limits.has_rates:
+            return
+        target, headers = request.raw_path, request.raw_headers
+        if len(target) + sum(len(name) + len(value) for name, value in headers) <= REQUEST_BYTES_MAX:
+            if len(self._known) >= REQUESTS_MAX:
+                self._known.clear()
+            self._known[target, headers, request.secure, parts.tokens.of("default")] = asked
+
+    def answer(self, message: RawRequestMessage, is_tls: bool, done: Done) -> None:
+        """Calls `done` once, now or later."""
+        key = message.path, message.raw_headers, is_tls, self._parts.tokens.of("default")
+        asked = self._known.get(key) if message.method == "GET" else None
+        if asked is None or message.version != HttpVersion11 or message.should_close or message.upgrade:
+            done(None)
+        elif (consistency := asked.options.consistency) is Consistency.STALE:
+            done(self._response(asked, message))
+        else:
+            batch = self._batches.get(consistency)
+            if batch is None or len(batch) >= BATCH_MAX:
+                batch = self._batches[consistency] = []
+                self._tasks.spawn(self._answer_batch(consistency, batch), "repeated reads")
+            batch.append((asked, message, done))
+
+    async def _answer_batch(self, consistency: Consistency, batch: list[_Waiting]) -> None:
+        self._batches.pop(consistency, None)  # a read index covers only the reads that came before it
+        try:
+            await blocking.gate(self._parts.log, consistency)
+        except Exception as error:
+            refusal = self._encode(refuse(error))
+            for _, _, done in batch:
+                done(refusal)
+        else:
+            for asked, message, done in batch:
+                done(self._response(asked, message))
+
+    def _response(self, asked: ParsedRead, message: RawRequestMessage) -> bytes | None:
+        try:
+            reply = self._reads.read_now(asked)
+        except Exception:  # the ordinary way meets it again, and reports it
+            return None
+        return self._encode(compressed(reply, message.headers.get("Accept-Encoding", "")))
+
+    def _encode(self, reply: Reply) -> bytes | None:
+        headers = headers_of(reply, self._parts.default_policy)
+        if not "".join(headers.values()).isprintable():
+            return None
+        lines = "\r\n".join(map(": ".join, headers.items()))
+        opening = _opening(reply.status, int(self._parts.clock.wall()))
+        return f"{opening}{lines}\r\nContent-Length: {len(reply.body)}\r\n\r\n".encode() + reply.body
+
+
+@lru_cache(4)
+def _opening(status: int, now_s: int) -> str:
+    date = formatdate(now_s, usegmt=True)
+    return f"HTTP/1.1 {status} {responses[status]}\r\nDate: {date}\r\nServer: {SERVER_SOFTWARE}\r\n"

@@ -1,0 +1,151 @@
+"""A repeated read skips aiohttp's handler, and no client can tell."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import pytest
+
+from registry.api import blocking, repeated_reads
+from registry.api.server import Api
+from registry.errors import NotReady
+from tests.support.guarded import MANAGEMENT, guarded_registry
+from tests.support.waiting import until
+
+
+def get(path, token=MANAGEMENT, more="", method="GET", host="localhost"):
+    return f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nX-Consul-Token: {token}\r\n{more}\r\n".encode()
+
+
+class Wire:
+    def __init__(self, reader, writer):
+        self.reader, self.send = reader, writer.write
+
+    async def ask(self, request=b""):
+        self.send(request)
+        async with asyncio.timeout(30):
+            line, *lines = (await self.reader.readuntil(b"\r\n\r\n")).decode().strip().split("\r\n")
+            headers = dict(it.split(": ", 1) for it in lines)
+            assert headers.pop("Date").endswith(" GMT")
+            return line[9:], headers, await self.reader.readexactly(int(headers["Content-Length"]))
+
+
+@asynccontextmanager
+async def connected(registry):
+    reader, writer = await asyncio.open_connection(*registry.client.registry.http.split(":"))
+    try:
+        yield Wire(reader, writer)
+    finally:
+        writer.close()
+
+
+@pytest.fixture
+def handled(monkeypatch):
+    """The targets that reached aiohttp's handler."""
+    seen, handle = [], Api.handle
+
+    async def noting(self, request):
+        seen.append(request.raw_path)
+        return await handle(self, request)
+
+    monkeypatch.setattr(Api, "handle", noting)
+    return seen
+
+
+@pytest.fixture
+async def registry(handled):
+    async with guarded_registry() as found:
+        await found.told("PUT", "/v1/kv/a", 1)
+        await found.told("PUT", "/v1/kv/b", "x" * 5000)
+        yield found
+
+
+@pytest.fixture
+async def wire(registry):
+    async with connected(registry) as found:
+        yield found
+
+
+@pytest.fixture
+def hold_gates(monkeypatch):
+    """Once called, each consistency gate waits for a future in the returned list."""
+    gates = []
+
+    async def gate(_log, consistency, *_):
+        gates.append(asyncio.get_running_loop().create_future())
+        await gates[-1]
+        return consistency
+
+    return lambda: monkeypatch.setattr(blocking, "gate", gate) or gates
+
+
+async def test_a_repeat_gets_the_same_response(registry, wire, handled):
+    token = await registry.secret('key_prefix "" { policy = "read" }\nkey "a" { policy = "deny" }')
+    for path in ("kv/b", "kv/b?raw&stale", "kv/?keys&consistent", "kv/none", "catalog/services?pretty"):
+        for more in ("", "Accept-Encoding: gzip\r\n"):
+            handled.clear()
+            first, *others = [await wire.ask(get(f"/v1/{path}", token, more)) for _ in range(50)]
+            assert others == [first] * 49
+            assert len(handled) == 1
+
+
+async def test_trap_26_a_repeat_sees_new_rows_and_the_end_of_its_token(registry, wire, handled):
+    token = await registry.token('key "a" { policy = "read" }')
+    request = get("/v1/kv/a?raw", token["SecretID"])
+    assert (await wire.ask(request))[2] == b"1"
+    await registry.told("PUT", "/v1/kv/a", 2)
+    assert (await wire.ask(request))[2] == b"2"
+    await registry.told("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+    assert (await wire.ask(request))[0] == "403 Forbidden"
+    assert handled.count("/v1/kv/a?raw") == 2  # the first, and the refusal for the audit log
+
+
+async def test_trap_11_another_token_host_method_or_default_token_is_another_request(registry, wire):
+    assert (await wire.ask(get("/v1/kv/a")))[0] == "200 OK"
+    assert (await wire.ask(get("/v1/kv/a", host="other.example")))[0] == "403 Forbidden"
+    for default, status in (("", "403 Forbidden"), (MANAGEMENT, "200 OK"), ("", "403 Forbidden")):
+        await registry.told("PUT", "/v1/agent/token/default", {"Token": default})
+        assert (await wire.ask(get("/v1/kv/a", "")))[0] == status
+    assert (await wire.ask(get("/v1/kv/a", method="DELETE")))[2] == b"true"
+
+
+async def test_a_read_never_uses_a_read_index_that_began_before_it(registry, wire, hold_gates):
+    request = get("/v1/kv/a?raw")
+    async with connected(registry) as late:
+        await wire.ask(request), await late.ask(request)
+        gates = hold_gates()
+        wire.send(request)
+        await until(lambda: len(gates) == 1, "the first read waits")
+        late.send(request)
+        await until(lambda: len(gates) == 2, "the second read has a gate of its own")
+        gates[0].set_result(None)
+        gates[1].set_exception(NotReady("cut off"))
+        assert (await wire.ask())[2] == b"1"
+        assert (await late.ask())[::2] == ("500 Internal Server Error", b"No cluster leader")
+
+
+async def test_a_pipelined_request_waits_for_the_repeat_before_it(registry, wire, hold_gates):
+    await wire.ask(get("/v1/kv/a?raw"))
+    gates = hold_gates()
+    wire.send(get("/v1/kv/a?raw"))
+    await until(lambda: gates, "the read waits")
+    wire.send(get("/v1/catalog/datacenters"))
+    await registry.told("GET", "/v1/status/leader")
+    gates[0].set_result(None)
+    assert [(await wire.ask())[2] for _ in range(2)] == [b"1", b'["dc1"]']
+
+
+async def test_a_body_that_looks_like_a_known_request_is_a_body(registry, wire):
+    request = get("/v1/kv/a?raw")
+    await wire.ask(request)
+    wire.send(get("/v1/kv/a", more=f"Content-Length: {len(request)}\r\n", method="PUT"))
+    await registry.told("GET", "/v1/status/leader")
+    assert (await wire.ask(request))[2] == b"true"
+    assert (await wire.ask(request))[2] == request
+
+
+async def test_remembered_requests_are_bounded(wire, handled, monkeypatch):
+    monkeypatch.setattr(repeated_reads, "REQUESTS_MAX", 2)
+    handled.clear()
+    for key in ("a", "b", "c", "a", *["a?" + "x" * repeated_reads.REQUEST_BYTES_MAX] * 2):
+        await wire.ask(get(f"/v1/kv/{key}"))
+    assert len(handled) == 6
