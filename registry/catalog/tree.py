@@ -54,7 +54,10 @@ class Tree(Generic[V]):
         return at < len(keys) and bool(keys[at] == key)
 
     def get(self, key: Key) -> V | None:
-        keys, values = _leaf(self._root, self._height, key)
+        (keys, values), height = self._root, self._height
+        while height > 0:  # `_leaf` in line: this is the most frequent call of a server
+            keys, values = values[bisect_right(keys, key)]
+            height -= 1
         at = bisect_left(keys, key)
         if at < len(keys) and keys[at] == key:
             found: V = values[at]

@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import structlog
 
-from weft.kernel.aio import Tasks
+from weft.kernel.aio import Tasks, first_of
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
@@ -111,11 +111,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 self._proxies.subscribed(key, service, hello.sidecar_version[:VERSION_CHARS_MAX]) as status,
             ):
                 status.features = ALL_FEATURES.intersection(hello.features)
-                stream = _Stream(self, record, Session(hello.versions), context, status)
-                try:
-                    await stream.run()
-                finally:
-                    await stream.close()
+                await _Stream(self, record, Session(hello.versions), context, status).run()
         except Exception as error:
             await abort(context, error)
 
@@ -167,10 +163,6 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
     def replica(self) -> Log:
         return self._log
 
-    @property
-    def tasks(self) -> Tasks:
-        return self._tasks
-
 
 def _proof(context: Context) -> list[tuple[str, str]]:
     """The credential among the metadata of a call."""
@@ -179,7 +171,7 @@ def _proof(context: Context) -> list[tuple[str, str]]:
 
 
 class _Stream:
-    """One subscription under way: an open read, a wait for change, and what follows from either."""
+    """One subscription under way: one task sends changes, and one reads the answers."""
 
     def __init__(
         self, mesh: Mesh, record: CredentialRecord, session: Session, context: Context, status: ProxyStatus
@@ -194,32 +186,30 @@ class _Stream:
         self._keys: frozenset[WatchKey] = frozenset()
         self._resources: dict[str, pb.Resource] = {}
         self._compiled_at = -1
-        self._reading = self._read()
-        self._waiting: asyncio.Task[None] | None = None
-
-    def _read(self) -> asyncio.Task[Any]:
-        return self._mesh.tasks.spawn(_receive(self._context), f"subscription {self._key}")
-
-    async def close(self) -> None:
-        for task in (self._reading, self._waiting):
-            if task is not None:
-                task.cancel()
+        self._ack_came = asyncio.Event()
 
     async def run(self) -> None:
         """Until the sidecar hangs up. Raises Unauthenticated when the credential is withdrawn."""
+        await first_of(self._send_changes(), self._read_answers())
+
+    async def _send_changes(self) -> None:
+        replica = self._mesh.replica
         while True:
-            state = self._mesh.replica.view()
+            state = replica.view()
             if not still_valid(state, self._record):
                 raise Unauthenticated(REFUSED)
-            await self._send(state)
-            # Without an Ack nothing can be sent, but a withdrawn credential ends the stream even then.
-            keys = self._identity_keys if self._session.waiting else self._identity_keys | self._keys
-            if not await self._next_event(keys, state.index):
-                return
+            if self._session.waiting:
+                await self._wait_for_ack(state.index)
+            else:
+                await self._send(state)
+                await replica.wait(self._identity_keys | self._keys, state.index, RECHECK_S)
+
+    async def _wait_for_ack(self, index: int) -> None:
+        """Without an Ack nothing can be sent, but a withdrawn credential ends the stream even then."""
+        self._ack_came.clear()
+        await first_of(self._ack_came.wait(), self._mesh.replica.wait(self._identity_keys, index, RECHECK_S))
 
     async def _send(self, state: State) -> None:
-        if self._session.waiting:
-            return
         self._compile(state)
         delta = self._session.next(self._resources, state.index)
         if delta is not None:
@@ -236,30 +226,19 @@ class _Stream:
         self._resources = self._mesh.compiled(state, self._key, self._status.features)
         self._compiled_at = state.index
 
-    async def _next_event(self, keys: frozenset[WatchKey], index: int) -> bool:
-        """Waits for an Ack or a change; False when the sidecar has hung up."""
-        wait = self._mesh.replica.wait(keys, index, RECHECK_S)
-        self._waiting = self._mesh.tasks.spawn(wait, f"watch {self._key}")
-        await asyncio.wait((self._reading, self._waiting), return_when=asyncio.FIRST_COMPLETED)
-        if not self._reading.done():
-            self._waiting.result()  # raises NotReady when the log has closed
-            return True
-        self._waiting.cancel()
-        request = self._reading.result()
-        if request is None:
-            return False
-        if request.WhichOneof("kind") == "open":
-            self._mesh.opened(self._key, request.open)
-        else:
-            self._acked(request)
-        self._reading = self._read()
-        return True
+    async def _read_answers(self) -> None:
+        while (request := await _receive(self._context)) is not None:
+            if request.WhichOneof("kind") == "open":
+                self._mesh.opened(self._key, request.open)
+            else:
+                self._acked(request)
 
     def _acked(self, request: pb.SubscribeRequest) -> None:
         if request.WhichOneof("kind") != "ack":
             raise ProtocolViolation("after Hello, a sidecar sends Ack and Open only")
         reason = self._session.acked(request.ack)
         self._status.answered(reason)
+        self._ack_came.set()
         if reason:
             log.warning("configuration refused", instance=self._key, reason=reason)
 

@@ -32,8 +32,23 @@ class Tasks:
     async def close(self) -> None:
         """Cancels what still runs and waits for it to end. Who does not end is told again: grpc.aio forgets a
         cancellation that comes while it begins a call, and its caller would go on for ever."""
-        running = set(self._running)
-        while running:
-            for task in running:
-                task.cancel()
-            _, running = await asyncio.wait(running, timeout=AGAIN_S)
+        await _end(set(self._running))
+
+
+async def first_of(*works: Coroutine[Any, Any, Any]) -> None:
+    """Runs all until one ends, and cancels the others. Raises what that one raised."""
+    tasks = [asyncio.get_running_loop().create_task(work) for work in works]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        await _end({task for task in tasks if not task.done()})
+        errors = [error for task in tasks if not task.cancelled() and (error := task.exception())]
+    if errors:
+        raise errors[0]
+
+
+async def _end(running: set[asyncio.Task[Any]]) -> None:
+    while running:
+        for task in running:
+            task.cancel()
+        _, running = await asyncio.wait(running, timeout=AGAIN_S)
