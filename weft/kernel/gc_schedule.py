@@ -16,8 +16,12 @@ so that is at most the connections that were open at those moments.
 
 import asyncio
 import gc
+import time
 
 PERIOD_S = 0.1
+WORK_S = 0.02
+"""CPU time between two counts of the survivors. An idle process makes few, and a count takes up to 1 ms."""
+
 GROWTH_OBJECTS = 10_000
 """Survivors that are collected one last time and frozen: about 5 ms of work."""
 
@@ -37,8 +41,12 @@ class Collector:
 
     async def run(self) -> None:
         """Never returns."""
+        due_s = 0.0
         while True:
             await asyncio.sleep(PERIOD_S)
+            if time.process_time() < due_s:
+                continue
+            due_s = time.process_time() + WORK_S
             survivors = len(gc.get_objects())  # not the frozen ones
             if survivors >= BURST_OBJECTS:
                 freeze()
