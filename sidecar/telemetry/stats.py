@@ -10,6 +10,7 @@ from enum import Enum
 from operator import sub
 from typing import NamedTuple
 
+from weft.kernel.exposition import Exemplar
 from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, coarsened
 
 GRPC_STATUS_MAX = 16
@@ -190,6 +191,7 @@ class Telemetry:
         self.all_counts: dict[CounterSpec, dict[tuple[str, ...], Count]] = {}
         self.all_connections: dict[tuple[Direction, str], ConnectionSeries] = {}
         self.all_pools: dict[tuple[str, str], PoolSeries] = {}
+        self.exemplars: dict[CallLabels, dict[int, Exemplar]] = {}  # the last exported span per `le` bucket
         self.certificate_not_after = 0.0
         self.certificate_renewals = 0
         self.certificate_failures = 0

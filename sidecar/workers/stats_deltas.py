@@ -6,6 +6,8 @@ Counters are told as differences, so that those of a worker that died stay count
 from itertools import zip_longest
 from typing import Any
 
+from weft.kernel.exposition import Exemplar
+
 from ..telemetry.counters import EVENTS
 from ..telemetry.stats import CallLabels, ConnectionSeries, Count, Direction, PoolSeries, Series, Telemetry
 
@@ -38,6 +40,7 @@ class DeltaSource:
             "pools": [self._pool(it) for it in told.all_pools.values()],
             # Apart from "pools", whose shape a supervisor of an older version relies on.
             "unreachable": [[*key, it.unreachable] for key, it in told.all_pools.items() if it.unreachable],
+            "exemplars": self._exemplars(),
             "counts": [
                 [event.name, list(count.labels), merger]
                 for event, counts in told.all_counts.items()
@@ -45,6 +48,10 @@ class DeltaSource:
                 if (merger := self._gained(count, count.value))
             ],
         }
+
+    def _exemplars(self) -> list[list[Any]]:
+        new, self._telemetry.exemplars = self._telemetry.exemplars, {}
+        return [[[call.direction.value, *call[1:]], at, *it] for call in new for at, it in new[call].items()]
 
     def _gained(self, key: object, value: int) -> int:
         before = self._before.get(key, 0)
@@ -123,6 +130,9 @@ class DeltaMerger:
             pool.unreachable = unreachable.get((pool.destination, pool.target), 0)
         for name, labels, count in told["counts"]:
             self._count(name, labels).value += count
+        for (direction, *names), at, *exemplar in told.get("exemplars", ()):
+            call = self._telemetry.series(Direction(direction), *names).call
+            self._telemetry.exemplars.setdefault(call, {})[at] = Exemplar(*exemplar)
 
     def forget(self) -> None:
         """What was open in it is open no more."""

@@ -30,21 +30,25 @@ class Observation(_message.Message):
 
     MEASUREMENTS_FIELD_NUMBER: _builtins.int
     TAPPED_FIELD_NUMBER: _builtins.int
+    SCRAPED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def measurements(self) -> Global___Measurements: ...
     @_builtins.property
     def tapped(self) -> Global___Tapped: ...
+    @_builtins.property
+    def scraped(self) -> Global___Scraped: ...
     def __init__(
         self,
         *,
         measurements: Global___Measurements | None = ...,
         tapped: Global___Tapped | None = ...,
+        scraped: Global___Scraped | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "measurements", b"measurements", "tapped", b"tapped"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "measurements", b"measurements", "scraped", b"scraped", "tapped", b"tapped"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "measurements", b"measurements", "tapped", b"tapped"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "measurements", b"measurements", "scraped", b"scraped", "tapped", b"tapped"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["measurements", "tapped"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["measurements", "tapped", "scraped"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -59,24 +63,28 @@ class ObservationRequest(_message.Message):
     PACE_FIELD_NUMBER: _builtins.int
     TAP_FIELD_NUMBER: _builtins.int
     END_TAP_FIELD_NUMBER: _builtins.int
+    SCRAPE_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def pace(self) -> Global___Pace: ...
     @_builtins.property
     def tap(self) -> Global___Tap: ...
     @_builtins.property
     def end_tap(self) -> Global___EndTap: ...
+    @_builtins.property
+    def scrape(self) -> Global___Scrape: ...
     def __init__(
         self,
         *,
         pace: Global___Pace | None = ...,
         tap: Global___Tap | None = ...,
         end_tap: Global___EndTap | None = ...,
+        scrape: Global___Scrape | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "tap", b"tap"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "scrape", b"scrape", "tap", b"tap"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "tap", b"tap"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["end_tap", b"end_tap", "kind", b"kind", "pace", b"pace", "scrape", b"scrape", "tap", b"tap"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["pace", "tap", "end_tap"]  # noqa: Y015
+    _WhichOneofReturnType_kind: _TypeAlias = _typing.Literal["pace", "tap", "end_tap", "scrape"]  # noqa: Y015
     _WhichOneofArgType_kind: _TypeAlias = _typing.Literal["kind", b"kind"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_kind) -> _WhichOneofReturnType_kind | None: ...
 
@@ -150,6 +158,54 @@ class EndTap(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___EndTap: _TypeAlias = EndTap  # noqa: Y015
+
+@_typing.final
+class Scrape(_message.Message):
+    """Asks for the page that the admin port has at /metrics."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ACCEPT_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    accept: _builtins.str
+    """as the HTTP header"""
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        accept: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept", b"accept", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Scrape: _TypeAlias = Scrape  # noqa: Y015
+
+@_typing.final
+class Scraped(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    GZIP_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    gzip: _builtins.bytes
+    """empty if the page is too large for a message"""
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+        gzip: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gzip", b"gzip", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Scraped: _TypeAlias = Scraped  # noqa: Y015
 
 @_typing.final
 class Tapped(_message.Message):
