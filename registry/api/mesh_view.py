@@ -10,7 +10,7 @@ from ..errors import NotFound
 from ..mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
 from ..mesh.crossings import Crossing
 from ..mesh.endpoints import EndpointHealth
-from ..mesh.view import view
+from ..mesh.view import View, view
 from . import read_rights
 from .handling import Answer, ReadRequest, answer
 from .mesh_rights import readable
@@ -24,28 +24,40 @@ def proxy(reading: ReadRequest) -> Answer:
     instance, or operator:read with service:read. `?without=peering` shows what an older sidecar gets.
     """
     service, state = reading.needed("Missing service name"), reading.state
+    try:
+        found = readable_view(reading, service, reading.query.text("instance"), reading.query.text("without"))
+    except NotFound as error:
+        nothing = state.read(None, watch_connect(service))
+        return Answer(None, nothing.index, nothing.keys, missing=str(error))
+    resources = [
+        MessageToDict(it, preserving_proto_field_name=True) for _, it in sorted(found.resources.items())
+    ]
+    keys = found.keys | {WATCH_PEER_HEALTH} if found.crossings else found.keys
+    return answer(
+        state.read(None, *sorted(keys)), described(reading, service, found) | {"Resources": resources}
+    )
+
+
+def readable_view(reading: ReadRequest, service: str, instance: str, without: str) -> View:
+    """The part of a proxy's configuration that the token may read. Raises PermissionDenied, NotFound."""
     _check(reading.caller, service)
     compiler = ProxyCompiler(Settings(reading.parts.default_allow))
-    features = ALL_FEATURES - {reading.query.text("without")}
 
     def may_read(node: str) -> bool:
         return bool(reading.read_filter.keep([node], read_rights.node_name))
 
-    try:
-        found = view(state, compiler, service, reading.query.text("instance"), may_read, features)
-    except NotFound as error:
-        nothing = state.read(None, watch_connect(service))
-        return Answer(None, nothing.index, nothing.keys, missing=str(error))
-    found = readable(found, reading.read_filter)
-    body: Json = {
+    found = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
+    return readable(found, reading.read_filter)
+
+
+def described(reading: ReadRequest, service: str, found: View) -> Json:
+    """All of the response but its resources."""
+    return {
         "Service": service,
         "Instance": found.instance_key,
         "Instances": list(found.others),
-        "Index": state.index,
+        "Index": reading.state.index,
         "DefaultAllow": reading.parts.default_allow,
-        "Resources": [
-            MessageToDict(it, preserving_proto_field_name=True) for _, it in sorted(found.resources.items())
-        ],
         "Origins": found.origins,
         "Standings": {name: list(map(_standing, rows)) for name, rows in found.standings.items()},
         "Crossings": {
@@ -53,8 +65,6 @@ def proxy(reading: ReadRequest) -> Answer:
         },
         "FilteredByACLs": reading.read_filter.left_out,
     }
-    keys = found.keys | {WATCH_PEER_HEALTH} if found.crossings else found.keys
-    return answer(state.read(None, *sorted(keys)), body)
 
 
 def _check(caller: Caller, service: str) -> None:

@@ -191,3 +191,29 @@ def test_a_program_that_takes_no_calls_may_make_some(dev: Dev, weft: Weft) -> No
     assert "the sidecar of stray has no port" in told
     assert "Proxy.LocalServicePort" in told
     assert "Proxy.DestinationServiceID" in told
+
+
+@pytest.mark.parametrize("path", ["/items", "/admin/users", "/secret"])
+def test_the_server_explains_as_the_command_does(weft: Weft, dev: Dev, path: str) -> None:
+    asked = {"Source": "web", "Destination": "orders", "Path": path, "Headers": {"x-beta": "1"}}
+    arguments = ("web", "orders", "--path", path, "--header", "x-beta=1")
+    found = dev.ok("POST", "/v1/mesh/explain", asked)
+    branches = [line[3:] for line in weft(*arguments).splitlines() if line.startswith(("|-", "`-"))]
+    assert [text for text, _ in found.pop("Steps")] == branches
+    assert found | {"Index": 0} == json.loads(weft(*arguments, "--format", "json")) | {"Index": 0}
+
+
+@pytest.mark.parametrize(
+    ("change", "status", "message"),
+    [
+        ({"Source": ""}, 400, "give both"),
+        ({"Source": "nobody"}, 404, "has no sidecar"),
+        ({"Source": "web@east"}, 400, "no established peering east"),
+        ({"Destination": "nobody"}, 400, "has no upstream nobody"),
+        ({"Headers": {"a b": "c"}}, 400, "no client could send"),
+        ({"Path": "/" * 20_000}, 400, "run `weft explain`"),
+    ],
+)
+def test_the_server_says_why_it_cannot_explain(dev: Dev, change: Any, status: int, message: str) -> None:
+    found, text = dev.call("POST", "/v1/mesh/explain", {"Source": "web", "Destination": "orders"} | change)
+    assert found == status and message in text.decode()

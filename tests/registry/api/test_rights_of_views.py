@@ -13,6 +13,7 @@ import pytest
 from dns.message import from_wire, make_query
 from google.protobuf.json_format import ParseDict
 
+from registry.api import mesh_explain
 from registry.api.tap_rights import readable
 from registry.catalog.tables.experiments import WATCH_EXPERIMENTS
 from registry.measurements.tally import Edge, Tally
@@ -341,3 +342,19 @@ async def test_dns_tells_of_no_endpoint_whose_service_is_hidden(admin: Person, p
 
     assert [await answers(admin, name) for name in asked] == [1, 1]
     assert [await answers(person, name) for name in asked] == [1, 0]
+
+
+async def test_an_explanation_omits_what_the_token_may_not_read(admin: Person, person: Person) -> None:
+    asked = {"Source": "web", "Destination": "orders"}
+    assert "10.9.9.9" in (await admin.call("POST", "/v1/mesh/explain", asked))[2]
+    status, _, text = await person.call("POST", "/v1/mesh/explain", asked)
+    assert status == 200 and not any(it in text for it in ("10.9.9.9", "vault", "payments"))
+    assert "the decision of orders is not known: Permission denied" in text
+    assert (await person.call("POST", "/v1/mesh/explain", asked | {"Source": "orders"}))[0] == 403
+
+
+@pytest.mark.parametrize("limit", ["PROXIES_MAX", "CONFIG_BYTES_MAX"])
+async def test_no_token_gets_an_explanation_past_the_limits(admin, monkeypatch, limit) -> None:
+    monkeypatch.setattr(mesh_explain, limit, 1)
+    status, _, text = await admin.call("POST", "/v1/mesh/explain", {"Source": "web", "Destination": "orders"})
+    assert status == 400 and "run `weft explain`" in text

@@ -1,4 +1,4 @@
-"""Draws the result of `weft explain` as a tree."""
+"""Sans-IO. Puts the explanation of a request into words, as a tree."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -17,10 +17,14 @@ def tree(document: Json) -> Iterator[str]:
     """Lines for people."""
     asked = document["Request"]
     yield f"{document['Source']} -> {document['Destination']}: {asked['Method']} {asked['Path']}"
-    if "Route" in document:
-        yield from _drawn([*map(_crossing, document["Crossings"]), *_routing(document), *_sides(document)])
-    else:  # the caller is in a peer
-        yield from _drawn([*map(_arrival, document["Arrivals"].values())])
+    yield from _drawn(steps(document))
+
+
+def steps(document: Json) -> list[Node]:
+    """What happens to the request, in order."""
+    if "Route" not in document:  # the caller is in a peer
+        return [*map(_arrival, document["Arrivals"].values())]
+    return [*map(_crossing, document["Crossings"]), *_routing(document), *_sides(document)]
 
 
 def _drawn(nodes: Sequence[Node], lead: str = "") -> Iterator[str]:
