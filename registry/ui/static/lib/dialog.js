@@ -27,6 +27,26 @@ export function dialog(title, label, submit, ...children) {
   );
   body.lastElementChild?.append(button("Cancel", () => element.close()));
   element.append(body);
+  return show(element);
+}
+
+/**
+ * A dialog that only tells.
+ * @param {string} title
+ * @param {...Child} children
+ */
+export function inform(title, ...children) {
+  const close = h("form", { method: "dialog" }, h("button", {}, "Close"));
+  return show(
+    h("dialog", { "aria-label": title }, h("h2", {}, title), h("div", { class: "stack" }, children, close)),
+  );
+}
+
+/**
+ * @param {HTMLDialogElement} element
+ * @returns {Promise<boolean>}
+ */
+function show(element) {
   document.body.append(element);
   element.showModal();
   return new Promise((resolve) => {

@@ -128,3 +128,14 @@ export function searchBox(page, label, changed, name = "q") {
   };
   return box;
 }
+
+/**
+ * The lines of a text area that are not blank.
+ * @param {string} text
+ */
+export function lines(text) {
+  return text
+    .split("\n")
+    .map((it) => it.trim())
+    .filter(Boolean);
+}

@@ -11,7 +11,11 @@ export function themeSwitch() {
     ["system", "light", "dark"].map((it) => h("option", {}, it)),
   );
   const { dataset } = document.documentElement;
-  dataset.theme = select.value = localStorage.getItem(KEY) ?? "system";
+  try {
+    dataset.theme = select.value = localStorage.getItem(KEY) ?? "system";
+  } catch {
+    return ""; // the browser blocks storage for this site
+  }
   select.onchange = () => {
     dataset.theme = select.value;
     localStorage.setItem(KEY, select.value);

@@ -152,7 +152,7 @@ const working = new WeakSet();
  * Ignores clicks while `action` runs, and shows its error.
  * @param {Child} label
  * @param {() => unknown} action
- * @param {"primary" | "danger"} [kind]
+ * @param {"primary" | "danger" | "link"} [kind]
  */
 export function button(label, action, kind) {
   /** @param {{currentTarget: EventTarget}} event */

@@ -1,0 +1,81 @@
+/** Which service may call which: as a matrix, or as the list of rules. */
+
+import { get } from "../lib/api.js";
+import { LIST_POLL_MS, listServices } from "../lib/catalog.js";
+import { h, redraw } from "../lib/dom.js";
+import { may } from "../lib/rights.js";
+import { table } from "../lib/table.js";
+import { button, heading, tabs, time } from "../lib/widgets.js";
+import { editIntention, newIntention } from "./intentions/editor.js";
+import { matrix } from "./intentions/matrix.js";
+import { actionBadge, actionOf, nameOf, sourceOf } from "./intentions/rules.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @import { Intention } from "./intentions/rules.js" */
+
+/** @param {Page} page */
+export default async function intentions(page) {
+  /**
+   * @param {string} source
+   * @param {string} destination
+   */
+  async function edit(source, destination) {
+    page.remember({ source, destination });
+    await editIntention(page, source, destination);
+    page.remember({ source: "", destination: "" });
+  }
+
+  const { element, current } = tabs(page, { matrix: "Matrix", list: "List" });
+  const view = current === "matrix" ? matrix(page, edit) : list(page, edit);
+  const actions = h("div");
+  page.show(
+    heading("Intentions", { about: "Which service may call which. The most exact rule decides.", actions }),
+    element,
+    view.element,
+  );
+  await page.poll(async () => {
+    const [rules, services] = await Promise.all([get("connect/intentions"), listServices()]);
+    const names = services
+      .filter((it) => it.ConnectedWithProxy || it.ConnectedWithGateway || it.Kind === "ingress-gateway")
+      .map((it) => it.Name);
+    await view.update(rules, names);
+    redraw(
+      actions,
+      (await mayWriteAny(names)) && button("New intention", () => newIntention(page, names), "primary"),
+    );
+  }, LIST_POLL_MS);
+
+  const [source, destination] = [page.param("source"), page.param("destination")];
+  if (source && destination) edit(source, destination).catch((error) => page.fail(error));
+}
+
+/** @param {string[]} destinations */
+async function mayWriteAny(destinations) {
+  if (await may("intention", "*", "write")) return true;
+  return (await Promise.all(destinations.map((it) => may("intention", it, "write")))).includes(true);
+}
+
+/**
+ * @param {Page} page
+ * @param {(source: string, destination: string) => unknown} edit
+ */
+function list(page, edit) {
+  /** @type {import("../lib/table.js").Column<Intention>[]} */
+  const columns = [
+    {
+      title: "Intention",
+      value: nameOf,
+      cell: (it) => button(nameOf(it), () => edit(sourceOf(it), it.DestinationName), "link"),
+    },
+    { title: "Action", value: actionOf, cell: (it) => actionBadge(actionOf(it)) },
+    { title: "Description", value: (it) => it.Description },
+    { title: "Precedence", numeric: true, value: (it) => it.Precedence },
+    { title: "Changed", numeric: true, value: (it) => it.ModifyIndex, cell: (it) => time(it.UpdatedAt) },
+  ];
+  return table({
+    label: "Intentions",
+    columns,
+    search: page,
+    empty: "No intention exists, or your token may read none.",
+  });
+}

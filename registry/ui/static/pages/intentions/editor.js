@@ -1,0 +1,170 @@
+/** The dialog for one intention. Before the user saves, it shows what the change would have done. */
+
+import { get, send, unless } from "../../lib/api.js";
+import { dialog, inform } from "../../lib/dialog.js";
+import { h, redraw } from "../../lib/dom.js";
+import { field, valuesOf } from "../../lib/form.js";
+import { clock, messageOf, plural } from "../../lib/format.js";
+import { may } from "../../lib/rights.js";
+import { notes } from "../../lib/traffic.js";
+import { code, facts, notice, toast } from "../../lib/widgets.js";
+import { actionBadge, actionOf, pairName } from "./rules.js";
+
+/** @import { Values } from "../../lib/form.js" */
+/** @import { Page } from "../../lib/router.js" */
+/** @import { Intention } from "./rules.js" */
+/** @typedef {{source: string, destination: string}} Pair */
+/** @typedef {{Source: string, Destination: string, Requests: number, Effect: string}} Effect */
+/** @typedef {{Summary: string, Since: string, WouldDeny: number, Notes: string[], Edges: Effect[]}} Preview */
+
+const EXACT = "connect/intentions/exact";
+const ACTIONS = { allow: "Allow", deny: "Deny", permissions: "Decide by request" };
+const EXAMPLE = [{ Action: "allow", HTTP: { PathPrefix: "/", Methods: ["GET"] } }];
+const EFFECTS_MAX = 8;
+
+/**
+ * @param {Pair} pair
+ * @returns {Promise<Intention | null>}
+ */
+const read = (pair) => unless([404], get(EXACT, pair));
+
+/**
+ * @param {Page} page
+ * @param {string} source
+ * @param {string} destination
+ */
+export async function editIntention(page, source, destination) {
+  const pair = { source, destination };
+  const [old, writable] = await Promise.all([read(pair), may("intention", destination, "write")]);
+  if (page.signal.aborted) return;
+  const title = pairName(source, destination);
+  const absent =
+    !old &&
+    h(
+      "p",
+      { class: "muted" },
+      "This pair has no intention of its own. A wildcard or the default policy decides.",
+    );
+  if (writable) return open(page, title, old, () => pair, absent);
+  await inform(
+    title,
+    absent,
+    old &&
+      facts([
+        ["Action", actionBadge(actionOf(old))],
+        ["Description", old.Description],
+        ["Permissions", old.Permissions && code(JSON.stringify(old.Permissions, null, 2))],
+      ]),
+    notice("info", `Your token may not change the intentions of ${destination}.`),
+  );
+}
+
+/**
+ * @param {Page} page
+ * @param {string[]} services
+ */
+export function newIntention(page, services) {
+  const options = { required: true, suggestions: ["*", ...services] };
+  const ends = h(
+    "div",
+    { class: "fields" },
+    field("Caller", "source", { ...options, hint: "A name, name@peer, or * for all." }),
+    field("Destination", "destination", { ...options, hint: "A name, or * for all." }),
+  );
+  return open(
+    page,
+    "New intention",
+    null,
+    (it) => ({ source: it.source.trim(), destination: it.destination.trim() }),
+    ends,
+  );
+}
+
+/**
+ * @param {Page} page
+ * @param {string} title
+ * @param {Intention | null} old
+ * @param {(values: Values) => Pair} pairOf
+ * @param {import("../../lib/dom.js").Child} introduction
+ */
+async function open(page, title, old, pairOf, introduction) {
+  const action = field("Action", "action", {
+    value: old ? old.Action || "permissions" : "allow",
+    options: old ? { ...ACTIONS, delete: "Delete this intention" } : ACTIONS,
+  });
+  const permissions = field("Permissions", "permissions", {
+    rows: 10,
+    value: JSON.stringify(old?.Permissions ?? EXAMPLE, null, 2),
+    hint: "A JSON list. The first permission that matches decides.",
+  });
+  const effect = h("div", { class: "stack preview", role: "status" });
+  const inputs = h(
+    "div",
+    { class: "stack", onchange: changed },
+    introduction,
+    action,
+    permissions,
+    field("Description", "description", { value: old?.Description }),
+    effect,
+  );
+  let asked = "";
+
+  async function changed() {
+    const values = valuesOf(/** @type {HTMLFormElement} */ (inputs.closest("form")));
+    const query = { ...pairOf(values), action: values.action };
+    const question = JSON.stringify(query);
+    if (question === asked) return;
+    asked = question;
+    permissions.hidden = values.action !== "permissions";
+    redraw(effect, notice("idle", "Looking at the last hour…"));
+    const shown = await preview(query).catch((error) => notice("warn", `No preview: ${messageOf(error)}`));
+    if (question === asked) redraw(effect, shown);
+  }
+
+  const saved = dialog(title, "Save", (values) => save(pairOf(values), old, values), inputs);
+  changed();
+  if (await saved) await page.refresh();
+}
+
+/** @param {Pair & {action: string}} query */
+async function preview(query) {
+  if (!query.source || !query.destination) return notice("idle", "Name both services to see a preview.");
+  if (query.action === "permissions")
+    return notice("idle", "No preview: the history keeps no paths or headers.");
+  /** @type {Preview} */
+  const found = await get("mesh/intention-preview", query);
+  const effects = found.Edges.slice(0, EFFECTS_MAX).map((it) =>
+    h("li", {}, `${pairName(it.Source, it.Destination)}: ${plural(it.Requests, "request")}, ${it.Effect}`),
+  );
+  return [
+    notice(
+      found.WouldDeny ? "warn" : "info",
+      h("strong", {}, found.Summary),
+      h("p", {}, `Based on the calls since ${clock(found.Since)}.`),
+      effects.length > 1 && h("ul", {}, effects),
+    ),
+    notes(found),
+  ];
+}
+
+/**
+ * @param {Pair} pair
+ * @param {Intention | null} old
+ * @param {Values} values
+ */
+async function save(pair, old, { action, permissions, description }) {
+  const name = pairName(pair.source, pair.destination);
+  // The route has no compare-and-set. This catches a change made while the dialog was open.
+  if ((await read(pair))?.ModifyIndex !== old?.ModifyIndex) {
+    throw new Error(
+      `The intention ${name} ${old ? "has changed meanwhile" : "exists already"}. Cancel, and open it again.`,
+    );
+  }
+  if (action === "delete") {
+    await send("DELETE", EXACT, { query: pair });
+    return toast(`Deleted ${name}.`);
+  }
+  const decision = action === "permissions" ? { Permissions: JSON.parse(permissions) } : { Action: action };
+  await send("PUT", EXACT, { query: pair, json: { ...decision, Description: description, Meta: old?.Meta } });
+  toast(`Saved ${name}.`);
+}

@@ -1,0 +1,192 @@
+/** Callers in rows, destinations in columns, and the decision in each cell. The cells are one tab stop. */
+
+import { get, unless } from "../../lib/api.js";
+import { h, redraw } from "../../lib/dom.js";
+import { searchBox } from "../../lib/form.js";
+import { may } from "../../lib/rights.js";
+import { compare, paged } from "../../lib/table.js";
+import { button, empty } from "../../lib/widgets.js";
+import { actionBadge, actionOf, deciding, nameOf, pairName, sourceOf } from "./rules.js";
+
+/** @import { Action, Intention } from "./rules.js" */
+
+const ROWS = 25;
+const COLUMNS = 10;
+
+/** @type {Record<string, [number, number]>} */
+const MOVES = { ArrowUp: [-1, 0], ArrowDown: [1, 0], ArrowLeft: [0, -1], ArrowRight: [0, 1] };
+
+/**
+ * @param {import("../../lib/router.js").Page} page
+ * @param {(source: string, destination: string) => unknown} edit
+ */
+export function matrix(page, edit) {
+  const body = h("div", { class: "stack" });
+  /** @type {Map<string, Intention>} */
+  let rules = new Map();
+  /** @type {string[]} */
+  let services = [];
+  /** @type {Action} */
+  let byDefault = "unknown";
+  let drawings = 0;
+
+  /**
+   * @param {Intention[]} intentions
+   * @param {string[]} names
+   */
+  async function update(intentions, names) {
+    rules = new Map(intentions.map((it) => [nameOf(it), it]));
+    services = names;
+    if (byDefault === "unknown") byDefault = await defaultAction(rules, names);
+    await draw();
+  }
+
+  /** @param {Record<string, string>} state */
+  function change(state) {
+    page.remember(state);
+    draw().catch((error) => page.fail(error));
+  }
+
+  /**
+   * The names that match a search box, with the wildcard first.
+   * @param {string[]} named
+   * @param {string} box
+   */
+  function axis(named, box) {
+    const text = page.param(box).trim().toLowerCase();
+    return [...new Set(["*", ...[...services, ...named].sort(compare)])].filter((it) =>
+      it.toLowerCase().includes(text),
+    );
+  }
+
+  async function draw() {
+    const drawing = ++drawings;
+    const all = [...rules.values()];
+    const destinations = axis(
+      all.map((it) => it.DestinationName),
+      "to",
+    );
+    const sources = axis(all.map(sourceOf), "from");
+    // Most cells of a large matrix are empty, so names with a rule come to the first page.
+    if (page.param("from"))
+      promote(
+        destinations,
+        COLUMNS,
+        all.filter((it) => sources.includes(sourceOf(it))).map((it) => it.DestinationName),
+      );
+    const columns = paged("Destinations", destinations, COLUMNS, page.param("columns"), (columns) =>
+      change({ columns, rows: "" }),
+    );
+    promote(sources, ROWS, all.filter((it) => columns.shown.includes(it.DestinationName)).map(sourceOf));
+    const rows = paged("Callers", sources, ROWS, page.param("rows"), (rows) => change({ rows }));
+    const readable = await Promise.all(columns.shown.map((it) => may("intention", it, "read")));
+    if (drawing !== drawings) return;
+    if (!sources.length || !destinations.length) return redraw(body, empty("No service has such a name."));
+
+    const head = h(
+      "tr",
+      {},
+      h("th", { scope: "col" }, "Caller ↓ Destination →"),
+      columns.shown.map((it) => header("col", it)),
+    );
+    const lines = rows.shown.map((from) =>
+      h(
+        "tr",
+        { "data-key": from },
+        header("row", from),
+        columns.shown.map((to, at) => cell(from, to, readable[at])),
+      ),
+    );
+    const grid = h(
+      "table",
+      { role: "grid", "aria-label": "Intentions", onkeydown: move },
+      h("thead", {}, head),
+      h("tbody", {}, lines),
+    );
+    const stop = body.querySelector("td [tabindex='0']");
+    redraw(
+      body,
+      h("div", { class: "row spread" }, rows.pager, columns.pager),
+      h("div", { class: "table matrix" }, grid),
+    );
+    (stop?.isConnected ? stop : body.querySelector("td button"))?.setAttribute("tabindex", "0");
+  }
+
+  /**
+   * @param {string} source
+   * @param {string} destination
+   * @param {boolean} readable
+   */
+  function cell(source, destination, readable) {
+    const pair = pairName(source, destination);
+    const rule = deciding(rules, source, destination);
+    const fallback = source.includes("@") ? "deny" : byDefault; // a peer's service always needs an intention
+    const action = readable ? (rule ? actionOf(rule) : fallback) : "unknown";
+    const origin = rule ? `by intention ${nameOf(rule)}` : "by default";
+    const control = button(actionBadge(action), () => edit(source, destination));
+    control.title =
+      control.ariaLabel = `${pair}: ${action}, ${readable ? origin : "your token may not read it"}`;
+    control.tabIndex = -1;
+    return h("td", { "data-key": destination, class: rules.has(pair) ? "exact" : "inherited" }, control);
+  }
+
+  const search = () => change({ rows: "", columns: "" });
+  const legend = h(
+    "small",
+    { class: "muted" },
+    "A filled cell has its own intention. The others follow a wildcard or the default policy.",
+  );
+  const tools = h(
+    "div",
+    { class: "row" },
+    searchBox(page, "Search callers", search, "from"),
+    searchBox(page, "Search destinations", search, "to"),
+    legend,
+  );
+  return { element: h("div", { class: "stack" }, tools, body), update };
+}
+
+/**
+ * @param {"row" | "col"} scope
+ * @param {string} name
+ */
+const header = (scope, name) => h("th", { scope }, name === "*" ? "All services (*)" : name);
+
+/**
+ * Moves `first` to the front, if `names` fill more than a page.
+ * @param {string[]} names
+ * @param {number} size
+ * @param {string[]} first
+ */
+function promote(names, size, first) {
+  const wanted = new Set(["*", ...first]);
+  if (names.length > size) names.sort((a, b) => Number(wanted.has(b)) - Number(wanted.has(a)));
+}
+
+/**
+ * Learns the default policy from the server's decision on a pair that no intention covers.
+ * @param {Map<string, Intention>} rules
+ * @param {string[]} services
+ * @returns {Promise<Action>}
+ */
+async function defaultAction(rules, services) {
+  for (const destination of ["*", ...services]) {
+    if (deciding(rules, "*", destination) || !(await may("intention", destination, "read"))) continue;
+    const found = await unless([403], get("connect/intentions/check", { source: "*", destination }));
+    if (found) return found.Allowed ? "allow" : "deny";
+  }
+  return "unknown";
+}
+
+/** @param {KeyboardEvent & {target: HTMLElement, currentTarget: HTMLTableElement}} event */
+function move(event) {
+  const [row, cell] = [event.target.closest("tr"), event.target.closest("td")];
+  if (!row || !cell || event.altKey || !(event.key in MOVES)) return;
+  event.preventDefault();
+  const [down, right] = MOVES[event.key];
+  const next =
+    event.currentTarget.rows[row.rowIndex + down]?.cells[cell.cellIndex + right]?.querySelector("button");
+  if (!next) return;
+  for (const it of event.currentTarget.querySelectorAll("button")) it.tabIndex = it === next ? 0 : -1;
+  next.focus();
+}

@@ -1,0 +1,55 @@
+/** Intentions as the API lists them, and the one that decides a pair. */
+
+import { badge } from "../../lib/widgets.js";
+
+/**
+ * @typedef {object} Intention
+ * @property {string} SourceName
+ * @property {string} [SourcePeer]
+ * @property {string} DestinationName
+ * @property {"allow" | "deny" | ""} Action
+ * @property {object[]} [Permissions]
+ * @property {string} Description
+ * @property {Record<string, string> | null} Meta
+ * @property {number} Precedence
+ * @property {number} ModifyIndex
+ * @property {string} UpdatedAt
+ */
+/** @typedef {keyof typeof TONES} Action */
+
+const TONES = /** @type {const} */ ({ allow: "good", deny: "denied", "by request": "info", unknown: "idle" });
+
+/** @param {Intention} it */
+export const sourceOf = (it) => (it.SourcePeer ? `${it.SourceName}@${it.SourcePeer}` : it.SourceName);
+
+/**
+ * @param {string} source
+ * @param {string} destination
+ */
+export const pairName = (source, destination) => `${source} → ${destination}`;
+
+/** @param {Intention} it */
+export const nameOf = (it) => pairName(sourceOf(it), it.DestinationName);
+
+/**
+ * @param {Intention} it
+ * @returns {Action}
+ */
+export const actionOf = (it) => it.Action || "by request";
+
+/** @param {Action} action */
+export const actionBadge = (action) => badge(TONES[action], action);
+
+/**
+ * A wildcard source stands for the services of one cluster: `*` for ours, `*@east` for a peer's.
+ * @param {Map<string, Intention>} byName
+ * @param {string} source
+ * @param {string} destination
+ */
+export function deciding(byName, source, destination) {
+  const sources = [source, source.replace(/^[^@]*/, "*")];
+  const matches = [destination, "*"].flatMap((to) =>
+    sources.flatMap((from) => byName.get(pairName(from, to)) ?? []),
+  );
+  return matches.sort((a, b) => b.Precedence - a.Precedence).at(0);
+}

@@ -1,0 +1,121 @@
+/** Who calls whom, how fast, what fails, and by which rule. */
+
+import { get } from "../lib/api.js";
+import { h, redraw } from "../lib/dom.js";
+import { searchBox } from "../lib/form.js";
+import { count, plural } from "../lib/format.js";
+import { link } from "../lib/router.js";
+import { table } from "../lib/table.js";
+import { EDGE_COLUMNS, notes, TONES } from "../lib/traffic.js";
+import { badge, empty, heading } from "../lib/widgets.js";
+import { graph } from "./mesh/graph.js";
+import { panel } from "./mesh/panel.js";
+import { connect } from "./mesh/picture.js";
+import { timeline } from "./mesh/timeline.js";
+
+/** @import { Page } from "../lib/router.js" */
+/** @import { Arrow, Picture } from "./mesh/picture.js" */
+
+/** @type {Record<string, string>} */
+const WHY_EMPTY = {
+  "no-services": "No service is registered yet. Start one with `weft run`.",
+  "no-calls": "No sidecar reported a call in this time. Tick “Idle services” to see the services.",
+  "no-match": "No service has such a name.",
+  "no-rights": "Your token may not read any service that made or took calls.",
+  "no-history": "The leader has no figures for this time. It keeps the last hour.",
+};
+
+/** @param {Page} page */
+export default async function mesh(page) {
+  /** @type {Picture} */
+  let picture;
+  const totals = h("div", { class: "row" });
+  const remarks = h("div", { class: "stack" });
+  const stage = h("div", { class: "stage" });
+  const drawing = graph(select);
+  const details = panel(page, select);
+  const slider = timeline(page);
+  /** @type {import("../lib/table.js").Column<Arrow>[]} */
+  const columns = [{ title: "Edge", value: (it) => it.Name, cell: details.selector }, ...EDGE_COLUMNS];
+  const list = table({ label: "Edges", empty: "These services made no calls.", columns });
+
+  /** @param {string} id Of a box or an edge; empty for none. */
+  async function select(id) {
+    page.remember({ select: id });
+    await draw();
+    details.element.focus();
+  }
+
+  async function draw() {
+    const asTable = page.param("table");
+    redraw(totals, summary(picture));
+    redraw(remarks, notes(picture));
+    redraw(stage, picture.Empty ? empty(WHY_EMPTY[picture.Empty]) : (asTable ? list : drawing).element);
+    slider.update(picture);
+    if (asTable) list.update(picture.Edges);
+    else drawing.update(picture, page.param("select"));
+    await details.update(picture);
+  }
+
+  const focus = page.param("focus");
+  const about = focus
+    ? [`The callers and upstreams of ${focus}. `, link("mesh", {}, "Show the whole mesh")]
+    : "Who calls whom, as the sidecars report it.";
+  const search = searchBox(page, "Search services", () => page.refresh().then(drawing.fit));
+  page.show(
+    heading("Mesh", { about, actions: totals }),
+    remarks,
+    h(
+      "div",
+      { class: "mesh" },
+      h(
+        "div",
+        { class: "card board" },
+        h(
+          "div",
+          { class: "row" },
+          search,
+          toggle(page, "idle", "Idle services"),
+          toggle(page, "table", "As a table"),
+        ),
+        stage,
+        slider.element,
+      ),
+      details.element,
+    ),
+  );
+  await page.poll(async () => {
+    const [search, at, window, idle] = ["q", "at", "window", "idle"].map((it) => page.param(it).trim());
+    picture = connect(await get("mesh/picture", { focus, search, at, window, idle }));
+    await draw();
+  });
+}
+
+/**
+ * @param {Page} page
+ * @param {string} name
+ * @param {string} label
+ */
+function toggle(page, name, label) {
+  const box = h("input", { type: "checkbox", checked: Boolean(page.param(name)) });
+  box.onchange = () => {
+    page.remember({ [name]: box.checked ? "true" : "" });
+    page.refresh();
+  };
+  return h("label", { class: "toggle" }, box, label);
+}
+
+/** @param {Picture} picture */
+function summary({ Totals: totals }) {
+  const services =
+    plural(totals.Services, "service") + (totals.Folded ? ` (${count(totals.Folded)} folded)` : "");
+  const edges =
+    plural(totals.Edges, "edge") +
+    (totals.EdgesNotDrawn ? ` (${count(totals.EdgesNotDrawn)} not drawn)` : "");
+  return [
+    h("span", { class: "muted" }, `${services} · ${edges}`),
+    Object.entries(TONES).map(
+      ([state, tone]) => totals.States[state] > 0 && badge(tone, `${count(totals.States[state])} ${state}`),
+    ),
+  ];
+}

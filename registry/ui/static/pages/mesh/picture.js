@@ -1,0 +1,67 @@
+/** The response of `mesh/picture`, and the ways through it. */
+
+/** @import { Edge, Verdict } from "../../lib/traffic.js" */
+
+/** @typedef {{X: number, Y: number, Width: number, Height: number, Column: number}} Place */
+/** @typedef {{Instances: number, Passing: number, RequestsPerSecond: number}} Load */
+/** @typedef {Verdict & {ID: string, Name: string, Count: number}} Part */
+/** @typedef {Part & Place & Load & {Kind: "service" | "folded", Match: boolean, Members: string[]}} Box */
+/** @typedef {Part & Edge & {Path: string, LabelX: number, LabelY: number, from: Box, to: Box}} Arrow */
+
+/**
+ * @typedef {object} Picture
+ * @property {Box[]} Boxes By column, then row.
+ * @property {Arrow[]} Edges Worst first.
+ * @property {number} Width
+ * @property {number} Height
+ * @property {string} Empty Why there are no boxes.
+ * @property {string[]} Notes
+ * @property {string} Since
+ * @property {string} Until
+ * @property {string | null} HistorySince
+ * @property {string | null} HistoryUntil
+ * @property {Record<"Services" | "Edges" | "Folded" | "EdgesNotDrawn", number> & {States: Record<string,
+ * number>}} Totals
+ */
+
+/**
+ * Gives each edge its two boxes, an id and a name.
+ * @param {Picture} picture
+ */
+export function connect(picture) {
+  const boxes = Object.fromEntries(picture.Boxes.map((it) => [it.ID, it]));
+  for (const edge of picture.Edges) {
+    edge.from = boxes[edge.Source];
+    edge.to = boxes[edge.Destination];
+    edge.ID = `${edge.Source} ${edge.Destination}`;
+    edge.Name = `${edge.from.Name} → ${edge.to.Name}`;
+  }
+  return picture;
+}
+
+/**
+ * @param {Picture} picture
+ * @param {string} id
+ */
+export function find(picture, id) {
+  return [...picture.Boxes, ...picture.Edges].find((it) => it.ID === id);
+}
+
+/**
+ * Where an arrow key leads. Left and right follow the calls, by the worst edge. Up and down pass through all
+ * boxes, or all edges.
+ * @param {Picture} picture
+ * @param {Box | Arrow} part
+ * @param {string} key
+ * @returns {Box | Arrow | undefined}
+ */
+export function neighbour({ Boxes, Edges }, part, key) {
+  const isEdge = "from" in part;
+  if (key === "ArrowRight") return isEdge ? part.to : Edges.find((it) => it.from === part);
+  if (key === "ArrowLeft") return isEdge ? part.from : Edges.find((it) => it.to === part);
+  /** @type {(Box | Arrow)[]} */
+  const line = isEdge
+    ? Edges.toSorted((a, b) => a.from.X - b.from.X || a.from.Y - b.from.Y || a.to.Y - b.to.Y)
+    : Boxes;
+  return line[line.indexOf(part) + (key === "ArrowDown" ? 1 : -1)];
+}

@@ -1,0 +1,41 @@
+/** One service. Each tab has its module in `service/`. */
+
+import { ApiError } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { link } from "../lib/router.js";
+import { heading, tabs } from "../lib/widgets.js";
+import { serviceRights } from "./service/rights.js";
+
+/**
+ * @typedef {object} Tab
+ * @property {import("../lib/router.js").Page} page
+ * @property {string} name The service's.
+ * @property {HTMLElement} body
+ * @property {Awaited<ReturnType<typeof serviceRights>>} rights
+ */
+
+/** @param {import("../lib/router.js").Page} page */
+export default async function service(page) {
+  const name = page.param("name");
+  if (!name) throw new ApiError(404, "The address names no service.");
+  const rights = await serviceRights(name);
+  if (rights.local && !rights.read) throw new ApiError(403, `Your token needs service:read on ${name}.`);
+  const wanted = page.param("tab");
+  if ((wanted === "explain" || wanted === "tap") && !rights[wanted]) {
+    throw new ApiError(403, `Your token needs service:write on ${name}.`);
+  }
+  const { element, current } = tabs(page, {
+    overview: "Overview",
+    ...(rights.local && { routing: "Routing", canary: "Canary", experiments: "Experiments" }),
+    ...(rights.explain && { explain: "Explain" }),
+    ...(rights.tap && { tap: "Live tap" }),
+  });
+  const module = await import(`./service/${current}.js`);
+  const body = h("div", { class: "stack" });
+  const actions = [
+    link("mesh", { focus: name }, "Show in the mesh"),
+    rights.local && link("intentions", { to: name }, "Who may call it"),
+  ];
+  page.show(heading(name, { parent: link("services", {}, "Services"), actions }), element, body);
+  await module.default({ page, name, body, rights });
+}

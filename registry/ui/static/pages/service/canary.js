@@ -1,0 +1,118 @@
+/** A service's canary: its step, its evidence, its history, and the operator's buttons. */
+
+import { get, path, send } from "../../lib/api.js";
+import { dialog } from "../../lib/dialog.js";
+import { h, redraw } from "../../lib/dom.js";
+import { field } from "../../lib/form.js";
+import { count, millis, percent } from "../../lib/format.js";
+import { grid } from "../../lib/table.js";
+import { badge, button, card, empty, stats, time } from "../../lib/widgets.js";
+
+/** @import { Tab } from "../service.js" */
+/** @typedef {{Time: string, Event: string, Weight?: number, Reason?: string}} CanaryEvent */
+/**
+ * @typedef {object} Canary
+ * @property {string} ServiceSubset
+ * @property {number[]} Steps
+ * @property {number} Weight
+ * @property {number} [MaxErrorPercent]
+ * @property {string} [MaxP99]
+ * @property {{Phase?: string, History?: CanaryEvent[]}} [Status]
+ * @property {{Requests: number, ErrorRate: number, P99Ms: number, Next: string}} [Live]
+ */
+
+/** @type {Record<string, import("../../lib/widgets.js").Tone>} */
+const TONES = { running: "info", paused: "warn", promoted: "good", "rolled-back": "bad" };
+
+const ACTIONS = [
+  { label: "Pause", phases: ["running"], effect: "The canary stays at this step, even if it does badly." },
+  { label: "Resume", phases: ["paused"], effect: "The leader judges this step again." },
+  {
+    label: "Promote",
+    phases: ["running", "paused"],
+    effect: "The canary jumps to its last step without evidence.",
+  },
+  { label: "Abort", phases: ["running", "paused"], effect: "The original splitter returns." },
+];
+
+/** @type {import("../../lib/table.js").Column<CanaryEvent>[]} */
+const HISTORY = [
+  { title: "Time", cell: (it) => time(it.Time) },
+  { title: "Event", value: (it) => it.Event },
+  { title: "Share", numeric: true, value: (it) => `${it.Weight ?? 0}%` },
+  { title: "Reason", cell: (it) => it.Reason },
+];
+
+/** @param {Tab} tab */
+export default async function canary(tab) {
+  await tab.page.poll(async () => {
+    const [found] = await get("mesh/canaries", { service: tab.name });
+    redraw(
+      tab.body,
+      found
+        ? view(tab, found)
+        : empty(
+            "This service has no canary. Start one with ",
+            h("code", {}, `weft canary start ${tab.name} --to SUBSET`),
+            ".",
+          ),
+    );
+  });
+}
+
+/**
+ * @param {Tab} tab
+ * @param {Canary} canary
+ */
+function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent = 1, MaxP99 }) {
+  const phase = Status?.Phase ?? "running";
+  const actions = ACTIONS.filter((it) => tab.rights.write && it.phases.includes(phase));
+  const steps = Steps.map((it) =>
+    h("li", { class: it <= Weight && "reached", "aria-current": it === Weight && "step" }, `${it}%`),
+  );
+  return [
+    card(
+      null,
+      h(
+        "div",
+        { class: "row spread" },
+        h(
+          "div",
+          { class: "row" },
+          h("h2", {}, `${ServiceSubset} takes ${Weight}% of the requests`),
+          badge(TONES[phase] ?? "idle", phase),
+        ),
+        h(
+          "div",
+          { class: "row" },
+          actions.map((it) => button(it.label, () => act(tab, it))),
+        ),
+      ),
+      h("ol", { class: "steps", "aria-label": "Steps" }, steps),
+      Live && h("p", { class: "muted" }, Live.Next),
+    ),
+    Live &&
+      stats([
+        ["Requests in this step", count(Live.Requests)],
+        [`Errors (limit ${MaxErrorPercent}%)`, Live.Requests ? percent(Live.ErrorRate) : "–"],
+        [MaxP99 ? `p99 (limit ${MaxP99})` : "p99", Live.Requests ? millis(Live.P99Ms) : "–"],
+      ]),
+    grid("History", HISTORY, Status?.History?.toReversed() ?? []),
+  ];
+}
+
+/**
+ * @param {Tab} tab
+ * @param {(typeof ACTIONS)[number]} action
+ */
+async function act({ page, name }, { label, effect }) {
+  const route = path`mesh/canary/${label.toLowerCase()}/${name}`;
+  await dialog(
+    `${label} the canary of ${name}`,
+    label,
+    (json) => send("PUT", route, { json }),
+    h("p", {}, effect),
+    field("Reason", "Reason", { hint: "Optional. The history keeps it." }),
+  );
+  await page.refresh();
+}

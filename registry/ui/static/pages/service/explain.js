@@ -1,0 +1,85 @@
+/** What the mesh would do with one request to a service. */
+
+import { get, send } from "../../lib/api.js";
+import { h, redraw } from "../../lib/dom.js";
+import { field, form, lines } from "../../lib/form.js";
+import { badge, card, tags } from "../../lib/widgets.js";
+
+/** @typedef {[text: string, next: any[]]} Step */
+/** @typedef {{Steps: Step[], Arrivals: Record<string, {Service: string, Allowed?: boolean}>}} Explanation */
+
+/** @param {import("../service.js").Tab} tab */
+export default async function explain({ page, name, body }) {
+  /** @type {import("../../lib/traffic.js").Graph} */
+  const graph = await get("mesh/graph", { service: name });
+  const callers = graph.Edges.filter((it) => it.Destination === name).map((it) => it.Source);
+  const result = h("div", { "aria-live": "polite" });
+
+  /** @param {import("../../lib/form.js").Values} values */
+  async function submit({ source, method, path, headers }) {
+    page.remember({ source, method, path: path.split("?")[0] }); // headers and queries may hold secrets
+    redraw(result);
+    const json = {
+      Source: source.trim(),
+      Destination: name,
+      Method: method.trim(),
+      Path: path.trim(),
+      Headers: parseHeaders(headers),
+    };
+    /** @type {Explanation} */
+    const found = await send("POST", "mesh/explain", { json });
+    redraw(result, card([`${source} → ${name} `, verdicts(found)], tree(found.Steps)));
+  }
+
+  const question = form(
+    "Explain",
+    submit,
+    h(
+      "div",
+      { class: "fields" },
+      field("Caller", "source", {
+        value: page.param("source") || callers[0],
+        suggestions: callers,
+        required: true,
+      }),
+      field("Method", "method", { value: page.param("method") || "GET", required: true }),
+      field("Path", "path", { value: page.param("path") || "/", required: true }),
+    ),
+    field("Headers", "headers", {
+      rows: 2,
+      hint: "One per line, such as content-type: application/grpc. The request is not sent.",
+    }),
+  );
+  body.append(card(null, question), result);
+  if (page.param("source")) question.requestSubmit();
+}
+
+/** @param {string} text */
+function parseHeaders(text) {
+  const headers = new Map();
+  for (const line of lines(text)) {
+    const [, name, value] = line.match(/^([^\s:=]+)\s*[:=]\s*(.*)$/) ?? [];
+    if (!name) throw new Error("Write each header as name: value.");
+    if (headers.has(name)) throw new Error(`The header ${name} appears twice. Join its values.`);
+    headers.set(name, value);
+  }
+  return Object.fromEntries(headers);
+}
+
+/** @param {Explanation} explanation */
+function verdicts({ Arrivals }) {
+  const outcomes = new Set(Object.values(Arrivals).map((it) => it.Allowed));
+  return [outcomes.has(true) && badge("good", "allowed"), outcomes.has(false) && badge("denied", "refused")];
+}
+
+/**
+ * @param {Step[]} steps
+ * @returns {HTMLElement}
+ */
+function tree(steps) {
+  const items = steps.map(([line, next]) => {
+    const [, text = line, entries] = line.match(/^(.*) {2}\[(.*)\]$/) ?? [];
+    return h("li", {}, text, " ", tags(entries?.split("; ")), next.length > 0 && tree(next));
+  });
+  return h("ul", { class: "tree" }, items);
+}

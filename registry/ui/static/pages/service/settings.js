@@ -1,0 +1,17 @@
+/**
+ * A part of a config entry as short phrases. They use the entry's own field names, so none is ever missing.
+ */
+
+/**
+ * `{Abort: {HTTPStatus: 503}, Reset: true}` becomes "Abort HTTPStatus 503" and "Reset".
+ * @param {object} [part]
+ * @returns {string[]}
+ */
+export function settings(part = {}) {
+  return Object.entries(part).flatMap(([name, value]) => {
+    if (value === true) return [name];
+    if (!value && value !== 0) return [];
+    const items = [value].flat().map((it) => (typeof it === "object" ? settings(it).join(" ") : it));
+    return [`${name} ${items.join(", ")}`];
+  });
+}

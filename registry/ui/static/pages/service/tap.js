@@ -1,0 +1,127 @@
+/** Live requests. The stream ends when the tab is hidden, because a browser has only six connections. */
+
+import { path, request } from "../../lib/api.js";
+import { h, redraw } from "../../lib/dom.js";
+import { field, form } from "../../lib/form.js";
+import { clock, messageOf, millis, plural } from "../../lib/format.js";
+import { table } from "../../lib/table.js";
+import { badge, button, card } from "../../lib/widgets.js";
+
+/**
+ * @typedef {Record<"time" | "source" | "destination" | "method" | "path" | "reason" | "user_agent", string> &
+ * {http_status?: number, grpc_status?: number, duration_ms?: number}} Call
+ */
+
+const ROWS_MAX = 100;
+const BOUNDS = { rate: 20, seconds: 600 };
+const DRAW_MS = 500;
+
+/** @type {import("../../lib/table.js").Column<Call>[]} */
+const COLUMNS = [
+  { title: "Time", cell: (it) => clock(it.time) },
+  { title: "Call", cell: (it) => `${it.source ?? "unknown"} → ${it.destination}` },
+  { title: "Request", cell: (it) => h("code", {}, it.method, " ", it.path) },
+  { title: "Status", cell: outcome },
+  {
+    title: "Duration",
+    numeric: true,
+    value: (it) => it.duration_ms ?? 0,
+    cell: (it) => millis(it.duration_ms ?? 0),
+  },
+  { title: "User agent", cell: (it) => it.user_agent },
+];
+
+/** @param {import("../service.js").Tab} tab */
+export default async function tap({ page, name, body }) {
+  const list = table({
+    label: "Requests",
+    columns: COLUMNS,
+    empty: `The newest ${ROWS_MAX} requests appear here while the tap runs.`,
+  });
+  const status = h("span", { role: "status", class: "muted" });
+  const skipped = h("span", { class: "muted" });
+  const stopButton = button("Stop", () => stop("Stopped."));
+  let stream = new AbortController();
+  /** @type {Call[]} */
+  let calls = [];
+  let lost = 0;
+
+  /** @param {string} why */
+  function stop(why) {
+    stream.abort();
+    stopButton.disabled = true;
+    redraw(status, why);
+  }
+
+  /** @param {import("../../lib/form.js").Values} filters */
+  async function start(filters) {
+    stop("");
+    page.remember(filters);
+    stream = new AbortController();
+    const signal = AbortSignal.any([stream.signal, page.signal]);
+    document.addEventListener("visibilitychange", () => stop("Stopped, because the tab was hidden."), {
+      signal,
+    });
+    const response = await request("GET", path`mesh/tap/${name}`, {
+      query: { ...filters, ...BOUNDS },
+      signal,
+    });
+    [calls, lost, stopButton.disabled] = [[], 0, false];
+    follow(response)
+      .then(
+        () => "The tap has ended.",
+        (error) => `The tap broke off: ${messageOf(error)}`,
+      )
+      .then((why) => signal.aborted || stop(why));
+  }
+
+  /** @param {Response} response */
+  async function follow(response) {
+    for await (const line of jsonLines(response)) {
+      if (!line.tap) calls = [line, ...calls].slice(0, ROWS_MAX);
+      else if (line.tap.lost) lost += line.tap.lost;
+      else redraw(status, line.tap.note ?? `Listening to ${plural(line.tap.sidecars, "sidecar")}.`);
+    }
+  }
+
+  const controls = form(
+    "Start tap",
+    start,
+    h(
+      "div",
+      { class: "fields" },
+      field("Direction", "direction", { value: page.param("direction"), options: ["inbound", "outbound"] }),
+      field("Caller", "source", { value: page.param("source") }),
+      field("Path prefix", "path", { value: page.param("path") }),
+      field("Status", "status", { value: page.param("status"), placeholder: "5xx, 403, UNAVAILABLE" }),
+    ),
+  );
+  stopButton.disabled = true;
+  controls.lastElementChild?.append(stopButton, status, skipped);
+  body.append(card(null, controls), list.element);
+  await page.poll(() => {
+    list.update(calls);
+    redraw(skipped, lost > 0 && `${plural(lost, "request")} not shown.`);
+  }, DRAW_MS);
+}
+
+/** @param {Response} response */
+async function* jsonLines(response) {
+  if (!response.body) return;
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let rest = "";
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
+    const lines = (rest + chunk.value).split("\n");
+    rest = lines.pop() ?? "";
+    yield* lines.filter(Boolean).map((it) => JSON.parse(it));
+  }
+}
+
+/** @param {Call} call */
+function outcome({ http_status: http = 0, grpc_status: grpc, reason }) {
+  const word = [grpc === undefined ? http : `gRPC ${grpc}`, reason].filter(Boolean).join(" ");
+  if (reason === "denied") return badge("denied", word);
+  if (reason || http >= 500) return badge("bad", word);
+  if (!word) return badge("idle", "no status");
+  return badge(grpc || http >= 400 ? "warn" : "good", word);
+}

@@ -1,0 +1,58 @@
+/** All services with their health and the figures of the calls to them, the worst first. */
+
+import { get } from "../lib/api.js";
+import { LIST_POLL_MS, listServices } from "../lib/catalog.js";
+import { h, redraw } from "../lib/dom.js";
+import { compare, table } from "../lib/table.js";
+import { FIGURES, notes, rank, serviceLink, stateBadge } from "../lib/traffic.js";
+import { heading, tags } from "../lib/widgets.js";
+
+/** @import { Summary } from "../lib/catalog.js" */
+/** @import { Column } from "../lib/table.js" */
+/** @import { Graph, Service } from "../lib/traffic.js" */
+
+/** @type {Column<Partial<Summary> & Service>[]} */
+const COLUMNS = [
+  { title: "Service", value: (it) => it.Name, cell: (it) => serviceLink(it.Name) },
+  { title: "State", value: (it) => it.State, cell: (it) => h("span", { title: it.Why }, stateBadge(it)) },
+  {
+    title: "Healthy instances",
+    numeric: true,
+    value: (it) => it.Passing,
+    cell: (it) => `${it.Passing} of ${it.Instances}`,
+  },
+  ...FIGURES,
+  { title: "Mesh", value: connection },
+  { title: "Tags", value: (it) => it.Tags?.join(" ") ?? "", cell: (it) => tags(it.Tags) },
+];
+
+/** @param {Partial<Summary>} service */
+function connection(service) {
+  if (service.ConnectedWithProxy) return "sidecar";
+  if (service.ConnectedWithGateway) return "through a gateway";
+  return service.Kind || (service.InstanceCount ? "no sidecar" : "");
+}
+
+/** @param {import("../lib/router.js").Page} page */
+export default async function services(page) {
+  const remarks = h("div", { class: "stack" });
+  const list = table({
+    label: "Services",
+    columns: COLUMNS,
+    search: page,
+    empty: "No service is registered, or your token may read none.",
+  });
+  page.show(
+    heading("Services", { about: "The figures count the calls to each service in the last 30 seconds." }),
+    remarks,
+    list.element,
+  );
+  await page.poll(async () => {
+    /** @type {[Summary[], Graph]} */
+    const [summaries, graph] = await Promise.all([listServices(), get("mesh/graph", { edges: "false" })]);
+    const byName = new Map(summaries.map((it) => [it.Name, it]));
+    const rows = graph.Services.map((it) => ({ ...byName.get(it.Name), ...it }));
+    redraw(remarks, notes(graph));
+    list.update(rows.sort((a, b) => rank(a) - rank(b) || compare(a.Name, b.Name)));
+  }, LIST_POLL_MS);
+}
