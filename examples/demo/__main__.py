@@ -33,10 +33,11 @@ async def tell(story: Story, mesh: Mesh, narrator: Narrator) -> bool:
     return True
 
 
-async def stay(mesh: Mesh, narrator: Narrator) -> None:
+async def stay(story: Story, mesh: Mesh, narrator: Narrator) -> None:
     """Leaves everything running until someone interrupts."""
     http, upstream = mesh.registry.http, mesh.web.app_port
-    narrator.title("\nIt goes on running. Try, in another terminal:")
+    narrator.title(f"\nIt goes on running. See it in a browser: http://{http}/ui/")
+    narrator.title("Or try, in another terminal:")
     for line in (
         f"curl http://{http}/v1/health/service/orders?passing",
         f'curl -X PUT -d \'{{"Action":"deny"}}\' '
@@ -46,7 +47,7 @@ async def stay(mesh: Mesh, narrator: Narrator) -> None:
     ):
         narrator.say(line)
     narrator.title("Ctrl-C ends it.")
-    await asyncio.Event().wait()
+    await story.go_on()
 
 
 async def run(once: bool, narrator: Narrator, processes: Processes, folder: Path) -> bool:
@@ -57,12 +58,11 @@ async def run(once: bool, narrator: Narrator, processes: Processes, folder: Path
     story = Story(mesh, narrator, tasks)
     try:
         verified = await tell(story, mesh, narrator)
-        await story.close()
         if verified and not once:
-            await stay(mesh, narrator)
+            await stay(story, mesh, narrator)
         return verified
     finally:
-        await tasks.close()
+        await story.close()
 
 
 def main() -> int:

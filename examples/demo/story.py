@@ -44,6 +44,10 @@ class Story:
         if self._channel:
             await self._channel.close(None)
 
+    async def go_on(self) -> None:
+        """The customers keep calling after the last step, so that the web UI has traffic to show."""
+        await self._traffic.go_on()
+
     def steps(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
         return [
             ("Services are registered", self.services_are_registered),
@@ -58,6 +62,7 @@ class Story:
         with self._tell.waiting("starting the registry and its CA (weft dev)"):
             await self._mesh.start_registry()
         self._tell.say(f"registry: HTTP API http://{self._registry.http}, gRPC {self._mesh.grpc_address}")
+        self._tell.say(f"web UI: http://{self._registry.http}/ui/")
         with self._tell.waiting("starting 4 applications and 4 sidecars, each a process of its own"):
             await self._mesh.start_services(INSTANCES)
         services = await asyncio.to_thread(self._registry.services)

@@ -40,6 +40,12 @@ class Traffic:
         for number in range(CUSTOMERS):
             self._tasks.spawn(self._customer(), f"customer {number}")
 
+    async def go_on(self) -> None:
+        """Never returns. Drops the outcomes, so that memory does not grow."""
+        while True:
+            self._outcomes.clear()
+            await asyncio.sleep(1)
+
     def mark(self) -> int:
         """A point in the stream of outcomes, for `since`."""
         return len(self._outcomes)

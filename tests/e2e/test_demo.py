@@ -87,6 +87,7 @@ async def test_once_verifies_every_step_on_other_ports_and_leaves_nothing() -> N
         for port in held:
             assert re.search(rf"port {port} \(.*\) is taken, using \d+", said)
         assert "Every step was verified" in said
+        assert re.search(r"web UI: http://127.0.0.1:\d+/ui/", said)
         assert running.family() == []
         assert sorted(path.name for path in running._output.parent.iterdir()) == ["output"]
 
