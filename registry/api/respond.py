@@ -179,6 +179,14 @@ def _headers(error: Exception) -> dict[str, str]:
     return {"Retry-After": "1"} if isinstance(error, OverRate | TooManyWatches) else {}
 
 
+def headers_of(reply: Reply, default_policy: str) -> dict[str, str]:
+    """The headers to send. Only answers below /v1/ name a default policy."""
+    headers = {**reply.headers, "Content-Type": reply.content_type, "Vary": "Accept-Encoding"}
+    if default_policy:
+        headers["X-Consul-Default-ACL-Policy"] = default_policy
+    return headers
+
+
 def compressed(reply: Reply, accept_encoding: str) -> Reply:
     """The reply as gzip where the client takes it and it pays."""
     if reply.file or len(reply.body) < GZIP_BYTES_MIN or "gzip" not in accept_encoding.lower():
