@@ -9,6 +9,7 @@ from . import (
     gateways,
     intention_preview,
     intentions_by_id,
+    mesh_explain,
     mesh_graph,
     mesh_picture,
     mesh_proxies,
@@ -27,7 +28,7 @@ from .permission import (
     SERVICE_WRITE,
     SIEVED,
 )
-from .route import Route, ask, at_leader, by, read, secret, write
+from .route import Requires, Route, ask, at_leader, by, read, secret, write
 
 _KEYRING = "/v1/operator/keyring"
 
@@ -51,6 +52,7 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/mesh/canary/pause/:service", canary.pause, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/promote/:service", canary.promote, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/resume/:service", canary.resume, SERVICE_WRITE),
+    Route("POST", "/v1/mesh/explain", mesh_explain.explain, Requires.STATE, INSIDE),
     at_leader(ask("/v1/mesh/graph", mesh_graph.graph, INSIDE)),
     at_leader(ask("/v1/mesh/intention-preview", intention_preview.preview, INSIDE)),
     at_leader(ask("/v1/mesh/picture", mesh_picture.picture, INSIDE)),

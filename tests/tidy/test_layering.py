@@ -11,6 +11,9 @@ MAY_IMPORT = {"weft": (), "ca": ("weft",), "registry": ("weft", "ca"), "sidecar"
 COMPOSITION = "weft.cli"
 """Reaches every root, but only inside functions, so that `weft --help` stays quick."""
 
+EXPLAIN, DECISIONS = "registry.api.mesh_explain", "sidecar.policy"
+"""The one exception: to explain a request, the server runs the sidecar's decisions. It loads them late."""
+
 SANS_IO = (
     "registry.acl",
     "registry.audit.chain",
@@ -93,7 +96,9 @@ def test_imports_follow_the_arrows() -> None:
             root = found.module.split(".")[0]
             if root not in ROOTS or root == source.root:
                 continue
-            if inside(source.name, COMPOSITION):
+            if inside(source.name, COMPOSITION) or (
+                source.name == EXPLAIN and inside(found.module, DECISIONS)
+            ):
                 if not found.lazy:
                     wrong.append(
                         f"{source.at(found)}: import {found.module} inside the function that needs it"

@@ -442,6 +442,12 @@ MESH = (
     get("/v1/mesh/proxies", "service:read ?"),
     get("/v1/mesh/proxies?service=~-svc", "service:read ?"),
     get("/v1/mesh/proxy/~-svc", f"{SERVICE_WRITE} | operator:read & {SERVICE_READ}"),
+    post(
+        "/v1/mesh/explain",
+        f"{SERVICE_WRITE} | operator:read & {SERVICE_READ}",
+        {"Source": "~-svc", "Destination": "absent"},
+        status=400,
+    ),
     get("/v1/mesh/tap/~-svc?seconds=0.001", f"{SERVICE_WRITE} | operator:write"),
 )
 
