@@ -20,6 +20,7 @@ from registry.local_services.scripts import ScriptPolicy
 from registry.operator.snapshot_saver import Schedule
 from registry.processes.server import Registry
 from registry.processes.settings import AclSettings, ServerSettings
+from registry.ui.settings import DEFAULT_UI, UiSettings
 from weft.kernel.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 from weft.pb.registration.v1 import registration_pb2_grpc
@@ -107,6 +108,7 @@ async def running_registry(
     limits: LimitSettings | None = None,
     definitions: DefinitionPaths = NO_DEFINITIONS,
     snapshots: Schedule | None = None,
+    ui: UiSettings = DEFAULT_UI,
 ) -> AsyncIterator[Client]:
     """Starts a registry and ends it."""
     given = (data_dir, 0, 0, "dc1", node_name, leaf_ttl, default_allow)
@@ -118,6 +120,7 @@ async def running_registry(
         "limits": limits or LimitSettings(),
         "definitions": definitions,
         "snapshots": snapshots,
+        "ui": ui,
     }
     settings = ServerSettings(*given, acl=acl, dns=dns, **options)  # type: ignore[arg-type]  # as named above
     registry = await Registry.start(settings)

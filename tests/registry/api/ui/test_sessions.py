@@ -1,0 +1,110 @@
+"""Sessions of browsers at one server. tests/ui/test_sessions.py adds Chromium, agents and a proxy."""
+
+import json
+import os
+
+import pytest
+
+from ca.sealing import OperatorKey
+from registry.acl.browser_sessions import BrowserSession, Halves, SessionBox
+from registry.identity.management import ManagementToken
+from registry.processes.settings import AclSettings
+from registry.ui.settings import UiSettings, public_address
+from tests.support import tokens
+from tests.support.registry import running_registry
+from tests.support.servers import TOKEN
+
+PATH = "/v1/ui-session"
+
+
+@pytest.fixture
+async def client():
+    """The default token may do everything, so a request that falls back to it stands out."""
+    ui = UiSettings(addresses=(public_address("https://ops.example/weft"),))
+    async with running_registry(acl=AclSettings(management=ManagementToken(TOKEN)), ui=ui) as found:
+        await found.put(f"/v1/agent/token/default?token={TOKEN}", {"Token": TOKEN})
+        yield found
+
+
+async def sign_in(client, **proof):
+    status, headers, body = await client.call("POST", PATH, proof)
+    assert status == 200, body
+    return {"X_Weft_Session": json.loads(body)["Key"], "Cookie": headers["Set-Cookie"].partition(";")[0]}
+
+
+async def write(client, **headers):
+    return (await client.call("PUT", "/v1/kv/a", b"", **headers))[0]
+
+
+async def test_a_session_needs_both_of_its_halves(client):
+    session, other = await sign_in(client, Token=TOKEN), await sign_in(client, Token=TOKEN)
+    key, cookie = session.values()
+    assert await write(client, X_Weft_Session=key, Cookie=f'x={{"a b; {cookie}; {other["Cookie"]}') == 200
+    assert await write(client, Cookie=cookie) == 403
+    assert await write(client, X_Weft_Session="none") == 403
+    name = cookie.partition("=")[0]
+    for value in ("", "A", "é", "A" * 5000, other["Cookie"].partition("=")[2]):
+        assert await write(client, X_Weft_Session=key, Cookie=f"{name}={value}") == 401
+    assert await write(client, Cookie="another=application") == 200
+
+
+async def test_a_session_yields_neither_its_token_nor_a_longer_session(client):
+    session = await sign_in(client, Token=TOKEN)
+    assert (
+        json.loads((await client.call("GET", "/v1/acl/token/self", **session))[2])["SecretID"] == "<hidden>"
+    )
+    joined = Halves(session["X_Weft_Session"], session["Cookie"].partition("=")[2]).token
+    assert (await client.call("POST", PATH, {"Token": joined}))[0] == 403
+
+
+async def test_a_session_ends_after_eight_hours(client, monkeypatch):
+    session, authenticator = await sign_in(client, Token=TOKEN), client.registry.authenticator
+    now_ms = authenticator._now_ms()
+    monkeypatch.setattr(authenticator, "_now_ms", lambda: now_ms + 479 * 60_000)
+    assert await write(client, **session) == 200
+    monkeypatch.setattr(authenticator, "_now_ms", lambda: now_ms + 480 * 60_000)
+    assert await write(client, **session) == 401
+    assert "Max-Age=0" in (await client.call("DELETE", PATH, **session))[1]["Set-Cookie"]
+
+
+async def test_sign_out_revokes_only_a_token_that_the_sign_in_created(client):
+    config = {
+        "JWTValidationPubKeys": [tokens.public_pem("p256")],
+        "BoundIssuer": "idp",
+        "JWTSupportedAlgs": ["ES256"],
+    }
+    await client.put("/v1/acl/auth-method", {"Name": "sso", "Type": "jwt", "Config": config})
+    await client.put("/v1/acl/binding-rule", {"AuthMethod": "sso", "BindType": "service", "BindName": "web"})
+    proof = {"AuthMethod": "sso", "BearerToken": tokens.token({"iat": 1, "exp": 2**32, "groups": "g" * 6000})}
+    by_jwt = await sign_in(client, **proof)
+    (created,) = await client.get("/v1/acl/tokens?authmethod=sso")
+    assert created["ExpirationTime"] and len(by_jwt["Cookie"]) < 200
+
+    await client.call("DELETE", PATH, **await sign_in(client, Token=created["SecretID"]))
+    assert (await client.call("GET", PATH, **by_jwt))[0] == 200
+    await client.call("DELETE", PATH, **by_jwt)
+    assert (await client.call("GET", PATH, **by_jwt))[0] == 401
+    assert await client.get("/v1/acl/tokens?authmethod=sso") == []
+
+
+async def test_a_sign_in_never_uses_the_default_token(client):
+    for proof, expected in (({}, 400), ({"Token": ""}, 400), ({"Token": 1}, 400), ({"Token": "wrong"}, 403)):
+        status, headers, _ = await client.call("POST", PATH, proof)
+        assert (status, headers.get("Set-Cookie")) == (expected, None)
+
+
+async def test_a_proxy_adds_one_origin_and_gets_no_default_token(client):
+    session = await sign_in(client, Token=TOKEN)
+    assert await write(client, Host="ops.example") == 403
+    assert await write(client, Host="ops.example", Authorization=f"Bearer {TOKEN}") == 200
+    assert await write(client, Host="ops.example", Origin="https://ops.example", **session) == 200
+    assert await write(client, Host="ops.example", Origin="https://ops.example:8443", **session) == 403
+    assert await write(client, Host="other.example", **session) == 403
+
+
+def test_a_session_survives_a_change_of_the_operator_key():
+    old, new = OperatorKey(b"o" * 32), OperatorKey(b"n" * 32)
+    session = BrowserSession("secret", ends_ms=1)
+    halves = SessionBox([old]).seal(session, os.urandom)
+    assert SessionBox([new, old]).open(halves, 0) == session
+    assert SessionBox([new]).open(halves, 0) is None
