@@ -66,9 +66,7 @@ async def _compare(http: str, mesh: Plan) -> None:
     graph = json.loads((await lane.call("GET", "/v1/mesh/graph"))[1])
     lane.close()
     edges, rate = sum(map(len, mesh.values())) // 2, sum(it["RequestsPerSecond"] for it in graph["Edges"])
-    print(
-        f"the graph has {len(graph['Edges'])} of {edges} edges and {rate / edges / CALLS_PER_S:.1%} of the rate"
-    )
+    print(f"graph: {len(graph['Edges'])} of {edges} edges and {rate / edges / CALLS_PER_S:.1%} of the rate")
     print(f"left out: {graph['LeftOut']}")
 
 

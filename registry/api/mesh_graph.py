@@ -5,9 +5,11 @@ from weft.kernel.peers import split_qualified
 from ..acl.authorizer import Authorizer
 from ..measurements.flows import Flow, Steps, figures_of
 from ..measurements.graph import service_and_subset
+from ..measurements.verdict import Health
 from . import read_rights
 from .handling import Call
 from .respond import Reply
+from .service_states import ServiceState, judged
 from .traffic_view import TrafficView, answer_once
 from .views import Json
 
@@ -18,20 +20,31 @@ async def graph(call: Call) -> Reply:
 
 
 def _document(view: TrafficView) -> Steps[Json]:
-    only = view.call.query.text("service")
-    flows = [it for it in view.flows() if only in ("", it.source, it.destination)]
-    names = {name for it in flows for name in (it.source, it.destination)} | (
-        {only} if only else view.in_mesh()
-    )
+    query, readable = view.call.query, view.flows()
+    only, has_edges = query.text("service"), not query.text("edges") or query.boolean("edges")
+    flows = [it for it in readable if only in ("", it.source, it.destination)]
+    busy = {name for it in flows for name in (it.source, it.destination)}
+    names = view.readable(busy | ({only} if only else view.in_mesh()))
+    states, calls = yield from judged(view, names, readable)
     services, edges = [], []
-    for name in view.readable(names):
-        instances, passing = view.instances(name)
-        services.append({"Name": name, "Instances": instances, "Passing": passing})
+    for name, state in states.items():
+        services.append(_service(view, name, state))
         yield
-    for flow in flows:
-        edges.append(_edge(view, flow))
+    for flow in flows if has_edges else ():
+        edges.append(_edge(view, flow, calls[flow.source, flow.destination]))
         yield
     return {**view.coverage(), "Services": services, "Edges": edges}
+
+
+def _service(view: TrafficView, name: str, state: ServiceState) -> Json:
+    return {
+        "Name": name,
+        "Instances": state.instances,
+        "Passing": state.passing,
+        **view.rates(view.traffic.total(state.inbound)),
+        "State": state.health.word,
+        "Why": state.why(view),
+    }
 
 
 def _leads_to_readable(may: Authorizer, target: str) -> bool:
@@ -39,13 +52,14 @@ def _leads_to_readable(may: Authorizer, target: str) -> bool:
     return read_rights.mesh_name(may, service_and_subset(target)[0])
 
 
-def _edge(view: TrafficView, flow: Flow) -> Json:
-    tallies, rates = view.traffic.targets.get((flow.source, flow.destination), {}), view.rates(flow.figures)
+def _edge(view: TrafficView, flow: Flow, health: Health) -> Json:
+    link = view.traffic.links.get((flow.source, flow.destination))
+    tallies, rates = link.targets if link else {}, view.rates(flow.figures)
     targets = [
         _target(target) | (rates if len(tallies) == 1 else view.rates(figures_of(tallies[target])))
         for target in view.call.read_filter.keep(sorted(tallies), _leads_to_readable)
     ]
-    verdict = view.verdict(flow, view.judge.health(flow))
+    verdict = view.verdict(flow, health)
     return {"Source": flow.source, "Destination": flow.destination, **rates, **verdict, "Targets": targets}
 
 

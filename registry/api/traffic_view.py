@@ -42,6 +42,7 @@ class TrafficView:
         self.state = call.parts.log.view()
         self._aggregator = call.parts.server.aggregator
         self._wanted_s = wanted_s
+        self.is_live = wanted_s is not None
         self.is_known = traffic is not None
         now = self._aggregator.now()
         self.traffic = traffic or Traffic(now, now, STEP_S, LeftOut())

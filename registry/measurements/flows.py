@@ -1,6 +1,6 @@
 """The finished figures of each pair of services over one span of time."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
@@ -55,14 +55,24 @@ class LeftOut(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Traffic:
-    """The flows of one span, by name. Rates are per `span_s`. A step of the history has no `targets`."""
+    """The flows of one span, by name. Rates are per `span_s`. A step of the history has no `links`."""
 
     since_s: float
     until_s: float
     span_s: float
     left_out: LeftOut
     flows: Sequence[Flow] = ()
-    targets: Mapping[Pair, Mapping[str, Tally]] = field(default_factory=dict)
+    links: Mapping[Pair, Link] = field(default_factory=dict)
+
+    def total(self, flows: Sequence[Flow]) -> Figures:
+        """Of some flows together. The history has no histograms, so there the highest quantile stands."""
+        if len(flows) == 1:
+            return flows[0].figures
+        if self.links or not flows:
+            return figures_of(Tally.of(self.links[it.source, it.destination].calls for it in flows))
+        requests, errors, refused, p50s, p99s, reasons = zip(*(it.figures for it in flows), strict=True)
+        all_reasons = sum(map(Counter, filter(None, reasons)), Counter[str]())
+        return Figures(sum(requests), sum(errors), sum(refused), max(p50s), max(p99s), dict(all_reasons))
 
 
 def figures_of(tally: Tally) -> Figures:
@@ -71,20 +81,20 @@ def figures_of(tally: Tally) -> Figures:
     return Figures(tally.ended, tally.failed, tally.refused, round(p50_s * 1e6), round(p99_s * 1e6), reasons)
 
 
-def add_up(batches: Iterable[Batch]) -> Steps[tuple[list[Flow], dict[Pair, dict[str, Tally]]]]:
-    """The flows of these reports, and the targets of each."""
+def add_up(batches: Iterable[Batch]) -> Steps[tuple[list[Flow], dict[Pair, Link]]]:
+    """The flows of these reports, and the link behind each."""
     by_source: dict[str, dict[Edge, list[Row]]] = defaultdict(lambda: defaultdict(list))
     for batch in batches:
         for edge, row in zip(batch.edges, batch.rows, strict=True):
             by_source[edge.source][edge].append(row)
         yield
-    flows, targets = [], {}
+    flows, by_pair = [], {}
     for source in sorted(by_source):
         for link in links({edge: Tally.of_rows(rows) for edge, rows in by_source.pop(source).items()}):
             flows.append(Flow(source, link.destination, figures_of(link.calls), _rerouted(link)))
-            targets[source, link.destination] = link.targets
+            by_pair[source, link.destination] = link
         yield
-    return flows, targets
+    return flows, by_pair
 
 
 def _rerouted(link: Link) -> Sequence[Arrival]:

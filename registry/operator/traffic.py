@@ -106,8 +106,8 @@ class TrafficStore:
 
     async def _traffic(self, since_s: float, until_s: float, span_s: float) -> Traffic:
         left_out = _sum([it for at, it in self._left_out.items() if math.floor(since_s) < at <= until_s])
-        flows, targets = await sliced(add_up(self.window.batches(since_s, until_s)))
-        return Traffic(since_s, until_s, span_s, left_out, flows, targets)
+        flows, links = await sliced(add_up(self.window.batches(since_s, until_s)))
+        return Traffic(since_s, until_s, span_s, left_out, flows, links)
 
 
 def _sum(parts: list[LeftOut]) -> LeftOut:

@@ -12,22 +12,37 @@ from .output import say, show_json, show_text, tell_hidden
 LOOK_S = 2.0  # between two pictures of --watch
 
 
+def span_options(function: Callable[..., None]) -> Callable[..., None]:
+    window = click.option(
+        "--window",
+        default="30s",
+        show_default=True,
+        metavar="DURATION",
+        help="The time span to show, 1s to 60s.",
+    )
+    at = click.option(
+        "--at",
+        default="",
+        metavar="TIME",
+        help="Show ten seconds of the last hour, as in 2026-03-01T10:00:00Z.",
+    )
+    return window(at(function))
+
+
 @click.command()
 @click.argument("service", default="")
-@click.option(
-    "--window", default="30s", show_default=True, metavar="DURATION", help="The time span to show, 1s to 60s."
-)
+@span_options
 @click.option("--watch", is_flag=True, help="Redraw every two seconds, until Ctrl-C.")
 @click.option(
     "--format",
     "form",
-    type=click.Choice(["graph", "json", "dot"]),
+    type=click.Choice(["graph", "json", "dot", "svg"]),
     default="graph",
     show_default=True,
-    help="dot is the input format of Graphviz.",
+    help="dot is the input format of Graphviz. svg is the picture of the web UI.",
 )
 @takes_address
-def command(api: ApiClient, service: str, window: str, watch: bool, form: str) -> None:
+def command(api: ApiClient, service: str, window: str, at: str, watch: bool, form: str) -> None:
     """Show the calls between services, as measured by the sidecars. With SERVICE, show only its calls.
 
     Each line under a caller is a destination. It shows requests per second, error rate, and p50 and p99
@@ -35,34 +50,48 @@ def command(api: ApiClient, service: str, window: str, watch: bool, form: str) -
     service orders of the peer west.
 
     These count as errors: HTTP 5xx; gRPC UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and
-    DATA_LOSS; and requests that were cut off.
+    DATA_LOSS; and requests that were cut off. Calls that a sidecar refuses count apart.
 
     \b
     weft graph
     weft graph orders --window 10s --watch
-    weft graph --format dot | dot -Tsvg > mesh.svg
+    weft graph --format svg > mesh.svg
     """
-    query = {"window": window} | ({"service": service} if service else {})
+    path, key = ("/v1/mesh/picture", "focus") if form == "svg" else ("/v1/mesh/graph", "service")
+    query = {"window": window} | ({key: service} if service else {}) | ({"at": at} if at else {})
 
     def look() -> dict[str, Any]:
-        found: dict[str, Any] = api.call("GET", "/v1/mesh/graph", query)
+        found: dict[str, Any] = api.call("GET", path, query)
+        if at and "Until" not in found:
+            raise click.ClickException("the leader keeps no history; upgrade it, or leave out --at")
         return found
 
     if watch and form != "graph":
         raise click.UsageError("--watch works only with the graph format; leave out --format")
+    if watch and at:
+        raise click.UsageError("the past does not change; leave out --watch or --at")
     if watch:
         _watch(look)
-        return
-    found = look()
+    else:
+        _show(look() | ({"At": at} if at and form == "graph" else {}), form)
+
+
+def _show(found: dict[str, Any], form: str) -> None:
     if form == "json":
         show_json(found)
     elif form == "dot":
         from .graph_view import dot
 
         show_text(dot(found))
+    elif form == "svg":
+        from .graph_svg import svg
+
+        show_text(svg(found))
     elif found["Services"]:
         _draw(found)
-    is_empty = not found["Services"]
+    for note in found.get("Notes", ()) if form in ("dot", "svg") else ():
+        say(note, err=True)
+    is_empty = not found["Boxes" if form == "svg" else "Services"]
     if not tell_hidden(is_empty=is_empty) and is_empty and form == "graph":
         say("no services in the mesh", err=True)
 
@@ -70,9 +99,9 @@ def command(api: ApiClient, service: str, window: str, watch: bool, form: str) -
 def _draw(found: dict[str, Any]) -> None:
     from rich.console import Console
 
-    from .graph_view import picture
+    from .graph_view import annotated
 
-    Console().print(picture(found))
+    Console().print(annotated(found))
 
 
 def _watch(look: Callable[[], dict[str, Any]]) -> None:
@@ -80,9 +109,9 @@ def _watch(look: Callable[[], dict[str, Any]]) -> None:
     from rich.console import Console
     from rich.live import Live
 
-    from .graph_view import picture
+    from .graph_view import annotated
 
-    with Live(picture(look()), console=Console(), auto_refresh=False) as live:
+    with Live(annotated(look()), console=Console(), auto_refresh=False) as live:
         while True:
             time.sleep(LOOK_S)
-            live.update(picture(look()), refresh=True)
+            live.update(annotated(look()), refresh=True)

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
+from rich.console import Group
 from rich.table import Table
 from rich.text import Text
 
@@ -12,6 +13,15 @@ from ..kernel.peers import qualified, split_qualified
 
 BAR_CELLS = 12
 WARN, BAD = 0.01, 0.05  # error rates from which a line is yellow, and red
+STATE_COLOURS = {  # worst first
+    "down": "red",
+    "denied": "magenta",
+    "failing": "red",
+    "refused": "blue",
+    "degraded": "yellow",
+    "ok": "green",
+    "idle": "dim",
+}
 Edge = dict[str, Any]
 Graph = dict[str, Any]  # as /v1/mesh/graph answers
 
@@ -106,9 +116,9 @@ def lines(graph: Graph) -> list[Line]:
 
 
 def picture(graph: Graph) -> Table:
-    """What `weft graph` shows."""
+    """The tree of calls."""
     table = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
-    title = f"calls of the last {graph['Window']}"
+    title = f"calls at {graph['At']}" if "At" in graph else f"calls of the last {graph['Window']}"
     for name, right in (
         (title, False),
         ("requests", True),
@@ -123,18 +133,47 @@ def picture(graph: Graph) -> Table:
     return table
 
 
+def annotated(graph: Graph) -> Group:
+    """What `weft graph` shows: the tree, why edges are not ok, and what the figures lack."""
+    lines = [
+        (
+            f"{it['State']}: {it['Source']} ▶ {it['Destination']}: {it['Why']}",
+            STATE_COLOURS.get(it["State"], ""),
+        )
+        for it in graph["Edges"]
+        if is_sick(it)
+    ]
+    lines += [(note, "dim") for note in graph.get("Notes", ())]
+    return Group(picture(graph), *(Text(printable(line), style) for line, style in lines))
+
+
+def is_sick(figures: Edge) -> bool:
+    """An older server names no state."""
+    return figures.get("State", "ok") not in ("ok", "idle")
+
+
+def _refusal(figures: Edge) -> str:
+    """The state of calls that sidecars do not let through; "" for others."""
+    state: str = figures.get("State", "")
+    return state if state in ("denied", "refused") else ""
+
+
+def latencies(figures: Edge) -> tuple[str, str]:
+    """p50 and p99. Refusals alone say nothing about the speed of a service."""
+    if figures.get("Refused") == figures["Requests"]:
+        return "-", "-"
+    return ms(figures["P50Ms"]), ms(figures["P99Ms"])
+
+
 def _cells(line: Line) -> tuple[Text, ...]:
     found = line.rates
     if found is None:
         return ()
-    texts = (
-        rate(found["RequestsPerSecond"]),
-        share(found["ErrorRate"]),
-        ms(found["P50Ms"]),
-        ms(found["P99Ms"]),
-    )
-    styles = ("", severity(found["ErrorRate"]), "", "")
-    bar = Text("▇" * round(line.share * BAR_CELLS), style=severity(found["ErrorRate"]))
+    texts = (rate(found["RequestsPerSecond"]), share(found["ErrorRate"]), *latencies(found))
+    refusal = _refusal(found)
+    colour = STATE_COLOURS[refusal] if refusal else severity(found["ErrorRate"])
+    styles = ("", colour, "", "")
+    bar = Text(refusal or "▇" * round(line.share * BAR_CELLS), style=colour)
     return (*(Text(text, style=style or line.style) for text, style in zip(texts, styles, strict=True)), bar)
 
 
@@ -170,6 +209,8 @@ def dot(graph: Graph) -> str:
         )
         width = 1 + 4 * edge["RequestsPerSecond"] / busiest
         colour = {"green": "black", "yellow": "orange", "red": "red"}[severity(edge["ErrorRate"])]
+        if refusal := _refusal(edge):
+            label, colour = f"{rate(edge['RequestsPerSecond'])}\\n{refusal}", "purple, style=dotted"
         ends = f"{_quoted(edge['Source'])} -> {_quoted(edge['Destination'])}"
         parts.append(f'  {ends} [label="{label}", penwidth={width:.1f}, color={colour}];')
     return "\n".join((*parts, "}"))
