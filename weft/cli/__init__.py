@@ -42,6 +42,7 @@ COMMANDS = {
     "canary": "Shift traffic to a new version, with automatic rollback.",
     "config": "Manage config entries: routing, defaults, permissions, faults, limits.",
     "graph": "Draw the service graph with request rates, errors and latency.",
+    "top": "Show a live table of the calls between services, worst first.",
     "chaos": "Inject faults for a limited time: aborts, delays, resets.",
     "explain": "Show how config entries would route and authorise a request.",
     "tap": "Show live requests of a service.",
