@@ -111,6 +111,7 @@ class Leader:
             self.transfer_to = ""
         if server.now >= self._next_beat:
             self._begin_round()
+            self._confirm_reads()  # forgets old rounds: a sole voter gets no answer that would
 
     def _begin_round(self) -> None:
         self.rounds.begin(self._server.now)

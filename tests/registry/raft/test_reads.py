@@ -166,3 +166,15 @@ def test_only_a_leader_has_a_lease() -> None:
     cluster = Cluster()
     cluster.elect("a")
     assert cluster["b"].node.lease_read(0) is None
+
+
+def test_a_single_voter_forgets_its_old_rounds() -> None:
+    """Each lease read walks the rounds that are kept."""
+    lone = Lone(filled([], voters="a"))
+    for _ in range(100):
+        lone.node.tick()
+        lone.sent()
+    rounds = lone.node._server.leading.rounds
+    assert rounds.current > 10
+    assert rounds.began_at(rounds.current - 1) is None
+    assert lone.node.lease_read(lone.node.now) == lone.node.commit
