@@ -32,12 +32,23 @@ FULL = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: clos
 class Connection(RequestHandler):
     """`source` is "" until it has a place, and for Unix sockets."""
 
-    __slots__ = ("_connections", "_head_since", "_is_tls", "_place", "_sent", "_sent_at", "_wire", "source")
+    __slots__ = (
+        "_connections",
+        "_early",
+        "_head_since",
+        "_is_tls",
+        "_place",
+        "_sent",
+        "_sent_at",
+        "_wire",
+        "source",
+    )
 
     def __init__(self, connections: "Connections", *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._connections = connections
         self._wire: asyncio.Transport | None = None  # ours to the end; aiohttp forgets it when it closes
+        self._early = b""  # came between a response and the moment that aiohttp's task waits again
         self._place = self._is_tls = False
         self._head_since: float | None = None  # when the first byte of a head came that is not whole
         self._sent = 0  # bytes that the client had taken at `_sent_at`
@@ -64,6 +75,19 @@ class Connection(RequestHandler):
     def data_received(self, data: bytes) -> None:
         if not self._place:
             return
+        if self._early:
+            self._early += data
+        elif self._waiter is None and not self._request_in_progress and data.startswith(b"GET "):
+            self._early = data
+            self._loop.call_soon(self._parse_early)
+        else:
+            self._parse(data)
+
+    def _parse_early(self) -> None:
+        data, self._early = self._early, b""
+        self._parse(data)
+
+    def _parse(self, data: bytes) -> None:
         # aiohttp's task sleeps on `_waiter` between requests. It is hidden here, so the parser only queues.
         waiter, self._waiter = self._waiter, None
         is_idle = waiter is not None and not waiter.done() and not self._messages

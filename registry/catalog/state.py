@@ -4,6 +4,7 @@ A read answers a `Read`: rows in a stable order, the index of what it read, and 
 query waits until the index of one of those keys is above the index that the client has.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, Generic, TypeAlias, TypeVar
@@ -86,6 +87,12 @@ class State:
         """When the rows of the key last changed or went; at least 1."""
         found = self.moved.get(key)
         return found.index if found else self.floor
+
+    def has_moved(self, keys: Iterable[WatchKey], after_index: int) -> bool:
+        """Whether the index of one of the keys is above `after_index`."""
+        if max(self.index, self.floor) <= after_index:
+            return False
+        return any(map(after_index.__lt__, map(self.index_of, keys)))
 
     def read(self, rows: T, *keys: WatchKey) -> Read[T]:
         """Rows that were read under these keys, with the index that the keys give."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from weft.pb.catalog.v1 import command_pb2
 
@@ -17,8 +17,7 @@ class Result:
     value: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class Status:
+class Status(NamedTuple):
     """What this server knows about the log. `leader` is "" while there is none."""
 
     leader: str  # its address

@@ -220,7 +220,7 @@ class _Stream:
 
     def _compile(self, state: State) -> None:
         """Only when something that the last result depends on has moved."""
-        if self._compiled_at >= 0 and all(state.index_of(key) <= self._compiled_at for key in self._keys):
+        if self._compiled_at >= 0 and not state.has_moved(self._keys, self._compiled_at):
             return
         self._keys = self._mesh.depends(state, self._key)
         self._resources = self._mesh.compiled(state, self._key, self._status.features)

@@ -230,7 +230,7 @@ class EtcdLog:
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
         deadline = self._loop.time() + timeout_s
-        while max(map(self._machine.state.index_of, keys), default=0) <= after_index:
+        while not self._machine.state.has_moved(keys, after_index):
             left = deadline - self._loop.time()
             if left <= 0 or not await self._machine.watchers.wait(keys, left):
                 return

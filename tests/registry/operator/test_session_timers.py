@@ -1,6 +1,6 @@
 """Sessions that nobody renews end; those that somebody does, never do."""
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 import pytest
 
@@ -70,7 +70,7 @@ async def test_trap_23_an_election_extends_every_session() -> None:
     timed = lead.create()
     over(lead, found)
     lead.now += 19.5
-    lead.found = replace(lead.found, term=2)
+    lead.found = lead.found._replace(term=2)
     assert over(lead, found) == []
     lead.now += 19.5
     assert over(lead, found) == []
@@ -80,7 +80,7 @@ async def test_trap_23_an_election_extends_every_session() -> None:
 
 async def test_who_does_not_lead_renews_nothing() -> None:
     lead = Lead()
-    lead.found = replace(lead.found, is_leader=False)
+    lead.found = lead.found._replace(is_leader=False)
     with pytest.raises(NotReady):
         await session_timers(lead).renew(lead.create())
 
