@@ -33,22 +33,28 @@ IDENTIFY = header_mutation_pb2.HeaderMutation(
 
 def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacenter: str = "") -> Principal:
     """Matches the service's certificates. No principal matches an agent's."""
-    uri = regex(_uri_pattern(domain, service, datacenter))
+    if service != ANY_SERVICE:
+        parts = [
+            StringMatcher(prefix=f"spiffe://{domain}/ns/default/"),
+            StringMatcher(suffix=f"/svc/{service}"),
+        ]
+    else:
+        parts = [StringMatcher(prefix=f"spiffe://{domain}/ns/")]
+    if datacenter:
+        parts.append(StringMatcher(contains=f"/dc/{datacenter}/svc/"))
     if context.is_envoy:
-        return Principal(header=header(CALLER, uri))
-    return Principal(authenticated=Principal.Authenticated(principal_name=uri))
+        ids = [Principal(header=header(CALLER, it)) for it in parts]
+    else:
+        ids = [Principal(authenticated=Principal.Authenticated(principal_name=it)) for it in parts]
+    return Principal(and_ids=Principal.Set(ids=ids))
 
 
 def source_matcher(context: Context, sources: list[str]) -> HeaderMatcher:
     """For Envoy. A source is `web` or `web@east`."""
     domains = {it.peer: it.trust_domain for it in context.bundles.values()} | {"": context.proxy.trust_domain}
     known = [(domains[peer], name) for name, peer in map(split_qualified, sources) if peer in domains]
-    return header(CALLER, regex("|".join(_uri_pattern(*it) for it in known)))
-
-
-def _uri_pattern(domain: str, service: str, datacenter: str = "") -> str:
-    namespace, name = ("[^/]+", "[^/]+") if service == ANY_SERVICE else ("default", literal(service))
-    return f"spiffe://{literal(domain)}/ns/{namespace}/dc/{literal(datacenter) or '[^/]+'}/svc/{name}"
+    uris = (f"spiffe://{literal(domain)}/ns/.*/svc/{literal(name)}" for domain, name in known)
+    return header(CALLER, regex("|".join(uris)))
 
 
 def revocation_rules(context: Context) -> RBAC:

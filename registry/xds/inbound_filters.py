@@ -48,7 +48,7 @@ def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[Heade
         found.append(method_matcher(match))
     if match.sources:
         found.append(source_matcher(context, list(match.sources)))
-    if path := path_matcher(match):
+    if path := path_matcher(context.plane, match):
         if not path.prefix:  # the header ends with the query
             whole = literal(path.exact, ignore_case=path.ignore_case) or _without_ends(path.safe_regex.regex)
             path = regex(rf"{whole}(?:\?\C*)?")

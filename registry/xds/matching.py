@@ -1,4 +1,7 @@
-"""The conditions of an `HttpMatch` as xDS matchers."""
+"""The conditions of an `HttpMatch` as xDS matchers.
+
+Plain matchers go before patterns where both would do, because Node never frees a compiled pattern.
+"""
 
 import re
 from collections.abc import Iterator
@@ -12,13 +15,8 @@ from .planes import Plane
 
 _ASCII = "".join(map(chr, range(0x80)))
 _SPECIAL = re.compile(r"[\\.+*?()|\[\]{}^$]")
-# RE2's syntax that a plane's own library refuses or reads differently. Node uses JavaScript's RegExp.
-_ANY_BYTE = re.compile(r"\\C")
-_FOREIGN_SYNTAX = {
-    Plane.GRPC_GO: _ANY_BYTE,
-    Plane.GRPC_JAVA: _ANY_BYTE,
-    Plane.GRPC_NODE: re.compile(r"\(\?[^:]|\\[aACpPQz0-9]|\\x\{|\[:|\[\^?\]|(?:(?<!\[)\^|\$|\\[bB])[*+?{]"),
-}
+_NOT_PORTABLE = re.compile(r"\\[CQ]")  # Go and Java lack \C, and Node escapes the text after \Q
+_TRANSPORT_HEADERS = ("host", "te", "content-type")
 
 
 def regex(pattern: str) -> StringMatcher:
@@ -27,11 +25,9 @@ def regex(pattern: str) -> StringMatcher:
 
 
 def literal(text: str, *, ignore_case: bool = False) -> str:
-    """A pattern for the text that every plane reads alike."""
+    """A pattern that matches only the text."""
     escaped = _SPECIAL.sub(r"\\\g<0>", text)
-    if not ignore_case:
-        return escaped
-    return re.sub("[A-Za-z]", lambda letter: f"[{letter[0].lower()}{letter[0].upper()}]", escaped)
+    return f"(?i:{escaped})" if ignore_case else escaped
 
 
 def closed(pattern: str) -> str:
@@ -43,12 +39,14 @@ def closed(pattern: str) -> str:
 
 def can_run(plane: Plane, pattern: str) -> bool:
     """Whether the plane reads the pattern as RE2 does."""
-    return plane not in _FOREIGN_SYNTAX or not _FOREIGN_SYNTAX[plane].search(pattern)
+    return plane is Plane.ENVOY or not _NOT_PORTABLE.search(pattern)
 
 
 def can_read(plane: Plane, name: str) -> bool:
     """Whether the plane's matchers see the header (gRFC A28, A41)."""
-    return plane is Plane.ENVOY or not (name.startswith("grpc-") or name.endswith("-bin") or name == "te")
+    return plane is Plane.ENVOY or not (
+        name.startswith("grpc-") or name.endswith("-bin") or name in _TRANSPORT_HEADERS
+    )
 
 
 def fits_grpc(match: pb.HttpMatch) -> bool:
@@ -56,13 +54,15 @@ def fits_grpc(match: pb.HttpMatch) -> bool:
     return not match.query and (not match.methods or "POST" in map(str.upper, match.methods))
 
 
-def path_matcher(match: pb.HttpMatch) -> StringMatcher | None:
+def path_matcher(plane: Plane, match: pb.HttpMatch) -> StringMatcher | None:
     """Tests the path without its query. None: any path."""
     service, method = match.grpc_service, match.grpc_method
-    if service:
-        return StringMatcher(exact=f"/{service}/{method}") if method else regex(f"/{literal(service)}/[^/]*")
-    if method:
-        return regex(f"/.*/{literal(method)}")
+    if service and method:
+        return StringMatcher(exact=f"/{service}/{method}")
+    if service and plane is not Plane.ENVOY:  # a gRPC call has only these two segments
+        return StringMatcher(prefix=f"/{service}/")
+    if service or method:
+        return regex(f"/{literal(service) or '.*'}/{literal(method) or '[^/]*'}")
     if match.path_exact:
         return StringMatcher(exact=quote(match.path_exact, _ASCII), ignore_case=match.case_insensitive)
     if match.path_prefix:

@@ -57,7 +57,7 @@ def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -
 
 def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
     """Trap 14. A gRPC server needs no such test, because it finds methods by their exact paths."""
-    paths = list(filter(None, (path_matcher(it.match) for it in rule.permissions)))
+    paths = list(filter(None, (path_matcher(context.plane, it.match) for it in rule.permissions)))
     policy = context.proxy.normalization
     if not paths or policy.disabled or not context.is_envoy:
         return True
@@ -81,7 +81,7 @@ class _Translator:
         terms = [self.token(said.jwt, in_doubt), *(self._header(it, in_doubt) for it in match.headers)]
         if not can_run(self.context.plane, match.path_regex):
             terms.append(self._undecided(f"run the pattern {match.path_regex!r}", in_doubt))
-        elif path := path_matcher(match):
+        elif path := path_matcher(self.context.plane, match):
             terms.append(_path(path))
         if match.methods and self.context.is_envoy:
             terms.append(Permission(header=method_matcher(match, ignore_case=in_doubt)))
@@ -128,13 +128,11 @@ class _Translator:
         separator = ";" if name == "cookie" else ","
         if said.regex:
             # The pattern may have anchors, so it cannot be a part of a larger one.
-            several = "a port, a capital or a last dot" if is_host else f"a {separator!r}"
+            several = "a port or a last dot" if is_host else f"a {separator!r}"
             self._note(f"check each value of {name} if it has {several}")
-            single = regex("[^:A-Z]*[^:A-Z.]" if is_host else f"[^{separator}]*")
+            single = regex("[^:]*[^:.]" if is_host else f"[^{separator}]*")
             whole = value_matcher(said)
             if is_host:
-                if not can_run(self.context.plane, "(?i)"):
-                    return self._undecided("ignore the case of a host", in_doubt=True)
                 whole = regex(f"(?i){whole.safe_regex.regex}")
             return any_of(_header(name, whole), negated(_header(name, single)))
         text = said.exact or said.prefix or said.suffix or said.contains

@@ -62,10 +62,10 @@ def limited_action(timeout_ms: int) -> RouteAction:
     return RouteAction(timeout=NO_TIMEOUT, max_stream_duration=limit if timeout_ms else None)
 
 
-def _route(said: pb.Route) -> Route:
+def _route(context: Context, said: pb.Route) -> Route:
     """The part that all planes share."""
     match = RouteMatch(headers=header_matchers(said.match))
-    path = path_matcher(said.match) or StringMatcher()
+    path = path_matcher(context.plane, said.match) or StringMatcher()
     if path.HasField("safe_regex"):
         match.safe_regex.CopyFrom(path.safe_regex)
     elif path.exact:
@@ -104,7 +104,7 @@ def _retry(said: pb.RetryPolicy, conditions: Iterable[str]) -> RetryPolicy:
 
 
 def _envoy_route(context: Context, subject: str, said: pb.Route) -> Route | None:
-    made = _route(said)
+    made = _route(context, said)
     action = made.route
     if said.match.methods:
         made.match.headers.append(method_matcher(said.match))
@@ -199,7 +199,7 @@ def _grpc_route(context: Context, subject: str, said: pb.Route) -> Route | None:
         Mirrors=said.mirrors,
         Sticky=len(said.splits) > 1 and said.sticky.inputs,
     )
-    made, weights = _route(said), Counter[str]()
+    made, weights = _route(context, said), Counter[str]()
     for split in said.splits:
         weights[split.target] += split.weight
     for target, weight in weights.items():
@@ -219,7 +219,7 @@ def _grpc_route(context: Context, subject: str, said: pb.Route) -> Route | None:
 def _unmatchable(context: Context, match: pb.HttpMatch) -> str:
     """The first thing that the client cannot do to decide the match, or ""."""
     for it in match.headers:
-        if it.name == "host" or not can_read(context.plane, it.name):
+        if not can_read(context.plane, it.name):
             return f"read the header {it.name}"
     for pattern in (match.path_regex, *(it.regex for it in match.headers)):
         if not can_run(context.plane, pattern):

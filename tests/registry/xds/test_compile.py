@@ -1,0 +1,155 @@
+"""What the compiler makes of cases that the matrix of tests/e2e/data_planes does not run."""
+
+import pytest
+
+from registry.xds.compile import compile_xds
+from registry.xds.intentions import INTENTIONS
+from registry.xds.names import CLUSTER, ENDPOINTS, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
+from registry.xds.planes import Plane, UnsupportedProxy
+from tests.registry.mesh.clusters import HOME, WEST, joined
+from tests.registry.mesh.test_entries import _instance, compiled
+from tests.registry.xds.random_entries import random_view
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
+from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment
+from weft.pb.vendor.envoy.v3.rbac_filter_pb2 import RBACPerRoute
+from weft.pb.vendor.envoy.v3.route_pb2 import RouteConfiguration
+from weft.pb.vendor.envoy.v3.tls_pb2 import UpstreamTlsContext
+
+ASKED = ("orders", "orders:80", SERVER_LISTENER_TEMPLATE % "[::]:21000")
+FAULT = {"Name": "f", "Percent": 5, "Abort": {"HTTPStatus": 503}, "EndsAt": "1970-01-01T00:01:00Z"}
+
+
+@pytest.fixture
+def east():
+    return joined()[0]
+
+
+def xds(site, plane=Plane.ENVOY, now_unix_ms=0, listeners=ASKED):
+    return compile_xds(compiled(site.world).values(), plane, now_unix_ms=now_unix_ms, listeners=listeners)
+
+
+def policies(made):
+    (host,) = RouteConfiguration.FromString(made.resources[ROUTE][PUBLIC_LISTENER]).virtual_hosts
+    return RBACPerRoute.FromString(host.typed_per_filter_config[INTENTIONS].value).rbac.rules.policies
+
+
+def hosts(made, target):
+    groups = ClusterLoadAssignment.FromString(made.resources[ENDPOINTS][target]).endpoints
+    return [
+        (it.priority, at.endpoint.address.socket_address.address) for it in groups for at in it.lb_endpoints
+    ]
+
+
+def said(made):
+    return "\n".join(map(str, made.gaps))
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_the_order_of_the_view_changes_no_byte_and_every_route_has_its_clusters(seed):
+    view = random_view(seed)
+    for plane in Plane:
+        made = compile_xds(view, plane, now_unix_ms=0, listeners=ASKED)
+        assert made == compile_xds(reversed(view), plane, now_unix_ms=0, listeners=ASKED)
+        (host,) = RouteConfiguration.FromString(made.resources[ROUTE]["upstream.orders"]).virtual_hosts
+        named = {it.name for route in host.routes for it in route.route.weighted_clusters.clusters}
+        assert set() < named <= set(made.resources[CLUSTER])
+
+
+def test_intentions_limits_and_faults_drain_no_listener(east):
+    before = xds(east).resources
+    east.put("service-intentions", "web", Sources=[{"Name": "audit", "Action": "allow"}])
+    east.put("service-rate-limits", "web", Limits=[{"Name": "all", "RequestsPerSecond": 1}])
+    east.put("service-faults", "web", Faults=[FAULT])
+    assert [kind for kind, found in xds(east).resources.items() if found != before[kind]] == [ROUTE]
+
+
+def test_a_fault_ends_by_the_clock(east):
+    before = xds(east)
+    east.put("service-faults", "web", Faults=[FAULT])
+    assert xds(east, now_unix_ms=59_999).expires_unix_ms == 60_000
+    assert xds(east, now_unix_ms=60_000) == before
+
+
+@pytest.mark.parametrize("action", ["allow", "deny"])
+@pytest.mark.parametrize(
+    ("plane", "match", "words"),
+    [
+        (Plane.ENVOY, {"HTTP": {"QueryParam": [{"Name": "a", "Present": True}]}}, "query"),
+        (Plane.ENVOY, {"JWT": {"Providers": [{"Name": "far"}]}}, "remote key set of far"),
+        (Plane.GRPC_CORE, {"JWT": {"Providers": [{"Name": "far"}]}}, "JWT"),
+        (Plane.GRPC_GO, {"HTTP": {"PathRegex": r"\C*"}}, "pattern"),
+        (Plane.GRPC_JAVA, {"HTTP": {"Header": [{"Name": "grpc-a", "Exact": "1", "Invert": True}]}}, "grpc-a"),
+        (Plane.GRPC_NODE, {"HTTP": {"Header": [{"Name": "Host", "Exact": "a"}]}}, "host"),
+    ],
+)
+def test_a_permission_that_the_plane_cannot_decide_denies(east, plane, match, words, action):
+    east.put("jwt-provider", "far", JSONWebKeySet={"Remote": {"URI": "https://idp.invalid/keys"}})
+    rest = [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}] if action == "deny" else []
+    audit = {"Name": "audit", "Permissions": [{"Action": action, **match}, *rest]}
+    east.put("service-intentions", "web", Sources=[audit, {"Name": "*", "Action": "allow"}])
+    made = xds(east, plane)
+    (wildcard,) = policies(made).values()
+    assert "/svc/audit" in str(wildcard.principals[0].and_ids.ids[1].not_id)
+    gap = made.gaps[0]
+    assert (gap.subject, gap.denies, words in gap.text) == ("intention audit -> web", True, True)
+
+
+def test_the_default_allows_only_services_of_our_trust_domain(east):
+    view = compiled(east.world)
+    view["intentions"].intentions.default_allow = True
+    (policy,) = policies(compile_xds(view.values(), Plane.ENVOY, now_unix_ms=0)).values()
+    (caller,) = policy.principals[0].and_ids.ids
+    assert caller.header.string_match.prefix == f"spiffe://{east.domain}/ns/"
+
+
+def test_only_envoy_takes_calls_from_a_peer(east):
+    east.export("web", to="west")
+    east.put("service-intentions", "web", Sources=[{"Name": "audit", "Peer": "west", "Action": "allow"}])
+    assert "spiffe://west.consul/ns/default/" in str(policies(xds(east)))
+    assert not policies(made := xds(east, Plane.GRPC_GO))
+    assert "intention audit@west -> web: gRPC trusts only this cluster's roots" in said(made)
+
+
+def test_envoy_fails_over_to_a_peer_through_its_gateway_and_under_its_roots():
+    east, west = joined()
+    west.gateway("10.2.0.1")
+    east.sync(west)
+    east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
+    made = xds(east)
+    assert hosts(made, HOME) == [(0, "10.1.0.1"), (0, "10.1.0.2"), (1, "10.2.0.1")]
+    (abroad,) = Cluster.FromString(made.resources[CLUSTER][HOME]).transport_socket_matches
+    tls = UpstreamTlsContext.FromString(abroad.transport_socket.typed_config.value)
+    validation = tls.common_tls_context.combined_validation_context
+    (name,) = validation.default_validation_context.match_typed_subject_alt_names
+    assert name.matcher.exact == "spiffe://west.consul/ns/default/dc/dc1/svc/orders"
+    assert validation.validation_context_sds_secret_config.name == "roots/west.consul"
+    assert tls.sni in {it.sni for it in compiled(east.world)[f"endpoints/{WEST}"].endpoints.endpoints}
+    assert hosts(xds(east, Plane.GRPC_GO), HOME) == hosts(made, HOME)[:2]
+
+
+def test_a_grpc_client_checks_the_identity_of_its_target(east):
+    cluster = Cluster.FromString(xds(east, Plane.GRPC_CORE).resources[CLUSTER][HOME])
+    tls = UpstreamTlsContext.FromString(cluster.transport_socket.typed_config.value)
+    (name,) = tls.common_tls_context.validation_context.match_subject_alt_names
+    assert name.exact == f"spiffe://{east.domain}/ns/default/dc/dc1/svc/orders"
+
+
+def test_envoy_resolves_a_host_name_and_grpc_leaves_it_out(east):
+    _instance(east.world, "orders", 9, address="orders.invalid")
+    assert Cluster.FromString(xds(east).resources[CLUSTER][HOME]).type == Cluster.STRICT_DNS
+    assert len(hosts(made := xds(east, Plane.GRPC_CORE), HOME)) == 2
+    assert "register their IP addresses" in said(made)
+
+
+def test_a_grpc_server_on_another_port_learns_the_right_one(east):
+    name = SERVER_LISTENER_TEMPLATE % "0.0.0.0:8080"
+    made = xds(east, Plane.GRPC_GO, listeners=[name])
+    assert list(made.resources[LISTENER]) == [name]
+    assert "listen on port 21000" in said(made)
+
+
+def test_a_gateway_is_refused(east):
+    view = [*compiled(east.world).values(), pb.Resource(name="ingress", ingress=pb.Ingress())]
+    with pytest.raises(UnsupportedProxy, match="run `weft gateway`"):
+        compile_xds(view, Plane.ENVOY, now_unix_ms=0)
