@@ -18,6 +18,9 @@ def tree(document: Json) -> Iterator[str]:
     asked = document["Request"]
     yield f"{document['Source']} -> {document['Destination']}: {asked['Method']} {asked['Path']}"
     yield from _drawn(steps(document))
+    if gaps := document.get("Gaps"):
+        yield "That holds for Weft's sidecar. Instances on other data planes differ:"
+        yield from _drawn([(f"{gap}{_from(instances)}", []) for gap, instances in gaps.items()])
 
 
 def steps(document: Json) -> list[Node]:

@@ -52,7 +52,7 @@ def command(
 
     The command runs the sidecar's own decision code on the configuration from the registry. It contacts no
     sidecar and does not send the request. The result therefore ignores run-time state such as ejections and
-    load.
+    load. If an instance runs Envoy or proxyless gRPC, the output ends with what that does differently.
 
     NAME@PEER is a service of a peered cluster. As DESTINATION, the output adds the peering, the export, its
     age and the gateways, and names the step that is missing. As SOURCE, it shows this cluster's decision.
@@ -70,6 +70,9 @@ def command(
         method, path, fields = "POST", f"/{grpc.lstrip('/')}", [*GRPC_FIELDS, *fields]
     explainer = Explainer(partial(_view, api), partial(_is_old, api), time.time())
     document = explainer.explain(source, destination, Request(method, path, fields), instance)
+    called = {it["Service"] for it in document["Arrivals"].values()}
+    if gaps := _gaps(api, {source, *called}):
+        document["Gaps"] = gaps
     if form == "json":
         show_json(document)
     else:
@@ -90,6 +93,16 @@ def _view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyVi
     except ApiError as refusal:
         raise Unexplained(refusal.text or str(refusal)) from None
     return ProxyView(said, (ParseDict(it, mesh_pb2.Resource()) for it in said["Resources"]))
+
+
+def _gaps(api: ApiClient, services: set[str]) -> dict[str, list[str]]:
+    """What the xDS clients of the services cannot carry out, and the instances of each line."""
+    found: dict[str, list[str]] = {}
+    for service in sorted(services):
+        for row in api.get("/v1/mesh/proxies", service=service)["Proxies"]:
+            for gap in row.get("Gaps", ()):
+                found.setdefault(gap, []).append(row["Instance"])
+    return found
 
 
 def _is_old(api: ApiClient, view: "ProxyView") -> bool:
