@@ -7,11 +7,13 @@ from enum import Enum
 from http import HTTPStatus
 from typing import Any
 
+from weft.kernel.exposition import negotiate
+
 from ..config.snapshot import Snapshot, Target, Upstream
 from ..lifecycle.serving import Serving, status_of
-from ..telemetry.prometheus import CONTENT_TYPE, Exposition
+from ..telemetry.prometheus import Exposition
 from ..telemetry.stats import Telemetry
-from .server import Page, json_page
+from .server import Headers, Page, json_page
 
 
 class Pages:
@@ -24,19 +26,24 @@ class Pages:
         self._exposition = Exposition(telemetry)
         self.draining = False
 
-    def ready(self) -> Page:
+    def ready(self, _headers: Headers) -> Page:
         """200 while calls are served, also without a registry; otherwise 503 and what is missing, or what
         ails the application."""
         missing = self._missing()
         status = HTTPStatus.SERVICE_UNAVAILABLE if missing else HTTPStatus.OK
         return json_page({"ready": not missing, "reason": missing, "instance": self._instance_key}, status)
 
-    async def metrics(self) -> Page:
+    async def metrics(self, headers: Headers) -> Page:
         if self._serving.switch is not None:
             await self._serving.switch.refresh()
-        return Page(HTTPStatus.OK, CONTENT_TYPE, self._exposition.render())
+        form, gzip = negotiate(headers.get("accept", "")), "gzip" in headers.get("accept-encoding", "")
+        return Page(HTTPStatus.OK, form.value, await self._exposition.render(form, gzip=gzip), gzip)
 
-    async def config(self) -> Page:
+    async def scrape(self, accept: str) -> bytes:
+        """`/metrics` for a server, compressed."""
+        return (await self.metrics({"accept": accept, "accept-encoding": "gzip"})).body
+
+    async def config(self, _headers: Headers) -> Page:
         serving = self._serving
         return json_page(
             {

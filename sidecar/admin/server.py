@@ -7,6 +7,7 @@ resident memory in every sidecar for four GETs.
 import asyncio
 import contextlib
 import json
+import socket
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager
 from http import HTTPStatus
@@ -33,6 +34,7 @@ class Page(NamedTuple):
     status: HTTPStatus
     content_type: str
     body: bytes
+    is_gzip: bool = False
 
 
 def json_page(content: Any, status: HTTPStatus = HTTPStatus.OK) -> Page:
@@ -49,7 +51,10 @@ class Feed(Protocol):
         """What there is to send; b"" where nothing came in `wait_s`."""
 
 
-Pages = Mapping[str, Callable[[], Page | Awaitable[Page]]]
+Headers = Mapping[str, str]
+"""Of a request, with names in lower case."""
+MakePage = Callable[[Headers], Page | Awaitable[Page]]
+Pages = Mapping[str, MakePage]
 Feeds = Mapping[str, Callable[[str], AbstractContextManager[Feed]]]
 """By path: opened with the query, closed when the reader has gone. Opening raises a WeftError."""
 
@@ -62,7 +67,7 @@ class Admin:
         self._feeds = feeds
         self._server: asyncio.Server | None = None
         self._open = 0
-        self._closing = False
+        self.closed = asyncio.Event()
 
     async def start(self, host: str, port: int, sockets: Sockets | None = None) -> str:
         """Binds, and answers the address bound as host:port. Raises PortTaken."""
@@ -74,12 +79,15 @@ class Admin:
                 f"admin address {host}:{port}: cannot listen ({error}); give another --admin-address"
             ) from error
         own.close()
-        self._server = await asyncio.start_server(self._serve, sock=listening, limit=HEAD_BYTES_MAX)
-        bound = self._server.sockets[0].getsockname()
+        bound = listening.getsockname()
+        await self.listen(listening)
         return f"[{bound[0]}]:{bound[1]}" if ":" in bound[0] else f"{bound[0]}:{bound[1]}"
 
+    async def listen(self, bound: socket.socket) -> None:
+        self._server = await asyncio.start_server(self._serve, sock=bound, limit=HEAD_BYTES_MAX)
+
     async def close(self) -> None:
-        self._closing = True
+        self.closed.set()
         if self._server is not None:
             self._server.close()
             with contextlib.suppress(TimeoutError):  # a reader that hangs must not keep us
@@ -93,11 +101,15 @@ class Admin:
                 async with asyncio.timeout(READ_TIMEOUT_S):
                     exchange = _Exchange(await reader.readuntil(b"\r\n\r\n"), self._pages, self._feeds)
                     await exchange.made()
+                    if writer.transport.is_closing():  # meanwhile; uvloop would raise
+                        return
                     writer.write(exchange.response())
                     await writer.drain()
                 if exchange.feed is not None:
                     await self._feed(exchange, reader, writer)
-        except (TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError):
+        except TimeoutError:
+            writer.transport.abort()  # or an answer that nobody reads would stay in memory
+        except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError):
             pass  # whoever it was, it did not speak HTTP; it is told by the close
         finally:
             self._open -= 1
@@ -112,7 +124,7 @@ class Admin:
             with exchange.feed(exchange.query) as feed:
                 writer.write(exchange.begun(feed.content_type))
                 async with asyncio.timeout(feed.seconds):
-                    while not (self._closing or reader.at_eof()):
+                    while not (self.closed.is_set() or reader.at_eof()):
                         await writer.drain()
                         lines = await feed.next(POLL_S)
                         if writer.transport.is_closing():  # meanwhile; uvloop would raise
@@ -184,7 +196,7 @@ class _Exchange(BaseHTTPRequestHandler):
 
     def _answer(self, path: str) -> None:
         if make := self._pages.get(path):
-            page = make()
+            page = make({name.lower(): value for name, value in self.headers.items()})
             if isinstance(page, Page):
                 self._send(page)
             else:
@@ -198,6 +210,8 @@ class _Exchange(BaseHTTPRequestHandler):
     def _send(self, page: Page) -> None:
         self.send_response(page.status)
         self.send_header("Content-Type", page.content_type)
+        if page.is_gzip:
+            self.send_header("Content-Encoding", "gzip")
         self.send_header("Content-Length", str(len(page.body)))
         self.send_header("Connection", "close")
         self.end_headers()

@@ -1,200 +1,173 @@
-"""The counters as Prometheus text, through prometheus_client's own renderer."""
+"""A sidecar's counters as Prometheus metrics."""
 
-import os
-from collections.abc import Iterable, Iterator
-from itertools import accumulate
-from pathlib import Path
-
-from prometheus_client import CollectorRegistry, ProcessCollector, generate_latest
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    InfoMetricFamily,
-    Metric,
-)
-from prometheus_client.registry import Collector
+import asyncio
+import zlib
+from collections.abc import Iterator
+from itertools import chain, islice
 
 from weft import __version__
+from weft.kernel.exposition import Family, Format, Histogram, Kind, single, write
 from weft.kernel.histogram import BOUNDS_S
+from weft.kernel.process_metrics import process_families, usage_of
 
 from .counters import EVENTS
-from .stats import CallLabels, Series, Telemetry
+from .stats import CallLabels, Telemetry
 
-CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8"
-_CALL = CallLabels._fields
-_PAGE_BYTES, _TICKS_PER_S = os.sysconf("SC_PAGE_SIZE"), os.sysconf("SC_CLK_TCK")
-_BOUNDS = (*(repr(bound) for bound in BOUNDS_S), "+Inf")
+SLICE_SERIES = 32  # written between two turns of the event loop: about a millisecond of histograms
+_GZIP = 16 + zlib.MAX_WBITS
+_POOL_FIELDS: tuple[tuple[str, str, Kind, str], ...] = (
+    ("ejections", "weft_ejections_total", "counter", "Instances ejected."),
+    ("retries", "weft_retries_total", "counter", "Requests sent once more."),
+    ("retries_over_budget", "weft_retries_over_budget_total", "counter", "Retries that the budget forbade."),
+    ("failovers", "weft_failovers_total", "counter", "Requests sent to a fail-over target."),
+    ("connect_failures", "weft_connect_failures_total", "counter", "Connections to instances that failed."),
+    ("ejected", "weft_ejected_instances", "gauge", "Instances out of the pool."),
+    (
+        "unreachable",
+        "weft_unreachable_instances",
+        "gauge",
+        "Healthy instances in a peer that no dial reaches.",
+    ),
+    ("instances", "weft_instances", "gauge", "Instances, ejected ones included."),
+    ("pending", "weft_pending_requests", "gauge", "Requests waiting for a connection."),
+)
 
 
-class Exposition(Collector):
-    """Renders one Telemetry. Makes its text anew on each `render`."""
+class Exposition:
+    """Renders one Telemetry. Nothing is kept between two scrapes."""
 
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
-        self._registry = CollectorRegistry(auto_describe=False)
-        self._registry.register(self)
-        ProcessCollector(registry=self._registry)
+        self._turn = asyncio.Lock()
 
-    def render(self) -> bytes:
-        """Prometheus text format 0.0.4; its media type is CONTENT_TYPE."""
-        return generate_latest(self._registry)
+    def collect(self) -> Iterator[Family]:
+        for part in (_requests, _connections, _pools, _events, _control_plane, _workers):
+            yield from part(self._telemetry)
 
-    def collect(self) -> Iterable[Metric]:
-        yield from _requests(list(self._telemetry.all_series.values()))
-        yield from _connections(self._telemetry)
-        yield from _pools(self._telemetry)
-        yield from _events(self._telemetry)
-        yield from _shell(self._telemetry)
-        yield from _workers(self._telemetry)
+    def slices(self, form: Format = Format.TEXT) -> Iterator[bytes]:
+        """The page. Counters may move between two slices."""
+        pieces = write(chain(self.collect(), process_families()), form, floats=True)
+        while text := "".join(islice(pieces, SLICE_SERIES)):
+            yield text.encode()
 
-    def describe(self) -> Iterable[Metric]:
-        return ()
+    async def render(self, form: Format, *, gzip: bool) -> bytes:
+        """The whole page. Calls are served between its slices, and scrapes take turns."""
+        async with self._turn:
+            packer = zlib.compressobj(1, wbits=_GZIP) if gzip else None
+            parts = []
+            for part in self.slices(form):
+                parts.append(packer.compress(part) if packer else part)
+                await asyncio.sleep(0)
+            return b"".join((*parts, packer.flush() if packer else b""))
 
 
-def _requests(all_series: list[Series]) -> Iterator[Metric]:
-    started = CounterMetricFamily("weft_requests_started", "Requests begun.", labels=_CALL)
-    ended = CounterMetricFamily(
-        "weft_requests",
+def _requests(telemetry: Telemetry) -> Iterator[Family]:
+    labels, exemplars = CallLabels._fields, telemetry.exemplars
+    rows = [((call.direction.value, *call[1:]), it) for call, it in telemetry.all_series.items()]
+    started = ((call, it.requests) for call, it in rows)
+    yield Family("weft_requests_started_total", "counter", "Requests begun.", labels, started)
+    yield Family(
+        "weft_requests_total",
+        "counter",
         "Requests ended, by class of HTTP status and by gRPC status.",
-        labels=(*_CALL, "status_class", "grpc_status"),
+        (*labels, "status_class", "grpc_status"),
+        (
+            ((*call, status_class, "none" if grpc_status < 0 else str(grpc_status)), count)
+            for call, it in rows
+            for status_class, grpc_status, count in it.outcomes()
+        ),
     )
-    errors = CounterMetricFamily(
-        "weft_errors", "Requests that this proxy refused or could not deliver.", labels=(*_CALL, "reason")
+    yield Family(
+        "weft_errors_total",
+        "counter",
+        "Requests that this proxy refused or could not deliver.",
+        (*labels, "reason"),
+        (((*call, reason), count) for call, it in rows for reason, count in list(it.errors.items())),
     )
-    active = GaugeMetricFamily("weft_active_streams", "Requests under way.", labels=_CALL)
-    duration = HistogramMetricFamily(
-        "weft_request_duration_seconds", "From the first byte of a request to the last of its answer.",
-        labels=_CALL,
-    )  # fmt: skip
-    for series in all_series:
-        call = (series.call.direction.value, *series.call[1:])
-        started.add_metric(call, series.requests)
-        active.add_metric(call, series.active)
-        for status_class, grpc_status, count in series.outcomes():
-            ended.add_metric((*call, status_class, _grpc(grpc_status)), count)
-        for reason, count in series.errors.items():
-            errors.add_metric((*call, reason), count)
-        buckets = list(zip(_BOUNDS, accumulate(series.buckets), strict=True))
-        duration.add_metric(call, buckets, series.sum_s)
-    yield from (started, ended, errors, active, duration)
+    active = ((call, it.active) for call, it in rows)
+    yield Family("weft_active_streams", "gauge", "Requests under way.", labels, active)
+    yield Family(
+        "weft_request_duration_seconds",
+        "histogram",
+        "From the first byte of a request to the last of its answer.",
+        labels,
+        (
+            (call, Histogram(BOUNDS_S, it.histogram(), it.sum_s, exemplars.get(it.call, {})))
+            for call, it in rows
+        ),
+    )
 
 
-def _grpc(status: int) -> str:
-    return "none" if status < 0 else str(status)
-
-
-def _events(telemetry: Telemetry) -> Iterator[Metric]:
-    for event in dict.fromkeys((*EVENTS, *telemetry.all_counts)):
-        family = CounterMetricFamily(event.name, event.help, labels=event.labels)
-        for count in telemetry.all_counts.get(event, {}).values():
-            family.add_metric(count.labels, count.value)
-        yield family
-
-
-def _connections(telemetry: Telemetry) -> Iterator[Metric]:
+def _connections(telemetry: Telemetry) -> Iterator[Family]:
     labels = ("direction", "peer")
-    opened = CounterMetricFamily("weft_connections_opened", "Connections that were usable.", labels=labels)
-    active = GaugeMetricFamily("weft_active_connections", "Connections open now.", labels=labels)
-    refused = CounterMetricFamily(
-        "weft_connections_refused", "Connections ended by this proxy, by reason.", labels=(*labels, "reason")
+    rows = [((it.direction.value, it.peer), it) for it in telemetry.all_connections.values()]
+    opened = [(key, it.opened) for key, it in rows]
+    yield Family("weft_connections_opened_total", "counter", "Connections that were usable.", labels, opened)
+    active = [(key, it.opened - it.closed) for key, it in rows]
+    yield Family("weft_active_connections", "gauge", "Connections open now.", labels, active)
+    yield Family(
+        "weft_connections_refused_total",
+        "counter",
+        "Connections ended by this proxy, by reason.",
+        (*labels, "reason"),
+        [((*key, reason), count) for key, it in rows for reason, count in it.refused.items()],
     )
-    for series in telemetry.all_connections.values():
-        label = (series.direction.value, series.peer)
-        opened.add_metric(label, series.opened)
-        active.add_metric(label, series.opened - series.closed)
-        for reason, count in series.refused.items():
-            refused.add_metric((*label, reason), count)
-    yield from (opened, active, refused)
 
 
-def _pools(telemetry: Telemetry) -> Iterator[Metric]:
-    labels = ("destination", "target")
-    counters = {
-        "ejections": CounterMetricFamily("weft_ejections", "Instances ejected.", labels=labels),
-        "retries": CounterMetricFamily("weft_retries", "Requests sent once more.", labels=labels),
-        "retries_over_budget": CounterMetricFamily(
-            "weft_retries_over_budget", "Retries not made, as too many were under way.", labels=labels
-        ),
-        "failovers": CounterMetricFamily(
-            "weft_failovers",
-            "Requests sent to another target, as too few instances were usable.",
-            labels=labels,
-        ),
-        "connect_failures": CounterMetricFamily(
-            "weft_connect_failures", "Connections to instances that failed.", labels=labels
-        ),
-    }
-    gauges = {
-        "ejected": GaugeMetricFamily("weft_ejected_instances", "Instances out of the pool.", labels=labels),
-        "unreachable": GaugeMetricFamily(
-            "weft_unreachable_instances", "Healthy instances in a peer that no dial reaches.", labels=labels
-        ),
-        "instances": GaugeMetricFamily("weft_instances", "Instances, ejected ones included.", labels=labels),
-        "pending": GaugeMetricFamily(
-            "weft_pending_requests", "Requests waiting for a connection.", labels=labels
-        ),
-    }
-    overflows = CounterMetricFamily(
-        "weft_overflows", "Times that a circuit breaker was at its limit.", labels=(*labels, "limit")
+def _pools(telemetry: Telemetry) -> Iterator[Family]:
+    labels, rows = ("destination", "target"), list(telemetry.all_pools.items())
+    for field, name, kind, text in _POOL_FIELDS:
+        yield Family(name, kind, text, labels, [(key, getattr(it, field)) for key, it in rows])
+    yield Family(
+        "weft_overflows_total",
+        "counter",
+        "Times that a circuit breaker was at its limit.",
+        (*labels, "limit"),
+        [((*key, limit), count) for key, it in rows for limit, count in it.overflows.items()],
     )
-    for pool in telemetry.all_pools.values():
-        for limit, count in pool.overflows.items():
-            overflows.add_metric((pool.destination, pool.target, limit), count)
-        for name, family in (counters | gauges).items():
-            family.add_metric((pool.destination, pool.target), getattr(pool, name))
-    yield from counters.values()
-    yield overflows
-    yield from gauges.values()
 
 
-def _workers(telemetry: Telemetry) -> Iterator[Metric]:
-    """Of `--workers`: what the process_ metrics say of the supervisor, of each that serves."""
-    yield GaugeMetricFamily("weft_workers", "Worker processes there are.", value=len(telemetry.workers))
-    yield CounterMetricFamily(
-        "weft_worker_restarts", "Worker processes that ended and were replaced.",
-        value=telemetry.worker_restarts,
-    )  # fmt: skip
-    memory = GaugeMetricFamily(
-        "weft_worker_resident_memory_bytes", "Memory of a worker process.", labels=("worker",)
-    )
-    seconds = CounterMetricFamily(
-        "weft_worker_cpu_seconds", "Processor time of a worker process.", labels=("worker",)
-    )
-    for number, pid in sorted(telemetry.workers.items()):
-        try:
-            stat = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        except OSError:
-            continue
-        memory.add_metric((str(number),), int(stat[21]) * _PAGE_BYTES)
-        seconds.add_metric((str(number),), (int(stat[11]) + int(stat[12])) / _TICKS_PER_S)
-    yield from (memory, seconds)
+def _events(telemetry: Telemetry) -> Iterator[Family]:
+    for event in dict.fromkeys((*EVENTS, *telemetry.all_counts)):
+        rows = [(it.labels, it.value) for it in telemetry.all_counts.get(event, {}).values()]
+        yield Family(f"{event.name}_total", "counter", event.help, event.labels, rows)
 
 
-def _shell(telemetry: Telemetry) -> Iterator[Metric]:
-    yield GaugeMetricFamily(
-        "weft_certificate_expiry_timestamp_seconds", "End of this proxy's certificate, Unix time.",
-        value=telemetry.certificate_not_after,
-    )  # fmt: skip
-    yield CounterMetricFamily(
-        "weft_certificate_renewals", "Certificates obtained.", value=telemetry.certificate_renewals
+def _control_plane(it: Telemetry) -> Iterator[Family]:
+    yield single(
+        "weft_certificate_expiry_timestamp_seconds",
+        "gauge",
+        "End of this proxy's certificate, Unix time.",
+        it.certificate_not_after,
     )
-    yield CounterMetricFamily(
-        "weft_certificate_failures", "Attempts to obtain one that failed.",
-        value=telemetry.certificate_failures,
-    )  # fmt: skip
-    yield GaugeMetricFamily(
-        "weft_config_index", "Catalog index of the configuration served.", value=telemetry.config_index
+    yield single(
+        "weft_certificate_renewals_total", "counter", "Certificates obtained.", it.certificate_renewals
     )
-    yield InfoMetricFamily(
-        "weft_config", "Content hash of the configuration served.", {"version": telemetry.config_version}
+    yield single(
+        "weft_certificate_failures_total",
+        "counter",
+        "Attempts to obtain one that failed.",
+        it.certificate_failures,
     )
-    deltas = CounterMetricFamily("weft_config_deltas", "Changes received.", labels=("result",))
-    deltas.add_metric(("applied",), telemetry.deltas_applied)
-    deltas.add_metric(("refused",), telemetry.deltas_refused)
-    yield deltas
-    yield GaugeMetricFamily(
-        "weft_registry_connected", "1 while the registry's stream is open.",
-        value=int(telemetry.registry_connected),
-    )  # fmt: skip
-    yield InfoMetricFamily("weft_build", "This program.", {"version": __version__})
+    yield single("weft_config_index", "gauge", "Catalog index of the configuration served.", it.config_index)
+    version = [((it.config_version,), 1)]
+    yield Family(
+        "weft_config_info", "info", "Content hash of the configuration served.", ("version",), version
+    )
+    deltas = [(("applied",), it.deltas_applied), (("refused",), it.deltas_refused)]
+    yield Family("weft_config_deltas_total", "counter", "Changes received.", ("result",), deltas)
+    connected = int(it.registry_connected)
+    yield single("weft_registry_connected", "gauge", "1 while the registry's stream is open.", connected)
+    yield Family("weft_build_info", "info", "This program.", ("version",), [((__version__,), 1)])
+
+
+def _workers(telemetry: Telemetry) -> Iterator[Family]:
+    """With `--workers`, the process_ metrics describe only the supervisor."""
+    workers, restarts = telemetry.workers, telemetry.worker_restarts
+    yield single("weft_workers", "gauge", "Worker processes.", len(workers))
+    yield single("weft_worker_restarts_total", "counter", "Workers that ended and were replaced.", restarts)
+    used = [((str(number),), it) for number, pid in sorted(workers.items()) if (it := usage_of(pid))]
+    memory = [(key, it.resident_bytes) for key, it in used]
+    yield Family("weft_worker_resident_memory_bytes", "gauge", "Memory of a worker.", ("worker",), memory)
+    seconds = [(key, it.cpu_s) for key, it in used]
+    yield Family("weft_worker_cpu_seconds_total", "counter", "CPU time of a worker.", ("worker",), seconds)

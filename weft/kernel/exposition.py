@@ -67,8 +67,8 @@ def _weight(parameters: list[str]) -> float:
         return 0.0
 
 
-def write(families: Iterable[Family], form: Format = Format.TEXT) -> Iterator[str]:
-    """The page in pieces of whole lines. Only OpenMetrics shows exemplars."""
+def write(families: Iterable[Family], form: Format = Format.TEXT, *, floats: bool = False) -> Iterator[str]:
+    """The page in pieces of whole lines. Only OpenMetrics shows exemplars. `floats` writes 1 as 1.0."""
     for family in families:
         yield _heading(family, form)
         for values, value in family.rows:
@@ -77,7 +77,7 @@ def write(families: Iterable[Family], form: Format = Format.TEXT) -> Iterator[st
             if isinstance(value, Histogram):
                 yield "".join(_histogram(family.name, labels, value, form))
             else:
-                yield f"{_series(family.name, labels)} {value}\n"
+                yield f"{_series(family.name, labels)} {float(value) if floats else value}\n"
     if form is Format.OPENMETRICS:
         yield "# EOF\n"
 
@@ -97,8 +97,8 @@ def _histogram(name: str, labels: list[str], value: Histogram, form: Format) -> 
     for at, (bound, count) in enumerate(zip((*value.bounds, "+Inf"), accumulate(value.counts), strict=True)):
         it = exemplars.get(at)
         exemplar = f' # {{trace_id="{it.trace_id}"}} {it.value} {it.unix_s:.3f}' if it else ""
-        yield f'{start}"{bound}"}} {count}{exemplar}\n'
-    yield f"{_series(f'{name}_count', labels)} {sum(value.counts)}\n"
+        yield f'{start}"{bound}"}} {count}.0{exemplar}\n'
+    yield f"{_series(f'{name}_count', labels)} {sum(value.counts)}.0\n"
     yield f"{_series(f'{name}_sum', labels)} {value.total}\n"
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from collections.abc import Callable
 from http import HTTPStatus
 
 import pytest
@@ -10,9 +9,9 @@ import pytest
 from sidecar.admin.server import CONNECTIONS_MAX, HEAD_BYTES_MAX, Admin, Page, answer, json_page
 from weft.kernel.errors import PortTaken
 
-PAGES: dict[str, Callable[[], Page]] = {
-    "/ready": lambda: json_page({"ready": False}, HTTPStatus.SERVICE_UNAVAILABLE),
-    "/metrics": lambda: Page(HTTPStatus.OK, "text/plain", b"up 1\n"),
+PAGES = {
+    "/ready": lambda _: json_page({"ready": False}, HTTPStatus.SERVICE_UNAVAILABLE),
+    "/metrics": lambda _: Page(HTTPStatus.OK, "text/plain", b"up 1\n"),
 }
 
 

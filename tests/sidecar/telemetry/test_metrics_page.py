@@ -12,16 +12,16 @@ from http import HTTPStatus
 from pathlib import Path
 
 import pytest
-from prometheus_client.core import Metric
 
 from sidecar.admin.server import Admin, Page
 from sidecar.telemetry.counters import EVENTS
-from sidecar.telemetry.prometheus import CONTENT_TYPE, Exposition
+from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from tests.support import peers
 from tests.support.processes import free_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import until
+from weft.kernel.exposition import Family, Format
 from weft.kernel.histogram import BOUNDS_S
 
 PAGE = PROJECT / "docs" / "reference" / "metrics.md"
@@ -47,11 +47,9 @@ def used() -> Telemetry:
     return telemetry
 
 
-def row(family: Metric) -> str:
-    suffix = {"counter": "_total", "info": "_info"}.get(family.type, "")
-    labels = sorted({name for sample in family.samples for name in sample.labels} - {"le"})
-    told = ", ".join(f"`{name}`" for name in labels) or "–"
-    return f"| `{family.name}{suffix}` | {family.type} | {told} | {family.documentation} |\n"
+def row(family: Family) -> str:
+    told = ", ".join(f"`{name}`" for name in sorted(family.labels)) or "–"
+    return f"| `{family.name}` | {family.kind} | {told} | {family.help} |\n"
 
 
 def table() -> str:
@@ -73,7 +71,10 @@ def test_promtool_has_nothing_to_say() -> None:
     promtool = peers.find("promtool")
     assert promtool
     checked = subprocess.run(
-        [promtool, "check", "metrics"], input=Exposition(used()).render(), capture_output=True, timeout=60
+        [promtool, "check", "metrics"],
+        input=b"".join(Exposition(used()).slices()),
+        capture_output=True,
+        timeout=60,
     )
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, b"", b"")
 
@@ -82,7 +83,9 @@ def test_promtool_has_nothing_to_say() -> None:
 async def test_prometheus_scrapes_a_sidecar(tmp_path: Path) -> None:
     telemetry = used()
     exposition = Exposition(telemetry)
-    admin = Admin({"/metrics": lambda: Page(HTTPStatus.OK, CONTENT_TYPE, exposition.render())})
+    admin = Admin(
+        {"/metrics": lambda _: Page(HTTPStatus.OK, Format.TEXT.value, b"".join(exposition.slices()))}
+    )
     address = await admin.start("127.0.0.1", 0)
     query = 'weft_requests_total{source="web",destination="orders",status_class="2xx",grpc_status="0"}'
     listen = f"127.0.0.1:{free_port()}"

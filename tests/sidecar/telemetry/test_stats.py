@@ -30,7 +30,7 @@ def call(series: Series, status: int, seconds: float, http_status: int = 200) ->
 
 
 def samples(telemetry: Telemetry) -> dict[tuple[str, frozenset[tuple[str, str]]], float]:
-    text = Exposition(telemetry).render().decode()
+    text = b"".join(Exposition(telemetry).slices()).decode()
     return {
         (sample.name, frozenset(sample.labels.items())): sample.value
         for family in text_string_to_metric_families(text)
