@@ -1,4 +1,4 @@
-"""Ended requests as OpenTelemetry's spans, by its semantic conventions for HTTP and RPC (version 1.40).
+"""Ended requests as OpenTelemetry's spans, by its semantic conventions for HTTP and RPC (version 1.45).
 
 Imports of the SDK cost a megabyte and a tenth of a second, so only a sidecar that exports spans has them.
 
@@ -8,6 +8,7 @@ modules are the old ones. So this file stays here and imports nothing of `sideca
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
@@ -22,6 +23,12 @@ if TYPE_CHECKING:
 NANO = 1_000_000_000
 # Statuses that are the server's failure, where the others may be the client's (conventions for gRPC).
 _SERVER_FAILURES = frozenset((2, 4, 12, 13, 14, 15))
+_OTHER = "_OTHER"  # for methods that a client made up, which would make span names unbounded
+_HTTP_METHODS = frozenset(
+    ("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE")
+)
+_RPC_PATH = re.compile(r"/([^/]+/[^/]+)")
+_UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 
 class SpanMaker:
@@ -71,9 +78,20 @@ def _context(trace_id: str, span_id: str) -> Any:
 def _name(ended: EndedCall) -> str:
     """Of few values: a gRPC method, or the method of HTTP with the route's name where it has one."""
     if ended.grpc:
-        return ended.path.lstrip("/")
-    route = ended.call.route
-    return f"{ended.method} {route}" if route else ended.method
+        return _rpc_method(ended) or "grpc"
+    method = ended.method if ended.method in _HTTP_METHODS else "HTTP"
+    return f"{method} {ended.call.route}".rstrip()
+
+
+def _rpc_method(ended: EndedCall) -> str:
+    """Empty if the path names no method that the server knows."""
+    found = _RPC_PATH.fullmatch(ended.path)
+    return found[1] if found and ended.grpc_status != _UNIMPLEMENTED else ""
+
+
+def _authority(ended: EndedCall) -> str:
+    """Without a user and a password."""
+    return ended.authority.rpartition("@")[2] or ended.call.destination
 
 
 def error_type(ended: EndedCall) -> str:
@@ -90,12 +108,15 @@ def error_type(ended: EndedCall) -> str:
 
 def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
     call = ended.call
-    host, port = _split(ended.instance_address if _is_outbound(ended) else ended.authority)
+    host, port = _split(_authority(ended))
+    peer, peer_port = _split(ended.instance_address if _is_outbound(ended) else ended.peer_address)
     client, client_port = _split(ended.peer_address)
     told: dict[str, str | int] = {
         "network.protocol.name": "http",
         "server.address": host,
-        "server.port": port,
+        "server.port": port or (0 if ended.grpc else 80),
+        "network.peer.address": peer,
+        "network.peer.port": peer_port,
         "client.address": client,
         "client.port": client_port,
         "error.type": error,
@@ -114,18 +135,25 @@ def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
 
 
 def _rpc(ended: EndedCall) -> dict[str, str | int]:
-    status = ended.grpc_status
+    method = _rpc_method(ended)
+    status = STATUSES[ended.grpc_status] if ended.grpc_status >= 0 else ""
     return {
         "rpc.system.name": "grpc",
-        "rpc.method": ended.path.lstrip("/"),
-        "rpc.response.status_code": STATUSES[status] if status >= 0 else "",
+        "rpc.method": method or _OTHER,
+        "rpc.method_original": "" if method else ended.path.lstrip("/"),
+        "rpc.status_code": status,
+        "rpc.response.status_code": status,  # its name before 1.45, which users' queries may have
     }
 
 
 def _http(ended: EndedCall) -> dict[str, str | int]:
+    is_known = ended.method in _HTTP_METHODS
+    path = ended.path if ended.path.startswith("/") else ""  # OPTIONS * has none
     return {
-        "http.request.method": ended.method,
+        "http.request.method": ended.method if is_known else _OTHER,
+        "http.request.method_original": "" if is_known else ended.method,
         "http.response.status_code": ended.http_status,
+        "url.full": f"http://{_authority(ended)}{path}" if _is_outbound(ended) else "",
         "url.path": ended.path,
         "url.scheme": "http",
     }
@@ -134,4 +162,6 @@ def _http(ended: EndedCall) -> dict[str, str | int]:
 def _split(address: str) -> tuple[str, int]:
     """Host and port of `host:port`; a Unix socket and a bare host have port 0."""
     host, colon, port = address.rpartition(":")
-    return (host.strip("[]"), int(port)) if colon and port.isdigit() else (address, 0)
+    if colon and port.isdecimal() and len(port) <= 5:
+        return host.strip("[]"), int(port)
+    return address.strip("[]"), 0

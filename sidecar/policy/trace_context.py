@@ -105,8 +105,20 @@ def rewritten(literals: Sequence[Literal], came: Context, trace_id: str, span_id
     """The fields for the next hop of a sampled request: our span is its parent now. The order stays, and
     so does a `tracestate`."""
     made = dict(_written(came, trace_id, span_id))
+    if form := _debug_form(literals):  # also beside a traceparent, which has no such mark
+        made.update(_written(came._replace(form=form), trace_id, span_id, debug=True))
     kept = [_replaced(literal, made.pop(literal.name, None)) for literal in literals if _stays(literal, made)]
     return kept + [Literal(name, encode_raw(value), False) for name, value in made.items()]
+
+
+def _debug_form(literals: Iterable[Literal]) -> PropagationFormat | None:
+    """The form in which the request carries B3's debug mark, if it does."""
+    for literal in literals:
+        if literal.name == B3 and b"d" in literal.value().split(b"-"):
+            return PropagationFormat.B3
+        if literal.name == B3_FLAGS and literal.value() == b"1":
+            return PropagationFormat.B3_MULTI
+    return None
 
 
 def _stays(literal: Literal, made: dict[bytes, bytes]) -> bool:
@@ -117,12 +129,12 @@ def _replaced(literal: Literal, value: bytes | None) -> Literal:
     return literal if value is None else literal._replace(raw=encode_raw(value))
 
 
-def _written(came: Context, trace_id: str, span_id: str) -> Iterable[Field]:
+def _written(came: Context, trace_id: str, span_id: str, *, debug: bool = False) -> Iterable[Field]:
     if came.form is PropagationFormat.W3C:
         yield TRACEPARENT, f"00-{trace_id}-{span_id}-01".encode()
     elif came.form is PropagationFormat.B3:
         parent = f"-{came.span_id}" if came.span_id else ""
-        yield B3, f"{trace_id}-{span_id}-1{parent}".encode()
+        yield B3, f"{trace_id}-{span_id}-{'d' if debug else '1'}{parent}".encode()
     else:
         yield B3_TRACE, trace_id.encode()
         yield B3_SPAN, span_id.encode()

@@ -6,10 +6,14 @@ collector does not take is counted and gone (the exporter has tried again by the
 
 import asyncio
 import logging
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
 import structlog
+
+from weft.kernel.exposition import Exemplar
+from weft.kernel.histogram import BOUNDS_S
 
 from .calls import EndedCall
 from .counters import SPANS
@@ -41,7 +45,7 @@ class OtlpExporter:
         self._endpoint = ""
         self._carrier: tuple[str, SpanExporter] | None = None  # and where to; of the thread that sends
         self._maker: SpanMaker | None = None
-        self._failing = False
+        self._failing = ""  # the endpoint whose outage was logged
         self._wanted = asyncio.Event()
 
     def use(self, endpoint: str) -> None:
@@ -74,21 +78,35 @@ class OtlpExporter:
         """One batch; whether another full one waits."""
         batch = self._spans.take(BATCH_SPANS_MAX)
         if batch and self._endpoint:
-            sent = await asyncio.to_thread(self._send, batch, self._endpoint)
-            self._telemetry.count(SPANS, "exported" if sent else "failed").value += len(batch)
-            self._tell(sent)
+            endpoint = self._endpoint
+            problem = await asyncio.to_thread(self._send, batch, endpoint)
+            self._telemetry.count(SPANS, "failed" if problem else "exported").value += len(batch)
+            self._log_change(endpoint, problem)
+            if not problem:
+                self._keep_exemplars(batch)
         return len(batch) == BATCH_SPANS_MAX
 
-    def _tell(self, sent: bool) -> None:
-        if sent == self._failing:
-            self._failing = not sent
-            if sent:
-                log.info("spans are exported again", endpoint=self._endpoint)
-            else:
-                log.warning("spans are not exported; is a collector there?", endpoint=self._endpoint)
+    def _log_change(self, endpoint: str, problem: str) -> None:
+        """Once when an outage begins, and once when it ends."""
+        failing = endpoint if problem else ""
+        if failing == self._failing:
+            return
+        self._failing = failing
+        collector = urlsplit(endpoint).netloc.rpartition("@")[2]
+        if problem:
+            remedy = "check the collector, and OTLPEndpoint in proxy-defaults"
+            log.warning(f"spans are not exported; {remedy}", collector=collector, reason=problem)
+        else:
+            log.info("spans are exported again", collector=collector)
 
-    def _send(self, batch: list[EndedCall], endpoint: str) -> bool:
-        """In a thread. False where the collector did not take them."""
+    def _keep_exemplars(self, batch: list[EndedCall]) -> None:
+        """Only of exported spans, so that each exemplar leads to a trace."""
+        for it in batch:
+            exemplar = Exemplar(it.trace_id, it.seconds, it.started_s + it.seconds)
+            self._telemetry.exemplars.setdefault(it.call, {})[bisect_left(BOUNDS_S, it.seconds)] = exemplar
+
+    def _send(self, batch: list[EndedCall], endpoint: str) -> str:
+        """In a thread. Returns why the collector did not take them, or ""."""
         try:
             if self._maker is None:
                 from ..spans import SpanMaker
@@ -96,9 +114,8 @@ class OtlpExporter:
                 self._maker = SpanMaker(self._service, self._instance_key)
             result = self._exporter(endpoint).export(self._maker.spans(batch))
         except Exception as error:  # a library's own, whatever it is: spans must not end a sidecar
-            log.warning("spans could not be sent", error=f"{type(error).__name__}: {error}"[:300])
-            return False
-        return getattr(result, "name", "") == "SUCCESS"
+            return f"{type(error).__name__}: {error}"[:300]
+        return "" if result.name == "SUCCESS" else "it does not answer, or refuses them"
 
     def _exporter(self, endpoint: str) -> "SpanExporter":
         """In a thread. The one of this endpoint; another's is let go."""

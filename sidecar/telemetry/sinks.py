@@ -67,6 +67,8 @@ class LogQueue:
 def _line(ended: EndedCall) -> dict[str, object]:
     headers = dict(ended.headers)
     shown = {to: headers[name] for name, to in LOGGED_HEADERS.items() if name in headers}
+    if ended.span_id:
+        shown["span_id"] = ended.span_id
     return {"time": round(ended.started_s, 3), **ended.document(), **shown}
 
 

@@ -62,8 +62,9 @@ async def test_a_collector_gets_the_span(
     assert span.end_time_unix_nano - span.start_time_unix_nano == 500_000_000
     assert span.status.code == span.status.STATUS_CODE_ERROR
     told = values(span.attributes)
-    assert told["rpc.response.status_code"] == told["error.type"] == "UNAVAILABLE"
-    assert (told["server.address"], told["server.port"]) == ("127.0.0.1", 21000)
+    assert told["rpc.status_code"] == told["rpc.response.status_code"] == told["error.type"] == "UNAVAILABLE"
+    assert told["server.address"] == "orders"
+    assert (told["network.peer.address"], told["network.peer.port"]) == ("127.0.0.1", 21000)
     assert (told["client.address"], told["http.request.resend_count"]) == ("::1", 1)
 
 
