@@ -21,6 +21,7 @@ from weft.pb.server.v1.server_pb2 import TapRequest, TapResponse
 
 from ..identity.server_proof import ServerProof
 from .forward import LeaderClient
+from .scrapes import StreamScraper
 
 log = structlog.get_logger(__name__)
 
@@ -45,6 +46,7 @@ class TapStream(Protocol):
 
     service: str
     instance_key: str
+    scraper: StreamScraper
 
     def ask(self, request: ObservationRequest) -> None:
         """Never waits. What the stream does not take in time is left out."""
@@ -118,7 +120,7 @@ class TapHub:
         self._to_leader = to_leader
         self._proof = proof
         self._addresses = addresses
-        self._lines: set[TapStream] = set()
+        self._lines: list[TapStream] = []  # oldest first
         self._readers: dict[int, Reader] = {}
         self._count = 0
 
@@ -127,15 +129,19 @@ class TapHub:
     @contextmanager
     def connected(self, line: TapStream) -> Iterator[None]:
         """A sidecar, for as long as its stream lasts: it is asked what is asked already."""
-        self._lines.add(line)
+        self._lines.append(line)
         try:
             for reader in self._readers.values():
                 self._ask(line, reader)
             yield
         finally:
-            self._lines.discard(line)
+            self._lines.remove(line)
             for reader in self._readers.values():
                 reader.asked.discard(line)
+
+    def stream_of(self, instance_key: str) -> TapStream | None:
+        """The newest one: a sidecar that connects again has two streams for a while."""
+        return next((it for it in reversed(self._lines) if it.instance_key == instance_key), None)
 
     def take(self, line: TapStream, message: Tapped) -> None:
         """Raises InvalidTapped."""

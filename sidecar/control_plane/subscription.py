@@ -9,6 +9,7 @@ import structlog
 
 from weft import __version__
 from weft.kernel.peers import GATEWAYS, PEERING
+from weft.kernel.scraping import METRICS
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Session
@@ -19,7 +20,7 @@ from ..errors import InvalidResource
 from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 
-FEATURES = (PEERING, GATEWAYS)
+FEATURES = (PEERING, GATEWAYS, METRICS)
 REASON_CHARS_MAX = 500  # of a refusal, in its Ack
 VERSION_CHARS = 16  # of the configuration's hash; enough to tell two apart in a dashboard
 

@@ -1,0 +1,74 @@
+"""What a central Prometheus asks for: the list of targets, and the metrics of each sidecar.
+
+A sidecar's labels name its callers and upstreams, so both routes need `service:read` on every service.
+"""
+
+import asyncio
+import zlib
+
+from weft.kernel.exposition import Format, negotiate
+from weft.kernel.scraping import PAGE_BYTES_MAX, SCRAPE_TIMEOUT_S
+
+from ..acl.access import Access
+from ..catalog.tables.services import get_instance
+from ..operator.scrape_targets import target_groups
+from ..operator.scrapes import ScrapeFailed, scrape_locally
+from .errors import BadRequest, NotFound
+from .handling import Call
+from .respond import Reply
+
+
+async def targets(call: Call) -> Reply:
+    """Lists servers, agents, sidecars and gateways for Prometheus's `http_sd_configs`.
+
+    With `via=server`, every target has the address of a server.
+    """
+    _authorize(call)
+    via = call.query.text("via") or "agent"
+    if via not in ("agent", "server"):
+        raise BadRequest("Invalid via: give agent or server")
+    connected, _ = await call.parts.server.proxies.everywhere()
+    state, host = call.parts.log.view(), call.headers.get("Host", "")
+    return call.json(list(target_groups(state, connected, host, use_agents=via == "agent")))
+
+
+async def sidecar(call: Call) -> Reply:
+    """Returns the metrics of the sidecar of `instance`, which runs on this machine or uses this server."""
+    _authorize(call)
+    key, form = call.query.text("instance"), negotiate(call.headers.get("Accept", ""))
+    if (row := get_instance(call.parts.log.view(), key)) is None:
+        raise NotFound("Unknown instance: give ?instance=DATACENTER/NODE/ID, as weft proxies lists it")
+    try:
+        page = await _scrape(call, key, row.node, form)
+        if "gzip" in call.headers.get("Accept-Encoding", "").lower():
+            return Reply(200, page, form.value, {"Content-Encoding": "gzip"})
+        return Reply(200, await asyncio.to_thread(_unpacked, page), form.value)
+    except ScrapeFailed as error:
+        return Reply(503, f"The sidecar of {key} gives no metrics: {error}; see weft proxies".encode())
+
+
+def _authorize(call: Call) -> None:
+    call.caller.require_all("service", "", Access.READ)
+    call.caller.require_all("node", "", Access.READ)
+
+
+async def _scrape(call: Call, key: str, node: str, form: Format) -> bytes:
+    stream = call.parts.server.tap_hub.stream_of(key) if call.parts.is_server else None
+    if stream is None and node != call.parts.agent.node.name:
+        raise ScrapeFailed("it is not connected here")
+    try:
+        async with asyncio.timeout(SCRAPE_TIMEOUT_S):
+            return await (stream.scraper.scrape(form) if stream else scrape_locally(key, form))
+    except TimeoutError:
+        raise ScrapeFailed(f"it does not answer within {SCRAPE_TIMEOUT_S:g} s") from None
+
+
+def _unpacked(page: bytes) -> bytes:
+    unpacker = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    try:
+        text = unpacker.decompress(page, PAGE_BYTES_MAX)
+    except zlib.error:
+        raise ScrapeFailed("its page is damaged") from None
+    if not unpacker.eof:
+        raise ScrapeFailed("its page is too large or cut off")
+    return text

@@ -1,0 +1,67 @@
+"""Gets a sidecar's metrics, compressed with gzip: on its stream to this server, or on this machine."""
+
+import asyncio
+from collections.abc import Callable
+from itertools import count
+
+import aiohttp
+
+from weft.kernel.bodies import BodyTooLarge, read_whole
+from weft.kernel.errors import Unavailable
+from weft.kernel.exposition import Format
+from weft.kernel.scraping import GZIP_BYTES_MAX, metrics_socket
+from weft.pb.mesh.v1.observe_pb2 import ObservationRequest, Scrape, Scraped
+
+SCRAPES_MAX = 4  # of one sidecar at once: a pair of Prometheus servers, and people
+
+
+class ScrapeFailed(Unavailable):
+    """Expected. The sidecar gave no metrics."""
+
+
+class StreamScraper:
+    """Scrapes one sidecar on its stream of observations. The caller sets the time-out."""
+
+    def __init__(self, ask: Callable[[ObservationRequest], None]) -> None:
+        self._ask = ask
+        self._ids = count(1)
+        self._waiting: dict[int, asyncio.Future[Scraped]] = {}
+
+    async def scrape(self, form: Format) -> bytes:
+        """Raises ScrapeFailed."""
+        if len(self._waiting) >= SCRAPES_MAX:
+            raise ScrapeFailed(f"{SCRAPES_MAX} scrapes wait for it already")
+        number = next(self._ids)
+        self._waiting[number] = asyncio.get_running_loop().create_future()
+        try:
+            self._ask(ObservationRequest(scrape=Scrape(id=number, accept=form.value)))
+            answer = await self._waiting[number]
+        finally:
+            del self._waiting[number]
+        if not answer.gzip:
+            raise ScrapeFailed("its page is too large")
+        return answer.gzip
+
+    def take(self, answer: Scraped) -> None:
+        """Drops an answer that nobody waits for."""
+        waiting = self._waiting.get(answer.id)
+        if waiting and not waiting.done():
+            waiting.set_result(answer)
+
+
+async def scrape_locally(instance_key: str, form: Format) -> bytes:
+    """Needs no server. The caller sets the time-out. Raises ScrapeFailed."""
+    connector = aiohttp.UnixConnector(metrics_socket(instance_key))
+    headers = {"Accept": form.value, "Accept-Encoding": "gzip"}
+    try:
+        async with (
+            aiohttp.ClientSession(connector=connector, auto_decompress=False) as session,
+            session.get("http://localhost/metrics", headers=headers, allow_redirects=False) as answer,
+        ):
+            if answer.status != 200:
+                raise ScrapeFailed(f"it answers with status {answer.status}")
+            return await read_whole(answer.content, GZIP_BYTES_MAX)
+    except BodyTooLarge:
+        raise ScrapeFailed("its page is too large") from None
+    except (aiohttp.ClientError, OSError):
+        raise ScrapeFailed("it is not connected here") from None
