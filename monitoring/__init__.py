@@ -1,0 +1,1 @@
+"""Rules for Prometheus and dashboards for Grafana. The product imports none of it."""

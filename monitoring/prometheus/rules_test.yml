@@ -1,0 +1,150 @@
+# promtool test rules rules_test.yml
+# Each alert fires for the cluster "bad" and stays quiet for the cluster "good".
+rule_files: [rules.yml]
+tests:
+  - name: traffic
+    interval: 1m
+    input_series:
+      - series: weft_requests_total{datacenter="bad", direction="outbound", source="web", destination="orders", status_class="2xx", grpc_status="0"}
+        values: 0+300x30
+      - series: weft_requests_total{datacenter="bad", direction="outbound", source="web", destination="orders", status_class="2xx", grpc_status="14"}
+        values: 0+60x30
+      - series: weft_requests_total{datacenter="bad", direction="outbound", source="web", destination="orders", status_class="5xx", grpc_status="none"}
+        values: 0+60x30
+      - series: weft_requests_total{datacenter="bad", direction="outbound", source="web", destination="orders", status_class="none", grpc_status="none"}
+        values: 0+60x30
+      - series: weft_requests_total{datacenter="bad", direction="inbound", source="web", destination="orders", status_class="5xx", grpc_status="none"}
+        values: 0+60x30
+      # A call that its caller cancels is no failure.
+      - series: weft_requests_total{datacenter="good", direction="outbound", source="web", destination="orders", status_class="none", grpc_status="1"}
+        values: 0+60x30
+      - series: weft_requests_total{datacenter="idle", direction="outbound", source="web", destination="orders", status_class="5xx", grpc_status="none"}
+        values: 7x30
+      - {series: 'weft_errors_total{datacenter="bad", source="web", destination="stock", reason="denied"}', values: 0+1x30}
+      - {series: 'weft_errors_total{datacenter="good", source="web", destination="stock", reason="denied"}', values: 0+0x24 3x5}
+      - {series: 'weft_ejected_instances{datacenter="bad", destination="orders"}', values: 1x20 0 0 1x7}
+      - {series: 'weft_ejected_instances{datacenter="good", destination="orders"}', values: 0+0x27 1 0 0}
+      - {series: 'weft_request_duration_seconds_bucket{direction="outbound", destination="orders", le="1.0"}', values: 0+60x30}
+      - {series: 'weft_request_duration_seconds_bucket{direction="outbound", destination="orders", le="+Inf"}', values: 0+60x30}
+    promql_expr_test:
+      - expr: 1 * destination:weft_failures_per_request:ratio_rate5m
+        eval_time: 30m
+        exp_samples:
+          - {labels: '{datacenter="bad", destination="orders"}', value: 0.375}
+          - {labels: '{datacenter="good", destination="orders"}', value: 0}
+      - expr: 1 * destination:weft_request_duration_seconds:p99_rate5m
+        eval_time: 30m
+        exp_samples: [{labels: '{destination="orders"}', value: 0.99}]
+    alert_rule_test:
+      - alertname: WeftCallsFailing
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, datacenter: bad, destination: orders}
+            exp_annotations: {summary: "37.5% of the calls to orders fail."}
+      - alertname: WeftCallsDenied
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, source: web, destination: stock}
+            exp_annotations: {summary: "Intentions deny calls from web to stock."}
+      - alertname: WeftInstanceEjected
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, destination: orders}
+            exp_annotations: {summary: "Callers keep ejecting instances of orders."}
+
+  - name: proxies
+    interval: 1m
+    input_series:
+      - {series: 'weft_certificate_expiry_timestamp_seconds{datacenter="bad", instance="web"}', values: 80000x30}
+      - {series: 'weft_certificate_expiry_timestamp_seconds{datacenter="good", instance="web"}', values: 130000x30}
+      - {series: 'weft_certificate_expiry_timestamp_seconds{datacenter="good", instance="starting"}', values: 0+0x30}
+      - {series: 'weft_registry_connected{datacenter="bad", instance="web"}', values: 1 0+0x29}
+      - {series: 'weft_registry_connected{datacenter="good", instance="web"}', values: 1x28 0 0}
+      - {series: 'weft_mesh_proxies_refused{datacenter="bad"}', values: 2x30}
+      - {series: 'weft_mesh_proxies_refused{datacenter="good"}', values: 0+0x30}
+      - {series: 'weft_spans_total{datacenter="bad", result="failed"}', values: 0+9x30}
+      - {series: 'weft_spans_total{datacenter="good", result="exported"}', values: 0+9x30}
+    alert_rule_test:
+      - alertname: WeftCertificateExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, datacenter: bad, instance: web}
+            exp_annotations: {summary: "The certificate of web ends within a day."}
+      - alertname: WeftSidecarDisconnected
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, instance: web}
+            exp_annotations: {summary: "web receives no updates."}
+      - alertname: WeftConfigRefused
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, datacenter: bad}
+            exp_annotations: {summary: "Proxies that reject their configuration: 2."}
+      - alertname: WeftSpansLost
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad}
+            exp_annotations: {summary: "Spans do not reach the collector."}
+
+  - name: control plane
+    interval: 1m
+    input_series:
+      - {series: 'up{datacenter="bad", job="weft-server", instance="s1"}', values: 0+0x30}
+      - {series: 'up{datacenter="good", job="weft-server", instance="s1"}', values: 1x30}
+      - {series: 'consul_server_isLeader{datacenter="bad", instance="s2"}', values: 0+0x30}
+      - {series: 'consul_server_isLeader{datacenter="good", instance="s2"}', values: 1x30}
+      - {series: 'weft_server_certificate_expiry_timestamp_seconds{datacenter="bad", instance="s1"}', values: 1000000x30}
+      - {series: 'weft_server_certificate_expiry_timestamp_seconds{datacenter="good", instance="s1"}', values: 2000000x30}
+      - {series: 'weft_ca_root_expiry_timestamp_seconds{datacenter="bad"}', values: 2000000x30}
+      - {series: 'weft_ca_root_expiry_timestamp_seconds{datacenter="good"}', values: 3000000x30}
+      - {series: 'weft_peering_import_age_seconds{datacenter="bad", peer="west"}', values: 0+60x30}
+      - {series: 'weft_peering_import_age_seconds{datacenter="good", peer="west"}', values: 0+0x28 60 120}
+      - {series: 'weft_snapshot_last_success_timestamp_seconds{datacenter="bad"}', values: -7200x30}
+      - {series: 'weft_snapshot_last_success_timestamp_seconds{datacenter="good"}', values: 60x30}
+      - {series: 'consul_rpc_rate_limit_exceeded{datacenter="bad", instance="s1", limit_type="global/read"}', values: 0+5x30}
+      - {series: 'consul_rpc_rate_limit_exceeded{datacenter="good", instance="s1", limit_type="global/read"}', values: 5x30}
+    alert_rule_test:
+      - alertname: WeftNoLeader
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, datacenter: bad}
+            exp_annotations: {summary: "No server leads, so writes and renewals fail."}
+      - alertname: WeftProcessDown
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, job: weft-server, instance: s1}
+            exp_annotations: {summary: "s1 gives no metrics."}
+      - alertname: WeftServerCertificateExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, instance: s1}
+            exp_annotations: {summary: "The certificate of s1 ends within 14 days."}
+      - alertname: WeftRootExpiring
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad}
+            exp_annotations: {summary: "The CA's root ends within 30 days."}
+      - alertname: WeftPeeringStale
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, peer: west}
+            exp_annotations: {summary: "The imports from west are 30m 0s old."}
+      - alertname: WeftSnapshotTooOld
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad}
+            exp_annotations: {summary: "No snapshot was saved for two hours."}
+      - alertname: WeftLimitExceeded
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: warning, datacenter: bad, instance: s1, limit_type: global/read}
+            exp_annotations: {summary: "Clients of s1 exceed the limit global/read."}
+
+  - name: no targets
+    interval: 1m
+    alert_rule_test:
+      - alertname: WeftNoLeader
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: weft-server}
+            exp_annotations: {summary: "No server leads, so writes and renewals fail."}
