@@ -11,6 +11,7 @@ _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # glibc, malloc.h
 # message of 1 MiB, a seventh of what forwarding one costs.
 KEPT_FREE_BYTES = 16 * 1024 * 1024
 MAPPED_FROM_BYTES = 4 * 1024 * 1024
+YOUNG_OBJECTS = 2_000  # between two collections: a batch of requests makes fewer, and frees them itself
 _MADV_DONTNEED = 4  # Linux, asm-generic/mman-common.h
 _SMAPS = Path("/proc/self/smaps")
 
@@ -20,6 +21,7 @@ def settle() -> None:
     gc.collect()
     # What lives now lives as long as the process: the collector need not walk it again.
     gc.freeze()
+    gc.set_threshold(YOUNG_OBJECTS)
     libc = ctypes.CDLL(None)
     if hasattr(libc, "mallopt"):
         libc.mallopt(_M_TRIM_THRESHOLD, KEPT_FREE_BYTES)

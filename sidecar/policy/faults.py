@@ -2,7 +2,6 @@
 
 import math
 from collections.abc import Callable, Iterable
-from statistics import NormalDist
 from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2
@@ -18,7 +17,6 @@ STATUSES = range(200, 600)
 GRPC_STATUS_MAX = 16
 
 PPM = 1_000_000
-_STANDARD = NormalDist()
 _LEAST_DRAW = 2.0**-53  # of a uniform draw: its logarithm and its quantile are finite
 
 # gRPC's http-grpc-status-mapping, for answers that were not made by a gRPC server.
@@ -132,7 +130,9 @@ def length_of(delay: Delay, point: float) -> float:
     elif delay.distribution is Distribution.UNIFORM:
         drawn = delay.least_s + (delay.most_s - delay.least_s) * point
     elif delay.distribution is Distribution.NORMAL:
-        drawn = delay.mean_s + delay.deviation_s * _STANDARD.inv_cdf(point)
+        from statistics import NormalDist  # 0.8 MB, with `decimal` and `fractions`
+
+        drawn = delay.mean_s + delay.deviation_s * NormalDist().inv_cdf(point)
     else:
         drawn = -delay.mean_s * math.log1p(-point)
     return min(max(drawn, delay.least_s), delay.most_s)

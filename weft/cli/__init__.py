@@ -4,6 +4,7 @@ Each command is a module that exports `command`, a click command or group. `COMM
 --help` imports none of them. A command imports other roots only inside its functions.
 """
 
+import gc
 import importlib
 import os
 import re
@@ -63,6 +64,9 @@ COMMANDS = {
     "doctor": "Check this machine and the mesh for problems.",
 }
 """Command name -> one line for `weft --help`."""
+
+_DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway"))
+_YOUNG_OBJECTS = 10_000  # between two collections. Imports make little garbage, and 700 slows them down
 
 
 def module_of(command: str) -> str:
@@ -142,6 +146,10 @@ def main() -> None:
     """The `weft` program."""
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _end)
+    gc.set_threshold(_YOUNG_OBJECTS)
+    if _DAEMONS.intersection(sys.argv[1:2]):
+        # structlog imports rich for tracebacks that we never print: 5 MB and 40 ms.
+        sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
     sys.exit(run(sys.argv[1:]))
 
 

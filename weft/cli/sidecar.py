@@ -2,7 +2,6 @@
 
 import os
 import re
-import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -92,7 +91,8 @@ def command(
         )
     assert credential is not None
     config = _config(credential, takeover, given)
-    _slim()
+    # gRPC's C core writes failed connections to stderr on its own; we log them.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     if reload:
         _reload(config.state_dir)
     else:
@@ -137,11 +137,3 @@ def _reload(state_dir: Path | None) -> None:
     if state_dir is None:
         raise UsageError("--reload needs --state-dir to find the running sidecar")
     reload(state_dir, os.environ)
-
-
-def _slim() -> None:
-    """Must run before the first import of structlog and grpc."""
-    # structlog imports rich for tracebacks that we never print: 5 MB in every sidecar.
-    sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
-    # gRPC's C core writes failed connections to stderr on its own; we log them.
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")

@@ -37,7 +37,7 @@ class Collector:
 
     def __init__(self) -> None:
         gc.set_threshold(_YOUNG, _NEVER, _NEVER)
-        settle()
+        freeze()  # the modules
 
     async def run(self) -> None:
         """Never returns."""
