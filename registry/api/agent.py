@@ -3,6 +3,7 @@
 from weft import __version__
 
 from .. import CONSUL_VERSION
+from ..ads.contract import ENVOY_VERSIONS
 from ..catalog.tables.checks import PASSING, STATUSES, Check
 from ..catalog.tables.services import split_instance_key
 from ..errors import NotFound as RowNotFound
@@ -49,9 +50,14 @@ async def self_(call: Call) -> Reply:
             "Member": own_member(call),
             "Stats": stats,
             "Meta": dict(node.meta),
-            "xDS": {"Port": -1, "Ports": {"Plaintext": -1, "TLS": -1}, "SupportedProxies": {}},
+            "xDS": _xds(parts.xds_port()),
         }
     )
+
+
+def _xds(port: int) -> dict[str, object]:
+    supported = {"envoy": ENVOY_VERSIONS} if port > 0 else {}
+    return {"Port": port, "Ports": {"Plaintext": port, "TLS": -1}, "SupportedProxies": supported}
 
 
 async def services(call: Call) -> Reply:

@@ -21,7 +21,8 @@ from .views import Json, agent_service
 async def service(call: Call) -> Reply:
     """Returns a local service. With `?hash=`, blocks until the service's hash differs.
 
-    The query watches only this node. It resolves the token again for each read (trap 26).
+    The query watches only this node. It resolves the token again for each read (trap 26). `?xds` adds
+    the xDS port, and needs service:write on the service behind the proxy.
     """
     name, known = call.needed("Missing service ID"), call.query.text("hash")
     parts = call.parts
@@ -44,6 +45,9 @@ def _look(call: Call, caller: Caller, name: str) -> Json:
         raise NotFound(f"unknown service ID: {name}") from None
     caller.require_found("service", row.name, Access.READ)
     shown = agent_service(row)
+    if call.query.flag("xds"):  # a service's token cannot read the port in agent/self
+        caller.require("service", row.connects_to or row.name, Access.WRITE)
+        shown["xDS"] = {"Node": row.node, "Port": call.parts.xds_port()}
     return shown | {"ContentHash": content_hash(shown)}
 
 

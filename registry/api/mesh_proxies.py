@@ -1,5 +1,7 @@
 """`/v1/mesh/proxies`: the sidecars that are connected, and whether each has taken what it was sent."""
 
+from weft.pb.mesh.v1.mesh_pb2 import DataPlane
+
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..acl.secrets import HIDDEN
@@ -62,21 +64,25 @@ def _absent(state: State, known: set[str]) -> list[Json]:
         key = instance_key(row.datacenter, row.node, row.proxy.destination_service_id or row.id)
         if known.isdisjoint((key, row.instance_key)):
             status = ProxyStatus(key, row.proxy.destination_service, "", 0)
-            found.append(_shown(ConnectedProxy("", status)) | {"State": ABSENT, "Since": ""})
+            found.append(_shown(ConnectedProxy("", status)) | {"State": ABSENT, "Since": "", "DataPlane": ""})
     return found
 
 
 def _shown(found: ConnectedProxy) -> Json:
     proxy = found.proxy
+    plane = proxy.data_plane or DataPlane(name="weft", refused=proxy.refused)
     return {
         "Instance": proxy.instance_key,
         "Service": proxy.service,
         "Server": found.server,
         "Version": proxy.sidecar_version,
+        "DataPlane": plane.name,
+        "DataPlaneVersion": plane.version,
+        "Gaps": list(plane.gaps),
         "Features": sorted(proxy.features),
         "State": proxy.state,
         "Index": proxy.index,
         "SentIndex": proxy.sent_index,
-        "Refused": proxy.refused,
+        "Refused": plane.refused,
         "Since": rfc3339(proxy.since_ms),
     }

@@ -13,6 +13,7 @@ import grpc
 import structlog
 
 from weft.kernel.errors import WeftError
+from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 from weft.pb.server.v1.server_pb2 import ProxiesResponse
 from weft.pb.server.v1.server_pb2 import ProxyStatus as ProxyMessage
 
@@ -24,6 +25,7 @@ from .servers import GRPC_META, ServerEntry, others
 log = structlog.get_logger(__name__)
 
 REFUSED, WAITING, SYNCED = "refused", "waiting", "synced"
+GAPS_MAX, LINE_CHARS_MAX, NAME_CHARS_MAX = 32, 1000, 64  # of a data plane's report; the agent logs all
 
 
 @dataclass(slots=True)
@@ -39,10 +41,24 @@ class ProxyStatus:
     waiting: bool = False  # for its answer
     refused: str = ""  # why it did not take the newest one
     features: frozenset[str] = frozenset()  # of its Hello
+    data_plane: DataPlane | None = None  # None: Weft's sidecar
 
     @property
     def state(self) -> str:
-        return REFUSED if self.refused else WAITING if self.waiting else SYNCED
+        plane = self.data_plane or self
+        return REFUSED if plane.refused else WAITING if self.waiting or plane.waiting else SYNCED
+
+    def reported(self, plane: DataPlane) -> None:
+        gaps = [line[:LINE_CHARS_MAX] for line in plane.gaps[:GAPS_MAX]]
+        if len(plane.gaps) > GAPS_MAX:
+            gaps.append(f"{len(plane.gaps) - GAPS_MAX} more are in the agent's log")
+        self.data_plane = DataPlane(
+            name=plane.name[:NAME_CHARS_MAX],
+            version=plane.version[:NAME_CHARS_MAX],
+            gaps=gaps,
+            refused=plane.refused[:LINE_CHARS_MAX],
+            waiting=plane.waiting,
+        )
 
     def sent(self, index: int) -> None:
         self.sent_index, self.waiting = index, True

@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 
 from examples.demo.processes import Child, Processes
+from registry.ads.contract import DEFAULT_PORT
 
 __all__ = ["Child", "Processes", "free_port", "wait_for_port"]
 
@@ -24,7 +25,8 @@ def _all_ports() -> Iterator[int]:
     worker = os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
     first = FIRST_PORT + int(worker) % WORKERS * PORTS
     begin = random.randrange(PORTS)
-    return itertools.cycle([first + (begin + number) % PORTS for number in range(PORTS)])
+    ports = (first + (begin + number) % PORTS for number in range(PORTS))
+    return itertools.cycle([port for port in ports if port != DEFAULT_PORT])  # any server may take that one
 
 
 _ports = _all_ports()

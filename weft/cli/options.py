@@ -99,6 +99,19 @@ def port_option(flag: str, default: int, what: str) -> Callable[[FC], FC]:
     )
 
 
+xds_port_option = click.option(
+    "--xds-port",
+    type=click.IntRange(-1, 65535),
+    help="For Envoy and proxyless gRPC, on 127.0.0.1 only; 0 picks a free port, -1 turns it off.  "
+    "[default: 15010, or a free port if that is taken or --http-port is 0]",
+)
+
+
+def xds_port(given: int | None, http_port: int) -> int | None:
+    """None lets the process pick."""
+    return 0 if given is None and http_port == 0 else given
+
+
 def script_options(command: FC) -> FC:
     """Whether checks may run programs; `script_policy` reads what was given."""
     anywhere = click.option(

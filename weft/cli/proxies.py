@@ -24,6 +24,8 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     and reports the reason. The state "absent" means that the sidecar is registered but connected to no
     server. Index is the catalog index of the newest configuration that the sidecar accepted.
 
+    For Envoy and proxyless gRPC, the command also lists the settings that the data plane cannot carry out.
+
     \b
     weft proxies
     weft proxies --state refused
@@ -35,7 +37,7 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
             row["Instance"],
             row["Service"],
             row["Server"],
-            row["Version"],
+            _version(row),
             row["State"],
             row["Index"],
             row["Refused"],
@@ -44,5 +46,27 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     ]
     columns = ("Instance", "Service", "Server", "Version", "State", "Index", "Reason")
     show(form, found, columns, rows, "no such sidecars" if query else "no sidecars")
+    if form != "json":
+        for row in found["Proxies"]:
+            _tell_problems(row)
     for server in found["Silent"]:
         say(f"server {server} does not answer: its sidecars are not shown", err=True)
+
+
+def _is_xds(row: dict[str, Any]) -> bool:
+    return row.get("DataPlane", "") not in ("", "weft")
+
+
+def _version(row: dict[str, Any]) -> str:
+    return (
+        f"{row['DataPlane']}/{row['DataPlaneVersion']}".rstrip("/") if _is_xds(row) else str(row["Version"])
+    )
+
+
+def _tell_problems(row: dict[str, Any]) -> None:
+    from registry.ads.contract import REFUSAL_REMEDY
+
+    if _is_xds(row) and row["Refused"]:
+        say(f"{row['Instance']} has refused a resource: {REFUSAL_REMEDY}")
+    for gap in row.get("Gaps", ()):
+        say(f"{row['Instance']}: {gap}")

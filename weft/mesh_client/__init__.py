@@ -1,1 +1,4 @@
 """The client of weft.mesh.v1. A sidecar uses it for itself, and an agent for each xDS proxy."""
+
+DATA_PLANE_KEY = "weft-data-plane"
+"""In the initial metadata of a subscription whose server takes DataPlane reports."""

@@ -1,7 +1,7 @@
 """The line to the registry: gRPC over TLS, the registry's own root pinned, the credential on every call."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, NoReturn
 
@@ -13,10 +13,12 @@ from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
 from ..kernel.aio import Tasks
 from ..kernel.credential import Credential
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
+from . import DATA_PLANE_KEY
 from .errors import CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
+Resources = Mapping[str, mesh_pb2.Resource]
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.max_receive_message_length", CONFIG_MESSAGE_BYTES_MAX),
@@ -48,6 +50,7 @@ class Session:
         self._turn = 0
         self._channel: grpc.aio.Channel | None = None
         self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # of the open subscription
+        self._subscription: Any = None
 
     @property
     def address(self) -> str:
@@ -82,10 +85,11 @@ class Session:
         self._outbox = outbox
         try:
             async with self._stream(self._stub().Subscribe, _drained(outbox)) as stream:
+                self._subscription = stream
                 async for delta in stream:
                     outbox.put_nowait(mesh_pb2.SubscribeRequest(ack=await take(delta)))
         finally:
-            self._outbox = None
+            self._outbox = self._subscription = None
         raise RegistryUnreachable(f"registry {self.address} ended the stream")
 
     async def observe(
@@ -103,6 +107,12 @@ class Session:
         """Sends what is open, if there is a subscription to send it on."""
         if self._outbox is not None and self._outbox.empty():
             self._outbox.put_nowait(mesh_pb2.SubscribeRequest(open=open_))
+
+    async def report(self, data_plane: mesh_pb2.DataPlane) -> None:
+        """Sends the state of an xDS client, if the subscription's server takes it. An older one does not."""
+        stream, outbox = self._subscription, self._outbox
+        if stream and outbox and DATA_PLANE_KEY in await stream.initial_metadata():
+            outbox.put_nowait(mesh_pb2.SubscribeRequest(data_plane=data_plane))
 
     def _stub(self) -> "mesh_pb2_grpc.MeshAsyncStub":
         if self._channel is None:
@@ -138,6 +148,13 @@ class Session:
                 raise
             # Nobody cancels us: `next_address` or `close` took the channel from under the call.
             raise RegistryUnreachable(f"registry {address}: the connection was given up") from None
+
+
+def merged(held: Resources, delta: mesh_pb2.Delta) -> dict[str, mesh_pb2.Resource]:
+    """What `delta` makes of the resources held."""
+    removed = frozenset(delta.removed)
+    kept = {name: resource for name, resource in held.items() if name not in removed}
+    return kept | {resource.name: resource for resource in delta.upserts}
 
 
 def _is_cancelled() -> bool:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from sidecar.config.snapshot import Snapshot
-from sidecar.control_plane.subscription import Resources, Subscription, version_of
+from sidecar.control_plane.subscription import Subscription, version_of
 from sidecar.errors import InvalidResource
 from sidecar.telemetry.stats import Telemetry
 from tests.support import resources as make
@@ -15,7 +15,7 @@ from tests.support.fake_registry import FakeRegistry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.mesh_client.errors import CredentialRejected
-from weft.mesh_client.session import Session
+from weft.mesh_client.session import Resources, Session
 
 ORDERS = make.target_id("orders")
 OF_ORDERS = ("upstream/orders", f"target/{ORDERS}", f"endpoints/{ORDERS}")

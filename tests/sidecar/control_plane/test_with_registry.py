@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from sidecar.config.snapshot import Address, EjectionPolicy, Snapshot
-from sidecar.control_plane.subscription import Resources, Subscription
+from sidecar.control_plane.subscription import Subscription
 from sidecar.telemetry.stats import Telemetry
 from tests.support.dev import Dev, running_dev
 from tests.support.waiting import until
 from weft.kernel.credential import Credential
 from weft.mesh_client.errors import CredentialRejected
-from weft.mesh_client.session import Session
+from weft.mesh_client.session import Resources, Session
 
 WEB: dict[str, Any] = {
     "Name": "web",

@@ -1,0 +1,139 @@
+"""Sans-IO. The bootstrap documents of Envoy and of gRPC."""
+
+from dataclasses import dataclass, field
+from pathlib import PurePath
+from typing import Any
+
+from ..xds.names import CERTIFICATE_PROVIDER, ENVOY_RUNTIME, SERVER_LISTENER_TEMPLATE
+from .contract import TOKEN_KEY
+
+Json = dict[str, Any]
+Address = tuple[str, int] | str  # an IP address with a port, or the path of a Unix socket
+
+SOCKET, CERTIFICATES = "xds.sock", "certs"  # in the directory of a gRPC instance
+CHAIN_FILE, KEY_FILE, ROOTS_FILE = "cert.pem", "key.pem", "ca.pem"
+REFRESH_INTERVAL = "1s"  # of those files; a revoked leaf must be replaced at once
+_AGENT, _ADMIN, _PROMETHEUS = "local_agent", "self_admin", "prometheus_backend"  # Consul's cluster names
+
+
+@dataclass(frozen=True, slots=True)
+class EnvoyOptions:
+    proxy_id: str
+    service: str
+    agent: Address
+    admin: Address
+    token: str = field(default="", repr=False)
+    agent_ca_pem: str = ""  # for a TLS terminator in front of the xDS port
+    admin_access_log: str = ""
+    ready: Address | None = None
+    prometheus: Address | None = None
+    prometheus_path: str = "/metrics"
+    prometheus_backend_port: int = 0
+
+
+def envoy_bootstrap(options: EnvoyOptions) -> Json:
+    service: Json = {"envoy_grpc": {"cluster_name": _AGENT}}
+    if options.token:
+        service["initial_metadata"] = [{"key": TOKEN_KEY, "value": options.token}]
+    source = {"transport_api_version": "V3", "grpc_services": [service]}
+    # Without a time-out, an Envoy that got no configuration never says that it is ready.
+    by_ads = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"}
+    return {
+        "node": {"id": options.proxy_id, "cluster": options.service},
+        "admin": _admin(options),
+        "static_resources": _static_resources(options),
+        "dynamic_resources": {
+            "ads_config": {"api_type": "DELTA_GRPC", "set_node_on_first_message_only": True, **source},
+            "cds_config": by_ads,
+            "lds_config": by_ads,
+        },
+        "layered_runtime": {"layers": [{"name": "weft", "static_layer": ENVOY_RUNTIME}]},
+        "cluster_manager": {"load_stats_config": {"api_type": "GRPC", **source}},
+    }
+
+
+def grpc_bootstrap(proxy_id: str, service: str, directory: PurePath) -> Json:
+    """It holds no token: access to the socket identifies the instance."""
+    files = {
+        "certificate_file": str(directory / CERTIFICATES / CHAIN_FILE),
+        "private_key_file": str(directory / CERTIFICATES / KEY_FILE),
+        "ca_certificate_file": str(directory / CERTIFICATES / ROOTS_FILE),
+        "refresh_interval": REFRESH_INTERVAL,
+    }
+    server = {
+        "server_uri": f"unix://{directory / SOCKET}",
+        "channel_creds": [{"type": "insecure"}],
+        "server_features": ["xds_v3", "ignore_resource_deletion"],
+    }
+    return {
+        "xds_servers": [server],
+        "node": {"id": proxy_id, "cluster": service, "locality": {}},
+        "certificate_providers": {CERTIFICATE_PROVIDER: {"plugin_name": "file_watcher", "config": files}},
+        "server_listener_resource_name_template": SERVER_LISTENER_TEMPLATE,
+    }
+
+
+def _admin(options: EnvoyOptions) -> Json:
+    admin: Json = {"address": _address(options.admin)}
+    if path := options.admin_access_log:
+        admin["access_log"] = [_extension("file", "access_loggers.file.v3.FileAccessLog", path=path)]
+    return admin
+
+
+def _static_resources(options: EnvoyOptions) -> Json:
+    clusters, listeners = [_agent_cluster(options)], []
+    if options.ready or options.prometheus:
+        clusters.append(_cluster(_ADMIN, options.admin))
+    if options.ready:
+        listeners.append(_one_path("envoy_ready_listener", options.ready, "/ready", _ADMIN, "/ready"))
+    if options.prometheus:
+        backend = _PROMETHEUS if options.prometheus_backend_port else _ADMIN
+        if backend == _PROMETHEUS:
+            clusters.append(_cluster(backend, ("127.0.0.1", options.prometheus_backend_port)))
+        route = options.prometheus_path, backend, "/stats/prometheus"
+        listeners.append(_one_path("envoy_prometheus_metrics_listener", options.prometheus, *route))
+    return {"clusters": clusters, "listeners": listeners}
+
+
+def _agent_cluster(options: EnvoyOptions) -> Json:
+    cluster, kind = _cluster(_AGENT, options.agent), "upstreams.http.v3.HttpProtocolOptions"
+    http2 = _typed(kind, explicit_http_config={"http2_protocol_options": {}})
+    cluster["typed_extension_protocol_options"] = {f"envoy.extensions.{kind}": http2}
+    if options.agent_ca_pem:
+        context = {"validation_context": {"trusted_ca": {"inline_string": options.agent_ca_pem}}}
+        cluster["transport_socket"] = _extension(
+            "tls", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=context
+        )
+    return cluster
+
+
+def _cluster(name: str, address: Address) -> Json:
+    endpoints = [{"lb_endpoints": [{"endpoint": {"address": _address(address)}}]}]
+    return {"name": name, "type": "STATIC", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
+
+
+def _one_path(name: str, address: Address, path: str, cluster: str, rewritten: str) -> Json:
+    """A listener that shows one page of the admin port, and no other."""
+    route = {"match": {"path": path}, "route": {"cluster": cluster, "prefix_rewrite": rewritten}}
+    manager = _extension(
+        "http",
+        "filters.network.http_connection_manager.v3.HttpConnectionManager",
+        stat_prefix=name,
+        route_config={"virtual_hosts": [{"name": name, "domains": ["*"], "routes": [route]}]},
+        http_filters=[_extension("router", "filters.http.router.v3.Router")],
+    )
+    return {"name": name, "address": _address(address), "filter_chains": [{"filters": [manager]}]}
+
+
+def _address(address: Address) -> Json:
+    if isinstance(address, str):
+        return {"pipe": {"path": address}}
+    return {"socket_address": {"address": address[0], "port_value": address[1]}}
+
+
+def _extension(name: str, kind: str, **fields: object) -> Json:
+    return {"name": name, "typed_config": _typed(kind, **fields)}
+
+
+def _typed(kind: str, **fields: object) -> Json:
+    return {"@type": f"type.googleapis.com/envoy.extensions.{kind}", **fields}

@@ -1,0 +1,50 @@
+"""Sans-IO. What the ADS server and `weft connect` agree on."""
+
+import re
+
+from weft.kernel.errors import UsageError
+
+DEFAULT_PORT = 15010  # customary for plaintext xDS; Consul's 8502 is our servers' gRPC over TLS
+STREAMS_MAX = 8192  # an Envoy has two, and a gRPC client one for each target
+SERVER_OPTIONS = (
+    ("grpc.so_reuseport", 0),  # two agents must not share a port
+    ("grpc.max_receive_message_length", 4 * 1024 * 1024),
+    ("grpc.max_allowed_incoming_connections", STREAMS_MAX),
+    ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
+)
+
+ADS = "envoy.service.discovery.v3.AggregatedDiscoveryService"
+STATE_OF_THE_WORLD, DELTA = "StreamAggregatedResources", "DeltaAggregatedResources"
+LRS, LOAD_STATS = "envoy.service.load_stats.v3.LoadReportingService", "StreamLoadStats"
+
+TOKEN_KEY = "x-consul-token"
+PROXY_KEY = "x-weft-proxy-id"  # takes precedence over node.id; an instance's socket sets it
+CERTIFICATE_WRITER = "weft connect grpc"  # the user agent that asks only for secrets
+OWN_ROOTS_SECRET = "own-roots"
+
+REFUSAL_REMEDY = "change the registration or config entry, or remove the cause and restart the client"
+DENIAL_REMEDY = "give a token from `weft acl token create --service-identity SERVICE` with --token-file"
+
+ENVOY_VERSIONS = ("1.40.0", "1.39.3", "1.38.3", "1.37.0")  # newest first, as Nomad expects
+
+
+class UnsupportedClient(UsageError):
+    """Expected. Weft cannot compile for this xDS client."""
+
+
+def check_envoy(version: str) -> None:
+    """Raises UnsupportedClient. Newer releases pass, because Envoy keeps its v3 API stable."""
+    oldest = _minor(ENVOY_VERSIONS[-1])
+    if _minor(version) < oldest:
+        raise UnsupportedClient(
+            f"Envoy version {version[:40]!r} is not supported: install Envoy 1.{oldest} or a later 1.x"
+        )
+
+
+def is_untested(version: str) -> bool:
+    return _minor(version) > _minor(ENVOY_VERSIONS[0])
+
+
+def _minor(version: str) -> int:
+    found = re.match(r"v?1\.(\d{1,4})\b", version)
+    return int(found[1]) if found else 0

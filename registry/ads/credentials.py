@@ -1,0 +1,61 @@
+"""The credentials of this node's xDS proxies.
+
+They are kept on disk. A new credential revokes the old one's leaves, and Envoy still uses those after a
+restart of this process.
+"""
+
+import asyncio
+import hashlib
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import structlog
+
+from weft.kernel.credential import Credential, load
+from weft.kernel.errors import ConfigError, EnvironmentProblem
+
+from ..api.handling import Minter
+
+log = structlog.get_logger(__name__)
+
+FOLDER = "xds-credentials"
+
+
+class CredentialStore:
+    """Without a data directory, credentials are kept only in memory."""
+
+    def __init__(self, minter: Minter, data_dir: Path | None) -> None:
+        self._minter = minter
+        self._folder = data_dir / FOLDER if data_dir else None
+        self._known: dict[str, Credential] = {}
+
+    async def get(self, instance_key: str) -> Credential:
+        """Raises what the minter raises."""
+        if self._folder and instance_key not in self._known:
+            with suppress(ConfigError):  # a missing or damaged file is replaced
+                self._known[instance_key] = load(self._folder / _file_name(instance_key))
+        return self._known.get(instance_key) or await self.replace(instance_key)
+
+    async def replace(self, instance_key: str) -> Credential:
+        """Raises what the minter raises."""
+        credential = self._known[instance_key] = await self._minter.mint(instance_key)
+        if self._folder:
+            try:
+                self._folder.mkdir(mode=0o700, exist_ok=True)
+                await asyncio.to_thread(credential.write, self._folder / _file_name(instance_key))
+            except (OSError, EnvironmentProblem) as error:
+                log.warning("a proxy's credential is not saved", instance=instance_key, reason=str(error))
+        return credential
+
+    def keep_only(self, instance_keys: Iterable[str]) -> None:
+        names = set(map(_file_name, instance_keys))
+        self._known = {key: it for key, it in self._known.items() if _file_name(key) in names}
+        with suppress(OSError):  # a file that stays holds a revoked credential
+            for file in self._folder.glob("*.json") if self._folder else ():
+                if file.name not in names:
+                    file.unlink()
+
+
+def _file_name(instance_key: str) -> str:
+    return f"{hashlib.sha256(instance_key.encode()).hexdigest()[:32]}.json"

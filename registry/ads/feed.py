@@ -1,0 +1,223 @@
+"""One proxy's configuration and certificate, kept current for as long as it has an xDS client."""
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from itertools import count
+from typing import NamedTuple
+
+import structlog
+
+from weft import __version__
+from weft.kernel.aio import Tasks, first_of
+from weft.kernel.clock import Clock
+from weft.kernel.peers import PEERING
+from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
+from weft.mesh_client.identity import Identity, Svid
+from weft.mesh_client.renewal import backoff_s
+from weft.mesh_client.session import Resources, Session, merged
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..errors import Conflict
+from .credentials import CredentialStore
+from .secrets import secrets_of
+from .wire import Software
+
+log = structlog.get_logger(__name__)
+
+SETTLE_S = 0.25  # the server's next delta waits this long for clients, so a slow client delays no denial
+NO_APPLICATION = "grpc"  # the data plane while only `weft connect grpc` is connected
+_RANDOM = random.SystemRandom()
+
+
+class Config(NamedTuple):
+    view: Resources
+    secrets: dict[str, bytes]
+
+
+@dataclass(slots=True, eq=False)
+class Client:
+    """What a feed knows of one stream. The feed sets `wake`, and the stream keeps the rest current."""
+
+    software: Software
+    wake: asyncio.Event = field(default_factory=asyncio.Event)
+    is_waiting: bool = True
+    gaps: tuple[str, ...] = ()
+    refusals: tuple[str, ...] = ()
+
+
+class Feed:
+    """Serves `service` only. `servers` names the gRPC listeners, where it knows better than a credential."""
+
+    def __init__(
+        self,
+        instance_key: str,
+        service: str,
+        credentials: CredentialStore,
+        servers: Callable[[], Sequence[str]],
+        clock: Clock,
+    ) -> None:
+        self.instance_key = instance_key
+        self.config: Config | None = None
+        self.problem = "no server has answered yet"  # why there is no configuration
+        self.failure: Exception | None = None  # ends the clients' streams
+        self.certificate_renewals = self.certificate_failures = 0
+        self.service = service
+        self._credentials = credentials
+        self._servers = servers
+        self._clock = clock
+        self._clients: list[Client] = []
+        self._tasks = Tasks()
+        self._settled, self._progressed = asyncio.Event(), asyncio.Event()
+        self._session: Session | None = None
+        self._identity: Identity | None = None
+        self._reported = pb.DataPlane()
+        self._failures = 0
+        # These outlast the clients, so that Envoy can restart while the servers are away.
+        self._view: Resources = {}
+        self._svid: Svid | None = None
+        self._is_view_usable = False  # a server has confirmed it, or could not be reached
+
+    @asynccontextmanager
+    async def serving(self, client: Client) -> AsyncIterator[None]:
+        if not self._clients:
+            self.config, self.failure, self._is_view_usable = None, None, False
+            self._tasks = Tasks()
+            self._tasks.spawn(self._run(), f"xDS feed of {self.instance_key}")
+        self._clients.append(client)
+        try:
+            yield
+        finally:
+            self._clients.remove(client)
+            self.progressed()
+            if not self._clients:
+                await self._tasks.close()
+
+    def progressed(self) -> None:
+        """A stream has updated its Client."""
+        self._progressed.set()
+        if not any(it.is_waiting for it in self._clients):
+            self._settled.set()
+
+    @property
+    def is_draining(self) -> bool:
+        return "proxy" in self._view and self._view["proxy"].proxy.draining
+
+    def tell(self, open_: pb.Open) -> None:
+        if self._session:
+            self._session.tell(open_)
+
+    async def _run(self) -> None:
+        try:
+            credential = await self._credentials.get(self.instance_key)
+            while True:
+                with suppress(CredentialRejected):
+                    await self._follow(Session(credential, self._servers()))
+                self.config = self._svid = None  # the leaf is revoked
+                credential = await self._credentials.replace(self.instance_key)
+                await asyncio.sleep(backoff_s(1, _RANDOM.random()))
+        except Exception as error:
+            self.failure = error
+            self._wake()
+
+    async def _follow(self, session: Session) -> None:
+        """Raises CredentialRejected, Conflict."""
+        self._session = session
+        self._identity = Identity(session.sign, self._clock, _RANDOM, self, session.next_address)
+        try:
+            await first_of(self._subscribe(session), self._renew(self._identity), self._keep_reporting())
+        finally:
+            await session.close()
+
+    async def _subscribe(self, session: Session) -> None:
+        while True:
+            address, self._reported = session.address, self._status()
+            hello = pb.Hello(
+                versions={name: it.version for name, it in self._view.items()},
+                sidecar_version=__version__,
+                features=[PEERING],
+                data_plane=self._reported,
+            )
+            try:
+                await session.subscribe(hello, self._take)
+            except RegistryUnreachable as error:
+                self.problem, self._is_view_usable = str(error), True
+                if not self._failures:
+                    log.warning("registry not connected", instance=self.instance_key, error=self.problem)
+            if self.config is None:
+                self._publish()
+            if session.address == address:  # else a renewal has left that server already
+                await session.next_address()
+            self._failures += 1
+            await asyncio.sleep(backoff_s(self._failures, _RANDOM.random()))
+
+    async def _take(self, delta: pb.Delta) -> pb.Ack:
+        self._view, self._is_view_usable, self._failures = merged(self._view, delta), True, 0
+        self._publish()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SETTLE_S):
+                await self._settled.wait()
+        await self._report()
+        return pb.Ack(nonce=delta.nonce)
+
+    async def _renew(self, identity: Identity) -> None:
+        failures = count(1)
+        while self._svid is None or self._svid.not_after <= self._clock.wall():
+            try:
+                self._take_svid(await identity.obtain())
+            except RegistryUnreachable as error:
+                self.problem = str(error)
+                await asyncio.sleep(backoff_s(next(failures), _RANDOM.random()))
+        await identity.keep_fresh(self._svid, self._take_svid)
+
+    def _take_svid(self, svid: Svid) -> None:
+        self._svid = svid
+        self._publish()
+
+    def _publish(self) -> None:
+        """Raises Conflict where the proxy has become another service's: the clients' tokens are for ours."""
+        view, svid, identity = self._view, self._svid, self._identity
+        if not (view and self._is_view_usable and svid and identity) or svid.not_after <= self._clock.wall():
+            return
+        proxy = view["proxy"].proxy
+        if {proxy.service, svid.identity.service} != {self.service}:
+            self._view, self._svid = {}, None
+            raise Conflict(f"the proxy no longer belongs to {self.service}: start it again")
+        bundles = {it.bundle.trust_domain: it.bundle for it in view.values() if it.HasField("bundle")}
+        identity.signed_by(svid, bundles.get(proxy.trust_domain, pb.TrustBundle()).signing_key_id)
+        identity.peered_with(svid, bundles)
+        secrets = secrets_of(svid.chain_pem, svid.key_pem, bundles.values(), proxy.trust_domain)
+        self.config = Config(view, secrets)
+        self._wake()
+
+    def _wake(self) -> None:
+        self._settled.clear()
+        for client in self._clients:
+            client.is_waiting = True
+            client.wake.set()
+
+    async def _keep_reporting(self) -> None:
+        while True:
+            await self._progressed.wait()
+            await asyncio.sleep(SETTLE_S)
+            self._progressed.clear()
+            await self._report()
+
+    async def _report(self) -> None:
+        status = self._status()
+        if self._session and status != self._reported:
+            self._reported = status
+            await self._session.report(status)
+
+    def _status(self) -> pb.DataPlane:
+        clients = self._clients
+        plane, version = next((it.software for it in reversed(clients) if it.software.plane), (None, ""))
+        return pb.DataPlane(
+            name=plane.value if plane else NO_APPLICATION,
+            version=version,
+            gaps=sorted({line for it in clients for line in it.gaps}),
+            refused="; ".join(sorted({line for it in clients for line in it.refusals})),
+            waiting=any(it.is_waiting for it in clients),
+        )

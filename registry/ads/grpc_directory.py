@@ -1,0 +1,145 @@
+"""The directory of one proxyless gRPC instance: its bootstrap, its certificates and its socket.
+
+gRPC sends no token and reads certificates only from files. So a process of the application's user keeps the
+files fresh, and relays the socket to the agent with the instance's token.
+"""
+
+import asyncio
+import fcntl
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import grpc
+import orjson
+import structlog
+
+from weft.kernel.aio import first_of
+from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable
+from weft.kernel.files import write_private
+
+from .agent_client import AgentClient, Certificates, StreamRefused, send
+from .bootstrap import CERTIFICATES, CHAIN_FILE, KEY_FILE, ROOTS_FILE, SOCKET, grpc_bootstrap
+from .contract import ADS, SERVER_OPTIONS, STATE_OF_THE_WORLD
+
+log = structlog.get_logger(__name__)
+
+BOOTSTRAP = "bootstrap.json"
+SOCKET_PATH_BYTES_MAX = 107  # sun_path, without its NUL
+RETRY_S = 1.0
+
+
+class GrpcDirectory:
+    """`ready` is set once an application can start."""
+
+    def __init__(self, path: Path, agent: AgentClient, proxy_id: str, service: str) -> None:
+        """`path` is absolute. Raises ConfigError."""
+        if len(os.fsencode(path / SOCKET)) > SOCKET_PATH_BYTES_MAX:
+            raise ConfigError(f"--dir {path}: too long for a Unix socket; give a shorter path")
+        if not re.fullmatch(r"[\w/.@+=-]+", str(path), re.ASCII):  # gRPC's libraries differ in URI escapes
+            raise ConfigError(f"--dir {path}: use only ASCII letters, digits and /._@+=- in the path")
+        self.ready = asyncio.Event()
+        self.bootstrap = path / BOOTSTRAP
+        self._path = path
+        self._agent = agent
+        self._document = orjson.dumps(grpc_bootstrap(proxy_id, service, path), option=orjson.OPT_INDENT_2)
+
+    async def run(self) -> None:
+        """Runs until cancelled. Raises only before it is ready, so that a running application stays up."""
+        with _locked(self._path):
+            server = grpc.aio.server(options=SERVER_OPTIONS)
+            methods = {STATE_OF_THE_WORLD: grpc.stream_stream_rpc_method_handler(self._relay)}
+            server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler(ADS, methods),))
+            try:
+                server.add_insecure_port(f"unix:{self._path / SOCKET}")
+            except RuntimeError:
+                raise EnvironmentProblem(
+                    f"cannot listen on {self._path / SOCKET}: give another --dir"
+                ) from None
+            await server.start()
+            try:
+                await self._renew()
+            finally:
+                await server.stop(None)
+
+    async def _relay(
+        self, requests: AsyncIterator[bytes], context: grpc.aio.ServicerContext[Any, Any]
+    ) -> None:
+        async def up(call: Any) -> None:
+            async for data in requests:
+                await send(call, data)
+
+        async def down(call: Any) -> None:
+            async for data in call:
+                await context.write(data)
+
+        try:
+            with self._agent.stream() as call:
+                await first_of(up(call), down(call))
+        except grpc.aio.AioRpcError as error:
+            await context.abort(error.code(), error.details() or "")
+
+    async def _renew(self) -> None:
+        problem = ""
+        while True:
+            try:
+                async for certificates in self._agent.certificates():
+                    self._write(certificates)
+                    problem = ""
+            except (StreamRefused, Unavailable, EnvironmentProblem) as error:
+                if not self.ready.is_set():
+                    raise
+                if str(error) != problem:
+                    problem = str(error)
+                    log.warning("certificates are not renewed", reason=problem)
+            await asyncio.sleep(RETRY_S)
+
+    def _write(self, certificates: Certificates) -> None:
+        """One rename of a symbolic link replaces all three files, so the key always fits the leaf."""
+        with _as_problem(self._path):
+            link, prefix = self._path / CERTIFICATES, f".{CERTIFICATES}-"
+            for old in self._path.glob(f"{prefix}*"):
+                if old.name != link.resolve().name:  # a reader may still be in the current one
+                    shutil.rmtree(old)
+            new = Path(tempfile.mkdtemp(prefix=prefix, dir=self._path))
+            for name, pem in zip((CHAIN_FILE, KEY_FILE, ROOTS_FILE), certificates, strict=True):
+                write_private(new / name, pem)
+            (new / "link").symlink_to(new.name)
+            (new / "link").replace(link)
+        if not self.ready.is_set():
+            write_private(self.bootstrap, self._document + b"\n")
+            self.ready.set()
+
+
+@contextmanager
+def _locked(path: Path) -> Iterator[None]:
+    """Makes a directory that only this user can enter, and holds it."""
+    with _as_problem(path):
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        found = os.fstat(handle)
+        if found.st_uid != os.geteuid():
+            raise ConfigError(f"--dir {path}: belongs to another user; run this command as that user")
+        if found.st_mode & 0o077:
+            raise ConfigError(f"--dir {path}: others could use its socket; run: chmod 700 {path}")
+        try:
+            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise EnvironmentProblem(f"--dir {path}: another process serves it; give another") from None
+        yield
+    finally:
+        os.close(handle)
+
+
+@contextmanager
+def _as_problem(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise EnvironmentProblem(f"--dir {path}: {error.strerror}; give an empty, writable one") from error

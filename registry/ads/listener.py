@@ -1,0 +1,114 @@
+"""The xDS port: plaintext gRPC on loopback. The service behind it is loaded for the first client."""
+
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import grpc
+import structlog
+
+from weft.kernel.errors import ConfigError, EnvironmentProblem, PortTaken
+from weft.kernel.files import read_bounded, write_private
+
+from ..api.handling import Parts
+from ..host import LOOPBACK, join, port_free
+from .contract import (
+    ADS,
+    DEFAULT_PORT,
+    DELTA,
+    LOAD_STATS,
+    LRS,
+    SERVER_OPTIONS,
+    STATE_OF_THE_WORLD,
+    STREAMS_MAX,
+)
+
+if TYPE_CHECKING:
+    from .service import Context, Service
+
+log = structlog.get_logger(__name__)
+
+OFF = -1
+PORT_FILE = "xds-port"
+
+
+def _streams(service: str, methods: Mapping[str, Callable[..., Any]]) -> "grpc.GenericRpcHandler[Any, Any]":
+    """Bidirectional methods whose messages are bytes."""
+    handlers = {name: grpc.stream_stream_rpc_method_handler(it) for name, it in methods.items()}
+    return grpc.method_handlers_generic_handler(service, handlers)
+
+
+class XdsListener:
+    """`servers` names the servers' gRPC listeners. Where it names none, a proxy's credential does."""
+
+    def __init__(self, data_dir: Path | None, servers: Callable[[], Sequence[str]]) -> None:
+        self.port = OFF
+        self._data_dir = data_dir
+        self._servers = servers
+        self._parts: Parts
+        self._server: grpc.aio.Server | None = None
+        self._service: Service | None = None
+
+    @property
+    def address(self) -> str:
+        return "" if self.port == OFF else join(LOOPBACK, self.port)
+
+    async def start(self, parts: Parts, port: int | None) -> None:
+        """None picks a port, and never fails. Otherwise raises PortTaken."""
+        if port == OFF:
+            return
+        self._parts = parts
+        server = grpc.aio.server(options=SERVER_OPTIONS, maximum_concurrent_rpcs=STREAMS_MAX)
+        discovery = {it: partial(self._discover, is_delta=it == DELTA) for it in (STATE_OF_THE_WORLD, DELTA)}
+        server.add_generic_rpc_handlers(
+            (_streams(ADS, discovery), _streams(LRS, {LOAD_STATS: self._load_stats}))
+        )
+        self._server = server
+        self.port = self._pick(server) if port is None else _bind(server, port)
+        await server.start()
+
+    async def close(self) -> None:
+        if self._server:
+            await self._server.stop(None)
+        if self._service:
+            await self._service.close()
+
+    def _pick(self, server: grpc.aio.Server) -> int:
+        """Running Envoys have the port in their bootstrap, so the data directory remembers a substitute."""
+        wanted = self._remembered()
+        with suppress(PortTaken):
+            return _bind(server, wanted)
+        port = _bind(server, 0)
+        log.info("the usual xDS port is taken", usual=wanted, port=port)
+        if self._data_dir:
+            with suppress(EnvironmentProblem):  # a full disk does not stop the start
+                write_private(self._data_dir / PORT_FILE, b"%d\n" % port)
+        return port
+
+    def _remembered(self) -> int:
+        with suppress(ConfigError, ValueError):
+            if self._data_dir and 0 < (port := int(read_bounded(self._data_dir / PORT_FILE, ""))) < 65536:
+                return port
+        return DEFAULT_PORT
+
+    def _loaded(self) -> "Service":
+        if self._service is None:
+            from .service import Service
+
+            self._service = Service(self._parts, self._data_dir, self._servers)
+        return self._service
+
+    async def _discover(self, requests: AsyncIterator[bytes], context: "Context", *, is_delta: bool) -> None:
+        await self._loaded().discover(requests, context, is_delta=is_delta)
+
+    async def _load_stats(self, requests: AsyncIterator[bytes], context: "Context") -> None:
+        await self._loaded().load_stats(requests, context)
+
+
+def _bind(server: grpc.aio.Server, port: int) -> int:
+    with suppress(RuntimeError):
+        if port_free(port):  # gRPC's own failure also writes to stderr
+            return server.add_insecure_port(join(LOOPBACK, port))
+    raise PortTaken(f"xDS cannot listen on {LOOPBACK}:{port}: choose another port with --xds-port")

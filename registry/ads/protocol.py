@@ -1,0 +1,206 @@
+"""Sans-IO. One ADS stream, state of the world or delta: what the client wants, holds and has refused.
+
+Each type has at most one unanswered response. Later changes are folded into the next one.
+"""
+
+import hashlib
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from weft.kernel.errors import UsageError
+
+from ..xds.names import CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET
+
+NAMES_MAX = 10_000  # of one type on one stream; a proxy has a few for each upstream
+REASON_CHARS_MAX = 500  # of a client's NACK
+WILDCARD = "*"
+KINDS = {CLUSTER: "cluster", ENDPOINTS: "endpoints", SECRET: "secret", LISTENER: "listener", ROUTE: "route"}
+"""The types in the order of sending, with their names in messages."""
+_ROOT_TYPES = (CLUSTER, LISTENER)  # the server deletes only these; the client drops what they no longer name
+
+Snapshot = Mapping[str, Mapping[str, bytes]]
+"""Type URL -> name -> the encoded resource."""
+
+
+class TooManyNames(UsageError):
+    """Expected. A client has subscribed to more than NAMES_MAX resources."""
+
+
+class Request(NamedTuple):
+    type_url: str
+    nonce: str = ""
+    error: str | None = None  # a NACK
+    subscribe: Collection[str] = ()  # state of the world: all names
+    unsubscribe: Collection[str] = ()
+    held: Mapping[str, str] = {}  # delta: versions from an earlier stream
+
+
+class Response(NamedTuple):
+    type_url: str
+    nonce: str
+    resources: Mapping[str, bytes]
+    removed: tuple[str, ...] = ()
+
+
+def version_of(content: bytes) -> str:
+    """A content hash, so that versions hold across restarts."""
+    return hashlib.blake2b(content, digest_size=8).hexdigest()
+
+
+@dataclass(slots=True)
+class _Watch:
+    """The subscription to one type."""
+
+    names: set[str] = field(default_factory=set)
+    has_named: bool = False  # until then, no names means the wildcard
+    is_new: bool = True  # no response was sent yet
+    sent: dict[str, bytes] = field(default_factory=dict)  # also what was refused
+    unanswered: Response | None = None
+    suspects: set[str] = field(default_factory=set)  # refused together; each is sent again alone
+    refused: dict[str, str] = field(default_factory=dict)  # name, or WILDCARD for all -> the client's words
+    held: dict[str, str] = field(default_factory=dict)  # of the first request
+
+    def wants(self, name: str) -> bool:
+        return name in self.names or WILDCARD in self.names
+
+    def forget(self, names: Collection[str]) -> None:
+        for name in names:
+            self.sent.pop(name, None)
+            self.refused.pop(name, None)
+            self.suspects.discard(name)
+
+
+class Discovery:
+    """Takes requests and snapshots, and yields responses. `urgent` routes never wait for a cluster."""
+
+    def __init__(self, *, is_delta: bool, urgent: Collection[str] = ()) -> None:
+        self._is_delta = is_delta
+        self._urgent = urgent
+        self._watches: dict[str, _Watch] = {}
+        self._snapshot: Snapshot = {}
+        self._nonce = 0
+
+    @property
+    def is_waiting(self) -> bool:
+        return any(watch.unanswered for watch in self._watches.values())
+
+    def names(self, type_url: str) -> frozenset[str]:
+        watch = self._watches.get(type_url)
+        return frozenset(watch.names - {WILDCARD} if watch else ())
+
+    def refusals(self) -> Iterator[str]:
+        """One line for each resource whose newest version the client has refused."""
+        for type_url, watch in self._watches.items():
+            for name, words in sorted(watch.refused.items()):
+                subject = f"a {KINDS[type_url]}" if name == WILDCARD else f"{KINDS[type_url]} {name}"
+                yield f"{subject}: {words}"
+
+    def use(self, snapshot: Snapshot) -> None:
+        """An unanswered response may name resources that `snapshot` lacks, so those stay available."""
+        old = self._snapshot if self.is_waiting else {}
+        kept = {it: {**old[it], **snapshot.get(it, {})} for it in old if it not in _ROOT_TYPES}
+        self._snapshot = {**snapshot, **kept}
+
+    def receive(self, request: Request) -> None:
+        """Ignores unknown types. Raises TooManyNames."""
+        if request.type_url not in KINDS:
+            return
+        watch = self._watches.get(request.type_url)
+        if watch is None:
+            # A cluster may have changed between two streams, so endpoints never count as held.
+            held = {} if request.type_url == ENDPOINTS else dict(request.held)
+            watch = self._watches[request.type_url] = _Watch(held=held)
+        if watch.unanswered and watch.unanswered.nonce == request.nonce:
+            self._answered(watch, watch.unanswered, request.error)
+        self._subscribe(watch, request)
+
+    def responses(self) -> Iterator[Response]:
+        """What to send now. New clusters go before the routes to them, and old ones are removed last."""
+        for type_url in KINDS:
+            watch = self._watches.get(type_url)
+            if watch is None or watch.unanswered or type_url not in self._snapshot:
+                continue
+            if response := self._response(type_url, watch):
+                watch.unanswered, watch.is_new = response, False
+                yield response
+
+    def _subscribe(self, watch: _Watch, request: Request) -> None:
+        if self._is_delta:
+            watch.names = watch.names.difference(request.unsubscribe).union(request.subscribe)
+            watch.forget(request.subscribe)  # the client may have dropped what it asks for again
+        else:
+            watch.names = set(request.subscribe)
+        watch.has_named |= bool(request.subscribe or request.unsubscribe)
+        if not watch.has_named and request.type_url in _ROOT_TYPES:
+            watch.names.add(WILDCARD)
+        if len(watch.names) > NAMES_MAX:
+            raise TooManyNames(f"more than {NAMES_MAX} resources of one type: subscribe to fewer")
+        watch.forget([name for name in watch.sent if not watch.wants(name)])
+
+    def _answered(self, watch: _Watch, response: Response, error: str | None) -> None:
+        watch.unanswered = None
+        is_complete = self._is_complete(response.type_url)
+        names = [WILDCARD] if is_complete else [name for name in response.resources if name in watch.sent]
+        if error is None:
+            for name in names:
+                watch.refused.pop(name, None)
+        elif is_complete or len(response.resources) == 1:
+            watch.refused |= dict.fromkeys(names, " ".join(error[:REASON_CHARS_MAX].split()))
+        else:
+            watch.suspects.update(names)
+
+    def _is_complete(self, type_url: str) -> bool:
+        """Whether a response deletes what it leaves out."""
+        return not self._is_delta and type_url in _ROOT_TYPES
+
+    def _response(self, type_url: str, watch: _Watch) -> Response | None:
+        changed, removed = self._changed(type_url, watch), self._removed(type_url, watch)
+        if type_url in (LISTENER, ROUTE) and self._clusters_are_warming():
+            changed = {name: it for name, it in changed.items() if type_url == ROUTE and name in self._urgent}
+            if not changed:
+                return None
+        if watch.suspects and not changed and not removed:
+            name = min(watch.suspects)
+            changed = {name: watch.sent[name]}
+        if not (changed or removed or (watch.is_new and WILDCARD in watch.names)):
+            return None
+        watch.forget(removed)
+        watch.sent |= changed
+        watch.suspects -= changed.keys()
+        if type_url == CLUSTER and (endpoints := self._watches.get(ENDPOINTS)):
+            endpoints.forget(changed)  # or Envoy warms the changed cluster for 15 s
+        self._nonce += 1
+        resources = dict(watch.sent) if self._is_complete(type_url) else changed
+        return Response(type_url, str(self._nonce), resources, removed)
+
+    def _changed(self, type_url: str, watch: _Watch) -> dict[str, bytes]:
+        resources = self._snapshot.get(type_url, {})
+        while watch.held:
+            name, version = watch.held.popitem()
+            content = resources.get(name, b"")
+            watch.sent[name] = content if version == version_of(content) else b""
+        return {
+            name: it for name, it in resources.items() if watch.wants(name) and watch.sent.get(name) != it
+        }
+
+    def _removed(self, type_url: str, watch: _Watch) -> tuple[str, ...]:
+        if type_url not in _ROOT_TYPES:
+            return ()
+        gone = watch.sent.keys() - self._snapshot[type_url].keys()
+        if gone and type_url == CLUSTER:
+            # gRPC names a cluster for as long as a call uses it.
+            gone = gone - watch.names if self._is_in_force(LISTENER) and self._is_in_force(ROUTE) else set()
+        return tuple(sorted(gone))
+
+    def _clusters_are_warming(self) -> bool:
+        """Envoy acknowledges clusters once they are warm. Until then, a route to a new one answers 503."""
+        watch = self._watches.get(CLUSTER)
+        return watch is not None and WILDCARD in watch.names and watch.unanswered is not None
+
+    def _is_in_force(self, type_url: str) -> bool:
+        """Whether the client has accepted the newest resources of this type."""
+        watch = self._watches.get(type_url)
+        if watch is None:
+            return not self._snapshot.get(type_url)
+        return not (watch.unanswered or watch.suspects or watch.refused or self._changed(type_url, watch))

@@ -1,0 +1,45 @@
+"""Sans-IO. A proxy's leaf and trust bundles as SDS resources."""
+
+from collections.abc import Iterable
+
+from ca.bundle import chain_to_pem
+from weft.pb.mesh.v1.mesh_pb2 import TrustBundle
+from weft.pb.vendor.envoy.v3 import tls_pb2 as pb
+from weft.pb.vendor.envoy.v3.core_pb2 import DataSource
+
+from ..xds.names import LEAF_SECRET, ROOTS_SECRET, roots_secret
+from .contract import OWN_ROOTS_SECRET
+
+
+def secrets_of(
+    chain_pem: bytes, key_pem: bytes, bundles: Iterable[TrustBundle], own: str
+) -> dict[str, bytes]:
+    """`own` is the proxy's trust domain."""
+    roots = {it.trust_domain: DataSource(inline_bytes=chain_to_pem(it.roots_der)) for it in bundles}
+    leaf = pb.TlsCertificate(
+        certificate_chain=DataSource(inline_bytes=chain_pem), private_key=DataSource(inline_bytes=key_pem)
+    )
+    made = [
+        pb.Secret(name=LEAF_SECRET, tls_certificate=leaf),
+        _all_domains(roots),
+        *(_one_domain(roots_secret(domain), pem) for domain, pem in roots.items()),
+    ]
+    if own in roots:
+        made.append(_one_domain(OWN_ROOTS_SECRET, roots[own]))
+    return {it.name: it.SerializeToString() for it in made}
+
+
+def _one_domain(name: str, roots: DataSource) -> pb.Secret:
+    return pb.Secret(name=name, validation_context=pb.CertificateValidationContext(trusted_ca=roots))
+
+
+def _all_domains(roots: dict[str, DataSource]) -> pb.Secret:
+    """Binds each root to its domain. In one list, each CA could speak for all (trap 8)."""
+    config = pb.SPIFFECertValidatorConfig()
+    for domain in sorted(roots):
+        config.trust_domains.add(name=domain, trust_bundle=roots[domain])
+    secret = pb.Secret(name=ROOTS_SECRET)
+    validator = secret.validation_context.custom_validator_config
+    validator.name = "envoy.tls.cert_validator.spiffe"
+    validator.typed_config.Pack(config)
+    return secret
