@@ -24,7 +24,7 @@ from weft.kernel.programs import ended
 from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
-from weft.mesh_client.session import Session
+from weft.mesh_client.session import Resources, Session
 
 from .admin.pages import Pages
 from .admin.server import Admin
@@ -34,7 +34,7 @@ from .config.state_dir import StateDir, StateWriter
 from .control_plane.drain_reports import DrainReports
 from .control_plane.identity import TlsContexts
 from .control_plane.load_reports import LoadReporter
-from .control_plane.subscription import Resources, Subscription, version_of
+from .control_plane.subscription import Subscription, version_of
 from .gateways.stand_in import signed
 from .lifecycle import memory
 from .lifecycle.handover import Handover, Takeover, inherit

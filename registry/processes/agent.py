@@ -25,6 +25,7 @@ from weft.kernel.files import read_certificates, read_key
 from weft.kernel.tls import https_server_context
 from weft.pb.agent.v1.agent_pb2 import Hello
 
+from ..ads.listener import XdsListener
 from ..agent_join.entry import enter
 from ..agent_join.files import Membership, MembershipFiles
 from ..agent_join.keepalive import KeepAlive
@@ -105,6 +106,7 @@ class AgentSettings:
     join_token: str = field(default="", repr=False)  # used where the agent is no member yet
     down_policy: DownPolicy = DownPolicy.EXTEND_CACHE  # who may do what while no server can say
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
+    xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one
     ui: UiSettings = DEFAULT_UI
 
 
@@ -128,6 +130,7 @@ class AgentProcess:
         self._draw = random.SystemRandom().random
         self._closers: list[Callable[[], object]] = []
         self._keep_alive: KeepAlive | None = None
+        self.xds = XdsListener(settings.data_dir, self._grpc_addresses)
 
     @classmethod
     async def start(cls, settings: AgentSettings) -> Self:
@@ -215,6 +218,9 @@ class AgentProcess:
             self.settings.trust, told=lambda: keep_alive.membership.registry_ca_pem if keep_alive else ""
         )
 
+    def _grpc_addresses(self) -> tuple[str, ...]:
+        return self._keep_alive.membership.grpc_addresses if self._keep_alive else ()
+
     def _stamp(self) -> Stamp:
         return Stamp(int(self._clock.wall() * 1000), os.urandom(REQUEST_ID_BYTES))
 
@@ -242,6 +248,7 @@ class AgentProcess:
             tokens=tokens,
             definitions=self.definitions,
             leaving=self.leaving,
+            xds_port=lambda: self.xds.port,
         )
 
     async def _listen(self, parts: Parts, tokens: TokenStore) -> None:
@@ -255,6 +262,8 @@ class AgentProcess:
             self.https = join(host, await api.start(host, https.port, https.context()))
         if dns := self.settings.dns:
             await self._answer_dns(dns, lambda: tokens.of("dns") or dns.token or tokens.of("default"))
+        self._closers.append(self.xds.close)
+        await self.xds.start(parts, self.settings.xds_port)  # last: its default yields to all other ports
 
     async def _answer_dns(self, settings: DnsSettings, token: Callable[[], str]) -> None:
         recursors = Recursors(settings.recursors, os.urandom) if settings.recursors else None
@@ -279,6 +288,7 @@ class AgentProcess:
             "http": self.http,
             "https": self.https,
             "dns": self.dns,
+            "xds": self.xds.address,
             "node": self.node.name,
             "node_id": self.node.id,
         }

@@ -18,6 +18,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock
 
 from ..acl.caller import EVERYBODY, Caller
+from ..ads.listener import XdsListener
 from ..api.handling import Parts, ServerParts
 from ..api.server import Api
 from ..audit.log import Audit, open_audit
@@ -119,6 +120,7 @@ class Registry:
         self.grpc = ""
         self.dns = ""
         self.agents = ""  # host:port for agents
+        self.xds = XdsListener(settings.data_dir, lambda: grpc_addresses(replica.view(), self.grpc))
         self.node = ""
         self._clock = SystemClock()
         self._writer = Writer(replica, self._clock, os.urandom)
@@ -270,6 +272,7 @@ class Registry:
             audit=self.audit,
             limits=self.limits,
             leaving=self.leaving,
+            xds_port=lambda: self.xds.port,
             key_list_policy=bool(self.settings.acl and self.settings.acl.key_list_policy),
         )
         return parts, server
@@ -349,6 +352,8 @@ class Registry:
         await self._answer_dns(parts.draw)
         await server.start()
         await self._port.start()
+        self._closers.append(self.xds.close)
+        await self.xds.start(parts, self.settings.xds_port)  # last: its default yields to all other ports
 
     def _dns_resolver(self, settings: DnsSettings, draw: Callable[[], float]) -> DnsResolver:
         authenticator = self.authenticator
@@ -479,6 +484,7 @@ class Registry:
             "https": self.https,
             "grpc": self.grpc,
             "dns": self.dns,
+            "xds": self.xds.address,
             "agents": self.agents,
             "server": self.log.address,
             "server_id": self.log.server_id,

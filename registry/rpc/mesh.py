@@ -12,6 +12,7 @@ import structlog
 
 from weft.kernel.aio import Tasks, first_of
 from weft.kernel.credential import METADATA_KEY
+from weft.mesh_client import DATA_PLANE_KEY
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 
@@ -111,6 +112,9 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 self._proxies.subscribed(key, service, hello.sidecar_version[:VERSION_CHARS_MAX]) as status,
             ):
                 status.features = ALL_FEATURES.intersection(hello.features)
+                if hello.HasField("data_plane"):
+                    status.reported(hello.data_plane)
+                    await context.send_initial_metadata(((DATA_PLANE_KEY, "1"),))
                 await _Stream(self, record, Session(hello.versions), context, status).run()
         except Exception as error:
             await abort(context, error)
@@ -230,6 +234,8 @@ class _Stream:
         while (request := await _receive(self._context)) is not None:
             if request.WhichOneof("kind") == "open":
                 self._mesh.opened(self._key, request.open)
+            elif request.WhichOneof("kind") == "data_plane":
+                self._status.reported(request.data_plane)
             else:
                 self._acked(request)
 

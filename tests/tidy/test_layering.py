@@ -16,6 +16,11 @@ EXPLAIN, DECISIONS = "registry.api.mesh_explain", "sidecar.policy"
 
 SANS_IO = (
     "registry.acl",
+    "registry.ads.bootstrap",
+    "registry.ads.contract",
+    "registry.ads.protocol",
+    "registry.ads.secrets",
+    "registry.ads.wire",
     "registry.audit.chain",
     "registry.audit.event",
     "registry.audit.settings",

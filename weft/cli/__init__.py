@@ -34,6 +34,7 @@ COMMANDS = {
     "disable": "Remove an enabled service from the mesh.",
     "leave": "Remove this machine from its cluster.",
     "sidecar": "Run the sidecar of one service instance.",
+    "connect": "Use Envoy or proxyless gRPC as the data plane of a service.",
     "gateway": "Run a mesh, ingress or egress gateway.",
     "services": "Register and deregister services of this node.",
     "drain": "Take an instance out of use without failing a request.",

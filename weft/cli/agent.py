@@ -20,6 +20,8 @@ from .options import (
     script_options,
     script_policy,
     seconds_between,
+    xds_port,
+    xds_port_option,
 )
 from .output import say
 from .ui_options import agent_ui_options, ui_settings
@@ -111,6 +113,7 @@ def _server(text: str) -> str:
 @host_option("--client-address", "Listen address for DNS and HTTPS.  [default: 127.0.0.1]")
 @port_option("--http-port", 8500, "Consul's HTTP API, on 127.0.0.1 only")
 @port_option("--https-port", 8501, "The same API over TLS, if --tls-cert is given")
+@xds_port_option
 @agent_dns_options
 @agent_ui_options
 @click.option(
@@ -220,6 +223,7 @@ def settings_of(given: dict[str, Any]) -> "AgentSettings":
         advertise=given["advertise"],
         client_address=given["client_address"] or "127.0.0.1",
         http_port=given["http_port"],
+        xds_port=xds_port(given["xds_port"], given["http_port"]),
         https=_https(given),
         dns=dns_settings(given),
         ui=ui_settings(given),

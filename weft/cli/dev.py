@@ -14,7 +14,16 @@ from .config_file import config_file, definition_paths
 from .dns_options import dns_options, dns_settings
 from .limit_options import limit_options, limit_settings
 from .name_options import datacenter_name
-from .options import host_option, is_loopback, pair, script_options, script_policy, seconds
+from .options import (
+    host_option,
+    is_loopback,
+    pair,
+    script_options,
+    script_policy,
+    seconds,
+    xds_port,
+    xds_port_option,
+)
 from .output import say
 from .ui_options import ui_options, ui_settings
 
@@ -143,6 +152,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     default=0,
     help="Port on which agents renew their leases (mTLS); 0 picks a free port.",
 )
+@xds_port_option
 @patience_options
 @host_option("--client-address", "Another loopback address for HTTP and DNS, such as 127.0.0.2.")
 @click.option("--node-id", type=click.UUID, help="The id of this node.  [default: a new one]")
@@ -219,6 +229,7 @@ def command(
         consensus=consensus,
         audit=audit_settings(others, None),
         agent_port=agent_port,
+        xds_port=xds_port(others["xds_port"], http_port),
         agent_timeouts=agent_timeouts(others),
         definitions=definition_paths(others),
         limits=limit_settings(others),

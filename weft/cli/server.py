@@ -17,7 +17,7 @@ from .config_file import config_file, definition_paths
 from .dns_options import dns_options, dns_settings
 from .limit_options import limit_options, limit_settings
 from .name_options import datacenter_name
-from .options import HOST, host, is_v6, port_option, script_options, script_policy
+from .options import HOST, host, is_v6, port_option, script_options, script_policy, xds_port, xds_port_option
 from .output import say
 from .snapshot_options import schedule, snapshot_options
 from .ui_options import ui_options, ui_settings
@@ -128,6 +128,7 @@ def _address(text: str) -> str:
 @port_option("--https-port", 8501, "The same API over TLS")
 @port_option("--grpc-port", 8502, "For sidecars and registration (TLS)")
 @port_option("--agent-port", 8301, "For agents: their leases and certificates (mTLS)")
+@xds_port_option
 @dns_options
 @ui_options
 @audit_options
@@ -236,6 +237,7 @@ def settings_of(given: dict[str, Any]) -> "ServerSettings":
         operator_key_file=given["operator_key_file"],
         cluster=_cluster(given),
         agent_port=given["agent_port"],
+        xds_port=xds_port(given["xds_port"], given["http_port"]),
         agent_timeouts=agent_timeouts(given),
         dns=dns_settings(given),
         ui=ui_settings(given),
