@@ -98,7 +98,7 @@ ROUTES: tuple[Route, ...] = (
     _read("/v1/connect/ca/configuration", ca_configuration.show, OPERATOR_READ),
     _write("PUT", "/v1/connect/ca/configuration", ca_configuration.change, OPERATOR_WRITE),
     _read("/v1/connect/ca/roots", connect_ca.roots, OPEN),
-    _by(rows.INTENTION, _read("/v1/connect/intentions", intentions.list_all, SIEVED)),
+    _kept(_by(rows.INTENTION, _read("/v1/connect/intentions", intentions.list_all, SIEVED))),
     _read("/v1/connect/intentions/check", intentions.check, INSIDE),
     _read("/v1/connect/intentions/exact", intentions.get_exact, INSIDE),
     _write("PUT", "/v1/connect/intentions/exact", intentions.put_exact, INSIDE),
