@@ -77,7 +77,7 @@ class ApiClient:
         )
         self._headers = {"X-Consul-Token": self.token} if self.token else {}
         self._is_sifted = False  # whether rows were left out of an answer
-        self._denies = False  # whether nobody may read anything by default
+        self.denies = False  # whether nobody may read anything by default
         self.date = ""  # of the newest answer, as HTTP has it
         self.peer_age = ""  # of the imports in the newest answer, in milliseconds
         self.certificate_ends = ""  # of an https registry, as OpenSSL tells it
@@ -100,7 +100,7 @@ class ApiClient:
         that it left rows out; without one, an answer that `is_empty` leaves that open."""
         if self._is_sifted and self.token:
             return ROWS_HIDDEN
-        return NO_TOKEN if self._is_sifted or (is_empty and self._denies and not self.token) else ""
+        return NO_TOKEN if self._is_sifted or (is_empty and self.denies and not self.token) else ""
 
     def get(self, path: str, **query: str | tuple[str, ...]) -> Any:
         return self.call("GET", path, query)
@@ -177,12 +177,12 @@ class ApiClient:
     def _checked(self, answer: http.client.HTTPResponse) -> http.client.HTTPResponse:
         """Raises Refused."""
         self._is_sifted |= answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
-        self._denies = answer.headers.get("X-Consul-Default-ACL-Policy") == "deny"
+        self.denies = answer.headers.get("X-Consul-Default-ACL-Policy") == "deny"
         self.date = answer.headers.get("Date", "")
         self.peer_age = answer.headers.get("X-Weft-Peer-Age", "")
         if answer.status != 200:
             text = answer.read(ANSWER_BYTES_MAX).decode(errors="replace").strip()[:500]
-            lacks_token = answer.status == 403 and self._denies and not self.token
+            lacks_token = answer.status == 403 and self.denies and not self.token
             raise ApiError(answer.status, f"{text} ({NO_TOKEN})" if lacks_token else text)
         return answer
 

@@ -1,0 +1,152 @@
+"""Applies the registry's own rules to a plan, so that the report shows a refusal before any write."""
+
+import re
+from collections.abc import Iterator
+from typing import Any
+
+import orjson
+
+from weft.kernel.errors import WeftError
+
+from ..config_entries.api_rules import taken
+from ..config_entries.checks import NAME
+from ..config_entries.errors import InvalidEntry
+from ..config_entries.kinds import KINDS, entry_of
+from ..config_entries.schema import Spec, canonical, fields_of, show
+from ..discovery_chain.compile import compile_chain
+from ..discovery_chain.validate import ROUTING
+from ..local_services.service_definition import NodeRef, parse_service
+from .plan import Json, Key, Level, Plan, compact
+from .source import Field
+
+INTENTIONS = "service-intentions"
+DENY_ALL = {"Name": "*", "Action": "deny"}
+_ESSENTIAL = re.compile(
+    r"\b(Match|Matches|Sources|JWT|Filter|Hosts|Hostnames?|Ports?|Name|Service|ServiceSubset|Peer"
+    r"|Namespace|Partition)\b"
+)
+"""Fields that select requests or targets. Without one, the rest of its entry would mean something else."""
+_GUARD = re.compile(
+    r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization|MeshDestinationsOnly)\b"
+)
+"""Fields that may keep a caller out."""
+
+
+def normal(entry: Json) -> Json:
+    """The one spelling of a config entry. Raises InvalidEntry."""
+    shown: Json = show(taken(orjson.dumps(entry)))
+    if shown["Kind"] == INTENTIONS:
+        sources = ({key: value for key, value in it.items() if key != "Type"} for it in shown["Sources"])
+        shown["Sources"] = sorted(sources, key=lambda it: (it["Name"] == "*", it["Name"], it.get("Peer", "")))
+    return shown
+
+
+def finish(plan: Plan) -> Plan:
+    """Removes and reports what a registry would refuse, and what no translator has read."""
+    for key in [it for it in plan.items if it.kind in KINDS]:
+        removed = list(_prune(KINDS[key.kind], plan.items[key], ""))
+        try:
+            plan.items[key] = normal(plan.items[key])
+        except InvalidEntry as error:
+            _refuse(plan, key, error)
+            continue
+        resource = plan.origins[key].resource
+        for path, reason in removed:
+            level = Level.WIDER if _GUARD.search(f"{key.kind}/{path}") else Level.DROPPED
+            place = path if resource == str(key) else f"(as {key} {path})"
+            plan.note(level, Field(None, resource, path=place), reason)
+    while broken := list(_broken_chains(plan)):
+        first = min(broken, key=lambda it: -ROUTING.index(it[0].kind))[0].kind  # resolvers break routers
+        for key, fault in broken:
+            if key.kind == first:
+                _refuse(plan, key, fault)
+    plan.drop_unread()
+    return plan
+
+
+def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str = "") -> None:
+    """Adds a service definition, if an agent would take it."""
+    try:
+        spec = parse_service(orjson.dumps(definition), NodeRef("", plan.target.datacenter))
+        if spec.sidecar and not NAME.fullmatch(spec.service.name):
+            raise InvalidEntry("Name", "use up to 128 letters, digits, '.', '-' and '_'")
+    except WeftError as error:
+        plan.note(Level.DROPPED, origin, f"Weft refuses the service definition: {error}.")
+        return
+    parts = (re.sub(r"^\.|[^\w.-]", lambda it: f"%{ord(it[0]):02X}", it) for it in (folder, name) if it)
+    plan.definitions["/".join(parts) + ".json"] = definition
+
+
+def _prune(kind: Any, raw: Any, path: str) -> Iterator[tuple[str, str]]:
+    """Removes the optional settings that Weft refuses. Yields the path and the reason of each."""
+    if isinstance(raw, list):
+        for at, item in enumerate(raw):
+            yield from _prune(kind, item, f"{path}[{at}]")
+    for key, value in list(raw.items()) if isinstance(raw, dict) else ():
+        known, place = fields_of(kind).get(canonical(key)), f"{path}.{key}".lstrip(".")
+        if value is None or (known is None and not compact(value)):
+            del raw[key]
+        elif known and known.spec.inner:
+            is_keyed = known.default == {} and isinstance(value, dict)
+            for name, child in value.items() if is_keyed else [("", value)]:
+                yield from _prune(known.spec.inner, child, f"{place}.{name}".rstrip("."))
+        elif _ESSENTIAL.search(place):
+            continue
+        elif known is None:
+            del raw[key]
+            yield place, "Weft has no such setting."
+        elif _fault(known.spec, value):
+            yield from _prune_value(known.spec, raw, key, place)
+
+
+def _prune_value(spec: Spec, raw: Json, key: str, place: str) -> Iterator[tuple[str, str]]:
+    """A list or a map loses only the members that are at fault."""
+    value = raw.pop(key)
+    if isinstance(value, list):
+        faults = {f"{place}[{at}]": _fault(spec, [it]) for at, it in enumerate(value)}
+        raw[key] = [it for it in value if not _fault(spec, [it])]
+    elif isinstance(value, dict):
+        faults = {f"{place}.{name}": _fault(spec, {name: it}) for name, it in value.items()}
+        raw[key] = {name: it for name, it in value.items() if not _fault(spec, {name: it})}
+    else:
+        faults = {place: _fault(spec, value)}
+    yield from ((path, fault) for path, fault in faults.items() if fault)
+
+
+def _fault(spec: Spec, value: Any) -> str:
+    try:
+        spec.read(value, "value")
+    except InvalidEntry as error:
+        return f"The value {str(error).partition(': ')[2]}."
+    return ""
+
+
+def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
+    body, origin, text = plan.items.pop(key), plan.origins[key], f"Weft refuses {key}: {error}."
+    if key.kind == INTENTIONS and (key.name == "*" or NAME.fullmatch(key.name)):
+        peers = sorted({it.get("Peer", "") for it in body["Sources"]} | {""})
+        sources = [compact(DENY_ALL | {"Peer": it}) for it in peers]
+        plan.items[key] = {"Kind": INTENTIONS, "Name": key.name, "Sources": sources}
+        text += " The plan denies all callers instead."
+    is_guard = key.kind in ("service-router", "http-route", "mesh", "egress")  # a route may hide a path
+    level = Level.WIDER if is_guard else Level.DROPPED
+    if origin.resource == str(key):
+        plan.drop(origin, text, level)
+    else:
+        plan.note(level, origin, text)
+
+
+def _broken_chains(plan: Plan) -> Iterator[tuple[Key, WeftError]]:
+    entries = {key: entry_of(it) for key, it in plan.items.items() if key.kind in KINDS}
+    for key in entries:
+        if key.kind not in ROUTING:
+            continue
+        above = {Key(kind, key.name) for kind in ROUTING[: ROUTING.index(key.kind)]}
+
+        def lookup(kind: str, name: str, above: set[Key] = above) -> Any:
+            return None if (kind, name) in above else entries.get(Key(kind, name))
+
+        try:
+            compile_chain(key.name, plan.target.datacenter, lookup)
+        except WeftError as error:
+            yield key, error

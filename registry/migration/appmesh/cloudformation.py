@@ -1,0 +1,159 @@
+"""Evaluates the intrinsic functions of CloudFormation templates."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from weft.kernel.errors import UsageError
+
+from ..documents import Document
+from ..source import unknown, unknowns
+
+APP_MESH = "AWS::AppMesh::"
+TASK = "AWS::ECS::TaskDefinition"
+STACK = "AWS::CloudFormation::Stack"
+TEXT_CHARS_MAX = 65_536  # of a computed value: nested substitutions multiply
+_VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
+
+
+def resources(templates: Sequence[Document], given: Mapping[str, str]) -> Iterator[tuple[str, str, str, Any]]:
+    """File, logical id, type and evaluated properties of what concerns the mesh. Raises UsageError."""
+    exports: dict[str, Any] = {}
+    for is_last_pass in (False, True):  # the first pass finds the exports, in whatever order the files come
+        for file, body in templates:
+            template = _Template(body, given, exports)
+            try:
+                exports.update(template.exports())
+                if is_last_pass:
+                    yield from ((file, *it) for it in template.resources())
+            except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
+                reason = f"{error} is not defined" if isinstance(error, KeyError) else error
+                raise UsageError(f"{file}: {template.place}: cannot be evaluated: {reason}") from None
+
+
+class _Template:
+    def __init__(self, body: dict[str, Any], given: Mapping[str, str], exports: Mapping[str, Any]) -> None:
+        self._body, self._given, self._exports = body, given, exports
+        self._known: dict[tuple[str, ...], Any] = {}
+        self.place = "Outputs"
+
+    def exports(self) -> dict[str, Any]:
+        outputs = (
+            it for it in self._section("Outputs").values() if "Export" in it and self._exists(it) is True
+        )
+        return {self._value(it["Export"]["Name"]): self._value(it["Value"]) for it in outputs}
+
+    def resources(self) -> Iterator[tuple[str, str, Any]]:
+        for name, resource in self._section("Resources").items():
+            self.place = name
+            if name.startswith("Fn::"):
+                raise ValueError("it is a macro; give the processed template")
+            kind = resource["Type"]
+            if (kind.startswith(APP_MESH) or kind in (TASK, STACK)) and (exists := self._exists(resource)):
+                is_open = unknowns(exists) and kind.startswith(APP_MESH)
+                yield name, kind, exists if is_open else self._value(resource.get("Properties") or {})
+
+    def _section(self, name: str) -> dict[str, Any]:
+        return self._body.get(name) or {}
+
+    def _exists(self, resource: dict[str, Any]) -> Any:
+        return self._at("Conditions", resource["Condition"]) if "Condition" in resource else True
+
+    def _at(self, *path: str) -> Any:
+        if path not in self._known:
+            raw = self._body
+            for step in path:
+                raw = raw[step]
+            self._known[path] = self._value(raw)
+        return self._known[path]
+
+    def _value(self, raw: Any) -> Any:
+        if isinstance(raw, list):
+            return [value for it in raw if (value := self._value(it)) is not None]
+        if not isinstance(raw, dict):
+            return raw
+        if len(raw) == 1:
+            ((name, argument),) = raw.items()
+            if name in ("Ref", "Condition") or name.startswith("Fn::"):
+                return self._call(name.removeprefix("Fn::"), argument)
+        return {key: self._value(it) for key, it in raw.items()}
+
+    def _call(self, function: str, raw: Any) -> Any:
+        if function == "If":
+            holds = self._at("Conditions", raw[0])
+            return holds if unknowns(holds) else self._value(raw[1 if holds else 2])
+        argument = self._value(raw)
+        match function, argument:
+            case "Sub", str(text):
+                return self._substitute(text, {})
+            case "Sub", [text, variables]:
+                return self._substitute(text, variables)
+            case "Join", [separator, list(parts)]:
+                return _joined(separator, parts)
+        if waiting := [it for it in (argument if isinstance(argument, list) else [argument]) if unknowns(it)]:
+            return "".join(map(unknown, dict.fromkeys(unknowns("".join(waiting)))))
+        match function, argument:
+            case "Ref" | "GetAtt", name:
+                return self._reference(name if isinstance(name, str) else ".".join(name))
+            case "ImportValue", name:
+                return self._given.get(name, self._exports.get(name, unknown(name)))
+            case "Condition", name:
+                return self._at("Conditions", name)
+            case "FindInMap", [name, first, second]:
+                return self._at("Mappings", name, _text(first), _text(second))
+            case "Select", [index, items]:
+                return items[int(index)]
+            case "Split", [separator, text]:
+                return text.split(separator)
+            case "Equals", [left, right]:
+                return _text(left) == _text(right)
+            case "Not", [holds]:
+                return not holds
+            case "And" | "Or", conditions:
+                return all(conditions) if function == "And" else any(conditions)
+        name = f"{self.place}.{function}"
+        return self._given.get(name, unknown(name))
+
+    def _substitute(self, text: str, variables: Mapping[str, Any]) -> str:
+        first, *rest = _VARIABLE.split(text)
+        parts = [first]
+        for is_literal, name, after in zip(rest[::3], rest[1::3], rest[2::3], strict=True):
+            if is_literal:
+                parts += [f"${{{name}}}", after]
+            else:
+                parts += [variables[name] if name in variables else self._reference(name), after]
+        return _joined("", parts)
+
+    def _reference(self, name: str) -> Any:
+        if name == "AWS::NoValue":
+            return None
+        if parameter := self._section("Parameters").get(name):
+            kind = parameter.get("Type", "")
+            default = None if kind.startswith("AWS::SSM::") else parameter.get("Default")  # only a path
+            if (value := self._given.get(name, default)) is None:
+                return unknown(name)
+            return [it.strip() for it in _text(value).split(",")] if "List" in kind else value
+        if name in self._given:
+            return self._given[name]
+        logical, _, attribute = name.partition(".")
+        resource = self._section("Resources").get(logical, {})
+        if attribute in (resource.get("Properties") or {}):
+            return self._at("Resources", logical, "Properties", attribute)
+        if resource.get("Type", "").startswith(APP_MESH):
+            kind = resource["Type"].removeprefix(APP_MESH)
+            if attribute == f"{kind}Name":
+                return logical  # CloudFormation made a name up, so any name will do
+            if attribute in ("", "Arn"):
+                return f"{kind[:1].lower()}{kind[1:]}/{self._reference(f'{logical}.{kind}Name')}"
+        return unknown(name)
+
+
+def _text(value: Any) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
+
+
+def _joined(separator: str, parts: list[Any]) -> str:
+    texts = list(map(_text, parts))
+    if sum(map(len, texts)) + len(separator) * len(texts) > TEXT_CHARS_MAX:
+        raise ValueError(f"a value has more than {TEXT_CHARS_MAX} characters")
+    return separator.join(texts)

@@ -1,0 +1,89 @@
+"""A virtual gateway becomes an api-gateway, and each of its routes an http-route."""
+
+from ..plan import Json, Level, Plan
+from ..source import Field
+from . import nodes
+from .routes import Route
+
+
+def gateway(plan: Plan, name: str, resource: Field) -> None:
+    nodes.proxy_settings(plan, resource["spec"])
+    made = [it for listener in nodes.listeners(name, resource) if (it := _listener(plan, listener))]
+    if made:
+        plan.entry("api-gateway", name, resource)["Listeners"] = made
+        plan.note(Level.TODO, resource, f"Run `weft gateway ingress --api --service {name}`.")
+
+
+def _listener(plan: Plan, listener: nodes.Listener) -> Json:
+    spec, tls = listener.spec, listener.spec["tls"]
+    if tls["validation"]:
+        plan.drop(spec, "The gateway cannot check client certificates, so this port stays closed.")
+        return {}
+    plan.drop(spec["healthCheck"], "The gateway reports its own health, also at /ready on its admin port.")
+    plan.drop(spec["connectionPool"], "Set MaxInboundConnections in the gateway's service-defaults.")
+    made: Json = {"Name": f"port-{listener.port}", "Port": listener.port, "Protocol": listener.protocol}
+    mode = tls["mode"].choice("STRICT", "PERMISSIVE", "DISABLED")
+    if tls and mode != "DISABLED":
+        made["TLS"] = {"Certificates": [{"Name": listener.service}]}
+        text = f"Store it with `weft gateway certificate {listener.service}`. Until then the port is closed."
+        plan.drop(tls["certificate"], text, Level.TODO)
+    if mode == "PERMISSIVE":
+        plan.note(Level.CHANGED, tls["mode"], "The port takes only TLS. Add a listener for plaintext.")
+    return made
+
+
+def gateway_route(plan: Plan, parent: str, route: Route, service: str) -> None:
+    http, rewrite = dict(route.match.get("HTTP", {})), route.spec["action"]["rewrite"]
+    if grpc := route.match.get("GRPC", {}).get("Service"):
+        http["PathPrefix"] = f"/{grpc}/"
+    kind = next((it for it in ("Exact", "Regex") if f"Path{it}" in http), "Prefix")
+    paths, new_path = [http.get(f"Path{kind}", "/")], rewrite["prefix"]["value"].text()
+    if _is_enabled(rewrite["prefix"]["defaultPrefix"]) and kind == "Prefix" and not grpc and paths != ["/"]:
+        new_path = new_path or "/"
+        if not paths[0].endswith("/"):
+            paths.insert(0, paths[0] + "/")  # or /red/x would become //x
+    if rewrite["path"] and kind != "Exact":
+        plan.drop(route.resource, "The gateway replaces a whole path only after an exact match.")
+        return
+    new_path = rewrite["path"]["exact"].text(new_path)
+    conditions = {
+        "Method": http.get("Methods", [""])[0],
+        "Headers": list(map(_condition, http.get("Header", ()))),
+        "Query": list(map(_condition, http.get("QueryParam", ()))),
+    }
+    name = route.resource.resource.partition("/")[2].replace("/", ".")
+    plan.entry("http-route", name, route.resource).update(
+        Parents=[{"Name": parent, "SectionName": f"port-{route.port}" if route.port else ""}],
+        Hostnames=_hosts(plan, route.spec["match"]["hostname"]),
+        Rules=[
+            {
+                "Matches": [{"Path": {"Match": kind, "Value": it}, **conditions} for it in paths],
+                "Filters": {"URLRewrite": {"Path": new_path}} if new_path else None,
+                "Services": [{"Name": service}],
+            }
+        ],
+    )
+    plan.drop(route.resource["spec"]["priority"], "The gateway picks the most specific rule.")
+    if _is_enabled(rewrite["hostname"]["defaultTargetHostname"]):
+        text = "The service sees the client's Host header, not the virtual service's name."
+        plan.note(Level.CHANGED, route.resource, text)
+
+
+def _is_enabled(switch: Field) -> bool:
+    return switch.choice("ENABLED", "DISABLED") == "ENABLED"
+
+
+def _condition(rule: Json) -> Json:
+    test = next((it for it in ("Exact", "Prefix", "Suffix", "Regex") if it in rule), "present")
+    return {"Name": rule["Name"], "Match": test, "Value": rule.get(test), "Invert": rule.get("Invert")}
+
+
+def _hosts(plan: Plan, hostname: Field) -> list[str]:
+    if not hostname:
+        return []
+    text = "A request for this host never reaches a route without the host. A suffix matches whole labels."
+    plan.note(Level.CHANGED, hostname, text)
+    suffix = hostname["suffix"].text().lower().lstrip("*")
+    if not suffix:
+        return [hostname["exact"].required().lower()]
+    return [f"*{suffix}"] if suffix.startswith(".") else [suffix, f"*.{suffix}"]

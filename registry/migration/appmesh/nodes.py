@@ -1,0 +1,126 @@
+"""Virtual nodes: each listener becomes a service."""
+
+from typing import NamedTuple
+
+from weft.kernel.durations import format_duration
+
+from .. import traffic
+from ..plan import Json, Level, Plan, compact
+from ..source import Field
+
+REQUEST_TIMEOUT_MS = 15_000  # App Mesh's default, at the route and at the listener
+PROTOCOLS = ("tcp", "http", "http2", "grpc")
+_OWN_CERTIFICATES = "Sidecars always use mutual TLS, with certificates from Weft's CA."
+
+
+class Listener(NamedTuple):
+    service: str
+    port: int
+    protocol: str
+    spec: Field
+
+
+def listeners(name: str, resource: Field) -> list[Listener]:
+    """A Weft service has one port, so each of several listeners gets the port in its name."""
+    specs, found = list(resource["spec"]["listeners"]), []
+    for it in specs:
+        port, protocol = it["portMapping"]["port"], it["portMapping"]["protocol"].choice(*PROTOCOLS)
+        number = port.integer() or port.refuse("is missing")
+        found.append(Listener(f"{name}-{number}" if specs[1:] else name, number, protocol, it))
+    return found
+
+
+def duration_ms(duration: Field, default: int = 0) -> int:
+    if not duration:
+        return default
+    return duration["value"].integer() * (1000 if duration["unit"].choice("s", "ms") == "s" else 1)
+
+
+def duration(field: Field, default_ms: int = 0) -> str:
+    ms = duration_ms(field, default_ms)
+    return format_duration(ms / 1000) if ms else ""
+
+
+def defaults(plan: Plan, listener: Listener) -> None:
+    entry = plan.entry("service-defaults", listener.service, listener.spec)
+    entry["Protocol"] = listener.protocol
+    timeout, tls = listener.spec["timeout"][listener.protocol], listener.spec["tls"]
+    if listener.protocol != "tcp":
+        entry["LocalRequestTimeoutMs"] = duration_ms(timeout["perRequest"], REQUEST_TIMEOUT_MS)
+    plan.drop(timeout["idle"], "A listener has no idle time-out. HTTP routes have IdleTimeout.")
+    plan.drop(tls["certificate"], _OWN_CERTIFICATES, Level.CHANGED)
+    text = (
+        "Intentions replace the check of client certificates, and allow each node with this backend. "
+        "Review them, and bind the application to loopback."
+    )
+    plan.drop(tls["validation"], text, Level.WIDER)
+    if tls["mode"].choice("STRICT", "PERMISSIVE", "DISABLED") != "STRICT":
+        plan.note(Level.CHANGED, tls["mode"], "The sidecar refuses plaintext. Use an ingress gateway for it.")
+
+
+def check(listener: Listener) -> Json:
+    health = listener.spec["healthCheck"]
+    if not health:
+        return {}
+    address = f"127.0.0.1:{health['port'].integer(listener.port)}"
+    path, protocol = "/" + health["path"].text().removeprefix("/"), health["protocol"].choice(*PROTOCOLS)
+    probes: dict[str, Json] = {
+        "tcp": {"TCP": address},
+        "http": {"HTTP": f"http://{address}{path}"},
+        "http2": {"H2PING": address, "H2PingUseTLS": False},
+        "grpc": {"GRPC": address},
+    }
+    limits: Json = compact(
+        {
+            "Interval": format_duration(health["intervalMillis"].integer(10_000) / 1000),
+            "Timeout": (ms := health["timeoutMillis"].integer()) and format_duration(ms / 1000),
+            "SuccessBeforePassing": health["healthyThreshold"].integer(),
+            "FailuresBeforeCritical": health["unhealthyThreshold"].integer(),
+        }
+    )
+    return probes[protocol] | limits
+
+
+def upstream_settings(plan: Plan, listener: Listener) -> Json:
+    outliers, pool = listener.spec["outlierDetection"], listener.spec["connectionPool"][listener.protocol]
+    found: Json = compact(
+        {
+            "PassiveHealthCheck": {
+                "Consecutive5xx": outliers["maxServerErrors"].integer(),
+                "Interval": duration(outliers["interval"]),
+                "BaseEjectionTime": duration(outliers["baseEjectionDuration"]),
+            },
+            "Limits": {
+                "MaxConnections": pool["maxConnections"].integer(),
+                "MaxPendingRequests": traffic.pending_requests(plan, pool["maxPendingRequests"]),
+                "MaxConcurrentRequests": pool["maxRequests"].integer(),
+            },
+        }
+    )
+    if share := outliers["maxEjectionPercent"]:
+        found.setdefault("PassiveHealthCheck", {})["MaxEjectionPercent"] = share.integer()
+    return found
+
+
+def discovery(plan: Plan, node: Field) -> dict[str, str]:
+    """The metadata of the node's instances."""
+    found = node["spec"]["serviceDiscovery"]
+    cloud_map = found["awsCloudMap"]
+    cloud_map.skip("namespaceName", "serviceName")
+    found["dns"].skip("hostname", "responseType")
+    if found:
+        text = "Instances register with Weft. A host without a sidecar needs an egress gateway."
+        plan.note(Level.CHANGED, found, text)
+    return traffic.meta({it["key"].required(): it["value"].text() for it in cloud_map["attributes"]})
+
+
+def proxy_settings(plan: Plan, spec: Field) -> None:
+    """What virtual nodes and virtual gateways share."""
+    for backend in (spec["backendDefaults"], *(it["virtualService"] for it in spec["backends"])):
+        plan.drop(backend["clientPolicy"]["tls"], _OWN_CERTIFICATES, Level.CHANGED)
+    log = spec["logging"]["accessLog"]["file"]
+    if path := log["path"].text():
+        wanted = {"Enabled": True} | ({} if path == "/dev/stdout" else {"Type": "file", "Path": path})
+        chosen = plan.entry("proxy-defaults", "global", log).setdefault("AccessLogs", wanted)
+        plan.note(Level.CHANGED, log, f"All sidecars write an access log, to {chosen.get('Path', 'stdout')}.")
+    plan.drop(log["format"], "The access log has one format, in JSON.")

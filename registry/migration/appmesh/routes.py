@@ -1,0 +1,102 @@
+"""Matches, retries and time-outs of routes and gateway routes."""
+
+import re
+from typing import NamedTuple
+
+from ..plan import Json, Plan, compact
+from ..source import Field
+from ..traffic import range_pattern
+from .nodes import PROTOCOLS, REQUEST_TIMEOUT_MS, duration
+
+LAST_PRIORITY = 1001
+DEFAULT_RETRIES = {
+    "NumRetries": 2,
+    "RetryOn": ["connect-failure", "refused-stream", "reset", "unavailable"],
+    "RetryOnStatusCodes": [503],
+}
+"""App Mesh applies these to a route without a policy. No export shows them."""
+_RETRY_ON = {
+    "server-error": "5xx",
+    "client-error": "retriable-4xx",
+    "stream-error": "refused-stream",
+    "connection-error": "connect-failure",
+}
+
+
+class Route(NamedTuple):
+    resource: Field
+    protocol: str
+    spec: Field
+    port: int  # 0 for every listener
+    match: Json  # as a service-router has it
+
+
+def by_parent(plan: Plan, resources: dict[str, Field]) -> dict[str, list[Route]]:
+    """The routes of each router or gateway, in the order in which App Mesh tries them."""
+    found: dict[str, list[Route]] = {}
+    for name, resource in resources.items():
+        protocol = next((it for it in PROTOCOLS if resource["spec"][f"{it}Route"]), "")
+        spec = resource["spec"][f"{protocol}Route"] or resource["spec"].refuse("has no route")
+        match = spec["match"]
+        route = Route(resource, protocol, spec, match["port"].integer(), _match(match))
+        if resource["virtualGatewayName"]:
+            match["hostname"].skip("exact", "suffix")
+        if match["scheme"].choice("http", "https") == "https":
+            plan.drop(resource, "Weft cannot match the scheme: applications call their sidecar in plaintext.")
+        elif strange := next(match.unread(), None):
+            plan.drop(resource, f"Weft cannot match on {strange.path}. Later routes get these requests.")
+        else:
+            found.setdefault(name.rpartition("/")[0], []).append(route)
+    return {parent: sorted(routes, key=_rank) for parent, routes in found.items()}
+
+
+def _rank(route: Route) -> tuple[int, ...]:
+    http, grpc = route.match.get("HTTP", {}), route.match.get("GRPC", {})
+    conditions = sum(len(http.get(it, ())) for it in ("Header", "QueryParam", "Methods"))
+    priority = route.resource["spec"]["priority"].integer(LAST_PRIORITY)
+    path = "PathExact" not in http, "PathRegex" not in http, -len(http.get("PathPrefix", "/"))
+    return priority, *path, -len(grpc), -conditions
+
+
+def _match(match: Field) -> Json:
+    queries = [(it["name"].required(), it["match"]["exact"].text()) for it in match["queryParameters"]]
+    http = {
+        "PathPrefix": match["prefix"].text(),
+        "PathExact": match["path"]["exact"].text(),
+        "PathRegex": match["path"]["regex"].text(),
+        "Methods": [match["method"].text().upper()] if match["method"] else [],
+        "Header": [_header(it) for it in (*match["headers"], *match["metadata"])],
+        "QueryParam": [{"Name": name, "Exact": value, "Present": not value} for name, value in queries],
+    }
+    grpc = {"Service": match["serviceName"].text(), "Method": match["methodName"].text()}
+    return dict(compact({"HTTP": http, "GRPC": grpc}))
+
+
+def _header(header: Field) -> Json:
+    test = {it: header["match"][it].text() for it in ("Exact", "Prefix", "Suffix", "Regex")}
+    if span := header["match"]["range"]:
+        test["Regex"] = range_pattern(_signed(span["start"]), _signed(span["end"])) or span.refuse("is empty")
+    name = header["name"].required().replace(":authority", "host")
+    return {"Name": name, "Invert": header["invert"].flag(), "Present": not any(test.values()), **test}
+
+
+def _signed(number: Field) -> int:
+    text = number.text("0")
+    return int(text) if re.fullmatch(r"-?[0-9]{1,19}", text) else number.integer()
+
+
+def policies(timeout: Field, retry: Field | None, default_retries: Json) -> Json:
+    """The time-outs and retries of a route's destination."""
+    found: Json = {
+        "RequestTimeout": duration(timeout["perRequest"], REQUEST_TIMEOUT_MS),
+        "IdleTimeout": duration(timeout["idle"]),
+    }
+    if not retry:
+        return found | default_retries
+    events = [it for kind in ("http", "tcp", "grpc") for it in retry[f"{kind}RetryEvents"].texts()]
+    retries = {
+        "NumRetries": retry["maxRetries"].integer(),
+        "RetryOn": [_RETRY_ON.get(it, it) for it in events],
+        "PerTryTimeout": duration(retry["perRetryTimeout"]),
+    }
+    return found | (retries if retries["NumRetries"] else {"PerTryTimeout": retries["PerTryTimeout"]})

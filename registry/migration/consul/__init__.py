@@ -1,0 +1,1 @@
+"""Translates the state of a Consul datacenter, and plans the bridge to it."""

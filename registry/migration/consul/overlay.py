@@ -1,0 +1,77 @@
+"""What the bridge adds to the user's own config entries. A comparison ignores it, and a write keeps it."""
+
+from collections.abc import Collection
+
+from ..admission import INTENTIONS
+from ..plan import Json, compact
+
+BRIDGE = "mesh-bridge"  # the caller's name on the far side, and the Meta key of what the bridge registers
+GATEWAY = "mesh-bridge-gateway"
+VIA_CONSUL, VIA_WEFT = "-via-consul", "-via-weft"
+RESOLVER = "service-resolver"
+
+
+def lane_name(service: str, subset: str, suffix: str) -> str:
+    return f"{service}--{subset}{suffix}" if subset else service + suffix
+
+
+def is_of_bridge(name: str) -> bool:
+    return name in (BRIDGE, GATEWAY) or name.endswith((VIA_CONSUL, VIA_WEFT))
+
+
+def without_bridge(entry: Json) -> Json | None:
+    """The user's part of an entry; None if there is none. Fail-over comes back as lists of targets."""
+    if is_of_bridge(entry.get("Name", "")):
+        return None
+    if entry["Kind"] == INTENTIONS:
+        sources = [it for it in entry.get("Sources") or () if it["Name"] != BRIDGE]
+        return entry | {"Sources": sources} if sources else None
+    if entry["Kind"] != RESOLVER or not entry.get("Failover"):
+        return entry
+    lists = {key: _own_targets(it) for key, it in entry["Failover"].items()}
+    kept = {key: it for key, it in lists.items() if it and (key == "*" or it != lists.get("*"))}
+    rest = {key: it for key, it in entry.items() if key != "Failover"} | compact({"Failover": kept})
+    return rest if rest.keys() - {"Kind", "Name", "CreateIndex", "ModifyIndex"} else None
+
+
+def _own_targets(failover: Json) -> Json:
+    rest: Json = compact(failover)
+    if "SamenessGroup" in rest:
+        return rest
+    one = {key: rest.pop(key) for key in ("Service", "ServiceSubset", "Namespace") if key in rest}
+    targets = rest.pop("Targets", None) or [one | {"Datacenter": it} for it in rest.pop("Datacenters", [""])]
+    return dict(
+        compact(rest | {"Targets": [it for it in targets if not is_of_bridge(it.get("Service", ""))]})
+    )
+
+
+def with_failover(resolver: Json, lanes: Collection[str]) -> Json:
+    """Each target fails over first to its own instances in Consul, if `lanes` has a way to them."""
+    name, lists = resolver["Name"], resolver.get("Failover", {})
+    if resolver.get("Redirect"):
+        return resolver
+
+    def via(service: str, subset: str) -> list[Json]:
+        return [{"Service": it} for it in [lane_name(service, subset, VIA_CONSUL)] if it in lanes]
+
+    made = dict(lists)
+    for key in ("*", *resolver.get("Subsets", ())):
+        old, subset = lists.get(key) or lists.get("*", {}), key.strip("*")
+        targets = via(name, subset)
+        for it in old.get("Targets", ()):
+            is_here = "Peer" not in it and "Datacenter" not in it
+            targets += [it, *(via(it.get("Service", name), it.get("ServiceSubset", "")) if is_here else ())]
+        if targets != old.get("Targets", []) and "SamenessGroup" not in old:
+            made[key] = old | {"Targets": targets}
+    return resolver | {"Failover": made} if made else resolver
+
+
+def keeping_bridge(new: Json, old: Json) -> Json:
+    if new["Kind"] == INTENTIONS:
+        return new | {
+            "Sources": new["Sources"] + [it for it in old.get("Sources", ()) if it["Name"] == BRIDGE]
+        }
+    if new["Kind"] == RESOLVER:
+        targets = (it for each in old.get("Failover", {}).values() for it in each.get("Targets", ()))
+        return with_failover(new, {it.get("Service", "") for it in targets})
+    return new

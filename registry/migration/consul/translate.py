@@ -1,0 +1,255 @@
+"""Sorts what a Consul datacenter holds into what Weft takes and what it does not."""
+
+import base64
+from collections.abc import Collection, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+import orjson
+
+from weft.kernel.durations import parse_duration_s
+from weft.kernel.errors import UsageError, WeftError
+
+from ...acl.limits import TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN
+from ...acl.login import read_config
+from ...acl.rules import parse_rules
+from ...acl.secrets import HIDDEN
+from ...catalog.tables.acl_auth_methods import AuthMethod, validate_auth_method
+from ...catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
+from ...config_entries.kinds import KINDS
+from ..admission import DENY_ALL, INTENTIONS, finish
+from ..compare import write_order
+from ..plan import Json, Key, Level, Plan, Target, compact
+from ..source import Field
+from .definitions import Agent, define_all, drop_extensions, known_config
+from .overlay import RESOLVER, without_bridge
+from .rows import ACL_KINDS, TABLES, is_built_in, shape
+
+_BOOKKEEPING = (
+    "ID",
+    "Hash",
+    "CreateIndex",
+    "ModifyIndex",
+    "CreateTime",
+    "LockIndex",
+    "Namespace",
+    "Partition",
+)
+_LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)  # leaves time between the plan and the write
+
+
+@dataclass(frozen=True, slots=True)
+class Dump:
+    """What was read from Consul."""
+
+    settings: Target
+    now: datetime
+    kinds: Collection[str]  # that were asked for
+    rows: Mapping[Key, Json]
+    is_whole: bool = True  # the token may read everything
+    needs_list_right: bool = False
+    others: Sequence[str] = ()  # datacenters, peerings, namespaces and partitions, as `peering/west`
+    services: Collection[str] = ()  # of the catalog
+    agents: Sequence[Agent] = ()
+    files: Sequence[tuple[str, Json]] = ()  # service definitions, each with its file
+
+
+def translate(dump: Dump, target: Target) -> Plan:
+    """Raises UsageError if Consul has nothing to move."""
+    plan, refused = Plan(target), set[Key]()
+    for key in sorted((it for it in dump.rows if it.kind in dump.kinds), key=write_order):
+        row = dump.rows[key]
+        if key.kind not in TABLES:
+            if own := without_bridge(row):
+                _entry(plan, key, deepcopy(own), dump.settings)
+        elif not is_built_in(row) and not _row(plan, key, row, refused, dump.now):
+            refused.add(key)
+    modes = {
+        "*" if key.kind == "proxy-defaults" else key.name: row["Mode"]
+        for key, row in dump.rows.items()
+        if row.get("Mode")
+    }
+    for name in set(dump.services) - define_all(plan, dump.agents, dump.files, modes):
+        text = "No definition was read. Give --agent or --definitions, or register the service with Weft."
+        plan.drop(plan.read(Field(name, f"service/{name}")), text, Level.TODO)
+    if not plan.tally():
+        raise UsageError("Consul has nothing to move; check --consul-addr and the token")
+    for name in dump.others:
+        text = (
+            "The command moves one datacenter and its default namespace. Join clusters with `weft peering`."
+        )
+        plan.drop(plan.read(Field(name, name)), text)
+    _acl_defaults(plan, dump)
+    if INTENTIONS in dump.kinds:
+        _mesh_defaults(plan, dump.settings)
+    return finish(plan)
+
+
+def _row(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> bool:
+    """Whether the plan takes it."""
+    resource = plan.read(Field(compact(row), str(key)))
+    if not (reason := _obstacle(plan, key, row, refused, now)):
+        try:
+            body = shape(key.kind, row)
+            _validate(key, body)
+        except WeftError as error:
+            reason = f"Weft refuses it: {error}."
+    if reason:
+        plan.drop(resource, reason)
+        return False
+    resource.skip(*TABLES[key.kind].fields, *_BOOKKEEPING)
+    if resource["TokenLocality"].text() == "global":
+        plan.drop(resource["TokenLocality"], "A token is valid in one cluster.")
+    if resource["Service"]["Failover"]:
+        plan.note(Level.CHANGED, resource["Service"]["Failover"], "A query fails over only to peers.")
+    if key.kind == "binding-rule" and any(it.kind == row["BindType"] for it in refused):
+        plan.note(Level.WIDER, resource, "It may bind a role or policy that stays behind, with its denials.")
+    plan.put(key, body, resource)
+    return True
+
+
+def _obstacle(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> str:
+    if key.kind in ACL_KINDS and not plan.target.has_acls:
+        return "This Weft cluster has no access control."
+    if HIDDEN in (row.get("SecretID"), row.get("Token")):
+        return "Consul hides its secret. Read with a management token."
+    if row.get("Session"):
+        return "A session holds it, and sessions stay behind. Its owner must write it again."
+    if key.kind == "query" and not row.get("Name"):
+        return "It has no name, and its id would change. Give it a name."
+    if key.kind == "token" and row.get("AuthMethod"):
+        return "A login made this token. Its holder must log in to Weft."
+    if key.kind == "token" and (row.get("Rules") or row.get("Legacy")):
+        return "This legacy token has rules of its own. Move them to a policy."
+    if ends := row.get("ExpirationTime"):
+        life = datetime.fromisoformat(ends) - now
+        if not _LIFE_MIN <= life <= timedelta(milliseconds=TOKEN_TTL_MS_MAX):
+            return "It expires in under 2 minutes or in over 24 hours. Create a new token."
+    needs = [Key("policy", it["Name"]) for it in row.get("Policies") or ()]
+    needs += [Key("role", it["Name"]) for it in row.get("Roles") or ()]
+    needs.append(Key("auth-method", row.get("AuthMethod", "")))
+    # Without one of its policies, a token would lose that policy's denials too.
+    return next((f"It needs {it}, which stays behind." for it in needs if it in refused), "")
+
+
+def _validate(key: Key, body: Json) -> None:
+    """Raises WeftError."""
+    if key.kind == "policy":
+        parse_rules(body.get("Rules", ""))
+    elif key.kind == "auth-method":
+        method = AuthMethod(
+            name=key.name,
+            type=body["Type"],
+            max_token_ttl_ms=round(parse_duration_s(body.get("MaxTokenTTL", "0")) * 1000),
+            config_json=orjson.dumps(body.get("Config", {})),
+        )
+        validate_auth_method(method)
+        read_config(method)
+    elif key.kind == "key":
+        validate_key(key.name)
+        if key.name.startswith("/"):
+            raise UsageError("a key cannot begin with a slash")
+        if len(base64.b64decode(body.get("Value", ""))) > KV_VALUE_BYTES_MAX:
+            raise UsageError(f"a value has at most {KV_VALUE_BYTES_MAX} bytes")
+
+
+def _entry(plan: Plan, key: Key, body: Json, consul: Target) -> None:
+    resource = plan.read(Field(dict(body), str(key)))
+    resource.take()  # admission reports each field that Weft lacks
+    here = plan.target.datacenter
+    if key.kind not in KINDS:
+        plan.drop(
+            resource, "Weft lacks this kind. See inline-certificate, and the request limits of servers."
+        )
+        return
+    if resource["Redirect"]["Datacenter"].text(here) != here:
+        plan.drop(
+            resource, "Calls cannot go to another datacenter. Peer the clusters, and use Redirect.Peer."
+        )
+        return
+    if key.kind == RESOLVER and not compact(body).keys() - {"Kind", "Name", *_BOOKKEEPING}:
+        return  # it says what holds without it
+    for target in (it for _, each in resource["Failover"].pairs() for it in each["Targets"]):
+        if target["Datacenter"].text(here) != here:
+            plan.drop(target["Datacenter"], "It has no effect. Peer the clusters, and use Peer.")
+    if body.pop("Mode", "") == "transparent":
+        plan.note(Level.TODO, resource["Mode"], "The definitions carry the mode. Set up `weft redirect`.")
+    if body.pop("EnvoyExtensions", None):
+        drop_extensions(plan, resource["EnvoyExtensions"])
+    if body.pop("Config", None):
+        body |= known_config(plan, resource["Config"])
+    if key.kind.endswith("-gateway"):
+        plan.note(Level.TODO, resource, "Start a gateway of this name with `weft gateway`.")
+    if key.kind == INTENTIONS:
+        body["Sources"] = [it.value for it in resource["Sources"] if _is_kept(plan, it, consul)]
+        if not body["Sources"]:
+            body["Sources"] = [DENY_ALL]
+            plan.note(Level.CHANGED, resource, "No source is left, so the plan denies all callers.")
+    plan.put(key, body, resource)
+
+
+def _is_kept(plan: Plan, source: Field, consul: Target) -> bool:
+    is_foreign = source["SamenessGroup"] or any(
+        source[it].text("default") != "default" for it in ("Namespace", "Partition")
+    )
+    if is_foreign:
+        level = Level.DROPPED if source["Action"].text() == "allow" else Level.WIDER
+        plan.drop(source, "A source is a service of this cluster or of one peer.", level)
+        return False
+    if source["Permissions"] and consul.allows_calls:
+        plan.note(
+            Level.CHANGED, source, "Weft denies a request that matches no permission. Consul allows it."
+        )
+    if source["LegacyMeta"].value:
+        plan.drop(source["LegacyMeta"], "Only the whole entry has Meta.")
+    return True
+
+
+def _acl_defaults(plan: Plan, dump: Dump) -> None:
+    consul, weft = dump.settings, plan.target
+    risks = {
+        "The token has no global-management policy, so Consul may have hidden rules.": not dump.is_whole,
+        "Consul checks tokens, and this Weft cluster does not.": consul.has_acls and not weft.has_acls,
+        "Consul denies requests by default. Start Weft with --acl-default-policy deny.": (
+            weft.has_acls and weft.allows_requests and not consul.allows_requests
+        ),
+        "Consul needs the right `list` for keys. Weft needs it only with --acl-enable-key-list-policy.": (
+            dump.needs_list_right
+        ),
+        f"Rules for the datacenter {consul.datacenter} end, and those for {weft.datacenter} apply.": (
+            consul.has_acls and consul.datacenter != weft.datacenter
+        ),
+    }
+    for text in filter(risks.get, risks):
+        plan.note(Level.WIDER, "", text)
+    if consul.allows_requests and not weft.allows_requests:
+        plan.note(
+            Level.TODO, "", "Consul allows requests by default, and Weft does not. Clients need tokens."
+        )
+
+
+def _mesh_defaults(plan: Plan, consul: Target) -> None:
+    if plan.target.allows_calls and not consul.allows_calls:
+        sources = plan.entry(INTENTIONS, "*", Field(None, "")).setdefault("Sources", [])
+        if not any(it["Name"] == "*" and not it.get("Peer") for it in sources):
+            sources.append(DENY_ALL)
+            plan.note(Level.CHANGED, "", "Consul denies calls by default, so the plan denies `*` to `*`.")
+    elif consul.allows_calls and not plan.target.allows_calls:
+        plan.note(Level.TODO, "", "Consul allows calls without an intention, and Weft denies them. Add some.")
+    for text in (
+        "Consul ends an HTTP request after 15 s. Weft does so only with a RequestTimeout.",
+        "Without a declared Protocol, Weft detects HTTP. Declare `tcp` where the server speaks first.",
+        "Weft has its own CA and trust domain. Consul's roots, sessions and events stay behind.",
+    ):
+        plan.note(Level.CHANGED, "", text)
+
+
+def legacy_intentions(rows: Sequence[Json]) -> list[Json]:
+    """Config entries for the intentions of a Consul before 1.9."""
+    sources: dict[str, list[Json]] = {}
+    for it in rows:
+        source = {"Name": it["SourceName"], "Namespace": it.get("SourceNS"), "LegacyMeta": it.get("Meta")}
+        source |= {"Action": it["Action"], "Description": it.get("Description"), "LegacyID": it["ID"]}
+        sources.setdefault(it["DestinationName"], []).append(compact(source))
+    return [{"Kind": INTENTIONS, "Name": name, "Sources": it} for name, it in sources.items()]

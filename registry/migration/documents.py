@@ -1,0 +1,122 @@
+"""Parses exports in JSON or YAML.
+
+YAML scalars stay text, so `1.10` and `on` keep their spelling. `Field` converts them where it needs a number.
+"""
+
+import json
+import re
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
+
+import yaml
+
+from weft.kernel.errors import UsageError
+from weft.kernel.text import json_fault
+
+FILE_BYTES_MAX = 32 * 1024 * 1024  # the state of a large Terraform project
+DEPTH_MAX = 100  # the readers recurse
+ALIASED_VALUES_MAX = 200_000  # of one file: nested aliases multiply
+_LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
+_NULLS = ("", "~", "null", "Null", "NULL")
+_NOT_BLANK = re.compile(r"\S")
+
+
+class Document(NamedTuple):
+    file: str
+    value: Any
+
+
+def parse(text: str, file: str) -> list[Document]:
+    """The documents of one file. Raises UsageError."""
+    is_json = text.lstrip().startswith(("{", "[", "/")) and not file.lower().endswith((".yaml", ".yml"))
+    try:
+        values = list(_json(text) if is_json else _Yaml(text).documents())
+        _check_depth(values)
+    except json.JSONDecodeError as error:
+        raise UsageError(f"{file} is not valid JSON: {json_fault(text, error.pos, error.msg)}") from None
+    except yaml.MarkedYAMLError as error:
+        line = error.problem_mark.line + 1 if error.problem_mark else 1
+        has_tab = "\t" in "".join(text.split("\n")[line - 1 : line])
+        reason = "indent with spaces, not tabs" if has_tab else error.problem
+        raise UsageError(f"{file} is not valid YAML: line {line}: {reason}") from None
+    except RecursionError:
+        raise UsageError(f"{file}: nests more than {DEPTH_MAX} levels deep") from None
+    except (yaml.YAMLError, ValueError) as error:
+        raise UsageError(f"{file}: {error}") from None
+    return [Document(file, it) for it in values if it is not None]
+
+
+def _check_depth(level: list[Any]) -> None:
+    for _ in range(DEPTH_MAX):
+        nested = (it.values() if isinstance(it, dict) else it for it in level if isinstance(it, dict | list))
+        level = [child for children in nested for child in children]
+    if level:
+        raise RecursionError
+
+
+def _json(text: str) -> Iterator[Any]:
+    """A file may hold several answers in a row, as `>>` leaves them."""
+    decoder, at = json.JSONDecoder(object_pairs_hook=_mapping), 0
+    while start := _NOT_BLANK.search(text, at):
+        value, at = decoder.raw_decode(text, start.start())
+        json.dumps(value, ensure_ascii=False).encode()  # refuses half of a surrogate pair
+        yield value
+
+
+def _mapping(pairs: Iterable[tuple[Any, Any]]) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for key, value in pairs:
+        if not isinstance(key, str):
+            raise ValueError("a key is not text; render the file first if it is a template")
+        if found.setdefault(key, value) != value:
+            raise ValueError(f"the key {key[:80]!r} appears twice in one object; keep one")
+    return found
+
+
+class _Yaml:
+    """Builds values from the parser's events. The library's loaders bound neither depth nor aliases."""
+
+    def __init__(self, text: str) -> None:
+        self._events: Iterator[Any] = yaml.parse(text, _LOADER)
+        self._anchors: dict[str, tuple[Any, int]] = {}  # the value, and the number of values in it
+        self._written = self._aliased = 0
+
+    def documents(self) -> Iterator[Any]:
+        return (self._value(it) for it in self._events if isinstance(it, yaml.NodeEvent))
+
+    def _value(self, event: Any) -> Any:
+        if isinstance(event, yaml.AliasEvent):
+            return self._alias(str(event.anchor))
+        before = self._written + self._aliased
+        self._written += 1
+        value = self._untagged(event)
+        if event.tag and event.tag.startswith("!") and (name := event.tag[1:]):  # CloudFormation's short form
+            value = {name if name in ("Ref", "Condition") else f"Fn::{name}": value}
+        if event.anchor:
+            self._anchors[event.anchor] = value, self._written + self._aliased - before
+        return value
+
+    def _untagged(self, event: Any) -> Any:
+        if isinstance(event, yaml.ScalarEvent):
+            return None if not event.style and event.value in _NULLS else event.value
+        children = []
+        while not isinstance(child := next(self._events), yaml.CollectionEndEvent):
+            children.append(self._value(child))
+        if isinstance(event, yaml.SequenceStartEvent):
+            return children
+        found = _mapping(zip(children[::2], children[1::2], strict=True))
+        bases = found.pop("<<", [])
+        for base in bases if isinstance(bases, list) else [bases]:
+            if not isinstance(base, dict):
+                raise ValueError(f"line {event.start_mark.line + 1}: << must name a mapping")
+            found = base | found
+        return found
+
+    def _alias(self, anchor: str) -> Any:
+        if anchor not in self._anchors:
+            raise ValueError(f"the alias *{anchor[:80]} has no anchor; put it in quotes if it is text")
+        value, size = self._anchors[anchor]
+        self._aliased += size
+        if self._aliased > ALIASED_VALUES_MAX:
+            raise ValueError(f"aliases stand for more than {ALIASED_VALUES_MAX} values; split the file")
+        return value

@@ -1,0 +1,1 @@
+"""Translates the networking, security and telemetry resources of Istio."""

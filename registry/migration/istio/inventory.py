@@ -1,0 +1,192 @@
+"""Sorts Kubernetes documents by kind, and finds the services and workloads in them."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from weft.kernel.errors import UsageError
+
+from ..documents import Document
+from ..plan import Level, Plan
+from ..source import Field, add_once
+
+_POD_OWNERS = ("Deployment", "StatefulSet", "DaemonSet", "Rollout")
+_PROTOCOLS = {"http": "http", "http2": "http2", "kubernetes.io/h2c": "http2", "grpc": "grpc"}
+_OPAQUE = ("tcp", "tls", "https", "mongo", "mysql", "redis")
+_DOMAIN = ".svc.cluster.local"
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    namespace: str = "default"  # its services keep their bare names
+    root_namespace: str = "istio-system"
+    trust_domain: str = "cluster.local"
+    identities: Sequence[tuple[str, str]] = ()  # `<namespace>/<service account>` and a service
+    faults_until: str = ""
+
+
+class Workload(NamedTuple):
+    name: str
+    namespace: str
+    labels: dict[str, str]
+    account: str
+    ports: dict[str, int]  # by name
+    address: str
+    resource: Field
+
+
+@dataclass
+class Service:
+    name: str
+    namespace: str
+    origin: Field
+    port: int = 0
+    target_port: str = ""  # a number, or the name of a workload's port
+    workloads: list[Workload] = field(default_factory=list)
+
+    def port_of(self, workload: Workload) -> int:
+        is_number = self.target_port.isdecimal() and len(self.target_port) <= 5
+        return int(self.target_port) if is_number else workload.ports.get(self.target_port, self.port)
+
+
+class Inventory:
+    def __init__(self, plan: Plan, documents: Sequence[Document], options: Options) -> None:
+        """Raises UsageError."""
+        self.plan, self.options = plan, options
+        self.services: dict[str, Service] = {}
+        self._kinds: dict[str, dict[str, Field]] = defaultdict(dict)
+        self._asked: set[str] = set()
+        tops = [it for file, value in documents for it in self._unlisted(Field(value, "", file))]
+        if not any("istio.io/" in it["apiVersion"].text() for it in tops):
+            raise UsageError("the input has no Istio resource; give the output of `kubectl get -o yaml`")
+        for top in tops:
+            self._add(top)
+        self.workloads = list(self._workloads())
+        self._find_services()
+
+    def all(self, kind: str) -> list[Field]:
+        self._asked.add(kind)
+        return [self.plan.read(it) for _, it in sorted(self._kinds[kind].items())]
+
+    def other_kinds(self) -> list[str]:
+        return sorted(self._kinds.keys() - self._asked)
+
+    def namespace(self, resource: Field) -> str:
+        return resource["metadata"]["namespace"].text(self.options.namespace)
+
+    def name(self, resource: Field) -> str:
+        return self.qualified(resource["metadata"]["name"].required(), self.namespace(resource))
+
+    def qualified(self, name: str, namespace: str) -> str:
+        return name if namespace == self.options.namespace else f"{name}.{namespace}"
+
+    def service(self, host: str, resource: Field) -> Service:
+        """The service that a resource means by a host name."""
+        name, namespace = host, self.namespace(resource)
+        if host.endswith(_DOMAIN) or "." not in host:
+            short, _, own = host.removesuffix(_DOMAIN).partition(".")
+            namespace = own or namespace
+            name, host = self.qualified(short, namespace), f"{short}.{namespace}{_DOMAIN}"
+            self.plan.aliases[host] = self.plan.aliases[name] = name
+        return self.services.setdefault(name, Service(name, namespace, resource))
+
+    def _unlisted(self, top: Field) -> Iterator[Field]:
+        if isinstance(top.value, list):
+            yield from (found for it in top for found in self._unlisted(it))
+        elif not isinstance(top.value, dict) or not (top["kind"] or top["apiVersion"] or top["spec"]):
+            self.plan.note(Level.DROPPED, top.file, "A document in this file is not a Kubernetes resource.")
+        elif top["kind"].required().endswith("List"):
+            if top["metadata"]["continue"]:
+                top.refuse("is one page of a list; export all pages with `kubectl get -o yaml`")
+            yield from (found for it in top["items"] for found in self._unlisted(it))
+        else:
+            yield top
+
+    def _add(self, top: Field) -> None:
+        kind, group = top["kind"].text(), top["apiVersion"].required().rpartition("/")[0]
+        if kind in ("Gateway", "Service") and group not in ("", "networking.istio.io"):
+            kind = f"{kind}.{group}"
+        resource = Field(top.value, f"{kind}/{self.name(top)}", top.file)
+        resource.skip("apiVersion", "kind", "metadata", "status")
+        add_once(self._kinds[kind], self.name(top), resource)
+
+    def _workloads(self) -> Iterator[Workload]:
+        for resource in (it for kind in (*_POD_OWNERS, "Pod") for it in self.all(kind)):
+            pod = resource["spec"]["template"] or resource
+            ports = {
+                it["name"].text(): it["containerPort"].integer()
+                for container in pod["spec"]["containers"]
+                for it in container["ports"]
+            }
+            account = pod["spec"]["serviceAccountName"] or pod["spec"]["serviceAccount"]
+            text = "Weft takes labels, ports and the service account. Run the program, and add its checks."
+            self.plan.drop(resource["spec"], text, Level.TODO)
+            yield self._workload(resource, pod["metadata"]["labels"].text_map(), account, ports)
+        for resource in (*self.all("WorkloadEntry"), *self.all("WorkloadGroup")):
+            yield self._machine(resource, resource["spec"]["template"] or resource["spec"])
+            self.plan.drop(resource["spec"]["probe"], "Add a Check to the service definition.")
+
+    def _machine(self, resource: Field, entry: Field) -> Workload:
+        places = resource["metadata"], resource["spec"]["metadata"], entry
+        labels = {key: value for it in places for key, value in it["labels"].text_map().items()}
+        ports = {name: it.integer() for name, it in entry["ports"].pairs()}
+        made = self._workload(resource, labels, entry["serviceAccount"], ports)
+        return made._replace(address=entry["address"].text())
+
+    def _workload(
+        self, resource: Field, labels: dict[str, str], account: Field, ports: dict[str, int]
+    ) -> Workload:
+        name, namespace = self.name(resource), self.namespace(resource)
+        return Workload(name, namespace, labels, account.text("default"), ports, "", resource)
+
+    def _find_services(self) -> None:
+        for resource in self.all("Service"):
+            spec = resource["spec"]
+            spec.skip("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy")
+            for key, usual in (
+                ("type", "ClusterIP"),
+                ("sessionAffinity", "None"),
+                ("internalTrafficPolicy", "Cluster"),
+            ):
+                if spec[key].value == usual:
+                    spec.skip(key)
+            self._fill(self.service(resource["metadata"]["name"].text(), resource), spec, spec["selector"])
+        for resource in filter(is_inside, self.all("ServiceEntry")):
+            spec = resource["spec"]
+            spec.skip("resolution")
+            inline = [self._machine(resource, it) for it in spec["endpoints"]]
+            for host in spec["hosts"].texts():
+                service = self.service(host, resource)
+                self.plan.aliases[host] = service.name
+                service.workloads += [it._replace(name=f"{it.name}-{n}") for n, it in enumerate(inline, 1)]
+                self._fill(service, spec, spec["workloadSelector"]["labels"])
+        served = {it.resource for service in self.services.values() for it in service.workloads}
+        for it in self.workloads:
+            if it.resource not in served:
+                name = it.resource["metadata"]["name"].text()
+                self.service(it.labels.get("app", name), it.resource).workloads.append(it)
+
+    def _fill(self, service: Service, spec: Field, selector: Field) -> None:
+        if labels := selector.text_map():
+            near = (it for it in self.workloads if it.namespace == service.namespace)
+            service.workloads += [it for it in near if selects(labels, it)]
+        for port in spec["ports"]:
+            if service.port or port["protocol"].text().upper() in ("UDP", "SCTP"):
+                self.plan.drop(port, "A Weft service has one TCP port. Define a service for each port.")
+                continue
+            service.port = (port["number"] or port["port"]).integer()
+            name = port["name"].text()
+            service.target_port = port["targetPort"].text(name if port["number"] else "")
+            word = (port["protocol"] if port["number"] else port["appProtocol"]).text(name).lower()
+            word = "http" if word.startswith("grpc-web") else word.partition("-")[0]
+            if protocol := "tcp" if word in _OPAQUE else _PROTOCOLS.get(word):
+                self.plan.entry("service-defaults", service.name, port)["Protocol"] = protocol
+
+
+def is_inside(service_entry: Field) -> bool:
+    return service_entry["spec"]["location"].choice("MESH_EXTERNAL", "MESH_INTERNAL") == "MESH_INTERNAL"
+
+
+def selects(labels: Mapping[str, str], workload: Workload) -> bool:
+    return labels.items() <= workload.labels.items()

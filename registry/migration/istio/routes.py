@@ -1,0 +1,215 @@
+"""A VirtualService becomes a router for each host, with splitters and faults."""
+
+import re
+
+from .. import traffic
+from ..plan import Json, Key, Level, compact
+from ..source import Field
+from .destinations import subset, subset_name
+from .inventory import Inventory
+
+NO_ROUTE = "no-route"
+"""A service without instances. It takes the requests that Istio would not forward."""
+MESH = "mesh"  # the name of all sidecars in `gateways`
+RETRY_ON = "connect-failure,refused-stream,unavailable,cancelled"  # Istio's default, with two attempts
+_TESTS = ("Exact", "Prefix", "Regex")
+_EVERYTHING: tuple[Json, ...] = ({}, {"PathPrefix": "/"})
+
+
+def gateway_names(mesh: Inventory, names: Field, resource: Field) -> list[str]:
+    found = (it.rpartition("/") for it in names.texts())
+    return [it if it == MESH else mesh.qualified(it, own or mesh.namespace(resource)) for own, _, it in found]
+
+
+class Router:
+    """The routes of one VirtualService under one name, as sidecars or one gateway see them."""
+
+    def __init__(self, mesh: Inventory, resource: Field, name: str, gateway: str, port: int) -> None:
+        self._mesh, self._plan, self._resource = mesh, mesh.plan, resource
+        self._name, self._gateway, self._port = name, gateway, port
+
+    def http(self) -> None:
+        plan = self._plan
+        for route in self._resource["spec"]["http"]:
+            route.skip("name")
+            matches = [found for it in route["match"] if (found := self._match(it, route)) is not None]
+            if route["match"] and not matches:
+                route.take()  # `_match` has reported it, or another gateway has it
+                continue
+            routes = plan.entry("service-router", self._name, self._resource).setdefault("Routes", [])
+            to = self._destination(route, f"{self._name}.r{len(routes) + 1}")
+            for match in matches or [{}]:
+                own = to | self._rewrite(route["rewrite"]["uri"], match)
+                routes.append({"Match": {"HTTP": match} if match else None, "Destination": own})
+                self._fault(route, match)
+
+    def tcp(self) -> bool:
+        """Whether a TCP route applies."""
+        for route in self._resource["spec"]["tcp"]:
+            if not route["match"] or any(self._match(it, route) == {} for it in route["match"]):
+                targets = [(it["weight"].integer(), self._target(it["destination"])) for it in route["route"]]
+                traffic.redirect(self._plan, self._name, targets, route["route"])
+                return True
+        return False
+
+    def _match(self, match: Field, route: Field) -> Json | None:
+        """None if it does not apply here, or if Weft cannot express it."""
+        match.skip("name")
+        http: Json = {f"Path{it}": match["uri"][it].text() for it in _TESTS}
+        http["CaseInsensitive"] = match["ignoreUriCase"].flag() and bool(
+            http["PathExact"] or http["PathPrefix"]
+        )
+        http["Methods"] = [it.text() for it in [match["method"]["exact"]] if it]
+        headers = match["headers"].pairs() + [("host", it) for it in [match["authority"]] if it]
+        http["Header"] = [_condition(name, it) for name, it in headers if not name.startswith("@")]
+        http["QueryParam"] = [_query(_condition(name, it)) for name, it in match["queryParams"].pairs()]
+        gateways, port = gateway_names(self._mesh, match["gateways"], self._resource), match["port"].integer()
+        if gateways and self._gateway not in gateways:
+            return None
+        if port and self._port and port != self._port:
+            if self._gateway == MESH:
+                self._plan.note(Level.DROPPED, match, f"The service has only port {self._port} in Weft.")
+            return None
+        if strange := next(match.unread(), None):
+            text = f"Weft cannot match on {strange.path}. Later routes get these requests."
+            is_guard = not route["route"] or route["fault"]["abort"]
+            self._plan.note(Level.WIDER if is_guard else Level.DROPPED, match, text)
+            return None
+        if port and not self._port:
+            self._plan.note(Level.CHANGED, match["port"], "The plan takes this for the service's only port.")
+        return dict(compact(http))
+
+    def _destination(self, route: Field, splitter: str) -> Json:
+        plan = self._plan
+        if not route["route"]:
+            plan.drop(route, "Weft has no redirect, directResponse or delegate. These requests get 503.")
+            return {"Service": NO_ROUTE}
+        targets = [
+            (it["weight"].integer(), self._target(it["destination"]) | _edits(it["headers"]))
+            for it in route["route"]
+        ]
+        to = traffic.destination(plan, splitter, targets, route["route"])
+        for side, edits in _edits(route["headers"]).items():
+            for verb, values in edits.items():
+                inner = to.setdefault(side, {}).get(verb)
+                to[side][verb] = values + (inner or []) if verb == "Remove" else values | (inner or {})
+        if to["Service"] == self._name:
+            del to["Service"]
+        share = route["mirrorPercentage"]["value"] or route["mirrorPercent"]
+        mirrors = [
+            (route["mirror"], share),
+            *((it["destination"], it["percentage"]["value"]) for it in route["mirrors"]),
+        ]
+        copies = [self._target(it) | {"Percent": percent.number(100)} for it, percent in mirrors if it]
+        plan.drop(route["corsPolicy"], "Weft does not answer CORS requests. The application must.")
+        plan.drop(route["rewrite"]["authority"], "Only an egress gateway rewrites the Host header.")
+        plan.drop(route["rewrite"]["uriRegexRewrite"], "A route can only replace a prefix.", Level.WIDER)
+        to |= {"RequestTimeout": route["timeout"].text(), "Mirrors": [it for it in copies if it["Percent"]]}
+        return to | _retries(route["retries"])
+
+    def _target(self, destination: Field) -> Json:
+        service = self._mesh.service(destination["host"].required(), self._resource)
+        if destination["port"]["number"].integer(service.port) != service.port and service.port:
+            text = f"The service has only port {service.port} in Weft. These calls fail."
+            self._plan.drop(destination, text)
+            return {"Service": NO_ROUTE}
+        if not (name := destination["subset"].text()):
+            return {"Service": service.name}
+        subsets = self._plan.entry("service-resolver", service.name, destination).setdefault("Subsets", {})
+        if subset_name(name) not in subsets:
+            subsets[subset_name(name)] = subset({"version": name})
+            text = "No DestinationRule in the input defines it. The plan selects by the label `version`."
+            self._plan.note(Level.CHANGED, destination["subset"], text)
+        return {"Service": service.name, "ServiceSubset": subset_name(name)}
+
+    def _rewrite(self, uri: Field, match: Json) -> Json:
+        if "PathRegex" in match:
+            self._plan.drop(uri, "A route can only replace a prefix.", Level.WIDER)
+            return {}
+        if uri and "PathExact" not in match:
+            match.setdefault("PathPrefix", "/")
+        return {"PrefixRewrite": uri.text()}
+
+    def _fault(self, route: Field, match: Json) -> None:
+        plan, fault, until = self._plan, route["fault"], self._mesh.options.faults_until
+        if not fault:
+            return
+        abort, delay = fault["abort"], fault["delay"]
+        if 400 < abort["httpStatus"].integer() <= 405:
+            plan.note(Level.WIDER, abort, "A fault ends, so it cannot guard a path. Write an intention.")
+        if not until:
+            plan.drop(fault, "A fault needs an end. Give --faults-until, or use `weft chaos`.")
+            return
+        plan.note(Level.CHANGED, fault, "The callee injects it, also if an earlier route took the request.")
+        effects: list[tuple[Field, Json]] = [
+            (abort, {"Abort": {"HTTPStatus": abort["httpStatus"].integer(503)}}),
+            (delay, {"Delay": {"Fixed": delay["fixedDelay"].text()}}),
+        ]
+        scope = compact({"HTTP": match, "Sources": [] if self._gateway == MESH else [self._gateway]}) or None
+        for service in sorted({self._target(it["destination"])["Service"] for it in route["route"]}):
+            for origin, effect in effects:
+                if percent := (origin["percentage"]["value"] or origin["percent"]).number():
+                    faults = plan.entry("service-faults", service, fault).setdefault("Faults", [])
+                    name = f"istio-{len(faults) + 1}"
+                    faults.append(
+                        {"Name": name, "Match": scope, "Percent": percent, "EndsAt": until, **effect}
+                    )
+
+
+def close_router(mesh: Inventory, name: str, origin: Field) -> None:
+    """Istio refuses a request that matches no route. Weft would send it to the service itself."""
+    routes = mesh.plan.entry("service-router", name, origin).setdefault("Routes", [])
+    if not any(map(_takes_all, routes)):
+        routes.append({"Match": None, "Destination": {"Service": NO_ROUTE}})
+        mesh.plan.note(Level.CHANGED, origin, "A request that matches no route gets 503, not 404.")
+
+
+def route_count(mesh: Inventory, name: str) -> int:
+    return len(mesh.plan.items.get(Key("service-router", name), {}).get("Routes", ()))
+
+
+def merge_routes(mesh: Inventory, name: str, start: int) -> None:
+    """Where VirtualServices share a host of a gateway, Istio tries the routes for all requests last."""
+    routes = mesh.plan.items[Key("service-router", name)]["Routes"]
+    end = next((at for at in range(start, len(routes)) if _takes_all(routes[at])), len(routes))
+    routes[:] = sorted(routes[: end + 1], key=_takes_all)  # no request reaches the routes behind `end`
+
+
+def _takes_all(route: Json) -> bool:
+    return (route["Match"] or {}).get("HTTP", {}) in _EVERYTHING
+
+
+def _condition(name: str, test: Field) -> Json:
+    found = {it: test[it].text() for it in _TESTS if test[it]}
+    if test["exact"].value == "":
+        found = {"Regex": "^$"}
+    return {"Name": name.replace(":authority", "host"), **(found or {"Present": True})}
+
+
+def _query(condition: Json) -> Json:
+    if "Prefix" in condition:
+        condition["Regex"] = re.escape(condition.pop("Prefix")) + ".*"
+    return condition
+
+
+def _edits(headers: Field) -> Json:
+    found = {}
+    for side in ("Request", "Response"):
+        it = headers[side]
+        edits = {"Set": it["set"].text_map(), "Add": it["add"].text_map(), "Remove": it["remove"].texts()}
+        if any(edits.values()):
+            found[f"{side}Headers"] = edits
+    return found
+
+
+def _retries(retries: Field) -> Json:
+    words = [it.strip() for it in retries["retryOn"].text(RETRY_ON).split(",")]
+    codes = [it for it in words if re.fullmatch("[0-9]{3}", it)]
+    found = {
+        "NumRetries": retries["attempts"].integer(0 if retries else 2),
+        "RetryOn": [it for it in words if it not in (*codes, "retriable-status-codes", "")],
+        "RetryOnStatusCodes": list(map(int, codes)),
+        "PerTryTimeout": retries["perTryTimeout"].text(),
+        "RetryBackoff": compact({"Base": retries["backoff"].text()}) or None,
+    }
+    return found if found["NumRetries"] else {}

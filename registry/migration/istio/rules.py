@@ -1,0 +1,188 @@
+"""One rule of an AuthorizationPolicy, as permissions for one caller.
+
+A test has three results: True, False, and None where Weft cannot tell. A rule that allows needs True. A rule
+that denies applies unless a test is False. So the permissions never allow more than the rule does.
+"""
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from itertools import product
+from typing import NamedTuple
+
+from ..plan import Json, Level, compact
+from ..source import Field
+from .inventory import Inventory
+
+Verdict = bool | None
+_HEADER = re.compile(r"request\.headers\[([\w-]+)\]")
+_CLAIM = re.compile(r"request\.auth\.claims\[(.+)\]")
+_SOURCE_TESTS = ("principals", "namespaces", "serviceAccounts")
+
+
+class Identity(NamedTuple):
+    namespace: str
+    account: str
+
+
+class Callee(NamedTuple):
+    ports: frozenset[int]  # of its workloads
+    issuers: Mapping[str, str]  # of its JWT providers, by the provider's name
+
+
+class Rule:
+    def __init__(
+        self, mesh: Inventory, rule: Field, action: str, callee: Callee, known: Collection[Identity]
+    ) -> None:
+        """`known` are the identities of the callers that the input names."""
+        self._mesh, self._callee, self._known = mesh, callee, known
+        self.action = action
+        self._headers: list[Json] = []
+        self._claims: list[Json] = []
+        conditions = [self._condition(it) for it in rule["when"]]
+        self._sources = [it for each in rule["from"] for it in self._source(each)] if rule["from"] else None
+        self._requests = [it for each in rule["to"] for it in self._operation(each)] if rule["to"] else [{}]
+        strange = [it for key, it in rule.pairs() if key.lower() not in ("from", "to", "when") and it]
+        if not self._applies([*conditions, *map(self._unknown, strange)]):
+            self._requests = []
+
+    def permissions(self, caller: Collection[Identity | None]) -> list[Json]:
+        """`caller` are the identities of one service. None is an identity that the input does not name."""
+        tokens: list[list[str]] = [[]] if self._sources is None else []
+        for tests, principals in self._sources or ():
+            results = (self._applies(self._test(*test, it) for test in tests) for it in caller)
+            if all(results) if self.action == "allow" else any(results):
+                tokens.append(principals)
+        found = []
+        for principals, request in product(tokens, self._requests):
+            http = compact(request | {"Header": [*request.get("Header", ()), *self._headers]})
+            made = {"Action": self.action, "HTTP": http or {"PathPrefix": "/"}}
+            if not principals and not self._claims:
+                found.append(made)
+            elif providers := self._providers(principals or ["*"]):
+                found.append(made | {"JWT": {"Providers": providers}})
+        return found
+
+    def _applies(self, verdicts: Iterable[Verdict]) -> bool:
+        return all(verdicts) if self.action == "allow" else False not in verdicts
+
+    def _unknown(self, test: Field) -> Verdict:
+        result = "allows nothing by it" if self.action == "allow" else "denies without it"
+        self._mesh.plan.note(Level.DROPPED, test, f"Weft cannot test this condition, so the plan {result}.")
+        return None
+
+    def _source(self, item: Field) -> list[tuple[list[tuple[str, bool, list[str]]], list[str]]]:
+        """The tests on the caller, and the principals of which its JWT must have one."""
+        source, tests = item["source"], []
+        for kind, is_negated in product(_SOURCE_TESTS, (False, True)):
+            if patterns := source[f"not{kind}" if is_negated else kind]:
+                tests.append((kind, is_negated, patterns.texts()))
+                if self._test(*tests[-1], None) is None:
+                    text = "It may cover services that the input lacks. They get less access; see --identity."
+                    self._mesh.plan.note(Level.CHANGED, patterns, text)
+        principals = source["requestPrincipals"].texts() if self.action == "allow" else []
+        if not all(self._providers([it]) for it in principals):
+            self._unknown(source["requestPrincipals"])
+        return [(tests, principals)] if self._applies(list(map(self._unknown, item.unread()))) else []
+
+    def _test(self, kind: str, is_negated: bool, patterns: list[str], caller: Identity | None) -> Verdict:
+        verdicts = {self._is(kind, it, caller) for it in patterns}
+        return not is_negated if True in verdicts else None if None in verdicts else is_negated
+
+    def _is(self, kind: str, pattern: str, caller: Identity | None) -> Verdict:
+        if pattern == "*":
+            return True
+        domain = self._mesh.options.trust_domain
+        if kind == "serviceAccounts":
+            if "/" not in pattern:
+                return False if caller and caller.account != pattern else None
+            pattern = f"{domain}/ns/{pattern.replace('/', '/sa/', 1)}"
+        elif kind == "namespaces":
+            return _fits(pattern, caller.namespace) if caller else None
+        own, _, path = pattern.partition("/ns/")
+        is_ours = own in (domain, "cluster.local", "*")  # Istio reads cluster.local as its own domain
+        if caller is None:
+            namespace, _, account = path.partition("/sa/")
+            return False if is_ours and Identity(namespace, account) in self._known else None
+        rest = f"{caller.namespace}/sa/{caller.account}"
+        if path and _fits(path, rest):
+            return is_ours or None
+        return _fits(pattern, f"{domain}/ns/{rest}") or (False if path or pattern[:1] == "*" else None)
+
+    def _operation(self, item: Field) -> list[Json]:
+        operation, verdicts = item["operation"], list[Verdict]()
+        methods, paths = operation["methods"].texts(), operation["paths"].texts()
+        if any("*" in it for it in methods):
+            verdicts.append("*" in methods or self._unknown(operation["methods"]))
+            methods = []
+        for key, is_negated in (("ports", False), ("notPorts", True)):
+            if ports := {it.integer() for it in operation[key]}:
+                results = {(it in ports) != is_negated for it in self._callee.ports}
+                verdicts.append(results.pop() if len(results) == 1 else self._unknown(operation[key]))
+        hosts = [
+            {"Name": "host", "Regex": "(?i)" + _pattern(operation[key].texts()), "Invert": key == "notHosts"}
+            for key in ("hosts", "notHosts")
+            if operation[key]
+        ]
+        verdicts += map(self._unknown, item.unread())
+        found = [{**_path(it), "Methods": methods, "Header": hosts} for it in paths or ["*"]]
+        return found if self._applies(verdicts) else []
+
+    def _condition(self, condition: Field) -> Verdict:
+        key, values = condition["key"].text(), condition["values"].texts()
+        if any(condition.unread()) or not values:
+            return self._unknown(condition)
+        if header := _HEADER.fullmatch(key):
+            test: Json = {"Present": True} if "*" in values else {"Regex": _pattern(values)}
+            self._headers.append({"Name": header[1], **test})
+            return True
+        claim = _CLAIM.fullmatch(key)
+        if (
+            claim
+            and self.action == "allow"
+            and self._callee.issuers
+            and not values[1:]
+            and "*" not in values[0]
+        ):
+            self._claims.append({"Path": claim[1].split("]["), "Value": values[0]})
+            return True
+        return self._unknown(condition)
+
+    def _providers(self, principals: list[str]) -> list[Json]:
+        """A request principal is `<issuer>/<subject>`."""
+        found = []
+        for principal, (name, issuer) in product(principals, self._callee.issuers.items()):
+            subject = principal.removeprefix(f"{issuer}/")
+            if subject == "*":
+                found.append({"Name": name, "VerifyClaims": self._claims})
+            elif subject != principal and "*" not in subject:
+                found.append(
+                    {"Name": name, "VerifyClaims": [*self._claims, {"Path": ["sub"], "Value": subject}]}
+                )
+        return found
+
+
+def _fits(pattern: str, text: str) -> bool:
+    if pattern.startswith("*"):
+        return text.endswith(pattern[1:])
+    return text.startswith(pattern[:-1]) if pattern.endswith("*") else text == pattern
+
+
+def _pattern(values: Iterable[str]) -> str:
+    """A star stands for any text at the start of a value, or else at its end."""
+
+    def one(value: str) -> str:
+        if value.startswith("*"):
+            return ".*" + re.escape(value[1:])
+        return re.escape(value[:-1]) + ".*" if value.endswith("*") else re.escape(value)
+
+    return "|".join(map(one, values)) or "^$"
+
+
+def _path(value: str) -> Json:
+    if value == "*":
+        return {}
+    if "{*" in value:
+        return {"PathRegex": re.escape(value).replace(r"\{\*\*\}", ".*").replace(r"\{\*\}", "[^/]+")}
+    if not value.startswith("/"):
+        return {"PathRegex": _pattern([value])}
+    return {"PathPrefix": value[:-1]} if value.endswith("*") else {"PathExact": value}

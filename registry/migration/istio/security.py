@@ -1,0 +1,215 @@
+"""Authorization policies become intentions, and request authentications become JWT providers."""
+
+import base64
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from typing import NamedTuple
+
+from ..admission import INTENTIONS
+from ..plan import Json, Level, compact
+from ..source import Field
+from .inventory import Inventory, Service, selects
+from .rules import Callee, Identity, Rule
+
+_NEEDS_TOKEN = {"from": [{"source": {"notRequestPrincipals": ["*"]}}]}
+_ALL_REQUESTS = {"PathPrefix": "/"}
+
+
+class _Policy(NamedTuple):
+    resource: Field
+    action: str
+    is_whole: bool  # it selects every workload of the service
+
+
+def translate_security(mesh: Inventory) -> None:
+    plan = mesh.plan
+    policies = [it for it in mesh.all("AuthorizationPolicy") if _is_enforced(mesh, it)]
+    for resource in (*policies, *mesh.all("RequestAuthentication")):
+        _guess_service(mesh, resource)
+    issuers: dict[str, dict[str, str]] = defaultdict(dict)
+    for resource in mesh.all("RequestAuthentication"):
+        providers = dict(_providers(mesh, resource))
+        for service, is_whole in _selected(mesh, resource):
+            issuers[service.name] |= providers if is_whole else {}
+    bound: dict[str, list[_Policy]] = defaultdict(list)
+    for resource in policies:
+        action = "allow" if _action(resource) == "ALLOW" else "deny"
+        for service, is_whole in _selected(mesh, resource):
+            bound[service.name].append(_Policy(resource, action, is_whole))
+    callers = _callers(mesh)
+    for name, own in bound.items():
+        _intentions(mesh, mesh.services[name], own, issuers[name], callers)
+    for resource in policies:
+        resource["spec"].skip("rules")  # Rule has reported what it could not use
+        for it in resource.unread():
+            plan.drop(it, "Weft does not know this part of a policy.", Level.WIDER)
+    for name in mesh.services.keys() - bound.keys() if not plan.target.allows_calls else ():
+        text = "No policy covers it, so Istio allows all callers. Weft denies them until you add intentions."
+        plan.note(Level.TODO, f"service {name}", text)
+    modes = [_peer_mode(mesh, it) for it in mesh.all("PeerAuthentication")]
+    if bound or "STRICT" in modes:
+        text = "Callers can bypass a sidecar, unless its application listens only on loopback."
+        plan.note(Level.WIDER, "", text)
+
+
+def _action(policy: Field) -> str:
+    return policy["spec"]["action"].choice("ALLOW", "DENY", "AUDIT", "CUSTOM")
+
+
+def _is_enforced(mesh: Inventory, policy: Field) -> bool:
+    if _action(policy) == "AUDIT" or policy["metadata"]["annotations"]["istio.io/dry-run"].flag():
+        mesh.plan.drop(policy, "The policy only logs. Use the access log or `weft tap`.")
+        return False
+    mesh.plan.drop(
+        policy["spec"]["provider"], "Weft has no external authorizer. The plan denies these requests."
+    )
+    return True
+
+
+def _peer_mode(mesh: Inventory, resource: Field) -> str:
+    spec = resource["spec"]
+    spec.skip("selector")
+    for it in (spec["mtls"], *dict(spec["portLevelMtls"].pairs()).values()):
+        if it["mode"].choice("UNSET", "STRICT", "PERMISSIVE", "DISABLE") in ("PERMISSIVE", "DISABLE"):
+            mesh.plan.drop(it["mode"], "The sidecar refuses plaintext. Use an ingress gateway for it.")
+    return spec["mtls"]["mode"].text()
+
+
+def _labels(resource: Field) -> dict[str, str]:
+    return resource["spec"]["selector"]["matchLabels"].text_map()
+
+
+def _app(labels: dict[str, str]) -> str:
+    return labels.get("app") or labels.get("app.kubernetes.io/name", "")
+
+
+def _guess_service(mesh: Inventory, resource: Field) -> None:
+    labels = _labels(resource)
+    if _app(labels) and not any(selects(labels, it) for it in mesh.workloads):
+        name = mesh.service(_app(labels), resource).name
+        text = f"No workload in the input has these labels. The plan takes them for the service {name}."
+        level = Level.WIDER if mesh.plan.target.allows_calls else Level.CHANGED
+        mesh.plan.note(level, resource["spec"]["selector"], text)
+
+
+def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
+    """The services that a policy applies to, each with whether it applies to all of its workloads."""
+    plan, labels, namespace = mesh.plan, _labels(resource), mesh.namespace(resource)
+    is_global, found = namespace == mesh.options.root_namespace, []
+    if resource["spec"]["targetRef"] or resource["spec"]["targetRefs"]:
+        plan.drop(resource, "Weft does not read targetRefs. Give the policy a selector.", Level.WIDER)
+        return []
+    for service in mesh.services.values():
+        if not is_global and service.namespace != namespace:
+            continue
+        fits = [selects(labels, it) for it in service.workloads]
+        if any(fits) or not labels:
+            found.append((service, all(fits)))
+        elif not fits and service.name == mesh.qualified(_app(labels), service.namespace):
+            found.append((service, len(labels) == 1))
+        elif not fits and not _app(labels):
+            text = f"The input lacks the workloads of {service.name}, so the plan does not apply it there."
+            plan.note(Level.WIDER, resource, text)
+    if not found:
+        plan.drop(resource, "It selects no service in the input. Add Services and workloads.", Level.WIDER)
+    elif not labels and plan.target.allows_calls:
+        plan.note(Level.WIDER, resource, "This cluster allows calls to services that the input lacks.")
+    for gateway in mesh.all("Gateway"):
+        own = gateway["spec"]["selector"].text_map()
+        pods = [it for it in mesh.workloads if own and selects(own, it)]
+        is_named = "gateway" in " ".join(labels.values()) or own.items() & labels.items()
+        is_pod = any(it.namespace == namespace and selects(labels, it) for it in pods)
+        if is_global or is_named or is_pod or not (labels or pods):
+            text = "If it guards an ingress gateway, that ends. Intentions apply only behind the gateway."
+            plan.note(Level.WIDER, resource, text)
+    return found
+
+
+def _callers(mesh: Inventory) -> dict[str, set[Identity]]:
+    found: dict[str, set[Identity]] = defaultdict(set)
+    for service in mesh.services.values():
+        for it in service.workloads:
+            found[service.name].add(Identity(it.namespace, it.account))
+    for identity, name in mesh.options.identities:
+        namespace, _, account = identity.rpartition("/")
+        found[name].add(Identity(namespace or mesh.options.namespace, account))
+    return found
+
+
+def _intentions(
+    mesh: Inventory,
+    service: Service,
+    policies: list[_Policy],
+    issuers: dict[str, str],
+    callers: dict[str, set[Identity]],
+) -> None:
+    entry = mesh.plan.entry(INTENTIONS, service.name, policies[0].resource)
+    callee = Callee(frozenset(map(service.port_of, service.workloads)) - {0}, issuers)
+    known = {it for identities in callers.values() for it in identities}
+    allowing = [it for it in policies if it.action == "allow"]
+    is_uniform = all(_labels(it.resource) == _labels(allowing[0].resource) for it in allowing)
+    rules = []
+    for resource, action, is_whole in policies:
+        if not is_whole and action == "allow" and not is_uniform:
+            text = f"It selects a part of {service.name}, and intentions cover all. The plan omits its rules."
+            mesh.plan.note(Level.DROPPED, resource, text)
+            continue
+        if not is_whole:
+            mesh.plan.note(Level.CHANGED, resource, f"It now covers all instances of {service.name}.")
+        for rule in filter(None, resource["spec"]["rules"]):
+            if action == "deny" and rule.value == _NEEDS_TOKEN and issuers:
+                entry["JWT"] = {"Providers": [{"Name": it} for it in issuers]}
+            else:
+                rules.append(Rule(mesh, rule, action, callee, known))
+    others = _decision(rules, [None], is_open=not allowing)
+    named = {name: _decision(rules, it, is_open=not allowing) for name, it in callers.items()}
+    entry["Sources"] = [{"Name": name, **it} for name, it in named.items() if it != others]
+    entry["Sources"].append({"Name": "*", **others})
+
+
+def _decision(rules: list[Rule], caller: Collection[Identity | None], *, is_open: bool) -> Json:
+    """Only the most specific source applies to a caller, so each source begins with all its denials."""
+    found = [it for rule in rules for it in rule.permissions(caller)]
+    found.sort(key=lambda it: (it["Action"] == "allow", "JWT" in it))
+    denials = [it for it in found if it["Action"] == "deny"]
+    allow_all = {"Action": "allow", "HTTP": _ALL_REQUESTS}
+    if any(it["HTTP"] == _ALL_REQUESTS for it in denials) or (found == denials and not is_open):
+        return {"Action": "deny"}
+    if is_open or allow_all in found:
+        return {"Permissions": [*denials, allow_all]} if denials else {"Action": "allow"}
+    return {"Permissions": found}
+
+
+def _providers(mesh: Inventory, resource: Field) -> Iterator[tuple[str, str]]:
+    """Adds the providers. Yields the name and the issuer of each."""
+    plan, rules = mesh.plan, list(resource["spec"]["jwtRules"])
+    text = "Istio refuses every invalid JWT. Weft checks a JWT only where an intention requires one."
+    plan.note(Level.WIDER, resource, text)
+    for number, rule in enumerate(rules, 1):
+        if not rule["jwks"] and not rule["jwksUri"]:
+            plan.drop(rule, "Weft does not discover keys. Add the issuer's jwksUri.")
+            continue
+        name = mesh.name(resource) + (f"-{number}" if rules[1:] else "")
+        forwards = rule["forwardOriginalToken"].flag()
+        headers = [(it["name"].required(), it["prefix"].text()) for it in rule["fromHeaders"]]
+        others = [{"QueryParam": {"Name": it}} for it in rule["fromParams"].texts()]
+        others += [{"Cookie": {"Name": it}} for it in rule["fromCookies"].texts()]
+        if forwards and not headers and not others:
+            headers = [("Authorization", "Bearer ")]
+        places = [
+            {"Header": {"Name": it, "ValuePrefix": start, "Forward": forwards}} for it, start in headers
+        ]
+        keys = base64.b64encode(rule["jwks"].text().encode()).decode()
+        made = {
+            "Issuer": rule["issuer"].text(),
+            "Audiences": rule["audiences"].texts(),
+            "JSONWebKeySet": {"Local": {"JWKS": keys}}
+            if keys
+            else {"Remote": {"URI": rule["jwksUri"].text()}},
+            "Locations": [*places, *others],
+            "Forwarding": {"HeaderName": rule["outputPayloadToHeader"].text()},
+        }
+        text = "A caller can now set these headers. Read the claims from the Forwarding header."
+        plan.drop(rule["outputClaimToHeaders"], text, Level.WIDER)
+        plan.entry("jwt-provider", name, rule).update(compact(made))
+        yield name, rule["issuer"].text()

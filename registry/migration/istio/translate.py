@@ -1,0 +1,178 @@
+"""Translates each kind of resource, in the order in which they build on each other."""
+
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+
+from .. import traffic
+from ..admission import define, finish
+from ..documents import Document
+from ..plan import Json, Level, Plan, Target, compact
+from ..source import Field
+from .destinations import destination_rule
+from .gateways import attach, gateway
+from .inventory import Inventory, Options, Service, is_inside, selects
+from .routes import MESH, Router, close_router, gateway_names
+from .security import translate_security
+
+EGRESS_PORT = 15002  # the transparent proxy has 15001
+
+
+def translate(documents: Sequence[Document], options: Options, target: Target) -> Plan:
+    """Raises UsageError for input that cannot be read."""
+    mesh = Inventory(Plan(target), documents, options)
+    sidecars = mesh.all("Sidecar")
+    callers = {it.name: _define(mesh, it, sidecars) for it in mesh.services.values() if it.workloads}
+    for resource in sidecars:
+        _sidecar(mesh.plan, resource)
+    for resource in mesh.all("DestinationRule"):
+        destination_rule(mesh, resource, callers)
+    _virtual_services(mesh)
+    for resource in mesh.all("ServiceEntry"):
+        if not is_inside(resource):
+            _outside(mesh.plan, resource)
+    translate_security(mesh)
+    for resource in mesh.all("Telemetry"):
+        _telemetry(mesh, resource)
+    for resource in mesh.all("ServiceAccount"):
+        resource.take()  # a service's name is its identity
+    for kind in mesh.other_kinds():
+        for resource in mesh.all(kind):
+            _other(mesh.plan, kind, resource)
+    mesh.plan.note(Level.CHANGED, "", traffic.OTHER_DEFAULTS)
+    return finish(mesh.plan)
+
+
+def _define(mesh: Inventory, service: Service, sidecars: list[Field]) -> list[str] | None:
+    """Adds the definitions of a service. Returns the upstreams that a Sidecar lists for it, if one does."""
+    upstreams = _upstreams(mesh, service, sidecars)
+    proxy = {"Mode": "transparent", "Upstreams": [{"DestinationName": it} for it in upstreams or ()]}
+    for it in service.workloads:
+        name = it.name if it.name.startswith(service.name) else f"{service.name}-{it.name}"
+        if f"{name}.json" in mesh.plan.definitions:
+            name = f"{service.name}-{name}"
+        made = {
+            "Name": service.name,
+            "ID": name,
+            "Address": it.address,
+            "Port": service.port_of(it),
+            "Meta": traffic.meta(it.labels),
+            "Connect": {"SidecarService": {"Proxy": proxy}},
+        }
+        define(mesh.plan, name, compact(made), it.resource)
+    return upstreams
+
+
+def _upstreams(mesh: Inventory, service: Service, sidecars: list[Field]) -> list[str] | None:
+    fitting = []
+    for resource in sidecars:
+        labels, namespace = (
+            resource["spec"]["workloadSelector"]["labels"].text_map(),
+            mesh.namespace(resource),
+        )
+        is_near = namespace in (service.namespace, mesh.options.root_namespace)
+        if is_near and any(selects(labels, it) for it in service.workloads):
+            fitting.append(((namespace == service.namespace, bool(labels)), resource["spec"]["egress"]))
+    if not fitting:
+        return None
+    egress, found = max(fitting, key=lambda it: it[0])[1], set()
+    for namespace, _, pattern in (it.partition("/") for each in egress for it in each["hosts"].texts()):
+        namespace = service.namespace if namespace == "." else namespace
+        for host, name in mesh.plan.aliases.items():
+            if namespace in ("*", mesh.services[name].namespace) and fnmatchcase(host, pattern):
+                found.add(name)
+    return sorted(found - {service.name}) if egress else None
+
+
+def _sidecar(plan: Plan, resource: Field) -> None:
+    spec = resource["spec"]
+    spec.skip("workloadSelector")
+    for it in spec["egress"]:
+        text = "The services in the input become Upstreams. Only intentions limit whom a service may call."
+        plan.drop(it["hosts"], text, Level.WIDER)
+    if (mode := spec["outboundTrafficPolicy"]["mode"]).text() != "ALLOW_ANY":
+        plan.drop(mode, "Weft does not block hosts outside the mesh. Use a firewall.", Level.WIDER)
+
+
+def _virtual_services(mesh: Inventory) -> None:
+    plan, routed = mesh.plan, set[str]()
+    listeners = {mesh.name(it): gateway(mesh, it) for it in mesh.all("Gateway")}
+    oldest_first = sorted(
+        mesh.all("VirtualService"), key=lambda it: it["metadata"]["creationTimestamp"].text()
+    )
+    for resource in oldest_first:
+        spec, is_used = resource["spec"], False
+        names = gateway_names(mesh, spec["gateways"], resource) or [MESH]
+        for name in (it for it in names if it != MESH):
+            if attach(mesh, resource, listeners.get(name, [])):
+                is_used = True
+            else:
+                plan.drop(spec["gateways"], f"The plan has no listener of {name} for these routes.")
+        own = set()
+        for host in spec["hosts"] if MESH in names else ():
+            service = None if "*" in host.required() else mesh.service(host.text(), resource)
+            if service is None or service.name in routed:
+                plan.drop(host, "Each service has one router, and a router is for one service.")
+            elif service.name not in own:
+                own.add(service.name)
+                router = Router(mesh, resource, service.name, MESH, service.port)
+                if spec["http"]:
+                    router.http()
+                    close_router(mesh, service.name, resource)
+                else:
+                    router.tcp()
+        routed |= own
+        plan.drop(spec["tls"], "Weft does not route by SNI. Give each target a port of its own.")
+        if spec["exportTo"].texts() != ["*"]:
+            plan.drop(spec["exportTo"], "A router applies to all callers.")
+        if not is_used and not own:
+            plan.drop(resource, "None of its hosts gets a router.")
+
+
+def _outside(plan: Plan, resource: Field) -> None:
+    spec = resource["spec"]
+    spec.skip("resolution")
+    for port in spec["ports"]:
+        port.skip("name", "protocol")
+    rule = {
+        "Name": resource.resource.partition("/")[2],
+        "Hosts": [it.lower() for it in (*spec["hosts"].texts(), *spec["addresses"].texts())],
+        "Ports": [it["number"].integer() for it in spec["ports"]],
+    }
+    entry = plan.entry("egress", "global", resource)
+    entry["BindPort"] = EGRESS_PORT
+    entry.setdefault("Rules", []).append(rule)
+    plan.drop(spec["endpoints"], "Register these hosts, and link them to an egress gateway.")
+    text = (
+        f"The rule binds only programs that use the proxy at 127.0.0.1:{EGRESS_PORT}, and admits them all. "
+        "Weft does not block direct connections."
+    )
+    plan.note(Level.WIDER, resource, text)
+
+
+def _telemetry(mesh: Inventory, resource: Field) -> None:
+    plan, spec = mesh.plan, resource["spec"]
+    if mesh.namespace(resource) != mesh.options.root_namespace or spec["selector"]:
+        plan.drop(resource, "Tracing and AccessLogs in proxy-defaults hold for the whole mesh.")
+        return
+    made: Json = {}
+    for it in spec["tracing"]:
+        is_off, share = it["disableSpanReporting"].flag(), it["randomSamplingPercentage"].number()
+        made["Tracing"] = {"SamplePercent": 0 if is_off else share}
+        plan.drop(it["providers"], "Set Tracing.OTLPEndpoint in proxy-defaults.", Level.TODO)
+    for it in spec["accessLogging"]:
+        made["AccessLogs"] = {"Enabled": not it["disabled"].flag()}
+        plan.drop(it["providers"], "Sidecars write the access log to stdout, in JSON.", Level.CHANGED)
+    plan.drop(spec["metrics"], "Sidecars serve a fixed set of Prometheus metrics.")
+    if compact(made):
+        plan.entry("proxy-defaults", "global", resource).update(compact(made))
+
+
+def _other(plan: Plan, kind: str, resource: Field) -> None:
+    group = resource["apiVersion"].text()
+    if "istio.io/" in group or kind == "NetworkPolicy":
+        text = "Weft has no counterpart. If it refuses requests, use intentions or service-rate-limits."
+        plan.drop(resource, text, Level.WIDER)
+    elif group.startswith("gateway.networking.k8s.io/"):
+        plan.drop(resource, "Write an api-gateway or http-route entry. They follow the same model.")
+    else:
+        plan.drop(resource, "This kind does not configure the mesh.")

@@ -1,0 +1,106 @@
+"""The result of a translation: what to write, and what the user must know."""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+from .source import Field
+
+Json = dict[str, Any]
+
+
+class Level(StrEnum):
+    WIDER = "wider"  # Weft may allow what the source denies
+    DROPPED = "dropped"
+    CHANGED = "changed"
+    TODO = "todo"
+
+
+class Note(NamedTuple):
+    level: Level
+    resource: str
+    field: str
+    text: str
+
+
+class Key(NamedTuple):
+    kind: str  # of a config entry, or as `policy` and `key`
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind}/{self.name}"
+
+
+class Target(NamedTuple):
+    """What a translator needs to know of the Weft cluster. The defaults are those of `weft server`."""
+
+    datacenter: str = "dc1"
+    allows_calls: bool = False  # without an intention
+    has_acls: bool = True
+    allows_requests: bool = False  # without an ACL rule
+
+
+@dataclass
+class Plan:
+    target: Target
+    items: dict[Key, Json] = field(default_factory=dict)  # bodies for the HTTP API
+    definitions: dict[str, Json] = field(default_factory=dict)  # of services, by file name
+    aliases: dict[str, str] = field(default_factory=dict)  # old host name -> service
+    origins: dict[Key, Field] = field(default_factory=dict)
+    _resources: dict[str, Field] = field(default_factory=dict)
+    _left_out: set[str] = field(default_factory=set)
+    _notes: dict[Note, None] = field(default_factory=dict)
+
+    def read(self, resource: Field) -> Field:
+        """Counts a resource of the source."""
+        self._resources[resource.resource] = resource
+        return resource
+
+    def put(self, key: Key, body: Json, origin: Field) -> None:
+        self.items[key], self.origins[key] = body, origin
+
+    def entry(self, kind: str, name: str, origin: Field) -> Json:
+        """The draft of a config entry. Several resources may add to it."""
+        if (key := Key(kind, name)) not in self.items:
+            self.put(key, {"Kind": kind, "Name": name}, origin)
+        return self.items[key]
+
+    def note(self, level: Level, about: Field | str, text: str) -> None:
+        place = (about, "") if isinstance(about, str) else (about.resource, about.path)
+        self._notes[Note(level, *place, text)] = None
+
+    def drop(self, about: Field, text: str, level: Level = Level.DROPPED) -> None:
+        """Reports a field or a resource that the plan does not carry over, if it is present."""
+        if about:
+            about.take()
+            self.note(level, about, text)
+            if not about.path:
+                self._left_out.add(about.resource)
+
+    def drop_unread(self) -> None:
+        for resource in self._resources.values():
+            for it in resource.unread():
+                self.drop(it, "Weft has no such setting.")
+
+    @property
+    def notes(self) -> list[Note]:
+        return sorted(self._notes, key=lambda it: (list(Level).index(it.level), it))
+
+    def tally(self) -> dict[str, Counter[str]]:
+        """For each kind of the source, how many resources are `whole`, `partial` and `left out`."""
+        partial = {it.resource for it in self._notes if it.level in (Level.WIDER, Level.DROPPED)}
+        found: dict[str, Counter[str]] = {}
+        for name in sorted(self._resources):
+            fate = "left out" if name in self._left_out else "partial" if name in partial else "whole"
+            found.setdefault(name.partition("/")[0], Counter())[fate] += 1
+        return found
+
+
+def compact(value: Any) -> Any:
+    """The value without its empty members, at every depth."""
+    if isinstance(value, list):
+        return [compact(it) for it in value]
+    if isinstance(value, dict):
+        return {key: kept for key, it in value.items() if (kept := compact(it))}
+    return value

@@ -1,0 +1,90 @@
+"""The parts of config entries that App Mesh and Istio both need."""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from ..discovery_chain.chain import ALL
+from .plan import Json, Level, Plan
+from .source import Field
+
+PENDING_REQUESTS_MAX = 65_536  # what the registry takes
+OTHER_DEFAULTS = "By default, Weft ejects an instance after 5 failures in a row, and lets 1024 requests wait."
+Weighted = Sequence[tuple[int, Json]]  # relative weights, each with the fields of a split
+
+
+def destination(plan: Plan, splitter: str, targets: Weighted, origin: Field) -> Json:
+    """Where a route leads. Weights belong to a route, so several targets get a splitter of their own."""
+    if len(targets) == 1:
+        return dict(targets[0][1])
+    if not any(weight for weight, _ in targets):
+        origin.refuse("needs a target with a weight above 0")
+    shares = percentages([weight for weight, _ in targets])
+    splits = [{"Weight": share, **to} for share, (_, to) in zip(shares, targets, strict=True)]
+    plan.entry("service-splitter", splitter, origin)["Splits"] = splits
+    return {"Service": splitter}
+
+
+def redirect(plan: Plan, name: str, targets: Weighted, origin: Field) -> Json:
+    """Leads the TCP connections of `name` to the heaviest target, and returns that target."""
+    if not targets:
+        origin.refuse("needs a target")
+    _, to = max(targets, key=lambda it: it[0])
+    if sum(weight > 0 for weight, _ in targets) > 1:
+        heaviest = "/".join(filter(None, (to["Service"], to.get("ServiceSubset"))))
+        plan.note(Level.DROPPED, origin, f"Weft does not split TCP. All connections go to {heaviest}.")
+    if to["Service"] != name:
+        plan.entry("service-resolver", name, origin)["Redirect"] = to
+    elif to.get("ServiceSubset"):
+        plan.entry("service-resolver", name, origin)["DefaultSubset"] = to["ServiceSubset"]
+    return to
+
+
+def percentages(weights: Sequence[int]) -> list[float]:
+    """Steps of 0.01 that sum to 100, by the largest remainder."""
+    total = sum(weights)
+    steps = [weight * ALL // total for weight in weights]
+    for at in sorted(range(len(weights)), key=lambda it: -(weights[it] * ALL % total))[: ALL - sum(steps)]:
+        steps[at] += 1
+    return [it * 100 / ALL for it in steps]
+
+
+def pending_requests(plan: Plan, limit: Field) -> int:
+    if limit.integer() > PENDING_REQUESTS_MAX:
+        plan.note(Level.CHANGED, limit, f"Weft lets at most {PENDING_REQUESTS_MAX} requests wait.")
+    return min(limit.integer(), PENDING_REQUESTS_MAX)
+
+
+def override(plan: Plan, callers: Iterable[str], service: str, settings: Json, origin: Field) -> None:
+    """Weft keeps ejection and connection limits with each caller."""
+    names = sorted(callers)
+    if settings and not names:
+        text = "The input names no caller. Set ejection and limits in the UpstreamConfig of each caller."
+        plan.note(Level.DROPPED, origin, text)
+    for caller in names if settings else ():
+        config = plan.entry("service-defaults", caller, origin).setdefault("UpstreamConfig", {})
+        config.setdefault("Overrides", []).append({"Name": service, **settings})
+
+
+def meta_key(label: str) -> str:
+    return re.sub(r"[^A-Za-z0-9_-]", "_", label)
+
+
+def meta(labels: Mapping[str, str]) -> dict[str, str]:
+    return {meta_key(key): value for key, value in labels.items()}
+
+
+def range_pattern(start: int, end: int) -> str:
+    """A pattern for the decimal integers from `start` up to, but not including, `end`."""
+    above, below = "|".join(_blocks(max(start, 0), end)), "|".join(_blocks(max(1 - end, 1), 1 - start))
+    return "|".join(f"{sign}0*({digits})" for sign, digits in ((r"\+?", above), ("-", below)) if digits)
+
+
+def _blocks(start: int, end: int) -> Iterator[str]:
+    while start < end:
+        free = 0  # trailing digits that may be anything
+        while start and start % 10 ** (free + 1) == 0 and start + 10 ** (free + 1) <= end:
+            free += 1
+        head, first = divmod(start // 10**free, 10)
+        count = min(10 - first, (end - start) // 10**free)
+        yield f"{head or ''}[{first}-{first + count - 1}]" + (rf"\d{{{free}}}" if free else "")
+        start += count * 10**free
