@@ -57,6 +57,7 @@ SANS_IO = (
     "registry.limits.settings",
     "registry.limits.source",
     "registry.mesh",
+    "registry.migration",
     "registry.peering.admission",
     "registry.peering.errors",
     "registry.peering.freshness",

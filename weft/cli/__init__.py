@@ -50,6 +50,7 @@ COMMANDS = {
     "tap": "Show live requests of a service.",
     "proxies": "List sidecars and the state of their configuration.",
     "peering": "Join this cluster to others.",
+    "migrate": "Move from App Mesh, Consul or Istio.",
     "kv": "Read and write the key/value store.",
     "join-token": "Manage the tokens that let agents join.",
     "login": "Log in with an auth method and save the token.",
