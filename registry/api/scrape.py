@@ -10,8 +10,8 @@ from weft.kernel.exposition import Format, negotiate
 from weft.kernel.scraping import PAGE_BYTES_MAX, SCRAPE_TIMEOUT_S
 
 from ..acl.access import Access
-from ..catalog.tables.services import get_instance
-from ..operator.scrape_targets import target_groups
+from ..catalog.tables.services import Service, get_instance
+from ..operator.scrape_targets import credential_keys, target_groups
 from ..operator.scrapes import ScrapeFailed, scrape_locally
 from .errors import BadRequest, NotFound
 from .handling import Call
@@ -39,12 +39,16 @@ async def sidecar(call: Call) -> Reply:
     if (row := get_instance(call.parts.log.view(), key)) is None:
         raise NotFound("Unknown instance: give ?instance=DATACENTER/NODE/ID, as weft proxies lists it")
     try:
-        page = await _scrape(call, key, row.node, form)
+        async with asyncio.timeout(SCRAPE_TIMEOUT_S):
+            page = await _scrape(call, row, form)
         if "gzip" in call.headers.get("Accept-Encoding", "").lower():
             return Reply(200, page, form.value, {"Content-Encoding": "gzip"})
         return Reply(200, await asyncio.to_thread(_unpacked, page), form.value)
     except ScrapeFailed as error:
-        return Reply(503, f"The sidecar of {key} gives no metrics: {error}; see weft proxies".encode())
+        why = str(error)
+    except TimeoutError:
+        why = f"it does not answer within {SCRAPE_TIMEOUT_S:g} s"
+    return Reply(503, f"The sidecar {key} gives no metrics: {why}; see weft proxies".encode())
 
 
 def _authorize(call: Call) -> None:
@@ -52,15 +56,13 @@ def _authorize(call: Call) -> None:
     call.caller.require_all("node", "", Access.READ)
 
 
-async def _scrape(call: Call, key: str, node: str, form: Format) -> bytes:
-    stream = call.parts.server.tap_hub.stream_of(key) if call.parts.is_server else None
-    if stream is None and node != call.parts.agent.node.name:
-        raise ScrapeFailed("it is not connected here")
-    try:
-        async with asyncio.timeout(SCRAPE_TIMEOUT_S):
-            return await (stream.scraper.scrape(form) if stream else scrape_locally(key, form))
-    except TimeoutError:
-        raise ScrapeFailed(f"it does not answer within {SCRAPE_TIMEOUT_S:g} s") from None
+async def _scrape(call: Call, row: Service, form: Format) -> bytes:
+    for key in dict.fromkeys(credential_keys(row)):
+        if call.parts.is_server and (stream := call.parts.server.tap_hub.stream_of(key)):
+            return await stream.scraper.scrape(form)
+        if row.node == call.parts.agent.node.name and (page := await scrape_locally(key, form)):
+            return page
+    raise ScrapeFailed("it is not connected here")
 
 
 def _unpacked(page: bytes) -> bytes:

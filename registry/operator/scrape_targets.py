@@ -6,7 +6,6 @@ from typing import Any
 from weft.kernel.scraping import METRICS
 
 from ..catalog.state import State
-from ..catalog.tables.credentials import read_credential
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import CONNECT_PROXY, SERVICES, Service, instance_key
 from ..host import join
@@ -44,14 +43,13 @@ def target_groups(
     any_server = next(iter(servers.values()), "")
     for proxy in state[SERVICES].values():
         if proxy.kind == CONNECT_PROXY or proxy.is_gateway:
-            keys = _keys(proxy)
+            keys = credential_keys(proxy)
             found = next((newest[key] for key in keys if key in newest), None)
             if found and METRICS not in found.proxy.features:
                 continue
-            key = found.proxy.instance_key if found else _with_credential(state, keys)
             server = servers.get(found.server, any_server) if found else any_server
             if origin := agents.get((proxy.node, proxy.address), server):
-                yield _sidecar(proxy, keys[0], key, origin)
+                yield _sidecar(proxy, keys[0], origin)
 
 
 def _agent_origin(node: Node) -> str:
@@ -59,14 +57,10 @@ def _agent_origin(node: Node) -> str:
     return f"https://{join(node.address, int(port))}" if port.isdecimal() else ""
 
 
-def _keys(row: Service) -> tuple[str, str]:
+def credential_keys(row: Service) -> tuple[str, str]:
     """A sidecar holds the credential of its application's instance, or of its own."""
     beside = row.proxy.destination_service_id if row.proxy else ""
     return instance_key(row.datacenter, row.node, beside or row.id), row.instance_key
-
-
-def _with_credential(state: State, keys: tuple[str, str]) -> str:
-    return keys[0] if read_credential(state, keys[0]).rows else keys[1]
 
 
 def _process(job: str, node: Node, origin: str) -> Group:
@@ -75,14 +69,14 @@ def _process(job: str, node: Node, origin: str) -> Group:
     return _group(origin, "/v1/agent/metrics", labels | {"__param_format": "prometheus"})
 
 
-def _sidecar(row: Service, name: str, key: str, origin: str) -> Group:
+def _sidecar(row: Service, name: str, origin: str) -> Group:
     labels = {
         "job": "weft-gateway" if row.is_gateway else "weft-sidecar",
         "instance": name,
         "datacenter": row.datacenter,
         "node": row.node,
         "service": row.connects_to or row.name,
-        "__param_instance": key,
+        "__param_instance": row.instance_key,
     }
     return _group(origin, "/v1/agent/metrics/sidecar", labels)
 

@@ -49,8 +49,8 @@ class StreamScraper:
             waiting.set_result(answer)
 
 
-async def scrape_locally(instance_key: str, form: Format) -> bytes:
-    """Needs no server. The caller sets the time-out. Raises ScrapeFailed."""
+async def scrape_locally(instance_key: str, form: Format) -> bytes | None:
+    """None if no such sidecar runs here. The caller sets the time-out. Raises ScrapeFailed."""
     connector = aiohttp.UnixConnector(metrics_socket(instance_key))
     headers = {"Accept": form.value, "Accept-Encoding": "gzip"}
     try:
@@ -64,4 +64,4 @@ async def scrape_locally(instance_key: str, form: Format) -> bytes:
     except BodyTooLarge:
         raise ScrapeFailed("its page is too large") from None
     except (aiohttp.ClientError, OSError):
-        raise ScrapeFailed("it is not connected here") from None
+        return None

@@ -182,3 +182,16 @@ def test_no_context_is_overlooked(
 def test_usual_fields_are_not_walked() -> None:
     wire = on_wire(b"grpc-timeout", b"100m", False) + on_wire(b"x-request-id", b"b3a1-77", False)
     assert NAME_ON_WIRE not in wire and not may_hold_another(wire)
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"b3": "d"}, f"{TRACE}-{OURS}-d"),
+        ({"b3": f"{TRACE}-{SPAN}-d"}, f"{TRACE}-{OURS}-d-{SPAN}"),
+        ({"b3": f"{TRACE}-{SPAN}-d", "traceparent": f"00-{TRACE}-{SPAN}-01"}, f"{TRACE}-{OURS}-d-{SPAN}"),
+    ],
+)
+def test_the_debug_mark_of_b3_survives(fields, expected):
+    came = literals(**fields)
+    assert dict(pairs(rewritten(came, read(came), TRACE, OURS)))["b3"] == expected

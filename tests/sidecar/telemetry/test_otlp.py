@@ -6,10 +6,12 @@ import os
 import subprocess
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from sidecar.spans import SpanMaker
 from sidecar.telemetry.calls import EndedCall
 from sidecar.telemetry.counters import SPANS
 from sidecar.telemetry.otlp import OtlpExporter
@@ -91,6 +93,30 @@ async def test_each_side_judges_failures_by_the_conventions(
     assert (span.status.code == span.status.STATUS_CODE_ERROR) is is_error
 
 
+@pytest.mark.parametrize(
+    ("call", "name", "expected"),
+    [
+        (ended(status=12), "grpc", {"rpc.method": "_OTHER", "rpc.method_original": "shop.Orders/Get"}),
+        (replace(ended(), path="/x"), "grpc", {"rpc.method": "_OTHER", "rpc.method_original": "x"}),
+        (
+            replace(ended(grpc=False), method="BREW"),
+            "HTTP cheap",
+            {"http.request.method": "_OTHER", "http.request.method_original": "BREW"},
+        ),
+        (
+            replace(ended(grpc=False), authority="me:pw@[::1]"),
+            "GET cheap",
+            {"url.full": "http://[::1]/orders/7", "server.address": "::1", "server.port": 80},
+        ),
+        (replace(ended(), authority="a:²"), "shop.Orders/Get", {"server.address": "a:²"}),
+    ],
+)
+def test_odd_requests_follow_the_conventions(call, name, expected):
+    (span,) = SpanMaker("web", "dc1/n/web").spans([call])
+    assert span.name == name
+    assert expected.items() <= dict(span.attributes).items()
+
+
 async def test_what_waits_goes_out_at_the_end() -> None:
     with grpc_collector() as received:
         async with exporting(received.endpoint) as running:
@@ -116,6 +142,7 @@ async def test_without_a_collector_spans_are_counted_and_gone(monkeypatch: pytes
             running.spans.offer(ended())
         assert running.counted("dropped") == 3
         await until(lambda: running.counted("failed") == SPANS_MAX, "all were tried", 60)
+        assert not running.telemetry.exemplars
 
 
 @pytest.mark.long

@@ -1,0 +1,116 @@
+"""Scrapes: both formats as prometheus_client reads them, and what a scrape may cost the calls."""
+
+import asyncio
+import gzip
+import uuid
+from types import SimpleNamespace
+
+import pytest
+from prometheus_client import parser as text_parser
+from prometheus_client.openmetrics import parser as openmetrics_parser
+
+from registry.operator.scrapes import scrape_locally
+from sidecar.admin.agent_socket import serve_agent
+from sidecar.admin.pages import Pages
+from sidecar.admin.server import Admin, Page
+from sidecar.telemetry.prometheus import Exposition
+from sidecar.telemetry.stats import OUTCOME, SERIES_MAX, Direction, Telemetry
+from tests.sidecar.telemetry.test_metrics_page import used
+from tests.support.waiting import until
+from weft.kernel.exposition import Exemplar, Format, negotiate
+from weft.kernel.scraping import GZIP_BYTES_MAX
+
+ODD = 'a"} 1\n# EOF\\n é'
+
+
+@pytest.mark.parametrize(
+    ("accept", "form"),
+    [
+        ("", Format.TEXT),
+        ("*/*", Format.TEXT),
+        (
+            "application/openmetrics-text;version=1.0.0;q=0.5,text/plain;version=0.0.4;q=0.3",
+            Format.OPENMETRICS,
+        ),
+        ("text/plain, application/openmetrics-text; q=0.9", Format.TEXT),
+        ("application/openmetrics-text;q=0", Format.TEXT),
+        ("application/openmetrics-text;q=high", Format.TEXT),
+        *((it.value, it) for it in Format),
+    ],
+)
+def test_the_accept_header_chooses_the_format(accept, form):
+    assert negotiate(accept) is form
+
+
+def test_both_formats_say_the_same_and_openmetrics_adds_exemplars():
+    telemetry = used()
+    series = telemetry.series(Direction.OUTBOUND, "web", "orders", ODD)
+    telemetry.exemplars[series.call] = {2: Exemplar("ab" * 16, 0.002, 1.7e9)}
+
+    def samples(form, parser):
+        families = parser.text_string_to_metric_families(
+            b"".join(Exposition(telemetry).slices(form)).decode()
+        )
+        return [it for family in families for it in family.samples if it.name.startswith("weft_")]
+
+    plain, rich = samples(Format.TEXT, text_parser), samples(Format.OPENMETRICS, openmetrics_parser)
+    assert [it[:3] for it in plain] == [it[:3] for it in rich]
+    (bucket,) = (it for it in rich if it.exemplar)
+    assert (bucket.labels["route"], bucket.labels["le"]) == (ODD, "0.0025")
+    assert bucket.exemplar[:2] == ({"trace_id": "ab" * 16}, 0.002)
+
+
+async def test_the_largest_page_is_bounded_and_calls_go_on_while_it_is_written():
+    telemetry = Telemetry()
+    for number in range(2 * SERIES_MAX):
+        telemetry.series(Direction.INBOUND, f"caller-{number}", "orders").ended[OUTCOME[200]] += 1
+    rendering = asyncio.create_task(Exposition(telemetry).render(Format.TEXT, gzip=True))
+    turns = 0
+    while not rendering.done():
+        turns += 1
+        telemetry.pool(f"new-{turns}")
+        await asyncio.sleep(0)
+    assert turns > 500
+    assert len(rendering.result()) < GZIP_BYTES_MAX / 2
+    assert gzip.decompress(rendering.result()).count(b'direction="inbound"') == 20 * (SERIES_MAX + 1)
+
+
+async def test_a_scraper_that_stops_reading_is_cut_off_and_holds_up_no_other_page(monkeypatch):
+    monkeypatch.setattr("sidecar.admin.server.READ_TIMEOUT_S", 1.0)
+    body = bytes(32 * 2**20)
+    admin = Admin(
+        {"/metrics": lambda _: Page(200, "text/plain", body), "/ready": lambda _: Page(200, "", b"")}
+    )
+    host, port = (await admin.start("127.0.0.1", 0)).split(":")
+    streams = []
+    for path in ("/metrics", "/ready"):
+        reader, writer = await asyncio.open_connection(host, port)
+        writer.write(f"GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+        assert b"200" in await reader.readline()
+        streams.append((reader, writer))
+    await until(lambda: not admin._open, "the sidecar gives up")
+    assert len(await streams[0][0].read()) < len(body)
+    for _, writer in streams:
+        writer.close()
+        await writer.wait_closed()
+    await admin.close()
+
+
+async def test_a_successor_takes_over_the_socket_for_the_agent(monkeypatch):
+    monkeypatch.setattr("sidecar.admin.agent_socket.RETRY_S", 0.01)
+    key, running = f"dc1/n1/{uuid.uuid4()}", {}
+
+    async def serves(version):
+        page = await scrape_locally(key, Format.TEXT)
+        return page and f'version="{version}"' in gzip.decompress(page).decode()
+
+    for version in ("old", "new"):
+        telemetry, ends = Telemetry(), asyncio.Event()
+        telemetry.config_version = version
+        pages = Pages(key, SimpleNamespace(switch=None), telemetry)
+        running[version] = ends, asyncio.create_task(serve_agent(key, pages.metrics, ends))
+    for version, (ends, task) in running.items():
+        await until(lambda it=version: serves(it), f"the {version} sidecar answers")
+        ends.set()
+        await task
+    assert not await serves("new")
