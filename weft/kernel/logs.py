@@ -82,8 +82,12 @@ def redact(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
         if _SECRET_KEY.search(key):
             event[key] = REDACTED
         elif isinstance(value, str):
-            event[key] = _SECRET_TEXT.sub(_hide, value)
+            event[key] = without_secrets(value)
     return event
+
+
+def without_secrets(text: str) -> str:
+    return _SECRET_TEXT.sub(_hide, text)
 
 
 def _hide(found: re.Match[str]) -> str:

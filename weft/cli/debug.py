@@ -1,0 +1,61 @@
+"""`weft debug`: saves state, logs and metrics for a bug report."""
+
+import time
+from pathlib import Path
+
+import click
+
+from ..kernel.errors import Unavailable
+from ..kernel.files import written_whole
+from .api_client import ApiClient, takes_address
+from .options import seconds_between
+from .output import say
+
+REASONS_SHOWN_MAX = 5
+
+
+@click.command()
+@click.option(
+    "--output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write the archive to FILE.  [default: weft-debug-TIME.tar.gz]",
+)
+@click.option(
+    "--duration",
+    default="10s",
+    show_default=True,
+    callback=seconds_between(1, 600),
+    metavar="DURATION",
+    help="How long to follow the log.",
+)
+@click.option(
+    "--service", multiple=True, metavar="NAME", help="Scrape only this service's sidecars. May be repeated."
+)
+@takes_address
+def command(api: ApiClient, output: Path | None, duration: float, service: tuple[str, ...]) -> None:
+    """Save the state of the mesh, with this node's logs and metrics, in one archive.
+
+    The archive holds names and addresses. It holds no tokens, keys, metadata, header values or check output.
+
+    \b
+    Examples:
+      weft debug
+      weft debug --duration 1m --service orders --output orders.tar.gz
+    """
+    import tarfile
+
+    from registry.config_entries.kinds import KINDS
+
+    from .debug_bundle import Bundle
+
+    output = output or Path(time.strftime("weft-debug-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
+    with written_whole(output) as file, tarfile.open("", "w:gz", file) as archive:
+        bundle = Bundle(api, archive)
+        bundle.collect(duration, service, KINDS)
+        if bundle.files == ["index.json"]:
+            raise Unavailable(next(iter(bundle.missing.values())))
+    say(f"Saved {len(bundle.files)} files in {output}")
+    if bundle.missing:
+        reasons = list(dict.fromkeys(bundle.missing.values()))[:REASONS_SHOWN_MAX]
+        say("Some parts are missing; index.json lists them:", *(f"  {it}" for it in reasons), err=True)
