@@ -9,6 +9,8 @@ from . import (
     agent_service,
     agent_token,
     authorize,
+    metrics,
+    scrape,
 )
 from .permission import (
     AGENT_READ,
@@ -30,7 +32,8 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/agent/join/:address", agent_membership.join, AGENT_WRITE),
     write("PUT", "/v1/agent/leave", agent_membership.leave, AGENT_WRITE),
     write("PUT", "/v1/agent/maintenance", agent.maintain_node, NODE_WRITE),
-    ask("/v1/agent/metrics", agent_node.metrics, AGENT_READ),
+    ask("/v1/agent/metrics", metrics.metrics, AGENT_READ),
+    ask("/v1/agent/metrics/sidecar", scrape.sidecar, INSIDE),
     ask("/v1/agent/metrics/stream", agent_monitor.metrics_stream, AGENT_READ),
     ask("/v1/agent/monitor", agent_monitor.monitor, AGENT_READ),
     write("PUT", "/v1/agent/reload", agent_node.reload, AGENT_WRITE),

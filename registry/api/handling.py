@@ -20,6 +20,7 @@ from ..identity.authenticator import Authenticator, Callers, RemoteTokenLookup
 from ..identity.certificate_keys import CertificateKeys
 from ..identity.enroller import Enroller
 from ..identity.key_sets import KeySets
+from ..identity.server_tls import ServerTls
 from ..identity.service_leaves import ServiceLeaves
 from ..limits.guard import Limits
 from ..limits.settings import LimitSettings
@@ -55,6 +56,7 @@ class Minter(Protocol):
 class ServerParts:
     """What only a server has. Agents forward the routes that need it."""
 
+    tls: ServerTls
     leaves: ServiceLeaves
     certificate_keys: CertificateKeys
     session_timers: SessionTimers

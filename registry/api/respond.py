@@ -191,6 +191,8 @@ def compressed(reply: Reply, accept_encoding: str) -> Reply:
     """The reply as gzip where the client takes it and it pays."""
     if reply.file or len(reply.body) < GZIP_BYTES_MIN or "gzip" not in accept_encoding.lower():
         return reply
+    if "Content-Encoding" in reply.headers:
+        return reply
     headers = {**reply.headers, "Content-Encoding": "gzip"}
     body = (reply.encoded or Encoded(reply.body)).gzipped
     return Reply(reply.status, body, reply.content_type, headers)

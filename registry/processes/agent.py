@@ -64,6 +64,7 @@ from ..local_services.registrations import LocalServices
 from ..local_services.runner import CheckRunner, Elsewhere
 from ..local_services.scripts import ScriptPolicy
 from ..local_services.service_definition import NodeRef as DefinedAt
+from ..operator.scrape_targets import agent_meta
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
 
@@ -326,7 +327,8 @@ def _node(settings: AgentSettings, home: AgentDataDir) -> Node:
     host = settings.advertise or _address_towards(settings.servers[0])
     names = ("lan", "wan") if ":" in host else ("lan", "lan_ipv4", "wan", "wan_ipv4")
     name = settings.node_name or home.node_name() or machine_name()
-    return Node(name, host, settings.datacenter, home.node_id, dict.fromkeys(names, host))
+    meta = agent_meta(host, settings.client_address, settings.https.port if settings.https else 0)
+    return Node(name, host, settings.datacenter, home.node_id, dict.fromkeys(names, host), meta)
 
 
 def _address_towards(server: str) -> str:

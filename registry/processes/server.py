@@ -238,6 +238,7 @@ class Registry:
         self.session_timers = SessionTimers(self.log, self._clock.monotonic)
         self.leaves = ServiceLeaves(self.log, self.issuer, self._clock)
         role = ServerParts(
+            tls=self.identity,
             leaves=self.leaves,
             certificate_keys=certificate_keys,
             session_timers=self.session_timers,

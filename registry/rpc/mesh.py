@@ -12,6 +12,7 @@ import structlog
 
 from weft.kernel.aio import Tasks, first_of
 from weft.kernel.credential import METADATA_KEY
+from weft.kernel.scraping import METRICS
 from weft.mesh_client import DATA_PLANE_KEY
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.mesh.v1 import mesh_pb2_grpc
@@ -111,7 +112,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 self._counted("subscriptions", record),
                 self._proxies.subscribed(key, service, hello.sidecar_version[:VERSION_CHARS_MAX]) as status,
             ):
-                status.features = ALL_FEATURES.intersection(hello.features)
+                status.features = (ALL_FEATURES | {METRICS}).intersection(hello.features)
                 if hello.HasField("data_plane"):
                     status.reported(hello.data_plane)
                     await context.send_initial_metadata(((DATA_PLANE_KEY, "1"),))

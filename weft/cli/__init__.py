@@ -64,6 +64,7 @@ COMMANDS = {
     "tls": "Create certificates for registry servers.",
     "completion": "Print the completion script of a shell.",
     "doctor": "Check this machine and the mesh for problems.",
+    "debug": "Save state, logs and metrics for a bug report, without secrets.",
 }
 """Command name -> one line for `weft --help`."""
 

@@ -167,6 +167,7 @@ AGENT = (
     put("/v1/agent/maintenance?enable=true", f"node:write {HOME}"),
     get("/v1/agent/metrics", HOME_READ, whole=HOME_READ),
     get("/v1/agent/metrics?format=prometheus", HOME_READ, whole=HOME_READ),
+    get("/v1/agent/metrics/sidecar?instance=dc1/none/none", "service:read * & node:read *", status=404),
     get("/v1/agent/metrics/stream?seconds=0.001", HOME_READ, whole=HOME_READ),
     get("/v1/agent/monitor?seconds=0.001", HOME_READ, whole=HOME_READ),
     put("/v1/agent/reload", HOME_WRITE),
@@ -448,6 +449,7 @@ MESH = (
         {"Source": "~-svc", "Destination": "absent"},
         status=400,
     ),
+    get("/v1/mesh/scrape-targets", "service:read * & node:read *"),
     get("/v1/mesh/tap/~-svc?seconds=0.001", f"{SERVICE_WRITE} | operator:write"),
 )
 
