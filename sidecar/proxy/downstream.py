@@ -5,7 +5,7 @@ import asyncio
 from bisect import bisect_left
 from typing import TYPE_CHECKING, cast
 
-from weft.kernel.histogram import BOUNDS_S
+from weft.kernel.histogram import FINE_BOUNDS_S
 
 from ..h2 import abuse, control, frames
 from ..h2.abuse import FAULT_COST, SPENT_COST
@@ -379,8 +379,10 @@ class Downstream(Connection, asyncio.Protocol):
         seconds = self.outbox.now - exchange.started
         series.active -= 1
         series.ended[OUTCOME[exchange.http_status] + status] += 1
-        series.buckets[bisect_left(BOUNDS_S, seconds)] += 1
+        series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
         series.sum_s += seconds
+        if exchange.reason:
+            series.reasons[exchange.reason] = series.reasons.get(exchange.reason, 0) + 1
         endpoint = exchange.endpoint
         if endpoint is not None and (status > 0 or exchange.http_status >= 500 or endpoint.failing):
             attempts.ended(exchange, endpoint)

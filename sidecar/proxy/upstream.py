@@ -22,6 +22,7 @@ from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
 from . import attempts
 from .exchange import Exchange, release_replay
+from .peer_replies import attribute
 from .request_state import answered, shorten
 
 if TYPE_CHECKING:
@@ -214,6 +215,8 @@ class Upstream(Connection, asyncio.Protocol):
                 self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "trailers out of place")
                 return
             exchange.grpc_status = head.grpc_status
+            if head.grpc_status > 0:
+                decoded = attribute(exchange, decoded, self.proven is not None)
         elif head.kind == 2:  # Kind.INFORMATIONAL
             if end:
                 self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "1xx with END_STREAM")
@@ -226,10 +229,11 @@ class Upstream(Connection, asyncio.Protocol):
             release_replay(exchange)  # something was passed on: nothing is tried again
         else:
             plan = exchange.plan
-            if (head.status >= 400 or head.grpc_status > 0) and plan.retry is not None:
+            if head.status >= 400 or head.grpc_status > 0:
                 stream.headed = True
-                if attempts.error_response(self, stream, head, end):
+                if plan.retry is not None and attempts.error_response(self, stream, head, end):
                     return
+                decoded = attribute(exchange, decoded, self.proven is not None)
             stream.headed = True
             exchange.answered = True
             if exchange.request_state is not None:
