@@ -22,10 +22,11 @@ _runtime_version.ValidateProtobufRuntimeVersion(
 _sym_db = _symbol_database.Default()
 
 
+from weft.pb.mesh.v1 import mesh_pb2 as weft_dot_mesh_dot_v1_dot_mesh__pb2
 from weft.pb.agent.v1 import agent_pb2 as weft_dot_agent_dot_v1_dot_agent__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bweft/server/v1/server.proto\x12\x0eweft.server.v1\x1a\x19weft/agent/v1/agent.proto\",\n\nTapRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\r\n\x05query\x18\x02 \x01(\t\"N\n\x0bTapResponse\x12\x10\n\x08requests\x18\x01 \x03(\x0c\x12\x0c\n\x04lost\x18\x02 \x01(\x04\x12\r\n\x05notes\x18\x03 \x03(\t\x12\x10\n\x08sidecars\x18\x04 \x01(\r\"\xa0\x01\n\rReportRequest\x12(\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x19.weft.server.v1.CallTally\x12\x17\n\x0fnames_reporters\x18\x02 \x01(\x08\x12\x10\n\x08left_out\x18\x03 \x01(\x04\x12\x12\n\nincomplete\x18\x04 \x03(\t\x12\x11\n\tconnected\x18\x05 \x03(\t\x12\x13\n\x0bnot_allowed\x18\x06 \x01(\x04\"\x10\n\x0eReportResponse\"\x10\n\x0eProxiesRequest\"?\n\x0fProxiesResponse\x12,\n\x07proxies\x18\x01 \x03(\x0b\x32\x1b.weft.server.v1.ProxyStatus\"\xbb\x01\n\x0bProxyStatus\x12\x14\n\x0cinstance_key\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x17\n\x0fsidecar_version\x18\x03 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\r\n\x05index\x18\x05 \x01(\x04\x12\x12\n\nsent_index\x18\x06 \x01(\x04\x12\x0f\n\x07waiting\x18\x07 \x01(\x08\x12\x0f\n\x07refused\x18\x08 \x01(\t\x12\x10\n\x08\x66\x65\x61tures\x18\t \x03(\t\"\x83\x03\n\tCallTally\x12\x0f\n\x07inbound\x18\x01 \x01(\x08\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65stination\x18\x03 \x01(\t\x12\r\n\x05route\x18\x04 \x01(\t\x12\x0e\n\x06target\x18\x05 \x01(\t\x12\r\n\x05\x65nded\x18\x06 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x07 \x01(\x04\x12\x0f\n\x07latency\x18\x08 \x03(\x04\x12\x15\n\rlatency_sum_s\x18\t \x01(\x01\x12\x10\n\x08injected\x18\n \x01(\x04\x12\x10\n\x08reporter\x18\x0b \x01(\t\x12\x12\n\nunanswered\x18\x0c \x01(\x04\x12\x0f\n\x07refused\x18\r \x01(\x04\x12\x37\n\x07reasons\x18\x0e \x03(\x0b\x32&.weft.server.v1.CallTally.ReasonsEntry\x12\x14\n\x0c\x66ine_latency\x18\x0f \x01(\x0c\x12\x12\n\nfine_first\x18\x10 \x01(\r\x1a.\n\x0cReasonsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xaf\x01\n\x13ReportAgentsRequest\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12\x0e\n\x06run_id\x18\x02 \x01(\x0c\x12\x10\n\x08sequence\x18\x03 \x01(\x04\x12\r\n\x05whole\x18\x04 \x01(\x08\x12)\n\x05heard\x18\x05 \x03(\x0b\x32\x1a.weft.server.v1.HeardAgent\x12)\n\x05\x65nded\x18\x06 \x03(\x0b\x32\x1a.weft.server.v1.EndedAgent\">\n\nHeardAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\"\n\x04told\x18\x02 \x01(\x0b\x32\x14.weft.agent.v1.Hello\"?\n\nEndedAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x11\n\tsilent_ms\x18\x02 \x01(\r\x12\x10\n\x08in_order\x18\x03 \x01(\x08\"%\n\x14ReportAgentsResponse\x12\r\n\x05whole\x18\x01 \x01(\x08\x32\xbb\x02\n\x07Servers\x12Y\n\x0cReportAgents\x12#.weft.server.v1.ReportAgentsRequest\x1a$.weft.server.v1.ReportAgentsResponse\x12G\n\x06Report\x12\x1d.weft.server.v1.ReportRequest\x1a\x1e.weft.server.v1.ReportResponse\x12@\n\x03Tap\x12\x1a.weft.server.v1.TapRequest\x1a\x1b.weft.server.v1.TapResponse0\x01\x12J\n\x07Proxies\x12\x1e.weft.server.v1.ProxiesRequest\x1a\x1f.weft.server.v1.ProxiesResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1bweft/server/v1/server.proto\x12\x0eweft.server.v1\x1a\x17weft/mesh/v1/mesh.proto\x1a\x19weft/agent/v1/agent.proto\",\n\nTapRequest\x12\x0f\n\x07service\x18\x01 \x01(\t\x12\r\n\x05query\x18\x02 \x01(\t\"N\n\x0bTapResponse\x12\x10\n\x08requests\x18\x01 \x03(\x0c\x12\x0c\n\x04lost\x18\x02 \x01(\x04\x12\r\n\x05notes\x18\x03 \x03(\t\x12\x10\n\x08sidecars\x18\x04 \x01(\r\"\xa0\x01\n\rReportRequest\x12(\n\x05\x63\x61lls\x18\x01 \x03(\x0b\x32\x19.weft.server.v1.CallTally\x12\x17\n\x0fnames_reporters\x18\x02 \x01(\x08\x12\x10\n\x08left_out\x18\x03 \x01(\x04\x12\x12\n\nincomplete\x18\x04 \x03(\t\x12\x11\n\tconnected\x18\x05 \x03(\t\x12\x13\n\x0bnot_allowed\x18\x06 \x01(\x04\"\x10\n\x0eReportResponse\"\x10\n\x0eProxiesRequest\"?\n\x0fProxiesResponse\x12,\n\x07proxies\x18\x01 \x03(\x0b\x32\x1b.weft.server.v1.ProxyStatus\"\xe8\x01\n\x0bProxyStatus\x12\x14\n\x0cinstance_key\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\x17\n\x0fsidecar_version\x18\x03 \x01(\t\x12\x15\n\rsince_unix_ms\x18\x04 \x01(\x03\x12\r\n\x05index\x18\x05 \x01(\x04\x12\x12\n\nsent_index\x18\x06 \x01(\x04\x12\x0f\n\x07waiting\x18\x07 \x01(\x08\x12\x0f\n\x07refused\x18\x08 \x01(\t\x12\x10\n\x08\x66\x65\x61tures\x18\t \x03(\t\x12+\n\ndata_plane\x18\n \x01(\x0b\x32\x17.weft.mesh.v1.DataPlane\"\x83\x03\n\tCallTally\x12\x0f\n\x07inbound\x18\x01 \x01(\x08\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x13\n\x0b\x64\x65stination\x18\x03 \x01(\t\x12\r\n\x05route\x18\x04 \x01(\t\x12\x0e\n\x06target\x18\x05 \x01(\t\x12\r\n\x05\x65nded\x18\x06 \x01(\x04\x12\x0e\n\x06\x66\x61iled\x18\x07 \x01(\x04\x12\x0f\n\x07latency\x18\x08 \x03(\x04\x12\x15\n\rlatency_sum_s\x18\t \x01(\x01\x12\x10\n\x08injected\x18\n \x01(\x04\x12\x10\n\x08reporter\x18\x0b \x01(\t\x12\x12\n\nunanswered\x18\x0c \x01(\x04\x12\x0f\n\x07refused\x18\r \x01(\x04\x12\x37\n\x07reasons\x18\x0e \x03(\x0b\x32&.weft.server.v1.CallTally.ReasonsEntry\x12\x14\n\x0c\x66ine_latency\x18\x0f \x01(\x0c\x12\x12\n\nfine_first\x18\x10 \x01(\r\x1a.\n\x0cReasonsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xaf\x01\n\x13ReportAgentsRequest\x12\x11\n\tserver_id\x18\x01 \x01(\t\x12\x0e\n\x06run_id\x18\x02 \x01(\x0c\x12\x10\n\x08sequence\x18\x03 \x01(\x04\x12\r\n\x05whole\x18\x04 \x01(\x08\x12)\n\x05heard\x18\x05 \x03(\x0b\x32\x1a.weft.server.v1.HeardAgent\x12)\n\x05\x65nded\x18\x06 \x03(\x0b\x32\x1a.weft.server.v1.EndedAgent\">\n\nHeardAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\"\n\x04told\x18\x02 \x01(\x0b\x32\x14.weft.agent.v1.Hello\"?\n\nEndedAgent\x12\x0c\n\x04node\x18\x01 \x01(\t\x12\x11\n\tsilent_ms\x18\x02 \x01(\r\x12\x10\n\x08in_order\x18\x03 \x01(\x08\"%\n\x14ReportAgentsResponse\x12\r\n\x05whole\x18\x01 \x01(\x08\x32\xbb\x02\n\x07Servers\x12Y\n\x0cReportAgents\x12#.weft.server.v1.ReportAgentsRequest\x1a$.weft.server.v1.ReportAgentsResponse\x12G\n\x06Report\x12\x1d.weft.server.v1.ReportRequest\x1a\x1e.weft.server.v1.ReportResponse\x12@\n\x03Tap\x12\x1a.weft.server.v1.TapRequest\x1a\x1b.weft.server.v1.TapResponse0\x01\x12J\n\x07Proxies\x12\x1e.weft.server.v1.ProxiesRequest\x1a\x1f.weft.server.v1.ProxiesResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,32 +35,32 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_CALLTALLY_REASONSENTRY']._loaded_options = None
   _globals['_CALLTALLY_REASONSENTRY']._serialized_options = b'8\001'
-  _globals['_TAPREQUEST']._serialized_start=74
-  _globals['_TAPREQUEST']._serialized_end=118
-  _globals['_TAPRESPONSE']._serialized_start=120
-  _globals['_TAPRESPONSE']._serialized_end=198
-  _globals['_REPORTREQUEST']._serialized_start=201
-  _globals['_REPORTREQUEST']._serialized_end=361
-  _globals['_REPORTRESPONSE']._serialized_start=363
-  _globals['_REPORTRESPONSE']._serialized_end=379
-  _globals['_PROXIESREQUEST']._serialized_start=381
-  _globals['_PROXIESREQUEST']._serialized_end=397
-  _globals['_PROXIESRESPONSE']._serialized_start=399
-  _globals['_PROXIESRESPONSE']._serialized_end=462
-  _globals['_PROXYSTATUS']._serialized_start=465
-  _globals['_PROXYSTATUS']._serialized_end=652
-  _globals['_CALLTALLY']._serialized_start=655
-  _globals['_CALLTALLY']._serialized_end=1042
-  _globals['_CALLTALLY_REASONSENTRY']._serialized_start=996
-  _globals['_CALLTALLY_REASONSENTRY']._serialized_end=1042
-  _globals['_REPORTAGENTSREQUEST']._serialized_start=1045
-  _globals['_REPORTAGENTSREQUEST']._serialized_end=1220
-  _globals['_HEARDAGENT']._serialized_start=1222
-  _globals['_HEARDAGENT']._serialized_end=1284
-  _globals['_ENDEDAGENT']._serialized_start=1286
-  _globals['_ENDEDAGENT']._serialized_end=1349
-  _globals['_REPORTAGENTSRESPONSE']._serialized_start=1351
-  _globals['_REPORTAGENTSRESPONSE']._serialized_end=1388
-  _globals['_SERVERS']._serialized_start=1391
-  _globals['_SERVERS']._serialized_end=1706
+  _globals['_TAPREQUEST']._serialized_start=99
+  _globals['_TAPREQUEST']._serialized_end=143
+  _globals['_TAPRESPONSE']._serialized_start=145
+  _globals['_TAPRESPONSE']._serialized_end=223
+  _globals['_REPORTREQUEST']._serialized_start=226
+  _globals['_REPORTREQUEST']._serialized_end=386
+  _globals['_REPORTRESPONSE']._serialized_start=388
+  _globals['_REPORTRESPONSE']._serialized_end=404
+  _globals['_PROXIESREQUEST']._serialized_start=406
+  _globals['_PROXIESREQUEST']._serialized_end=422
+  _globals['_PROXIESRESPONSE']._serialized_start=424
+  _globals['_PROXIESRESPONSE']._serialized_end=487
+  _globals['_PROXYSTATUS']._serialized_start=490
+  _globals['_PROXYSTATUS']._serialized_end=722
+  _globals['_CALLTALLY']._serialized_start=725
+  _globals['_CALLTALLY']._serialized_end=1112
+  _globals['_CALLTALLY_REASONSENTRY']._serialized_start=1066
+  _globals['_CALLTALLY_REASONSENTRY']._serialized_end=1112
+  _globals['_REPORTAGENTSREQUEST']._serialized_start=1115
+  _globals['_REPORTAGENTSREQUEST']._serialized_end=1290
+  _globals['_HEARDAGENT']._serialized_start=1292
+  _globals['_HEARDAGENT']._serialized_end=1354
+  _globals['_ENDEDAGENT']._serialized_start=1356
+  _globals['_ENDEDAGENT']._serialized_end=1419
+  _globals['_REPORTAGENTSRESPONSE']._serialized_start=1421
+  _globals['_REPORTAGENTSRESPONSE']._serialized_end=1458
+  _globals['_SERVERS']._serialized_start=1461
+  _globals['_SERVERS']._serialized_end=1776
 # @@protoc_insertion_point(module_scope)

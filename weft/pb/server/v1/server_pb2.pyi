@@ -11,6 +11,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from weft.pb.agent.v1 import agent_pb2 as _agent_pb2
+from weft.pb.mesh.v1 import mesh_pb2 as _mesh_pb2
 import builtins as _builtins
 import sys
 import typing as _typing
@@ -191,6 +192,7 @@ class ProxyStatus(_message.Message):
     WAITING_FIELD_NUMBER: _builtins.int
     REFUSED_FIELD_NUMBER: _builtins.int
     FEATURES_FIELD_NUMBER: _builtins.int
+    DATA_PLANE_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     service: _builtins.str
     sidecar_version: _builtins.str
@@ -208,6 +210,10 @@ class ProxyStatus(_message.Message):
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """of its Hello, as far as the server knows them"""
 
+    @_builtins.property
+    def data_plane(self) -> _mesh_pb2.DataPlane:
+        """absent: Weft's sidecar"""
+
     def __init__(
         self,
         *,
@@ -220,10 +226,11 @@ class ProxyStatus(_message.Message):
         waiting: _builtins.bool = ...,
         refused: _builtins.str = ...,
         features: _abc.Iterable[_builtins.str] | None = ...,
+        data_plane: _mesh_pb2.DataPlane | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["features", b"features", "index", b"index", "instance_key", b"instance_key", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_plane", b"data_plane", "features", b"features", "index", b"index", "instance_key", b"instance_key", "refused", b"refused", "sent_index", b"sent_index", "service", b"service", "sidecar_version", b"sidecar_version", "since_unix_ms", b"since_unix_ms", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
