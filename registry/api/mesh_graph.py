@@ -3,6 +3,7 @@
 from weft.kernel.peers import split_qualified
 
 from ..acl.authorizer import Authorizer
+from ..catalog.tables.services import SERVICES
 from ..measurements.flows import Flow, Steps, figures_of
 from ..measurements.graph import service_and_subset
 from ..measurements.verdict import Health
@@ -24,7 +25,7 @@ def _document(view: TrafficView) -> Steps[Json]:
     only, has_edges = query.text("service"), not query.text("edges") or query.boolean("edges")
     flows = [it for it in readable if only in ("", it.source, it.destination)]
     busy = {name for it in flows for name in (it.source, it.destination)}
-    names = view.readable(busy | ({only} if only else view.in_mesh()))
+    names = view.readable(busy | ({only} if only else _listed(view)))
     states, calls = yield from judged(view, names, readable)
     services, edges = [], []
     for name, state in states.items():
@@ -34,6 +35,12 @@ def _document(view: TrafficView) -> Steps[Json]:
         edges.append(_edge(view, flow, calls[flow.source, flow.destination]))
         yield
     return {**view.coverage(), "Services": services, "Edges": edges}
+
+
+def _listed(view: TrafficView) -> set[str]:
+    """`?all` adds the services outside the mesh."""
+    rows = view.state[SERVICES].values() if view.call.query.flag("all") else ()
+    return view.in_mesh() | {row.name for row in rows if not row.connects_to}
 
 
 def _service(view: TrafficView, name: str, state: ServiceState) -> Json:
