@@ -20,6 +20,7 @@ from ..identity.credentials import REFUSED, still_valid
 from ..identity.errors import Unauthenticated
 from ..measurements.reporter import Reporter, Rules
 from ..measurements.wire import Counted
+from ..operator.scrapes import StreamScraper
 from ..operator.taps import TapHub
 from ..replica.port import Log
 
@@ -60,6 +61,7 @@ class ObserveStream:
         self._period_s = 0  # that the sidecar was asked for
         self._next_at = 0.0  # when measurements are read again
         self._asked: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(ASKED_MAX)
+        self.scraper = StreamScraper(self.ask)
 
     def ask(self, request: pb.ObservationRequest) -> None:
         """Never waits: a sidecar that takes nothing is not asked."""
@@ -102,6 +104,8 @@ class ObserveStream:
                     self._set_pace(state)
                 case "tapped":
                     self._tap_hub.take(self, message.tapped)
+                case "scraped":
+                    self.scraper.take(message.scraped)
 
     def _set_pace(self, state: State) -> None:
         period_s = self._reporter.period_s(state)

@@ -5,16 +5,17 @@ Calls do not depend on it: while the registry is away, or does not know the stre
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.scraping import GZIP_BYTES_MAX
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Session
-from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest
+from weft.pb.mesh.v1.observe_pb2 import Observation, ObservationRequest, Scrape, Scraped
 
 from ..telemetry.stats import Telemetry
 from ..telemetry.tap_feed import OpenTap
@@ -28,12 +29,22 @@ WAITING_MAX = 4  # messages that the stream has not taken yet
 log = structlog.get_logger(__name__)
 
 Asked = Callable[[ObservationRequest], None]
+Render = Callable[[str], Awaitable[bytes]]
+"""The compressed page of metrics for an Accept header."""
 
 
 class LoadReporter:
     """Tells one registry at a time, the one that the configuration comes from."""
 
-    def __init__(self, session: Session, telemetry: Telemetry, open_tap: OpenTap, rng: random.Random) -> None:
+    def __init__(
+        self,
+        session: Session,
+        telemetry: Telemetry,
+        open_tap: OpenTap,
+        rng: random.Random,
+        render: Render | None = None,
+    ) -> None:
+        self._render = render
         self._session = session
         self._telemetry = telemetry
         self._open_tap = open_tap
@@ -43,7 +54,7 @@ class LoadReporter:
     async def run(self) -> None:
         """Connects again for ever. Raises CredentialRejected."""
         while True:
-            stream = _Stream(self._telemetry, self._open_tap)
+            stream = _Stream(self._telemetry, self._open_tap, self._render)
             try:
                 await self._session.observe(stream.told(), self._answered(stream))
             except RegistryUnreachable as error:
@@ -66,13 +77,16 @@ class LoadReporter:
 class _Stream:
     """What goes to the registry while one stream lasts, and what it asks."""
 
-    def __init__(self, telemetry: Telemetry, open_tap: OpenTap) -> None:
+    def __init__(self, telemetry: Telemetry, open_tap: OpenTap, render: Render | None) -> None:
         self._waiting: asyncio.Queue[Observation] = asyncio.Queue(WAITING_MAX)
         self._taps = RemoteTaps(open_tap, self._waiting.put)
         self._tasks = Tasks()
         self._period_s = PERIOD_S
         self._paced = asyncio.Event()
         self._tasks.spawn(self._measure(LoadMeter(telemetry)), "measurements")
+        self._scrapes: asyncio.Queue[Scrape] = asyncio.Queue(WAITING_MAX)
+        if render:
+            self._tasks.spawn(self._answer_scrapes(render), "scrapes")
 
     async def close(self) -> None:
         await self._taps.close()
@@ -102,6 +116,13 @@ class _Stream:
                     await self._paced.wait()
         return start + self._period_s
 
+    async def _answer_scrapes(self, render: Render) -> None:
+        while True:
+            scrape = await self._scrapes.get()
+            page = await render(scrape.accept)
+            answer = Scraped(id=scrape.id, gzip=page if len(page) <= GZIP_BYTES_MAX else b"")
+            await self._waiting.put(Observation(scraped=answer))
+
     def asked(self, request: ObservationRequest) -> None:
         match request.WhichOneof("kind"):
             case "pace":
@@ -111,3 +132,5 @@ class _Stream:
                 self._taps.begin(request.tap.id, request.tap.query)
             case "end_tap":
                 self._taps.end(request.end_tap.id)
+            case "scrape" if not self._scrapes.full():
+                self._scrapes.put_nowait(request.scrape)

@@ -35,7 +35,7 @@ def told(gains: DeltaSource) -> dict[str, object]:
 
 def page(telemetry: Telemetry) -> list[str]:
     """Without what is of this process."""
-    lines = Exposition(telemetry).render().decode().splitlines()
+    lines = b"".join(Exposition(telemetry).slices()).decode().splitlines()
     return sorted(it for it in lines if it.startswith("weft_") and "_created" not in it)
 
 
