@@ -8,7 +8,7 @@ from collections import defaultdict
 
 from weft.kernel.peers import qualified
 from weft.pb.mesh.v1 import mesh_pb2 as pb
-from weft.pb.vendor.envoy.v3 import rbac_filter_pb2
+from weft.pb.vendor.envoy.v3 import http_pb2, rbac_filter_pb2
 from weft.pb.vendor.envoy.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
 
 from .callers import ANY_SERVICE, principal
@@ -17,7 +17,13 @@ from .messages import http_filter
 from .permissions import allowed_requests
 
 INTENTIONS = "envoy.filters.http.rbac"
-DENY_ALL = http_filter(INTENTIONS, rbac_filter_pb2.RBAC(rules=RBAC(action=RBAC.ALLOW)))
+
+
+def rbac_filter(rules: RBAC) -> http_pb2.HttpFilter:
+    return http_filter(INTENTIONS, rbac_filter_pb2.RBAC(rules=rules))
+
+
+DENY_ALL = rbac_filter(RBAC(action=RBAC.ALLOW))
 """The route overrides this. A new route holds on open connections, but a new listener must drain them."""
 
 

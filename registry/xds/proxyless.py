@@ -13,9 +13,10 @@ from weft.pb.vendor.envoy.v3.route_pb2 import NonForwardingAction, Route, RouteC
 
 from . import tls
 from .context import Context
-from .intentions import DENY_ALL, INTENTIONS, intention_rules, per_route
+from .intentions import DENY_ALL, INTENTIONS, intention_rules, per_route, rbac_filter
 from .messages import EVERY_REQUEST, address, connection_manager, network_filter, packed, route_configuration
 from .names import PUBLIC_LISTENER, SERVER_LISTENER_PREFIX
+from .planes import Plane
 from .routes import routes_name, upstream_routes
 
 _SERVER = re.compile(re.escape(SERVER_LISTENER_PREFIX) + r"\[?(?P<host>[^\[\]]+)\]?:(?P<port>[0-9]{1,5})")
@@ -57,7 +58,8 @@ def _server_listener(context: Context, name: str, host: str, port: int) -> Liste
             f"server on port {port}",
             f"gets no calls there; listen on port {context.proxy.public_port}, which callers dial",
         )
-    manager = network_filter("http_connection_manager", connection_manager(PUBLIC_LISTENER, DENY_ALL))
+    rbac = DENY_ALL if _has_rules_in_route(context) else rbac_filter(intention_rules(context))
+    manager = network_filter("http_connection_manager", connection_manager(PUBLIC_LISTENER, rbac))
     return Listener(
         name=name,
         address=address(host, port),
@@ -83,4 +85,11 @@ def _server_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
             "revocations", "accepts a revoked certificate until it expires; deny its service by intention"
         )
     route = Route(match=EVERY_REQUEST, non_forwarding_action=NonForwardingAction())
+    if not _has_rules_in_route(context):
+        return route_configuration(PUBLIC_LISTENER, [route])
     return route_configuration(PUBLIC_LISTENER, [route], {INTENTIONS: per_route(intention_rules(context))})
+
+
+def _has_rules_in_route(context: Context) -> bool:
+    """Node refuses `RBACPerRoute`. So its listener holds the rules, and a change drains its connections."""
+    return context.plane is not Plane.GRPC_NODE

@@ -80,7 +80,7 @@ def test_a_fault_ends_by_the_clock(east):
         (Plane.GRPC_CORE, {"JWT": {"Providers": [{"Name": "far"}]}}, "JWT"),
         (Plane.GRPC_GO, {"HTTP": {"PathRegex": r"\C*"}}, "pattern"),
         (Plane.GRPC_JAVA, {"HTTP": {"Header": [{"Name": "grpc-a", "Exact": "1", "Invert": True}]}}, "grpc-a"),
-        (Plane.GRPC_NODE, {"HTTP": {"Header": [{"Name": "Host", "Exact": "a"}]}}, "host"),
+        (Plane.GRPC_JAVA, {"HTTP": {"Header": [{"Name": "Host", "Exact": "a"}]}}, "host"),
     ],
 )
 def test_a_permission_that_the_plane_cannot_decide_denies(east, plane, match, words, action):
