@@ -148,6 +148,7 @@ def proxies_response(statuses: tuple[ProxyStatus, ...]) -> ProxiesResponse:
                 waiting=it.waiting,
                 refused=it.refused,
                 features=sorted(it.features),
+                data_plane=it.data_plane,
             )
             for it in statuses
         ]
@@ -165,4 +166,5 @@ def _of_message(it: ProxyMessage) -> ProxyStatus:
         it.waiting,
         it.refused,
         frozenset(it.features),
+        it.data_plane if it.HasField("data_plane") else None,
     )
