@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
+from sidecar.control_plane.load_reports import next_report
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.stats import OUTCOME, Direction, Series, Telemetry
 from weft.kernel.aio import Tasks
@@ -98,7 +99,7 @@ async def _report(server: str, credential: Credential, name: str, edges: list[Ed
         message, due = observation(name, edges, period_s), now()
         while True:
             await stream.write(message)
-            due += period_s
+            due = next_report(due, period_s)
             await asyncio.sleep(due - now())
 
 

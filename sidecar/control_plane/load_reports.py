@@ -5,6 +5,7 @@ Calls do not depend on it: while the registry is away, or does not know the stre
 
 import asyncio
 import random
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 
@@ -31,6 +32,17 @@ log = structlog.get_logger(__name__)
 Asked = Callable[[ObservationRequest], None]
 Render = Callable[[str], Awaitable[bytes]]
 """The compressed page of metrics for an Accept header."""
+
+
+def next_report(last: float, period_s: float) -> float:
+    """In the time of the event loop. A period above a second ends on a full second of the wall clock.
+
+    The reports of a large mesh then arrive in groups, and the server wakes once for many.
+    """
+    if period_s <= PERIOD_S:
+        return last + period_s
+    offset = time.time() - asyncio.get_running_loop().time()
+    return round(last + period_s + offset) - offset
 
 
 class LoadReporter:
@@ -112,9 +124,10 @@ class _Stream:
         with suppress(TimeoutError):
             while True:
                 self._paced.clear()
-                async with asyncio.timeout_at(start + self._period_s):
+                due = next_report(start, self._period_s)
+                async with asyncio.timeout_at(due):
                     await self._paced.wait()
-        return start + self._period_s
+        return due
 
     async def _answer_scrapes(self, render: Render) -> None:
         while True:
