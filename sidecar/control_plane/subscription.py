@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 import random
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 
 import structlog
 
@@ -12,7 +12,7 @@ from weft.kernel.peers import GATEWAYS, PEERING
 from weft.kernel.scraping import METRICS
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
-from weft.mesh_client.session import Session
+from weft.mesh_client.session import Resources, Session, merged
 from weft.pb.mesh.v1 import mesh_pb2
 
 from ..config.snapshot import Snapshot
@@ -23,8 +23,6 @@ from ..telemetry.stats import Telemetry
 FEATURES = (PEERING, GATEWAYS, METRICS)
 REASON_CHARS_MAX = 500  # of a refusal, in its Ack
 VERSION_CHARS = 16  # of the configuration's hash; enough to tell two apart in a dashboard
-
-Resources = Mapping[str, mesh_pb2.Resource]
 
 log = structlog.get_logger(__name__)
 
@@ -95,13 +93,6 @@ class Subscription:
         self._telemetry.config_index = index
         self._telemetry.config_version = version_of(self._held)
         log.info("configuration applied", index=index, version=self._telemetry.config_version)
-
-
-def merged(held: Resources, delta: mesh_pb2.Delta) -> dict[str, mesh_pb2.Resource]:
-    """What `delta` makes of the resources held."""
-    removed = frozenset(delta.removed)
-    kept = {name: resource for name, resource in held.items() if name not in removed}
-    return kept | {resource.name: resource for resource in delta.upserts}
 
 
 def version_of(resources: Resources) -> str:
