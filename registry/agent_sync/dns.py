@@ -7,17 +7,20 @@ EDNS options) reaches no server and no key; id and case are put back into the an
 import base64
 import struct
 from collections.abc import Callable
+from dataclasses import replace
 
 import dns.exception
 import dns.flags
 import dns.message
 from dns.rcode import NOERROR, NXDOMAIN, REFUSED, SERVFAIL
+from dns.rdatatype import A
 
 from weft.kernel.errors import WeftError
 
 from ..dns.answer import Reply
 from ..dns.message import HEADER, Query, Transport, read, write
-from ..dns.records import wire_of
+from ..dns.names import Aliases
+from ..dns.records import ASKED, address_record, packed, wire_of
 from ..dns.recursor import Recursors
 from ..dns.resolver import Forward
 from .cache import Cache, CachedResponse, Key
@@ -51,7 +54,9 @@ class RemoteAnswers:
         token: Callable[[], str],
         recursors: Recursors | None,
         now: Callable[[], float],
+        aliases: Aliases | None = None,
     ) -> None:
+        self._aliases = aliases
         self._servers = servers
         self._token = token
         self._recursors = recursors
@@ -61,6 +66,15 @@ class RemoteAnswers:
 
     async def answer(self, asked: Forward) -> bytes:
         """SERVFAIL where no server answers and nothing is remembered."""
+        query = asked.query
+        if not self._aliases or query.question.name not in self._aliases:
+            return await self._answer(asked)
+        virtual = query.question._replace(name=self._aliases[query.question.name])
+        renamed = replace(query, question=virtual, wants_recursion=False)
+        found = await self._answer(Forward(renamed, virtual, NOTHING))
+        return write(query, _addresses(found), recursion=bool(self._recursors))
+
+    async def _answer(self, asked: Forward) -> bytes:
         query = asked.query
         key = _key(query, self._token())
         kept = self._cache.get(key)
@@ -101,6 +115,16 @@ class RemoteAnswers:
         number, flags = query.id, _flags(wire)
         flags |= dns.flags.RA if self._recursors else 0
         return struct.pack("!HH", number, flags) + wire[4:12] + name + wire[12 + len(name) :]
+
+
+def _addresses(wire: bytes) -> Reply:
+    """The addresses in an answer, for whichever name was asked."""
+    try:
+        message = dns.message.from_wire(wire)
+    except (dns.exception.DNSException, ValueError, struct.error):
+        return NOTHING
+    found = [(rrset.ttl, it.address) for rrset in message.answer if rrset.rdtype == A for it in rrset]
+    return Reply(message.rcode(), [address_record(ASKED, ttl_s, packed(it)) for ttl_s, it in found])
 
 
 def _wire(query: Query) -> bytes:

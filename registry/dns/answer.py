@@ -7,7 +7,7 @@ an empty answer (NODATA). Either comes with the domain's SOA (RFC 2308).
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeVar
 
 import dns.name
@@ -33,7 +33,7 @@ from ..catalog.tables.virtual_addresses import virtual_address
 from . import records
 from .directory import Directory
 from .instances import Instance, Instances, host_of, ingress_listeners, of_entries
-from .names import DOMAINS, Kind, Target, fold, hex_address, read_name, reverse_address
+from .names import DOMAINS, Aliases, Kind, Target, fold, hex_address, read_name, reverse_address
 from .records import ASKED, HostAddress, Record
 
 T = TypeVar("T")
@@ -57,6 +57,7 @@ class AnswerOptions:
     only_passing: bool = False  # leaves out instances that warn
     node_ttl_s: int = 0
     service_ttl_s: int = 0
+    aliases: Aliases = field(default_factory=dict)
 
 
 class Question(NamedTuple):
@@ -112,7 +113,12 @@ class Catalog:
         self._peers = PeerCatalogs()
 
     def answer(self, asking: QueryContext) -> Reply:
-        target = read_name(asking.question.name)
+        name, aliases = asking.question.name, self._choices.aliases
+        if aliases and name in aliases:  # our SOA does not speak for the alias's zone
+            return replace(self._answer(asking, read_name(aliases[name])), authority=[])
+        return self._answer(asking, read_name(name))
+
+    def _answer(self, asking: QueryContext, target: Target) -> Reply:
         if target.kind is Kind.FOREIGN:
             return Reply(REFUSED, is_ours=False)
         if target.kind is Kind.REVERSE:

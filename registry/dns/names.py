@@ -10,12 +10,18 @@ peer's bare name. Letters of either case are one (RFC 4343).
 """
 
 import ipaddress
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 import dns.exception
 import dns.name
 import dns.reversename
+
+from weft.kernel.peers import split_qualified
+
+Aliases = Mapping[dns.name.Name, dns.name.Name]
+"""An old host name -> the virtual name whose address it gets."""
 
 DOMAINS = (dns.name.from_text("consul."), dns.name.from_text("weft."))
 DEFAULT = b"default"  # the only namespace, and the only partition
@@ -80,6 +86,12 @@ def read_name(name: dns.name.Name) -> Target:
     return Target(Kind.FOREIGN)
 
 
+def virtual_name(service: str) -> dns.name.Name:
+    """Of `orders` or `orders@west`. Raises DNSException if the name is too long."""
+    name, peer = split_qualified(service)
+    return dns.name.from_text(f"{name}.virtual.{peer}.peer" if peer else f"{name}.virtual", DOMAINS[0])
+
+
 def reverse_address(name: dns.name.Name) -> str:
     """The address that a reverse name is of; "" where it is none, or only a part of one."""
     try:
@@ -119,7 +131,7 @@ def _of_kind(kind: Kind, asked: list[bytes], rest: list[bytes], domain: dns.name
     where = place.datacenter, place.peer
     if kind is Kind.QUERY and asked[1:] and asked[0].startswith(b"_") and asked[-1].startswith(b"_"):
         return Target(kind, domain, b".".join(asked[:-1])[1:], b"", *where)  # RFC 2782
-    if kind in (Kind.NODE, Kind.QUERY):
+    if kind in (Kind.NODE, Kind.QUERY, Kind.VIRTUAL):
         return Target(kind, domain, b".".join(asked), b"", *where)
     if kind is Kind.SERVICE and len(asked) == 2 and all(label.startswith(b"_") for label in asked):
         tag = asked[1][1:]

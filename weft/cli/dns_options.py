@@ -1,6 +1,7 @@
 """The DNS options of `weft dev`, `weft server` and `weft agent`."""
 
 import ipaddress
+import re
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -13,11 +14,13 @@ from ..kernel.files import read_token
 from .options import seconds
 
 if TYPE_CHECKING:
+    from registry.dns.names import Aliases
     from registry.dns.settings import DnsSettings
 
 OFF = -1
 PORT = 53  # of a recursor
 TTL_S_MAX = 2**31 - 1  # RFC 2181, 8
+_ALIAS = re.compile(r"(\w[\w.-]*?)\.?(?:=([\w.-]+(?:@[\w-]+)?))?", re.ASCII)
 
 
 def _recursor(text: str) -> tuple[str, int]:
@@ -44,6 +47,27 @@ def _recursors(
     return tuple(dict.fromkeys(map(_recursor, texts)))
 
 
+def read_aliases(texts: Sequence[str], flag: str) -> "Aliases":
+    """Each is `HOST=SERVICE`, or `HOST` for a service of that name. Raises BadParameter."""
+    import dns.exception
+    import dns.name
+
+    from registry.dns.names import virtual_name
+
+    aliases: dict[dns.name.Name, dns.name.Name] = {}
+    for text in texts:
+        found = _ALIAS.fullmatch(text)
+        if not found:
+            raise click.BadParameter(f"{text[:80]!r}: write HOST=SERVICE", param_hint=flag)
+        try:
+            host, virtual = dns.name.from_text(found[1]), virtual_name(found[2] or found[1])
+        except dns.exception.DNSException as error:
+            raise click.BadParameter(f"{text[:80]!r}: {error}", param_hint=flag) from None
+        if aliases.setdefault(host, virtual) != virtual:
+            raise click.BadParameter(f"{found[1]} names two services; keep one", param_hint=flag)
+    return aliases
+
+
 def _ttl_s(_context: click.Context, _option: click.Parameter, text: str) -> int:
     """Whole seconds."""
     ttl_s = seconds(text)
@@ -67,6 +91,13 @@ _OPTIONS = (
         metavar="ADDRESS[:PORT]",
         help="Forward queries outside the domains consul. and weft. to this resolver. Without a recursor, "
         "Weft refuses them. May be repeated.",
+    ),
+    click.option(
+        "--dns-alias",
+        multiple=True,
+        metavar="HOST[=SERVICE]",
+        help="Answer the name HOST with the virtual address of SERVICE, which defaults to HOST. May be "
+        "repeated.",
     ),
     click.option(
         "--dns-token-file",
@@ -133,6 +164,7 @@ def dns_settings(given: Mapping[str, Any]) -> "DnsSettings | None":
             only_passing=given.get("dns_only_passing", False),
             node_ttl_s=given.get("dns_node_ttl", 0),
             service_ttl_s=given.get("dns_service_ttl", 0),
+            aliases=read_aliases(given.get("dns_alias", ()), "--dns-alias"),
         ),
         recursors=recursors,
         token=read_token(file) if file else "",

@@ -40,7 +40,7 @@ CASES = {
     "x.web.connect.consul.": (Kind.NOTHING,),
     "web.virtual.consul.": (Kind.VIRTUAL, b"web"),
     "web.virtual.dc1.dc.consul.": (Kind.VIRTUAL, b"web", b"", b"dc1"),
-    "http.web.virtual.consul.": (Kind.NOTHING,),
+    "http.web.virtual.consul.": (Kind.VIRTUAL, b"http.web"),
     "near.query.consul.": (Kind.QUERY, b"near"),
     "a.b.query.dc1.consul.": (Kind.QUERY, b"a.b", b"", b"dc1"),
     "query.consul.": (Kind.EMPTY,),

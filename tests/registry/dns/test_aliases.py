@@ -1,0 +1,36 @@
+"""Old host names get the virtual address of their service."""
+
+import dns.message
+
+from registry.agent_sync.dns import RemoteAnswers
+from registry.catalog.tables.virtual_addresses import rest_freed
+from registry.dns.answer import AnswerOptions
+from tests.registry.agent_sync.test_dns import Agent, FakeServers
+from tests.support.catalog import World, proxy, stamp
+from tests.support.dns import Resolver, rcode, texts
+from weft.cli.dns_options import read_aliases
+
+ALIASES = read_aliases(["Old.example.=orders", "shop.local", "far.example=orders@west"], "--dns-alias")
+
+
+def test_a_server_answers_its_aliases_and_no_other_foreign_name():
+    world = World.set_up()
+    world.do(rest_freed(stamp()))
+    world.register(proxy("1", "orders"), proxy("2", "shop.local"))
+    ask = Resolver(lambda: world.state, AnswerOptions(aliases=ALIASES)).ask
+    assert texts(ask("old.EXAMPLE")) == ["240.0.0.1"]
+    assert texts(ask("shop.local")) == texts(ask("shop.local.virtual.consul")) == ["240.0.0.2"]
+    codes = [rcode(ask(name, "AAAA")) for name in ("old.example", "far.example", "other.example")]
+    assert codes == ["NOERROR", "NXDOMAIN", "REFUSED"]
+
+
+async def test_an_agent_asks_for_the_virtual_name_and_remembers_it():
+    servers = FakeServers()
+    agent = Agent(servers)
+    agent.answers = RemoteAnswers(servers, str, None, float, ALIASES)
+    for servers.away in (False, True):
+        assert str((await agent.ask("far.example")).answer[0]) == "far.example. 0 IN A 10.0.0.1"
+    assert (
+        str(dns.message.from_wire(servers.asked[0][0]).question[0].name) == "orders.virtual.west.peer.consul."
+    )
+    assert rcode(await agent.ask("old.example")) == "SERVFAIL"
