@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from weft.kernel.durations import InvalidDuration, parse_duration_ns
+from weft.kernel.transparent import ADDRESSES_MAX, LISTENER_PORT, real_address
 
 from ..config_entries.schema import read
 from ..config_entries.service_defaults import PROTOCOLS, UpstreamConfig
@@ -49,6 +50,25 @@ def read_proxy(config_json: bytes, field: str, *, is_gateway: bool = False) -> P
     )
 
 
+@dataclass(frozen=True, slots=True)
+class TransparentSettings:
+    port: int
+    addresses: dict[str, str]  # a real `address:port` -> `orders` or `orders@west`
+
+
+def read_transparent(rest_json: bytes) -> TransparentSettings:
+    """Proxy.TransparentProxy. Raises InvalidCommand."""
+    said = _Section(rest_json, "Proxy").section("TransparentProxy")
+    said.refuse_if_set("DialedDirectly", "is not supported; list the addresses in the caller's Addresses")
+    addresses = said.texts("Addresses", ADDRESSES_MAX)
+    for address in addresses:
+        try:
+            real_address(address)
+        except ValueError as error:
+            raise InvalidCommand(f"Proxy.TransparentProxy.Addresses {address[:64]!r}: {error}") from None
+    return TransparentSettings(said.integer("OutboundListenerPort", 0, 65_535, 0) or LISTENER_PORT, addresses)
+
+
 def read_upstream(config_json: bytes, field: str) -> UpstreamConfig:
     """Config of one upstream: the fields of service-defaults' UpstreamConfig. Raises InvalidCommand, naming
     `field` and the key."""
@@ -66,7 +86,7 @@ class _Section:
         self._values = {key.replace("_", "").lower(): value for key, value in loaded.items()}
 
     def _get(self, key: str) -> Any:
-        return self._values.get(key.replace("_", ""))
+        return self._values.get(key.replace("_", "").lower())
 
     def _refuse(self, key: str, mend: str) -> InvalidCommand:
         return InvalidCommand(f"{self._field}.{key}: {mend}")
@@ -82,6 +102,18 @@ class _Section:
         if not isinstance(value, str | None):
             raise self._refuse(key, "must be a string")
         return value or ""
+
+    def texts(self, key: str, most: int) -> dict[str, str]:
+        value = self._get(key) or {}
+        if not isinstance(value, dict) or not all(isinstance(it, str) for it in value.values()):
+            raise self._refuse(key, "must be an object of strings")
+        if len(value) > most:
+            raise self._refuse(key, f"more than {most}")
+        return value
+
+    def refuse_if_set(self, key: str, mend: str) -> None:
+        if self._get(key):
+            raise self._refuse(key, mend)
 
     def ip_address(self, key: str) -> str:
         value = self.text(key)

@@ -28,7 +28,7 @@ from .fields import (
 from .schema import refuse_unless
 
 JWKS_BYTES_MAX = 64 * 1024  # a few dozen keys
-_TRANSPARENT = "applications reach upstreams on their local addresses"
+_TRANSPARENT = "set `Proxy.Mode` in each service's registration"
 _TLS_VERSIONS = ("TLS_AUTO", "TLSv1_0", "TLSv1_1", "TLSv1_2", "TLSv1_3")
 ESCAPED_SLASHES = (
     "IMPLEMENTATION_SPECIFIC_DEFAULT",

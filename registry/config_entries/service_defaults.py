@@ -30,7 +30,7 @@ from .schema import refuse_unless
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 _ENVOY = "there is no Envoy here"
-_TRANSPARENT = "applications reach upstreams on their local addresses"
+_TRANSPARENT = "set `Proxy.Mode` in each service's registration"
 _EXPOSE = "checks of other machines go to the sidecar's own port"
 _MODES = ("none", "local", "remote")
 

@@ -6,6 +6,8 @@ from dataclasses import dataclass, replace
 
 import orjson
 
+from weft.kernel.transparent import TRANSPARENT
+
 from ..catalog.tables.checks import Check
 from ..catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, Proxy, Service, TaggedAddress, Upstream
 from ..config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
@@ -206,8 +208,8 @@ def _sidecar(fields: Fields, home: NodeRef) -> ServiceSpec:
 def read_proxy(fields: Fields) -> Proxy:
     """The Proxy object of a definition."""
     mode = fields.text("Mode")
-    if mode not in ("", "direct"):
-        raise InvalidDefinition(f'Invalid Proxy.Mode "{mode[:50]}": use "" or "direct"')
+    if mode not in ("", "direct", TRANSPARENT):
+        raise InvalidDefinition(f'Invalid Proxy.Mode "{mode[:50]}": use "", "direct" or "{TRANSPARENT}"')
     return Proxy(
         destination_service=fields.text("DestinationServiceName"),
         destination_service_id=fields.text("DestinationServiceID"),
@@ -216,7 +218,7 @@ def read_proxy(fields: Fields) -> Proxy:
         local_socket_path=fields.text("LocalServiceSocketPath"),
         mode=mode,
         config_json=_json(fields.mapping("Config")),
-        upstreams=_upstreams(fields),
+        upstreams=_upstreams(fields, mode),
         rest_json=_rest(
             fields,
             ("MeshGateway", "Expose", "TransparentProxy", "MutualTLSMode", "EnvoyExtensions", "AccessLogs"),
@@ -224,18 +226,19 @@ def read_proxy(fields: Fields) -> Proxy:
     )
 
 
-def _upstreams(fields: Fields) -> tuple[Upstream, ...]:
-    upstreams = fields.children("Upstreams", _upstream)
+def _upstreams(fields: Fields, mode: str) -> tuple[Upstream, ...]:
+    upstreams = fields.children("Upstreams", lambda given: _upstream(given, mode))
     listens = [
         (row.local_bind_address or "127.0.0.1", row.local_bind_port, row.local_bind_socket_path)
         for row in upstreams
+        if row.has_listener
     ]
     if len(set(listens)) != len(listens):
         raise InvalidDefinition("Invalid Upstreams: two of them listen on the same local address")
     return upstreams
 
 
-def _upstream(fields: Fields) -> Upstream:
+def _upstream(fields: Fields, mode: str) -> Upstream:
     if fields.text("DestinationType") not in ("", "service"):
         raise InvalidDefinition(f"Invalid {fields.path('DestinationType')}: only services can be upstreams")
     for name in ("DestinationNamespace", "DestinationPartition"):
@@ -254,7 +257,7 @@ def _upstream(fields: Fields) -> Upstream:
         destination_peer=_destination_peer(fields),
     )
     fields.done()  # a misspelt field is the better message than the one it leaves missing
-    _validate_upstream(upstream, fields)
+    _validate_upstream(upstream, fields, needs_listener=mode != TRANSPARENT)
     return upstream
 
 
@@ -265,10 +268,11 @@ def _destination_peer(fields: Fields) -> str:
     return "" if peer == "default" else peer
 
 
-def _validate_upstream(upstream: Upstream, fields: Fields) -> None:
+def _validate_upstream(upstream: Upstream, fields: Fields, *, needs_listener: bool) -> None:
     if not upstream.destination_name or upstream.destination_name == "*":
         raise InvalidDefinition(f"Invalid {fields.path('DestinationName')}: name the destination service")
-    if bool(upstream.local_bind_port) == bool(upstream.local_bind_socket_path):
+    has_both = upstream.local_bind_port and upstream.local_bind_socket_path
+    if has_both or (needs_listener and not upstream.has_listener):
         raise InvalidDefinition(
             f"Invalid {fields.path('LocalBindPort')}: give either LocalBindPort or LocalBindSocketPath"
         )
@@ -301,7 +305,7 @@ def _validate_proxy(service: Service) -> None:
 
 
 def _rest(fields: Fields, names: tuple[str, ...]) -> bytes:
-    """Known fields that are echoed and have no effect yet, as canonical JSON."""
+    """Known fields that are stored as they came, as canonical JSON."""
     rest = {name: value for name in names if (value := fields.raw(name))}
     return _json(rest)
 

@@ -10,10 +10,11 @@ from functools import partial
 
 from weft.kernel.peers import GATEWAYS, PEERING
 from weft.kernel.spiffe import SpiffeId
+from weft.kernel.transparent import TRANSPARENT
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.listen_address import listens_at
-from ..catalog.proxy_config import DEFAULT_PROTOCOL, read_proxy
+from ..catalog.proxy_config import DEFAULT_PROTOCOL, read_proxy, read_transparent
 from ..catalog.state import Cluster, State, WatchKey
 from ..catalog.tables.checks import CHECKS, SERVICE_MAINTENANCE
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
@@ -46,11 +47,12 @@ from .matching import PROTOCOLS
 from .memo import Memo, named
 from .outbound import Caller, OutboundCompiler
 from .peer_trust import NO_PEERS, Peers, peer_bundle, peer_revocations, trusted_peers
+from .transparent import UpstreamInference, as_direct, inference_keys
 
 Features = frozenset[str]
 """What a sidecar's Hello says that it can obey."""
 
-ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS))
+ALL_FEATURES: Features = frozenset((PEERING, GATEWAYS, TRANSPARENT))
 _SERVED = ("grpc", "http2")  # words of `Proxy.protocol`; `app_protocol` says the rest
 
 
@@ -72,6 +74,7 @@ class ProxyCompiler:
         self._memo = Memo()
         self.outbound = OutboundCompiler(self._memo)
         self._gateways = GatewayPlanner()
+        self._inference = UpstreamInference(self._memo, settings.default_allow)
 
     def resources(
         self, state: State, instance_key: str, features: Features = ALL_FEATURES
@@ -86,7 +89,7 @@ class ProxyCompiler:
             raise NotFound(
                 f"instance {instance_key[:128]!r} has no sidecar; register it with Connect.SidecarService"
             )
-        proxy, peers = row.proxy, self.peers(state, features)
+        proxy, peers = self.effective(state, instance_key, row.proxy, features), self.peers(state, features)
         made = [
             self._proxy(state, cluster, instance_key, row, proxy),
             self._intentions(state, cluster, proxy.destination_service, peers),
@@ -104,7 +107,17 @@ class ProxyCompiler:
 
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
         """All that `resources` reads, with the chains that it has made."""
-        return depends(state, instance_key, self.outbound) | self._gateways.depends(state, instance_key)
+        return depends(state, instance_key, self) | self._gateways.depends(state, instance_key)
+
+    def effective(
+        self, state: State, instance_key: str, proxy: Proxy, features: Features = ALL_FEATURES
+    ) -> Proxy:
+        """The registered proxy, with the upstreams that its data plane gets."""
+        if proxy.mode != TRANSPARENT or not state.cluster:
+            return proxy
+        if TRANSPARENT not in features:
+            return self._memo.get("direct", instance_key, (proxy,), partial(as_direct, proxy))
+        return self._inference.complete(state, state.cluster, instance_key, proxy)
 
     def peers(self, state: State, features: Features = ALL_FEATURES) -> Peers:
         """Those that a sidecar hears of. An old one hears of none (trap 38)."""
@@ -121,7 +134,7 @@ class ProxyCompiler:
     ) -> pb.Resource:
         node, application = state[NODES].get((row.node,)), application_of(state, row)
         inputs = (
-            *(cluster, row, node, application),
+            *(cluster, row, proxy.mode, node, application),
             *(state[CONFIG_ENTRIES], state[EXPERIMENTS], _draining(state, row)),
         )
         return self._get(
@@ -153,7 +166,10 @@ class ProxyCompiler:
     def _egress(self, state: State, instance_key: str, proxy: Proxy) -> Iterator[pb.Resource]:
         entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
         if isinstance(entry, Egress):
-            yield self._get("egress", instance_key, (entry, proxy), lambda: _egress(entry, proxy))
+            made = self._get("egress", instance_key, (entry, proxy), lambda: _egress(entry, proxy))
+            # A sidecar would refuse its whole configuration for two listeners on one port.
+            if proxy.mode != TRANSPARENT or made.egress.bind_port != read_transparent(proxy.rest_json).port:
+                yield made
 
     def _revocations(self, state: State, peers: Peers) -> pb.Resource:
         inputs = (state[REVOCATIONS], peers)
@@ -176,7 +192,7 @@ def compile_proxy(state: State, instance_key: str, settings: Settings) -> dict[s
     return ProxyCompiler(settings).resources(state, instance_key)
 
 
-def depends(state: State, instance_key: str, outbound: OutboundCompiler | None = None) -> frozenset[WatchKey]:
+def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = None) -> frozenset[WatchKey]:
     """All that `compile_proxy` reads: it need not run again before one of these moves.
 
     The set itself changes only when one of its members moves.
@@ -199,7 +215,11 @@ def depends(state: State, instance_key: str, outbound: OutboundCompiler | None =
     entries |= {(JwtProvider.KIND, name) for name in providers_named(state, service)}
     keys |= {WATCH_PEERINGS, WATCH_PEER_TRUST, *(export_keys() if len(state[PEERINGS]) else ())}
     if state.cluster:
-        keys.update((outbound or OutboundCompiler(Memo())).depends(state, state.cluster, proxy.proxy))
+        compiler = compiler or ProxyCompiler(Settings(default_allow=True))
+        effective = compiler.effective(state, instance_key, proxy.proxy)
+        keys.update(compiler.outbound.depends(state, state.cluster, effective))
+    if proxy.is_transparent:
+        keys.update(inference_keys(proxy.proxy))
     return frozenset(keys | {watch_config_entry(*entry) for entry in entries})
 
 
@@ -239,6 +259,7 @@ def _proxy(
             app_protocol=PROTOCOLS[protocol],
             locality=locality_of(row) or (locality_of(application) if application else None),
             draining=_draining(state, row),
+            transparent_port=read_transparent(proxy.rest_json).port if proxy.mode == TRANSPARENT else 0,
         )
     )
     settle(made.proxy, state, proxy.destination_service)

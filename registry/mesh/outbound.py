@@ -22,6 +22,7 @@ from ..catalog.tables.services import (
     watch_connect,
     watch_service,
 )
+from ..catalog.tables.virtual_addresses import ADDRESSES
 from ..config_entries.service_defaults import ProxyDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
@@ -36,6 +37,7 @@ from .peer_trust import NO_PEERS, Peers
 from .routes import default_target
 from .settings import UpstreamSettings, gateway_mode
 from .targets import imported_target, target_of
+from .transparent import original_destinations
 
 PEER_TARGETS_MAX = 2048  # of one proxy: half of a sidecar's bound, so that peers cannot crowd out our own
 
@@ -63,7 +65,16 @@ class OutboundCompiler:
         abroad: dict[str, tuple[PeerTarget, LinkedChain, str]] = {}
         for upstream, linked in self.linked(caller, told):
             name = upstream.destination
-            inputs = caller.cluster, upstream, linked, caller.knows_peering
+            address = caller.state[ADDRESSES].get((name,)) if caller.proxy.mode else None
+            inputs = (
+                caller.cluster,
+                upstream,
+                caller.proxy.mode,
+                caller.proxy.rest_json,
+                address,
+                linked,
+                caller.knows_peering,
+            )
             make = partial(_upstream, caller, upstream, linked)
             yield self._memo.resource(f"upstream/{name}", caller.instance_key, inputs, make)
             for key, target in linked.chain.targets.items():
@@ -211,5 +222,6 @@ def _upstream(caller: Caller, row: Upstream, linked: LinkedChain) -> pb.Resource
             protocol=linked.protocol,
             routes=linked.routes,
             default_target=default_target(linked.routes),
+            original_destinations=original_destinations(caller.state, caller.proxy, row.destination),
         )
     )

@@ -58,6 +58,7 @@ def view(
     )
     made.origins.update(denial_origins(made.resources["intentions"].intentions, service))
     if state.cluster:
+        proxy = compiler.effective(state, row.instance_key, proxy, features)
         peers = compiler.peers(state, features)
         _trace(
             made, compiler, Caller(state, state.cluster, row.instance_key, proxy, peers, PEERING in features)

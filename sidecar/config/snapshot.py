@@ -147,6 +147,7 @@ class Snapshot:
     locality: Locality = NOWHERE  # of this instance
     header_list_max: int = HEADER_LIST_BYTES_MAX  # of a request, as RFC 9113 counts it
     egress: Egress | None = None  # None: there is no forward proxy
+    transparent: Address | None = None  # the listener for redirected connections
     role: Role | None = None  # None: the sidecar of an application
     # What it was compiled from, by name: for those who compile it once more.
     source: Mapping[str, mesh_pb2.Resource] = field(default_factory=dict, compare=False, repr=False)

@@ -303,10 +303,15 @@ class Route:
 
 @dataclass(frozen=True, slots=True)
 class Upstream:
-    """A destination that the application reaches on a local listener."""
+    """A destination that the application reaches on a local listener, or through a redirect."""
 
     name: str  # "orders", or "orders@west" in a peer
     listen: Address
     routes: tuple[Route, ...]  # the first that matches
     default_target: str  # target id, of what has no requests
     protocol: Protocol = Protocol.HTTP2
+    original_destinations: tuple[str, ...] = ()  # of the redirected connections that it takes
+
+    @property
+    def has_listener(self) -> bool:
+        return self.listen != Address()

@@ -7,6 +7,7 @@ A resource that is unknown, incomplete or contradictory refuses the whole delta;
 from collections.abc import Mapping
 from dataclasses import replace
 
+from weft.kernel.transparent import LISTENER_HOST
 from weft.pb.mesh.v1 import mesh_pb2
 
 from ..config.snapshot import Address, Egress, Inbound, Snapshot, Target, Upstream
@@ -60,12 +61,14 @@ def compile_snapshot(resources: Mapping[str, mesh_pb2.Resource], index: int) -> 
         app_policy=app_policy_of(proxy),
         connections_max=connections_max_of(proxy),
     )
-    upstreams = _upstreams(sorted_out, role)
+    port = proxy.transparent_port
+    transparent = listen_address("proxy", LISTENER_HOST, port) if port else None
+    upstreams = _upstreams(sorted_out, role, transparent is not None)
     targets = _targets(sorted_out)
     check_targets(upstreams.values(), targets)
     egress = egress_of(sorted_out["egress"][""].egress) if sorted_out["egress"] else None
     if not role:
-        _check_listeners(inbound, upstreams, egress)
+        _check_listeners(inbound, upstreams, egress, transparent)
     snapshot = Snapshot(
         index=index,
         identity=identity,
@@ -82,6 +85,7 @@ def compile_snapshot(resources: Mapping[str, mesh_pb2.Resource], index: int) -> 
         header_list_max=header_list_max_of(proxy),
         source=resources,
         egress=egress,
+        transparent=transparent,
         draining=proxy.draining,
     )
     return replace(snapshot, role=COMPILERS[role](sorted_out, snapshot)) if role else snapshot
@@ -147,17 +151,15 @@ def _revoked(revocations: mesh_pb2.Revocations) -> frozenset[tuple[str, int]]:
     return frozenset((leaf.trust_domain, serial_of(leaf)) for leaf in revocations.leaves)
 
 
-def _upstreams(found: _Sorted, role: str) -> dict[str, Upstream]:
+def _upstreams(found: _Sorted, role: str, is_transparent: bool) -> dict[str, Upstream]:
+    """A gateway reaches its upstreams from its own listeners, and a transparent proxy may."""
     check_count("upstream", "destinations", len(found["upstream"]), UPSTREAMS_MAX)
-    read = _without_listener if role else upstream_of
-    return {name: read(name, resource.upstream) for name, resource in found["upstream"].items()}
 
+    def listens(it: mesh_pb2.Upstream) -> bool:
+        return bool(it.bind_port or it.bind_socket_path) if is_transparent else not role
 
-def _without_listener(name: str, upstream: mesh_pb2.Upstream) -> Upstream:
-    """A gateway reaches its upstreams from its own listeners."""
-    bound = mesh_pb2.Upstream(bind_address="127.0.0.1", bind_port=PORT_MAX)
-    bound.MergeFrom(upstream)
-    return replace(upstream_of(name, bound), listen=Address())
+    said = {name: resource.upstream for name, resource in found["upstream"].items()}
+    return {name: upstream_of(name, it, listens=listens(it)) for name, it in said.items()}
 
 
 def _targets(found: _Sorted) -> dict[str, Target]:
@@ -171,15 +173,17 @@ def _targets(found: _Sorted) -> dict[str, Target]:
     }
 
 
-def _check_listeners(inbound: Inbound, upstreams: Mapping[str, Upstream], egress: Egress | None) -> None:
+def _check_listeners(
+    inbound: Inbound, upstreams: Mapping[str, Upstream], egress: Egress | None, transparent: Address | None
+) -> None:
     """No two listeners on one address: the second could not bind, and the first would get its calls."""
-    taken = {str(inbound.listen): "proxy"}
+    taken = {str(it): "proxy" for it in (inbound.listen, transparent) if it}
     if egress is not None:
         if str(egress.listen) in taken:
             raise InvalidResource("egress", f"listens on {egress.listen} as 'proxy' does")
         taken[str(egress.listen)] = "egress"
     for name, upstream in upstreams.items():
         address = str(upstream.listen)
-        if address in taken:
+        if upstream.has_listener and address in taken:
             raise InvalidResource(f"upstream/{name}", f"listens on {address} as {taken[address]!r} does")
         taken[address] = f"upstream/{name}"

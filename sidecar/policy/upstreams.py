@@ -12,7 +12,7 @@ from .peers import peer_name
 from .routes import routes_of
 
 
-def upstream_of(name: str, upstream: mesh_pb2.Upstream) -> Upstream:
+def upstream_of(name: str, upstream: mesh_pb2.Upstream, *, listens: bool = True) -> Upstream:
     """Raises InvalidResource."""
     resource = f"upstream/{name}"
     destination = qualified(upstream.name, peer_name(resource, upstream.peer))
@@ -20,10 +20,11 @@ def upstream_of(name: str, upstream: mesh_pb2.Upstream) -> Upstream:
         raise InvalidResource(resource, f"is of destination {destination[:80]!r}")
     return Upstream(
         name=name,
-        listen=_listen(resource, upstream),
+        listen=_listen(resource, upstream) if listens else Address(),
         routes=routes_of(resource, upstream),
         default_target=upstream.default_target,
         protocol=protocol_of(resource, upstream.protocol),
+        original_destinations=tuple(upstream.original_destinations),
     )
 
 

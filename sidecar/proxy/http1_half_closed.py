@@ -10,6 +10,8 @@ import select
 import socket
 import struct
 
+from .redirected import original_destination
+
 _SOCK_DIAG = 4  # NETLINK_SOCK_DIAG; numbers and layouts are those of sock_diag(7)
 _BY_FAMILY, _REQUEST = 20, 1
 _ANY_STATE, _NO_COOKIE = 0xFFFF_FFFF, b"\xff" * 8
@@ -27,7 +29,7 @@ def still_reads(transport: asyncio.BaseTransport) -> bool:
             poll = select.poll()
             poll.register(ours.fileno(), 0)
             return not poll.poll(0)  # POLLHUP: both directions have ended
-        return _is_held(ours.family, ours.getpeername(), ours.getsockname())
+        return _is_held(ours.family, ours.getpeername(), original_destination(ours) or ours.getsockname())
     except OSError:
         return False
 

@@ -24,7 +24,14 @@ from ..tables.checks import (
 )
 from ..tables.nodes import NODES, Node, is_wide_name, node_from_pb, node_to_pb, put_node
 from ..tables.peerings import PEERING_LEVEL
-from ..tables.services import SERVICES, Service, put_service, service_from_pb, service_to_pb
+from ..tables.services import (
+    SERVICES,
+    TRANSPARENT_LEVEL,
+    Service,
+    put_service,
+    service_from_pb,
+    service_to_pb,
+)
 
 
 def register(
@@ -84,6 +91,8 @@ def deregister_node(stamp: Stamp, node: str) -> Command:
 
 def level_of(rows: Collection[Node | Service | Check]) -> int:
     """What a server must know to take these rows and keep them whole: it drops unknown fields."""
+    if any(isinstance(row, Service) and row.is_transparent for row in rows):
+        return TRANSPARENT_LEVEL
     if any(isinstance(row, Service) and row.needs_peering for row in rows):
         return PEERING_LEVEL
     if any(map(needs_wide, rows)):

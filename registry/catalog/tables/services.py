@@ -10,21 +10,24 @@ from typing import NamedTuple
 import msgspec
 
 from weft.kernel.peers import qualified
+from weft.kernel.transparent import TRANSPARENT
 from weft.pb.catalog.v1 import state_pb2
 
 from ...config_entries.peer_name import check_peer_name
 from ...errors import InvalidCommand
 from .. import limits, rules, sharing
 from ..columns import Converted, Layout
-from ..command import WIDE_LEVEL
+from ..command import WIDE_LEVEL, Level
 from ..draft import Draft, on_delete, on_put
-from ..proxy_config import parse_object, read_proxy, read_upstream
+from ..proxy_config import parse_object, read_proxy, read_transparent, read_upstream
 from ..rows import NO_INDEXES, Indexes, indexes_to_pb
 from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
 from .nodes import NODES, Node, watch_node
 from .peerings import PEERING_LEVEL
+
+TRANSPARENT_LEVEL = Level(21)
 
 CONNECT_PROXY = "connect-proxy"
 MESH_GATEWAY = "mesh-gateway"
@@ -81,6 +84,10 @@ class Upstream:
         """`orders`, or `orders@west`."""
         return qualified(self.destination_name, self.destination_peer)
 
+    @property
+    def has_listener(self) -> bool:
+        return bool(self.local_bind_port or self.local_bind_socket_path)
+
 
 @dataclass(frozen=True, slots=True)
 class Proxy:
@@ -94,7 +101,7 @@ class Proxy:
     mode: str = ""
     config_json: bytes = b""
     upstreams: tuple[Upstream, ...] = ()
-    rest_json: bytes = b""  # what is only echoed: MeshGateway, Expose, ...
+    rest_json: bytes = b""  # MeshGateway, TransparentProxy, and what is only echoed
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +141,10 @@ class Service:
     @property
     def is_gateway(self) -> bool:
         return self.kind in GATEWAY_KINDS
+
+    @property
+    def is_transparent(self) -> bool:
+        return self.proxy is not None and self.proxy.mode == TRANSPARENT
 
     @property
     def needs_peering(self) -> bool:
@@ -227,7 +238,12 @@ def put_service(draft: Draft, node: Node, row: Service) -> None:
         raise InvalidCommand(f"Service {row.id[:64]!r}: is of another node")
     if row.datacenter != node.datacenter:
         raise InvalidCommand(f"Service {row.id[:64]!r}: is of another datacenter than its node")
-    validate_service(row, is_wide=draft.has_level(WIDE_LEVEL), has_gateways=draft.has_level(PEERING_LEVEL))
+    validate_service(
+        row,
+        is_wide=draft.has_level(WIDE_LEVEL),
+        has_gateways=draft.has_level(PEERING_LEVEL),
+        has_transparent=draft.has_level(TRANSPARENT_LEVEL),
+    )
     draft.put(SERVICES, row)
 
 
@@ -257,7 +273,9 @@ def _delete_with_node(draft: Draft, node: Node) -> None:
 # Validation
 
 
-def validate_service(row: Service, *, is_wide: bool = False, has_gateways: bool = True) -> None:
+def validate_service(
+    row: Service, *, is_wide: bool = False, has_gateways: bool = True, has_transparent: bool = True
+) -> None:
     rules.label("Service ID", row.id)
     rules.label("Service Name", row.name)
     if "/" in row.name and not is_wide:
@@ -278,7 +296,7 @@ def validate_service(row: Service, *, is_wide: bool = False, has_gateways: bool 
     if row.is_gateway and has_gateways:
         _gateway(row)
     else:
-        _mesh_side(row)
+        _mesh_side(row, has_transparent)
 
 
 def _gateway(row: Service) -> None:
@@ -295,7 +313,7 @@ def _gateway(row: Service) -> None:
         parse_object(proxy.rest_json, "Proxy")
 
 
-def _mesh_side(row: Service) -> None:
+def _mesh_side(row: Service, has_transparent: bool) -> None:
     if row.kind not in ("", CONNECT_PROXY):
         raise InvalidCommand(f"Kind {row.kind[:64]!r}: use {CONNECT_PROXY!r} or leave it out")
     if row.connect_native:
@@ -307,28 +325,48 @@ def _mesh_side(row: Service) -> None:
         refuse_unless(row.port, "Port: missing; a connect-proxy needs the port that its peers connect to")
     if row.proxy:
         refuse_unless(row.kind == CONNECT_PROXY, f"Proxy: give Kind {CONNECT_PROXY!r} with it")
-        _proxy(row.proxy, row.datacenter)
+        is_transparent = has_transparent and row.is_transparent
+        _proxy(row.proxy, row.datacenter, is_transparent)
+        if is_transparent:
+            _transparent(row.proxy, row.port)
 
 
-def _proxy(row: Proxy, datacenter: str) -> None:
+def _proxy(row: Proxy, datacenter: str, is_transparent: bool) -> None:
     rules.name("Proxy.DestinationServiceName", row.destination_service)
     if row.destination_service_id:
         rules.label("Proxy.DestinationServiceID", row.destination_service_id)
     rules.address("Proxy.LocalServiceAddress", row.local_address)
     rules.port("Proxy.LocalServicePort", row.local_port)
     rules.socket_path("Proxy.LocalServiceSocketPath", row.local_socket_path)
-    refuse_unless(row.mode in ("", "direct"), f"Proxy.Mode {row.mode[:64]!r}: use 'direct' or leave it out")
+    refuse_unless(
+        is_transparent or row.mode in ("", "direct"),
+        f"Proxy.Mode {row.mode[:64]!r}: use 'direct' or leave it out",
+    )
     read_proxy(row.config_json, "Proxy.Config")
     parse_object(row.rest_json, "Proxy")
     refuse_unless(len(row.upstreams) <= UPSTREAMS_MAX, f"Proxy.Upstreams: more than {UPSTREAMS_MAX}")
     taken: set[tuple[str, object]] = set()
     for at, upstream in enumerate(row.upstreams):
         where = f"Proxy.Upstreams[{at}]"
-        _upstream(where, upstream, datacenter)
+        _upstream(where, upstream, datacenter, is_transparent)
         bind = upstream.local_bind_socket_path or (bind_address(upstream), upstream.local_bind_port)
-        for claim in (("destination", upstream.destination), ("bind", bind)):
+        binds = [("bind", bind)] if upstream.has_listener else []
+        for claim in (("destination", upstream.destination), *binds):
             refuse_unless(claim not in taken, f"{where}: {claim[0]} {claim[1]!r} is declared twice")
             taken.add(claim)
+
+
+def _transparent(row: Proxy, public_port: int) -> None:
+    settings = read_transparent(row.rest_json)
+    refuse_unless(
+        settings.port not in (public_port, row.local_port, *(it.local_bind_port for it in row.upstreams)),
+        f"Proxy.TransparentProxy.OutboundListenerPort {settings.port}: is in use here; give another",
+    )
+    for destination in settings.addresses.values():
+        name, at, peer = destination.partition("@")
+        rules.name("Proxy.TransparentProxy.Addresses", name)
+        if at:
+            check_peer_name(peer, "Proxy.TransparentProxy.Addresses")
 
 
 def bind_address(row: Upstream) -> str:
@@ -336,7 +374,7 @@ def bind_address(row: Upstream) -> str:
     return "127.0.0.1" if row.local_bind_address in ("", "localhost") else row.local_bind_address
 
 
-def _upstream(where: str, row: Upstream, datacenter: str) -> None:
+def _upstream(where: str, row: Upstream, datacenter: str, is_transparent: bool) -> None:
     refuse_unless(
         row.destination_type in ("", "service"), f"{where}.DestinationType: only 'service' is supported"
     )
@@ -351,7 +389,8 @@ def _upstream(where: str, row: Upstream, datacenter: str) -> None:
     rules.port(f"{where}.LocalBindPort", row.local_bind_port)
     rules.socket_path(f"{where}.LocalBindSocketPath", row.local_bind_socket_path)
     refuse_unless(
-        bool(row.local_bind_port) != bool(row.local_bind_socket_path),
+        bool(row.local_bind_port) != bool(row.local_bind_socket_path)
+        or (is_transparent and not row.has_listener),
         f"{where}: give either LocalBindPort or LocalBindSocketPath",
     )
     refuse_unless(

@@ -16,6 +16,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.transparent import VIRTUAL_RANGE
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -39,8 +40,7 @@ ROUTED = ("service-resolver", "service-router", "service-splitter")
 ROWS_PER_STEP = 64
 """Between two steps: below a millisecond."""
 
-FIRST = int(IPv4Address("240.0.0.0"))
-"""Consul's range for virtual addresses: class E, which no network routes (RFC 1112, 4)."""
+FIRST = int(VIRTUAL_RANGE.network_address)
 
 NUMBER_MAX = 1_000_000
 """Addresses at the same time. Services beyond them have none: what has been used and is free counts too."""

@@ -86,7 +86,7 @@ def test_checks_and_proxy_that_are_given_are_kept() -> None:
         b'{"Kind":"connect-proxy","Port":1}',
         b'{"Proxy":{"DestinationServiceName":"other"}}',
         b'{"Proxy":{"DestinationServiceID":"other"}}',
-        b'{"Proxy":{"Mode":"transparent"}}',
+        b'{"Proxy":{"Mode":"opaque"}}',
         b'{"Proxy":{"Upstreams":[{"LocalBindPort":1}]}}',
         b'{"Proxy":{"Upstreams":[{"DestinationName":"a"}]}}',
         b'{"Proxy":{"Upstreams":[{"DestinationName":"a","LocalBindPort":1,"LocalBindAddress":"0.0.0.0"}]}}',

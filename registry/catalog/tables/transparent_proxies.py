@@ -1,0 +1,51 @@
+"""Lists the proxies in transparent mode.
+
+An older Weft would compile their upstreams without a port, which sidecars refuse. It refuses a snapshot with
+this table instead (trap 37).
+"""
+
+from dataclasses import dataclass
+
+from ..columns import Layout
+from ..draft import Draft, on_delete, on_put
+from ..state import WatchKey
+from ..table import Table
+from .services import SERVICES, Service
+from .virtual_addresses import ADDRESSES, VirtualAddress
+
+
+@dataclass(frozen=True, slots=True)
+class TransparentProxy:
+    node: str
+    id: str
+
+
+TRANSPARENT_PROXIES = Table(Layout("transparent_proxy", TransparentProxy), place=45, key=("node", "id"))
+
+WATCH_ADDRESSES: WatchKey = ("virtual-addresses",)
+"""Moves only while a transparent proxy exists, so that older logs keep their result."""
+
+
+@on_put(SERVICES)
+def _list(draft: Draft, old: Service | None, row: Service) -> None:
+    if row.is_transparent:
+        draft.put(TRANSPARENT_PROXIES, TransparentProxy(row.node, row.id))
+    elif old and old.is_transparent:
+        draft.delete_key(TRANSPARENT_PROXIES, row.node, row.id)
+
+
+@on_delete(SERVICES)
+def _unlist(draft: Draft, row: Service) -> None:
+    draft.delete_key(TRANSPARENT_PROXIES, row.node, row.id)
+
+
+@on_put(ADDRESSES)
+def _touch_on_put(draft: Draft, old: VirtualAddress | None, row: VirtualAddress) -> None:
+    if draft.state[TRANSPARENT_PROXIES]:
+        draft.touched.add(WATCH_ADDRESSES)
+
+
+@on_delete(ADDRESSES)
+def _touch_on_delete(draft: Draft, row: VirtualAddress) -> None:
+    if draft.state[TRANSPARENT_PROXIES]:
+        draft.touched.add(WATCH_ADDRESSES)

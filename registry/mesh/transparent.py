@@ -1,0 +1,95 @@
+"""The upstreams of a transparent proxy: those that it declares, and those that intentions let it call."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+
+from weft.kernel.peers import split_qualified
+from weft.kernel.transparent import TRANSPARENT
+
+from ..catalog.proxy_config import read_transparent
+from ..catalog.state import Cluster, State, WatchKey
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_kind
+from ..catalog.tables.intentions import INTENTIONS, WILDCARD, watch_intention_source
+from ..catalog.tables.services import Proxy, Upstream
+from ..catalog.tables.transparent_proxies import WATCH_ADDRESSES
+from ..catalog.tables.virtual_addresses import ADDRESSES, ROUTED, virtual_address
+from ..discovery_chain.compile import compile_chain
+from ..intentions.match import check
+from .memo import Memo
+
+INFERRED_TARGETS_MAX = 640  # with the declared upstreams, this stays below a sidecar's bound of 1,024
+
+
+class UpstreamInference:
+    def __init__(self, memo: Memo, default_allow: bool) -> None:
+        self._memo = memo
+        self._default_allow = default_allow
+
+    def complete(self, state: State, cluster: Cluster, instance_key: str, proxy: Proxy) -> Proxy:
+        """The proxy with all its upstreams."""
+        source = proxy.destination_service
+        tables = (cluster, state[ADDRESSES], state[INTENTIONS], state[CONFIG_ENTRIES])
+        names = self._memo.get("inferred", source, tables, lambda: self._inferred(state, cluster, source))
+        return self._memo.get("completed", instance_key, (proxy, names), lambda: _with(proxy, names))
+
+    def _inferred(self, state: State, cluster: Cluster, source: str) -> list[str]:
+        """At the limit, services whose intention names both sides come first, then the oldest addresses."""
+        inputs = (cluster, state[ADDRESSES], state[CONFIG_ENTRIES])
+        destinations = self._memo.get("destinations", "", inputs, lambda: _destinations(state, cluster))
+        allowed = [
+            name
+            for name, services in destinations.items()
+            if not services or any(self._may_call(state, source, it) for it in services)
+        ]
+        allowed.sort(key=lambda name: not any((it, source) in state[INTENTIONS] for it in destinations[name]))
+        room = INFERRED_TARGETS_MAX
+        return [name for name in allowed if (room := room - max(1, len(destinations[name]))) >= 0]
+
+    def _may_call(self, state: State, source: str, service: str) -> bool:
+        allowed, intention = check(state, source, service, default_allow=self._default_allow).rows
+        return allowed or bool(intention and intention.permissions_json)
+
+
+def inference_keys(proxy: Proxy) -> Iterator[WatchKey]:
+    """What `UpstreamInference` and `original_destinations` read."""
+    yield WATCH_ADDRESSES
+    yield from map(watch_intention_source, (proxy.destination_service, WILDCARD))
+    yield from map(watch_config_kind, ROUTED)
+
+
+def as_direct(proxy: Proxy) -> Proxy:
+    """For a data plane that takes no redirected connections (trap 38)."""
+    return replace(proxy, mode="", upstreams=tuple(it for it in proxy.upstreams if it.has_listener))
+
+
+def original_destinations(state: State, proxy: Proxy, name: str) -> list[str]:
+    """The addresses at which the application calls an upstream."""
+    if proxy.mode != TRANSPARENT:
+        return []
+    real = [at for at, service in read_transparent(proxy.rest_json).addresses.items() if service == name]
+    return [it for it in (virtual_address(state, name), *real) if it]
+
+
+def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:
+    """Each name with a virtual address -> the service of each of its targets in this cluster.
+
+    An import has none, and only the peer knows its intentions.
+    """
+    found = {}
+    for row in sorted(state[ADDRESSES].values(), key=lambda row: row.number):
+        name = row.service
+        if any((kind, name) in state[CONFIG_ENTRIES] for kind in ROUTED):
+            chain = compile_chain(name, cluster.datacenter, partial(get_config, state))
+            found[name] = [it.leg.service for it in chain.targets.values() if not it.leg.peer]
+        else:
+            found[name] = [] if split_qualified(name)[1] else [name]
+    return found
+
+
+def _with(proxy: Proxy, inferred: list[str]) -> Proxy:
+    upstreams = {it.destination: it for it in proxy.upstreams}
+    for destination in (*read_transparent(proxy.rest_json).addresses.values(), *inferred):
+        name, peer = split_qualified(destination)
+        upstreams.setdefault(destination, Upstream(name, destination_peer=peer))
+    return replace(proxy, upstreams=tuple(upstreams.values()))

@@ -1,0 +1,136 @@
+"""Transparent mode: what a registration may say, and which upstreams its sidecar gets."""
+
+import orjson
+import pytest
+
+from registry.catalog.cross_table.registrations import deregister_services, register
+from registry.catalog.tables.intentions import set_intention
+from registry.catalog.tables.services import TRANSPARENT_LEVEL, Upstream
+from registry.catalog.tables.transparent_proxies import TRANSPARENT_PROXIES, WATCH_ADDRESSES
+from registry.catalog.tables.virtual_addresses import rest_freed, virtual_address
+from registry.errors import InvalidCommand
+from registry.local_services.errors import InvalidDefinition
+from registry.local_services.service_definition import NodeRef, parse_service
+from registry.mesh import transparent
+from registry.mesh.compile import ALL_FEATURES
+from tests.registry.mesh.clusters import Site, joined
+from tests.support.catalog import World, intention, node, proxy, stamp
+
+
+def web(*upstreams, **settings):
+    rest = orjson.dumps({"TransparentProxy": settings})
+    return proxy("web-1", "web", mode="transparent", upstreams=upstreams, rest_json=rest)
+
+
+def intend(site, source, destination, allow=True):
+    site.world.do(set_intention(stamp(), intention(source, destination, allow)))
+
+
+@pytest.fixture
+def site():
+    made = Site("east")
+    made.world.do(rest_freed(stamp()))
+    made.world.register(web())
+    return made
+
+
+def test_upstreams_follow_the_catalog_and_the_intentions(site):
+    assert set(site.sidecar().upstreams) == {"web", "orders", "audit"}
+    site.world.register(proxy("new-1", "new"))
+    assert "new" in site.sidecar().upstreams
+    intend(site, "*", "*", allow=False)
+    assert not site.sidecar().upstreams
+    intend(site, "web", "orders")
+    (orders,) = site.sidecar().upstreams.values()
+    assert orders.original_destinations == (virtual_address(site.world.state, "orders"),)
+    assert not orders.has_listener and str(site.sidecar().transparent) == "127.0.0.1:15001"
+
+
+def test_a_routed_name_goes_by_the_service_that_it_leads_to(site):
+    intend(site, "*", "*", allow=False)
+    site.put("proxy-defaults", "global", Config={"protocol": "http"})
+    reads = [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]
+    site.put("service-intentions", "orders", Sources=[{"Name": "web", "Permissions": reads}])
+    site.put("service-resolver", "shop.local", Redirect={"Service": "audit"})
+    assert set(site.sidecar().upstreams) == {"orders"}
+    site.put("service-resolver", "shop.local", Redirect={"Service": "orders"})
+    assert set(site.sidecar().upstreams) == {"orders", "shop.local"}
+
+
+def test_an_import_has_an_address_of_its_own():
+    east, _ = joined()
+    east.world.do(rest_freed(stamp()))
+    east.world.register(web())
+    found = east.sidecar().upstreams["orders@west"]
+    assert found.original_destinations == (virtual_address(east.world.state, "orders@west"),)
+
+
+def test_a_freed_address_leads_nowhere(site):
+    site.world.register(web(Upstream("old")), proxy("old-1", "old"))
+    (address,) = site.sidecar().upstreams["old"].original_destinations
+    site.world.do(deregister_services(stamp(), "n1", ["old-1-sidecar-proxy"]))
+    site.world.register(proxy("payroll-1", "payroll"))
+    assert all(address not in it.original_destinations for it in site.sidecar().upstreams.values())
+
+
+def test_at_the_limit_named_services_stay(site, monkeypatch):
+    monkeypatch.setattr(transparent, "INFERRED_TARGETS_MAX", 1)
+    intend(site, "web", "orders")
+    site.world.register(web(Upstream("a"), Upstream("b"), Addresses={"10.0.0.7:5432": "db"}))
+    assert set(site.sidecar().upstreams) == {"a", "b", "db", "orders"}
+    assert site.sidecar().upstreams["db"].original_destinations == ("10.0.0.7:5432",)
+
+
+def test_an_old_sidecar_gets_only_upstreams_with_a_listener(site):
+    site.world.register(web(Upstream("orders", 9191), Upstream("audit")))
+    assert site.sidecar().transparent
+    old = site.sidecar(ALL_FEATURES - {"transparent"})
+    assert (list(old.upstreams), old.transparent) == (["orders"], None)
+
+
+def test_a_forward_proxy_on_the_same_port_gives_way(site):
+    site.put("egress", "global", BindPort=15001)
+    assert site.sidecar().egress is None
+    site.world.register(web(outbound_listener_port=15002))
+    assert site.sidecar().egress
+
+
+def test_older_commands_keep_their_result():
+    world, command = World.set_up(), register(stamp(), node(), [web()])
+    world.do(rest_freed(stamp()))
+    assert command.version == TRANSPARENT_LEVEL
+    command.version -= 1
+    with pytest.raises(InvalidCommand, match="use 'direct' or leave it out"):
+        world.do(command)
+    assert WATCH_ADDRESSES not in world.register(proxy("a-1", "a"))
+    world.register(web())
+    assert world.state[TRANSPARENT_PROXIES]
+    world.register(proxy("web-1", "web"))
+    assert not world.state[TRANSPARENT_PROXIES]
+
+
+@pytest.mark.parametrize(
+    ("settings", "problem"),
+    [
+        ({"OutboundListenerPort": "x"}, "must be an integer"),
+        ({"OutboundListenerPort": 21000}, "is in use"),
+        ({"DialedDirectly": True}, "not supported"),
+        ({"Addresses": ["10.0.0.7:80"]}, "must be an object"),
+        ({"Addresses": {"127.0.0.1:15001": "db"}}, "loopback"),
+        ({"Addresses": {"10.0.0.7:80": "a b"}}, "letters, digits"),
+    ],
+)
+def test_bad_settings_are_refused(settings, problem):
+    with pytest.raises(InvalidCommand, match=problem):
+        World.set_up().register(web(**settings))
+
+
+def test_only_a_transparent_definition_has_upstreams_without_a_port():
+    def parse(mode):
+        said = {"Mode": mode, "Upstreams": [{"DestinationName": "a"}, {"DestinationName": "b"}]}
+        body = orjson.dumps({"Name": "web", "Connect": {"SidecarService": {"Proxy": said}}})
+        return parse_service(body, NodeRef("n1", "dc1")).sidecar.service
+
+    assert parse("transparent").is_transparent
+    with pytest.raises(InvalidDefinition, match="give either LocalBindPort"):
+        parse("direct")
