@@ -137,6 +137,20 @@ def test_an_application_s_exit_code_is_ours(dev):
     )
 
 
+def test_a_killed_supervisor_takes_the_application_and_its_children_along(dev):
+    program = (
+        "sh",
+        "-c",
+        "(trap '' TERM; echo begun; exec sleep 100) & trap 'echo asked; exit' TERM; echo begun; wait",
+    )
+    command = [*WEFT, "run", "--http-addr", dev.http, "--service", "killed", "--", *program]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as run:
+        assert run.stdout.read(12) == b"begun\n" * 2
+        eventually(lambda: len(children(run.pid)) == 3, "sidecar, application and tether run")
+        run.kill()
+        assert run.communicate(timeout=60)[0] == b"asked\n"  # the pipe ends with the last of them
+
+
 def test_a_sidecar_that_dies_comes_back(dev, orders, web):
     before = web.below("sidecar")
     os.kill(before, signal.SIGKILL)

@@ -14,6 +14,11 @@ from tests.support import peers
 
 PYTHON = (3, 11)  # of bookworm; it gets the wheels that fit this one
 BOOT_S = 60.0
+_MOUNT = """
+rm -rf "$1/work" && mkdir -p "$1/upper" "$1/work" "$1/root"
+mount -t overlay overlay -o volatile,lowerdir="$0",upperdir="$1/upper",workdir="$1/work" "$1/root"
+shift && exec "$@"
+"""
 
 
 def require() -> None:
@@ -27,16 +32,30 @@ def require() -> None:
 
 
 class Booted:
-    """What it changes in `tree` is gone with it. Everything ends with `close`."""
+    """What it changes in `tree` is gone with it, or kept in `disk` for a reboot. `close` ends everything."""
 
-    def __init__(self, tree: Path, log: Path) -> None:
+    def __init__(self, tree: Path, log: Path, disk: Path | None = None) -> None:
         shutil.rmtree(tree / "var/log/journal", ignore_errors=True)  # of another run in this tree
-        command = [
-            "systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--private-network",
-            "--volatile=overlay", "-D", str(tree), "--boot", "--console=pipe",
+        mount, root = [], ["--volatile=overlay", "-D", str(tree)]
+        if disk:
+            mount = ["unshare", "--mount", "sh", "-ec", _MOUNT, str(tree), str(disk)]
+            root = ["--link-journal=no", "-D", str(disk / "root")]
+        self._log = log
+        self._command = [
+            *mount, "systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--private-network",
+            *root, "--boot", "--console=pipe",
         ]  # fmt: skip
-        with log.open("ab") as output:
-            self._nspawn = subprocess.Popen(command, stdout=output, stderr=output, stdin=subprocess.DEVNULL)
+        self._boot()
+
+    def reboot(self) -> None:
+        self.close()
+        self._boot()
+
+    def _boot(self) -> None:
+        with self._log.open("ab") as output:
+            self._nspawn = subprocess.Popen(
+                self._command, stdout=output, stderr=output, stdin=subprocess.DEVNULL
+            )
         try:
             self._init = self._first_process()
             self._wait_for_boot()

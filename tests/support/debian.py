@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.support.sources import PROJECT
 
-PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2"
+PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
 
 
 def make_tree(tree: Path) -> None:

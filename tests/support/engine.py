@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -34,11 +35,11 @@ def require() -> None:
 class Engine:
     """`close` ends it and what it runs."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, in_network: Sequence[str] = ("unshare", "-n")) -> None:
         self._folder = folder
         self.host = f"unix://{folder}/sock"
         # The network namespace outlives the engine, which may be started again.
-        holder = ["unshare", "-n", "sh", "-c", "ip link set lo up; echo; exec sleep infinity"]
+        holder = [*in_network, "sh", "-c", "ip link set lo up; echo; exec sleep infinity"]
         self._network = subprocess.Popen(holder, stdout=subprocess.PIPE)
         assert self._network.stdout is not None
         with self._network.stdout as begun:

@@ -117,6 +117,10 @@ class Host:
         with ThreadPoolExecutor(1) as thread:  # only this thread changes its namespace
             return thread.submit(inside).result()
 
+    def in_network(self) -> list[str]:
+        """Put before a command, this runs it in the machine's network, with our files."""
+        return ["nsenter", "--target", str(self._pid), "--net"]
+
     def attach(self, other: "Lan", address: str) -> None:
         """Gives the machine an eth1 in another network, until it loses its power."""
         other.plug("uplink", self._pid, "eth1")

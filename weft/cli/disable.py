@@ -2,7 +2,7 @@
 
 import click
 
-from . import systemd_units
+from . import redirect_units, systemd_units
 from .enable import files_of, unit_of
 from .output import say
 
@@ -28,4 +28,6 @@ def enabled() -> list[str]:
 
 def put_away(service: str) -> None:
     systemd_units.stop(unit_of(service))
+    if service in redirect_units.configured():
+        redirect_units.turn_off(service, keeps_sidecar=False)
     systemd_units.remove(*files_of(service))

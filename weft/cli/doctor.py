@@ -32,9 +32,9 @@ LOOPBACK = (
 def command(context: click.Context, api: ApiClient, form: str, credential_path: Path | None) -> None:
     """Check this machine and the mesh for problems.
 
-    The local checks cover Weft's requirements and exposed listeners. The mesh checks cover the leader, this
-    machine's membership, sidecars, certificate expiry, and services that have no allowed caller. The command
-    changes nothing.
+    The local checks cover Weft's requirements, redirects and exposed listeners. The mesh checks cover the
+    leader, this machine's membership, sidecars, certificate expiry, and services that have no allowed caller.
+    The command changes nothing.
 
     The command exits 1 if it finds a problem. An unreachable registry counts as a problem only if you gave
     its address.
@@ -52,11 +52,14 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
 def _findings(credential_path: Path | None) -> Iterator[Finding]:
     import importlib.metadata
 
+    from . import doctor_redirects
+
     yield from clashes(importlib.metadata.packages_distributions())
     yield _memory_files()
     yield _event_loop()
     if credential_path is not None:
         yield _credential(credential_path)
+    yield from doctor_redirects.findings()
     yield Finding("note", LOOPBACK)
 
 

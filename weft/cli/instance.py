@@ -11,6 +11,7 @@ from ..kernel.credential import Credential
 from ..kernel.errors import EnvironmentProblem, Unavailable
 from ..kernel.limits import SIDECAR_PORTS
 from ..kernel.peers import split_qualified
+from ..kernel.transparent import TRANSPARENT
 from .api_client import ApiClient, ApiError
 from .drain import REASON, with_sidecars
 from .options import is_loopback
@@ -48,6 +49,8 @@ class Instance:
     upstreams: tuple[Upstream, ...] = ()
     tags: tuple[str, ...] = ()
     kind: str = ""  # of a gateway
+    redirect_port: int = 0  # not 0: the proxy is transparent
+    caught: tuple[tuple[str, str], ...] = ()  # real `IP:PORT`, service
 
     @property
     def check_id(self) -> str:
@@ -57,6 +60,9 @@ class Instance:
         """What the registry is given. The one check is ours to tell: we see the application on loopback,
         where no registry of another machine may look."""
         sidecar: dict[str, Any] = {"Proxy": {"Upstreams": [it.document() for it in self.upstreams]}}
+        if self.redirect_port:
+            settings = {"OutboundListenerPort": self.redirect_port, "Addresses": dict(self.caught)}
+            sidecar["Proxy"] |= {"Mode": TRANSPARENT, "TransparentProxy": settings}
         if self.address:
             sidecar |= {"Address": self.address, "Port": self.sidecar_port}
         elif self.sidecar_port:

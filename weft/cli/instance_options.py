@@ -1,6 +1,7 @@
 """The options that describe a service instance, and the function that runs one."""
 
 import os
+import pwd
 import re
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
@@ -9,12 +10,14 @@ import click
 from click.decorators import FC
 
 from .options import host_option, pair
+from .redirect_options import caught_addresses, listener_options
 
 if TYPE_CHECKING:
+    from ..redirect.holder import Holder
     from .api_client import ApiClient
     from .instance import Instance, Upstream
 
-INSTANCE_OPTIONS = ("port", "upstream", "id", "address", "sidecar_port", "tag")
+INSTANCE_OPTIONS = ("port", "upstream", "id", "address", "sidecar_port", "tag", "redirect_port", "catch")
 """Those that go with `--service`."""
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
 _PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
@@ -54,6 +57,7 @@ def instance_options(function: FC) -> FC:
         ),
         click.option("--tag", multiple=True, help="A tag for the instance. May be repeated."),
     )
+    function = listener_options(function)
     for option in reversed(options):
         function = option(function)
     return function
@@ -64,7 +68,12 @@ def run_instance(api: "ApiClient", service: str, application: Sequence[str], giv
 
 
 def supervise(
-    api: "ApiClient", instance: "Instance", application: Sequence[str], given: Mapping[str, Any]
+    api: "ApiClient",
+    instance: "Instance",
+    application: Sequence[str],
+    given: Mapping[str, Any],
+    user: pwd.struct_passwd | None = None,
+    holder: "Holder | None" = None,
 ) -> int:
     """Registers the instance and runs its sidecar, and its application unless that is empty, until a signal
     or the application's end. The exit code. Raises WeftError."""
@@ -86,8 +95,9 @@ def supervise(
         drain_s=given["drain_timeout"],
         ready_file=given["ready_file"],
         state_dir=given["state_dir"],
+        user=user,
     )
-    return asyncio.run(InstanceSupervisor(Registration(api, instance), plan).run())
+    return asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
 
 
 def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "Instance":
@@ -95,6 +105,8 @@ def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "In
 
     from .instance import Instance, free_port, own_address
 
+    if given.get("catch") and not given["redirect_port"]:
+        raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
     address = own_address(api.registry)
     parts = (service, socket.gethostname() if address else "", str(given["port"] or ""))
     address = given["address"] or address
@@ -106,6 +118,8 @@ def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "In
         sidecar_port=given.get("sidecar_port") or (free_port(address) if address else 0),
         upstreams=tuple(map(_upstream, given["upstream"])),
         tags=given["tag"],
+        redirect_port=given.get("redirect_port") or 0,
+        caught=tuple(caught_addresses(given.get("catch", ())).items()),
     )
 
 

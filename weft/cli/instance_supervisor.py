@@ -9,6 +9,7 @@ it stops everything.
 import asyncio
 import contextlib
 import os
+import pwd
 import signal
 import sys
 import tempfile
@@ -16,7 +17,7 @@ import time
 from collections.abc import Coroutine, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import structlog
 
@@ -30,6 +31,9 @@ from .child_process import SIGNALLED, Child, reap_orphans
 from .instance import TTL_S, Registration
 from .sidecar_options import SUPERVISOR_VARIABLE
 from .upstream_readiness import unanswered
+
+if TYPE_CHECKING:
+    from ..redirect.holder import Holder
 
 LOOK_S = 0.25  # between two looks at what is not there yet
 WATCH_S = 1.0  # and at an application that is well
@@ -55,10 +59,14 @@ class SupervisorSettings:
     drain_s: float
     ready_file: Path | None
     state_dir: Path | None
+    user: pwd.struct_passwd | None = None  # of the application
 
 
 class InstanceSupervisor:
-    def __init__(self, registration: Registration, plan: SupervisorSettings) -> None:
+    def __init__(
+        self, registration: Registration, plan: SupervisorSettings, holder: "Holder | None" = None
+    ) -> None:
+        self._holder = holder
         self._registration = registration
         self._plan = plan
         self._tasks = Tasks()
@@ -114,9 +122,13 @@ class InstanceSupervisor:
         self._spawn(self._keep_sidecar(), "sidecar")
         while not await asyncio.to_thread(self._ready.exists):  # noqa: ASYNC110 - another process makes it
             await asyncio.sleep(LOOK_S / 5)
+        if self._holder is not None:
+            self._holder.update()
+            self._spawn(self._holder.follow(), "redirect")
         if self._plan.application:
             await self._await_upstreams()
-            self._application = Child(self._plan.application, systemd.below(os.environ))
+            self._application = Child(self._plan.application, systemd.below(os.environ), user=self._plan.user)
+            self._application.tether(LATE_S)
             self._spawn(self._watch_application(self._application), "application")
         else:
             if self._registration.instance.kind and not self._is_from_cache:

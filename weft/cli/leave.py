@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from . import systemd_units
+from . import redirect_names, systemd_units
 from .api_client import ApiClient, takes_address
 from .disable import enabled, put_away
 from .enable import SERVICE
@@ -29,6 +29,7 @@ def command(api: ApiClient) -> None:
         put_away(service)
     api.call("PUT", "/v1/agent/leave")
     systemd_units.stop(AGENT)
+    redirect_names.remove()
     for state in STATES:
         shutil.rmtree(Path("/var/lib/private") / state, ignore_errors=True)
         for parent in ("/var/lib", "/run"):

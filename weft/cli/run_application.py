@@ -1,11 +1,14 @@
 """`weft run`: registers an application and runs it with its sidecar."""
 
+import os
+import pwd
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from .api_client import takes_address
-from .instance_options import instance_options, run_instance
+from .instance_options import instance_of, instance_options, supervise
+from .redirect_options import fail_open_option, redirect_of
 from .sidecar_options import sidecar_options
 
 if TYPE_CHECKING:
@@ -27,6 +30,13 @@ WEFT_UPSTREAM, and so on.
     epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False}
 )
 @instance_options
+@click.option("--user", metavar="USER", help="Run the application as this user. Needs root.")
+@click.option(
+    "--redirect",
+    is_flag=True,
+    help="Send the connections of --user to mesh names through the sidecar. Needs nft and CAP_NET_ADMIN.",
+)
+@fail_open_option
 @sidecar_options
 @takes_address
 @click.argument("application", nargs=-1, required=True, metavar="-- COMMAND...", type=click.UNPROCESSED)
@@ -42,4 +52,37 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
     """
     if not service:
         raise click.UsageError("give --service NAME")
-    return run_instance(api, service, application, given)
+    if given["redirect"]:
+        return _run_redirected(api, service, application, given)
+    if given["fail_open"]:
+        raise click.UsageError("--fail-open goes with --redirect")
+    return supervise(api, instance_of(api, service, given), application, given, _user(given["user"]))
+
+
+def _run_redirected(
+    api: "ApiClient", service: str, application: tuple[str, ...], given: dict[str, Any]
+) -> int:
+    from ..redirect import machine, nft
+    from ..redirect.holder import Holder
+
+    user = _user(given["user"])
+    if user is None:
+        raise click.UsageError("--redirect needs --user: the rules catch all processes of one user")
+    port = given["redirect_port"] or machine.free_port({it.port for it in nft.loaded() if it.is_held})
+    instance = instance_of(api, service, given | {"redirect_port": port})
+    holder = Holder(redirect_of(service, port, given), os.geteuid)
+    try:
+        return supervise(api, instance, application, given, user, holder)
+    finally:
+        holder.remove()
+
+
+def _user(name: str | None) -> pwd.struct_passwd | None:
+    if not name:
+        return None
+    from ..redirect.machine import account
+
+    user = account(name)
+    if os.geteuid() not in (0, user.pw_uid):
+        raise click.UsageError("only root may give another --user; start a container with --user root")
+    return user

@@ -1,5 +1,6 @@
 """Installs, starts and stops systemd units."""
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -36,7 +37,7 @@ def install(name: str) -> None:
     if source is None:
         raise EnvironmentProblem(f"{name} has not been installed with Weft; copy it to {UNITS}")
     write(target, source.read_text().replace(_PROGRAM, str(_program())), 0o644)
-    _systemctl("daemon-reload")
+    reload()
 
 
 def _program() -> Path:
@@ -70,7 +71,38 @@ def stop(unit: str) -> None:
 def remove(*paths: Path) -> None:
     for path in paths:
         path.unlink(missing_ok=True)
+    reload()
+
+
+def remove_with_folders(*paths: Path) -> None:
+    """Also removes the folders that become empty."""
+    remove(*paths)
+    for path in paths:
+        with contextlib.suppress(OSError):
+            path.parent.rmdir()
+
+
+def reload() -> None:
     _systemctl("daemon-reload")
+
+
+def restart_unless_stopped(unit: str) -> None:
+    if show(unit, "ActiveState") != "inactive":
+        _systemctl("restart", unit)
+
+
+def show(unit: str, name: str) -> str:
+    """One property of a unit."""
+    command = ["systemctl", "show", "--value", "--property", name, unit]
+    return subprocess.run(command, capture_output=True, text=True).stdout.strip()
+
+
+def cgroups(unit: str) -> str:
+    """Those of the unit's main process, as /proc lists them; "" if it does not run."""
+    try:
+        return Path(f"/proc/{show(unit, 'MainPID')}/cgroup").read_text()
+    except OSError:
+        return ""
 
 
 def remove_state(path: Path) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 TIMEOUT_S = 1.0
+NO_LISTENER = ":0"
 
 
 def unanswered(ready: Path) -> list[str]:
@@ -29,7 +30,10 @@ def awaited(snapshot: Mapping[str, Any]) -> list[str]:
     served = live | {name for name, it in targets.items() if live.intersection(it["failover"])}
     joined = {"", *(it["peer"] for it in snapshot.get("peers", {}).values())}
     possible = {name for name, it in targets.items() if it.get("peer", "") in joined}
-    led_to = {name: _led_to(upstream) for name, upstream in snapshot["upstreams"].items()}
+    # A transparent proxy has an upstream for all that it may call, and the application may need none of them.
+    led_to = {
+        name: _led_to(it) for name, it in snapshot["upstreams"].items() if it.get("listen") != NO_LISTENER
+    }
     return [name for name, its in led_to.items() if its & possible and not its & served]
 
 

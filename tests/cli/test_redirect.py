@@ -1,0 +1,48 @@
+"""Dry runs of `weft redirect`: the rules that it would load, and the input that it refuses."""
+
+import shlex
+
+import pytest
+from click.testing import CliRunner
+
+from weft.cli.redirect import command
+
+ON = "on --service web --redirect-port 15001"
+
+
+def dry_run(typed):
+    return CliRunner().invoke(command, [*shlex.split(typed), "--dry-run"])
+
+
+def test_each_redirect_rule_names_the_user_and_a_destination():
+    lines = dry_run(f"{ON} --user 2001 --catch 10.0.0.7:5432=db").output.splitlines()
+    virtual, real = (it for it in lines if "redirect to :15001" in it and "meta skuid 2001" in it)
+    assert "ip daddr 240.0.0.0/4" in virtual and "ip daddr 10.0.0.7 tcp dport 5432" in real
+    assert all("hook output" in it for it in lines if "hook" in it)
+
+
+@pytest.mark.parametrize(
+    ("typed", "problem"),
+    [
+        ("on --service 'a; b'", "letters, digits"),
+        ("on --service ../a", "letters, digits"),
+        (f"{ON} --unit ../a", "not the name of a unit"),
+        (f"{ON} --unit a --user 1", "either --unit or --user"),
+        (f"{ON} --user no-such-user", "there is no user"),
+        (f"{ON} --fail-open", "needs --catch"),
+        (f"{ON} --catch 10.0.0.7:22=a", "SSH is never redirected"),
+        (f"{ON} --catch 10.0.0.7:53=a", "DNS is never redirected"),
+        (f"{ON} --catch 169.254.0.7:80=a", "link-local"),
+        (f"{ON} --catch 10.0.0.7=a", "give a port"),
+        (f"{ON} --catch db.example:80=a", "IPv4 address"),
+        (f"{ON} --catch 10.0.0.7:80=%n", "letters, digits"),
+        (f"{ON} --catch 10.0.0.7:80=a --catch 10.0.0.7:80=b", "two services"),
+        ("hold --service a --sidecar-user 0 --slice a-b.slice", "without dashes"),
+        ("names --alias 'a b=c'", "write HOST=SERVICE"),
+        ("names --alias a..b=c", "label is empty"),
+        ("names --alias com=c", "full host name"),
+    ],
+)
+def test_bad_input_is_refused(typed, problem):
+    done = dry_run(typed)
+    assert done.exit_code and problem in f"{done.output}{done.exception}"

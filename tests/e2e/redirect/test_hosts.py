@@ -1,0 +1,253 @@
+"""Redirects on machines with addresses of their own: ACLs and intentions deny, and calls cross by mTLS."""
+
+import json
+import tempfile
+from contextlib import closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.support.engine import Engine
+from tests.support.hosts import lan
+from tests.support.servers import eventually
+
+pytestmark = [pytest.mark.long, pytest.mark.peer("nft"), pytest.mark.peer("curl")]
+KEYS = "/var/lib/weft/keys"
+OPERATOR = f"--token-file {KEYS}/management.token"
+WEB, SHOP, STRANGER = 2001, 2002, 2003
+NAME, OLD_ADDRESS = "orders.virtual.consul", "10.0.0.1:8080"
+REFUSED, UNRESOLVED, RESET = "exit 7", "exit 6", ("exit 7", "exit 52", "exit 55", "exit 56")  # curl's
+AGENT = (
+    "{ weft agent --data-dir agent --server 10.0.0.1 --join-token-file agents.join "
+    "--dns-port 53 --dns-token-file services.token --dns-alias orders.shop.internal=orders "
+    "& echo $! > agent.pid; wait; }"  # no exec: nsenter would stop with a stopped agent, for good
+)
+APPLICATION = """
+import sys, time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+class Caller(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    def do_GET(self):
+        time.sleep(0.3 if self.path == "/slow" else 0)
+        caller = self.headers.get("x-forwarded-client-cert", "plain").rpartition("/svc/")[2].encode()
+        self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%b" % (len(caller), caller))
+ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), Caller).serve_forever()
+"""
+SESSION = """
+import http.client, os, sys, time
+session = http.client.HTTPConnection(sys.argv[2], timeout=60)
+"".encode("idna")
+os.setuid(int(sys.argv[1]))
+session.connect()
+session.auto_open = False
+while True:
+    session.request("GET", "/")
+    print(session.getresponse().read().decode(), flush=True)
+    time.sleep(0.1)
+"""
+HALF_CLOSE = f"""
+import os, socket
+address = socket.gethostbyname("{NAME}")
+os.setuid({WEB})
+with socket.create_connection((address, 80)) as caller:
+    caller.sendall(b"GET /slow HTTP/1.1\\r\\nHost: orders\\r\\n\\r\\n")
+    caller.shutdown(socket.SHUT_WR)
+    print(caller.makefile().read())
+"""
+
+
+def until(condition, what):
+    return eventually(condition, what, 90)
+
+
+def call(host, uid, target=NAME):
+    """The caller's service as the application saw it, "plain" outside the mesh, or curl's exit code."""
+    return host.run(f"setpriv --reuid {uid} curl -qs -m 20 http://{target}/ || echo exit $?").strip()
+
+
+def states(host):
+    return {it["Service"]: it["State"] for it in json.loads(host.run("weft redirect status --format json"))}
+
+
+def child(host, service, word):
+    """The pid of a child of the service's `weft run`."""
+    pids = host.run(f"cat /proc/$(cat {service}.pid)/task/*/children").split()
+    return next(it for it in pids if word in host.run(f"cat /proc/{it}/cmdline").split("\0"))
+
+
+def run(host, service, uid, flags=""):
+    return host.start(
+        f"echo $$ > {service}.pid; exec weft run --token-file services.token --service {service} --redirect "
+        f"--user {uid} --catch {OLD_ADDRESS}=orders --drain-timeout 1 {flags} -- sleep infinity"
+    )
+
+
+class Session:
+    """One connection that stays open, as an SSH session does."""
+
+    def __init__(self, host, uid, target):
+        self._host, self._log = host, f"{target}.log"
+        host.run(f"touch {self._log}")
+        self._process = host.start(f"python session.py {uid} {target} > {self._log}")
+        self.goes_on()
+
+    def goes_on(self):
+        def answers():
+            assert self._process.poll() is None, self._host.said()
+            return int(self._host.run(f"wc -l < {self._log}"))
+
+        before = answers()
+        until(lambda: answers() > before + 1, "the session goes on")
+
+
+@pytest.fixture(scope="module")
+def hosts(tmp_path_factory):
+    """Neither has a default route."""
+    with lan(tmp_path_factory.mktemp("lan")) as machines:
+        s1, vm = machines.host("s1"), machines.host("vm")
+        for host in (s1, vm):
+            host.write("/root/app.py", APPLICATION)
+            host.write("/root/session.py", SESSION)
+            host.write("/etc/resolv.conf", "nameserver 127.0.0.1\n", 0o644)
+            host.start(f"python app.py {host.address} 22")
+        s1.start("python app.py 10.0.0.1 8080")
+        s1.start("weft server --data-dir /var/lib/weft --bind 10.0.0.1 --init")
+        for name in ("agents.join", "services.token"):
+            read = f"cat {KEYS}/{name} || true"
+            vm.write(f"/root/{name}", until(lambda read=read: s1.run(read), "the cluster stands"))
+        vm.start(AGENT)
+        s1.start(f"weft run {OPERATOR} --service orders --port 9001 -- python app.py 127.0.0.1 9001")
+        s1.run(f"weft intention create web orders {OPERATOR} && weft intention create shop orders {OPERATOR}")
+        yield s1, vm
+
+
+@pytest.fixture(scope="module")
+def sessions(hosts):
+    """They are older than the first rule. One of them goes to an address that will be caught."""
+    s1, vm = hosts
+    return [Session(s1, 0, "10.0.0.2:22"), Session(vm, WEB, "10.0.0.1:22"), Session(vm, WEB, OLD_ADDRESS)]
+
+
+@pytest.fixture(scope="module")
+def vm(hosts, sessions):
+    _, vm = hosts
+    run(vm, "web", WEB)
+    run(vm, "shop", SHOP, "--fail-open")
+    until(lambda: (call(vm, WEB), call(vm, SHOP)) == ("web", "shop"), "each calls as its own service")
+    return vm
+
+
+@pytest.fixture(autouse=True)
+def _the_machine_stays_reachable(hosts, sessions):
+    yield
+    s1, vm = hosts
+    print(vm.said()[-3000:])
+    for session in sessions:
+        session.goes_on()
+    assert call(s1, 0, "10.0.0.2:22") == call(vm, WEB, "10.0.0.1:22") == "plain"
+
+
+def test_curl_calls_by_name_by_old_name_and_by_old_address(vm):
+    for target in (NAME, "orders.virtual.weft:9999", "orders.shop.internal:8080", OLD_ADDRESS):
+        assert call(vm, WEB, target) == "web"
+    assert vm.run(f"stat -c %u:%g /proc/{child(vm, 'web', 'sleep')}").strip() == f"{WEB}:{WEB}"
+    assert states(vm) == {"web": "on", "shop": "on"}
+    assert f"uid {WEB} go through the sidecar of web" in vm.run("weft doctor", check=False)
+
+
+def test_other_users_are_not_caught(vm):
+    for uid in (STRANGER, 0):
+        assert (call(vm, uid), call(vm, uid, OLD_ADDRESS)) == (REFUSED, "plain")
+
+
+def test_a_direct_call_and_an_unknown_or_denied_destination_are_closed(vm):
+    for target in ("127.0.0.1:15001", "240.0.9.9", "shop.virtual.consul"):
+        assert call(vm, WEB, target) in RESET
+
+
+def test_a_caller_that_half_closes_gets_its_answer(vm):
+    vm.write("/root/half.py", HALF_CLOSE)
+    assert vm.run("python half.py").split()[-1:] == ["web"]
+
+
+def test_a_user_or_a_service_has_only_one_redirect(vm):
+    hold = "weft redirect hold --sidecar-user root"
+    assert "already calls as web" in vm.run(f"{hold} --service x --user {WEB} --redirect-port 1", check=False)
+    assert "redirected already" in vm.run(f"{hold} --service web --user {STRANGER}", check=False)
+    assert "stop it first" in vm.run("weft redirect off --service web", check=False)
+
+
+def test_a_real_network_in_the_range_and_a_missing_slice_are_named(hosts):
+    s1, _ = hosts
+    hold = "weft redirect hold --sidecar-user root --service x"
+    assert "start the slice" in s1.run(f"{hold} --slice none.slice", check=False)
+    assert "CAP_NET_ADMIN" in s1.run(f"setpriv --bounding-set -net_admin {hold} --user 1", check=False)
+    s1.run("ip route add 242.0.0.0/16 dev eth0")
+    assert "eth0 has a route to 242.0.0.0/16" in s1.run(f"{hold} --user 1", check=False)
+    s1.run(f"weft redirect on --service a-b.c --user 1 --catch {OLD_ADDRESS}=x --dry-run > r && nft -c -f r")
+    assert s1.run("nft list ruleset") == ""
+
+
+@contextmanager
+def without_sidecar(vm, service):
+    """Kills it. The next one cannot start while its supervisor waits for the agent."""
+    vm.run(f"kill -STOP $(cat agent.pid); kill -9 {child(vm, service, 'sidecar')}")
+    try:
+        until(lambda: "redirect to" not in vm.run(f"nft list table inet weft_redirect_{service}"), "no rules")
+        yield
+    finally:
+        vm.run("kill -CONT $(cat agent.pid)")
+
+
+@pytest.mark.parametrize(("service", "uid", "outcome"), [("web", WEB, REFUSED), ("shop", SHOP, "plain")])
+def test_without_a_sidecar_calls_fail_or_go_on_as_chosen(vm, service, uid, outcome):
+    virtual = vm.run(f"getent hosts {NAME}").split()[0]
+    with without_sidecar(vm, service):
+        assert (call(vm, uid, virtual), call(vm, uid, OLD_ADDRESS)) == (REFUSED, outcome)
+    until(lambda: call(vm, uid, OLD_ADDRESS) == service, "the rules come back with the sidecar")
+
+
+def test_the_listener_of_another_user_gets_nothing(hosts):
+    s1, _ = hosts
+    s1.run("ip route flush root 240.0.0.0/4")
+    hold = f"weft redirect hold --service x --user {WEB} --redirect-port 9001 --sidecar-user /root/owned"
+    s1.start(f"touch owned; {hold}")
+    until(lambda: call(s1, WEB, "240.0.0.1") == "plain", "root's listener stands for the sidecar")
+    s1.run(f"chown {STRANGER} owned")
+    until(lambda: call(s1, WEB, "240.0.0.1") == REFUSED, "it no longer does")
+    assert states(s1) == {"x": "no sidecar"}
+
+
+def test_without_the_agent_only_new_lookups_fail(vm):
+    virtual = vm.run(f"getent hosts {NAME}").split()[0]
+    vm.run("kill -9 $(cat agent.pid)")
+    until(lambda: call(vm, WEB) == UNRESOLVED, "the agent is gone")
+    assert call(vm, WEB, virtual) == call(vm, WEB, OLD_ADDRESS) == "web"
+    vm.start(AGENT)
+    until(lambda: call(vm, WEB) == "web", "names resolve again")
+
+
+@pytest.mark.peer("dockerd")
+def test_docker_adds_its_rules_beside_ours(vm):
+    with tempfile.TemporaryDirectory() as folder, closing(Engine(Path(folder), vm.in_network())):
+        assert "DOCKER" in vm.run("iptables -t nat -S OUTPUT")
+        assert (call(vm, WEB), call(vm, WEB, OLD_ADDRESS), call(vm, 0)) == ("web", "web", REFUSED)
+
+
+def test_calls_outlive_a_flush_of_all_rules_and_a_killed_nft(vm):
+    session = Session(vm, WEB, NAME)
+    vm.run("nft flush ruleset")
+    assert (call(vm, WEB), call(vm, STRANGER)) == ("web", REFUSED)
+    vm.run(f"kill -9 {child(vm, 'web', '--interactive')}")
+    until(lambda: "weft_guard_web" in vm.run("nft list tables") and call(vm, WEB) == "web", "all is back")
+    session.goes_on()
+
+
+def test_a_stop_leaves_nothing_and_doctor_finds_what_a_kill_leaves(vm):
+    vm.run("kill $(cat shop.pid); kill -9 $(cat web.pid)")
+    until(lambda: vm.run("nft list tables inet") == "table inet weft_guard_web\n", "only one guard stays")
+    assert call(vm, WEB) == call(vm, WEB, OLD_ADDRESS) == REFUSED
+    assert "left over; run: weft redirect off --service web" in vm.run("weft doctor", check=False)
+    vm.run("weft redirect off --service web")
+    assert vm.run("nft list tables inet; ip route show root 240.0.0.0/4") == ""
+    assert call(vm, WEB, OLD_ADDRESS) == "plain"

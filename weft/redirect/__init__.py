@@ -1,0 +1,1 @@
+"""The machine's side of a transparent proxy: the nftables rules, and the process that holds them."""
