@@ -81,11 +81,12 @@ def _pair(
     backend_port: int,
     http1: bool,
     entries: Sequence[dict[str, Any]] = (),
+    mode: str = "",
 ) -> Pair:
     port, peer_port = free_port(), free_port()
     callee = _register(http, directory, _service(CALLEE, backend_port, peer_port, []))
     upstream = {"DestinationName": CALLEE, "LocalBindAddress": "127.0.0.1", "LocalBindPort": port}
-    caller = _register(http, directory, _service(CALLER, free_port(), free_port(), [upstream]))
+    caller = _register(http, directory, _service(CALLER, free_port(), free_port(), [upstream], mode))
     for entry in (_protocol(CALLEE, http1), *(entries or (*_ENTRIES, intention(CALLEE, http1)))):
         _put(f"{http}/v1/config", entry)
     second = _sidecar(stack, directory, "weft-second", callee)
@@ -93,6 +94,15 @@ def _pair(
     second.wait_until(listening(peer_port), "it listened")
     first.wait_until(listening(port), "it listened")
     return Pair(port, first, second, peer_port, _leaf(http, directory))
+
+
+def start_transparent(stack: ExitStack, directory: Path, backend_port: int) -> tuple[Pair, str]:
+    """An HTTP/1.1 pair whose caller is also transparent, and the callee's virtual address."""
+    http = _registry(stack, directory)
+    allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": CALLER, "Action": "allow"}]}
+    pair = _pair(stack, directory, http, backend_port, True, [allowed], "transparent")
+    (callee,) = json.loads(_ask(urllib.request.Request(f"{http}/v1/catalog/connect/{CALLEE}")))
+    return pair, callee["ServiceTaggedAddresses"]["consul-virtual"]["Address"]
 
 
 def start_with_shadow(stack: ExitStack, directory: Path, backend_port: int, shadow_port: int) -> Pair:
@@ -177,8 +187,10 @@ def intention(service: str, http1: bool) -> dict[str, Any]:
     return {"Kind": "service-intentions", "Name": service, "Sources": [source]}
 
 
-def _service(name: str, port: int, sidecar_port: int, upstreams: list[dict[str, Any]]) -> dict[str, Any]:
-    sidecar = {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams}}
+def _service(
+    name: str, port: int, sidecar_port: int, upstreams: list[dict[str, Any]], mode: str = ""
+) -> dict[str, Any]:
+    sidecar = {"Port": sidecar_port, "Proxy": {"Upstreams": upstreams, "Mode": mode}}
     return {"Name": name, "Address": "127.0.0.1", "Port": port, "Connect": {"SidecarService": sidecar}}
 
 

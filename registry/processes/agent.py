@@ -268,7 +268,9 @@ class AgentProcess:
 
     async def _answer_dns(self, settings: DnsSettings, token: Callable[[], str]) -> None:
         recursors = Recursors(settings.recursors, os.urandom) if settings.recursors else None
-        answers = RemoteAnswers(self.servers, token, recursors, self._clock.monotonic)
+        answers = RemoteAnswers(
+            self.servers, token, recursors, self._clock.monotonic, settings.choices.aliases
+        )
         server = DnsServer(ForwardingResolver(), answers, self._clock.monotonic)
         self._closers.append(server.close)
         host = self.settings.client_address

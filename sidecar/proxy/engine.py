@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Any
 
 from weft.kernel.aio import Tasks
@@ -19,7 +20,7 @@ from ..h2.settings import STREAMS_MAX
 from ..jwks.cache import KeySets
 from ..lifecycle.sockets import Binder, Sockets
 from ..telemetry.sinks import Sinks
-from ..telemetry.stats import PoolSeries, Telemetry
+from ..telemetry.stats import Direction, PoolSeries, Telemetry
 from . import connection_checks
 from .app_health import AppHealth
 from .app_pools import AnyPool, AppPools
@@ -39,6 +40,7 @@ from .outbound import OutboundManager
 from .peer import Peer
 from .peer_pool import PeerPool
 from .pool import Pool
+from .redirected import Redirected
 from .request_observer import RequestObserver
 from .timers import Timers
 from .upstream import Upstream as UpstreamConnection
@@ -46,6 +48,7 @@ from .upstream import Upstream as UpstreamConnection
 TICK_S = 1.0
 SETTLE_S = 0.3  # for TLS handshakes under way when the listeners close: who made them may call
 EGRESS = "(egress)"  # among the listeners; no service can be called so
+TRANSPARENT = "(transparent)"
 
 
 class Engine:
@@ -306,7 +309,16 @@ class Engine:
         """All listeners, by name."""
         wanted = {INBOUND: Wanted(snapshot.inbound.listen, self.inbound.accept, self._tls.server)}
         for name, upstream in snapshot.upstreams.items():
-            wanted[name] = Wanted(upstream.listen, self.outbound[name].accept)
+            if upstream.has_listener:
+                wanted[name] = Wanted(upstream.listen, self.outbound[name].accept)
+        if snapshot.transparent is not None:
+            acceptors = {
+                destination: self.outbound[name].accept
+                for name, upstream in snapshot.upstreams.items()
+                for destination in upstream.original_destinations
+            }
+            counted = self.telemetry.connections(Direction.OUTBOUND, OutboundManager.peer_kind)
+            wanted[TRANSPARENT] = Wanted(snapshot.transparent, partial(Redirected, acceptors, counted))
         if snapshot.egress is not None:
             wanted[EGRESS] = Wanted(snapshot.egress.listen, self.egress.accept, shared=True)
         return wanted

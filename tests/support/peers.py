@@ -33,6 +33,7 @@ DEBIAN_PACKAGES = {
     "docker": "docker.io",
     "docker-compose": "docker-compose",
     "go": "golang-go",
+    "nft": "nftables",
     "iptables": "iptables",
 }
 """Program -> the Debian package that holds it."""

@@ -74,6 +74,7 @@ SANS_IO = (
     "registry.replica.handshake",
     "registry.replica.session",
     "registry.replica.wire",
+    "weft.redirect.rules",
     "sidecar.policy",
     "sidecar.h2",
     "sidecar.http1",

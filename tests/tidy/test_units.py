@@ -13,6 +13,7 @@ from tests.support.sources import PROJECT
 from weft.cli import root
 
 UNITS = sorted((PROJECT / "systemd").glob("*.service"))
+REDIRECT = PROJECT / "systemd/weft-redirect@.service"
 EXPOSURE_MAX = "30"  # of 100; 0 is nothing exposed
 PROGRAM = "/opt/weft/bin/weft"
 
@@ -24,7 +25,7 @@ def settings(unit: Path) -> dict[str, str]:
 
 
 def test_there_is_one_for_each_process() -> None:
-    names = ["agent", "gateway@", "server", "service@", "sidecar@"]
+    names = ["agent", "gateway@", "redirect@", "server", "service@", "sidecar@"]
     assert [unit.name for unit in UNITS] == [f"weft-{name}.service" for name in names]
 
 
@@ -49,7 +50,14 @@ def test_it_is_exposed_to_little(unit: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: str(unit.name))
+def test_the_redirect_has_one_capability_and_no_network() -> None:
+    said = settings(REDIRECT)
+    assert said["CapabilityBoundingSet"] == said["AmbientCapabilities"] == "CAP_NET_ADMIN"
+    assert said["DynamicUser"] == said["NoNewPrivileges"] == "yes"
+    assert said["RestrictAddressFamilies"] == "AF_UNIX AF_NETLINK"
+
+
+@pytest.mark.parametrize("unit", [it for it in UNITS if it != REDIRECT], ids=lambda unit: str(unit.name))
 def test_it_asks_for_what_a_service_of_ours_needs(unit: Path) -> None:
     said = settings(unit)
     wanted = {"Type": "notify", "DynamicUser": "yes", "NoNewPrivileges": "yes", "CapabilityBoundingSet": ""}
@@ -69,6 +77,8 @@ def test_the_program_takes_its_flags(unit: Path, when: str) -> None:
     program, name, *flags = shlex.split(settings(unit)[when])
     assert program == PROGRAM
     command = root.get_command(click.Context(root), name)
+    if isinstance(command, click.Group) and flags[0] in command.commands:
+        command = command.commands[flags[0]]
     assert command is not None
     known = {option for parameter in command.params for option in parameter.opts}
     assert {flag for flag in flags if flag.startswith("--")} <= known

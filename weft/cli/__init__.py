@@ -32,6 +32,7 @@ COMMANDS = {
     "join": "Join this machine to a cluster, with the agent as a systemd unit.",
     "enable": "Add a local service to the mesh, now and at each boot.",
     "disable": "Remove an enabled service from the mesh.",
+    "redirect": "Send an application's connections to mesh names through its sidecar.",
     "leave": "Remove this machine from its cluster.",
     "sidecar": "Run the sidecar of one service instance.",
     "connect": "Use Envoy or proxyless gRPC as the data plane of a service.",
