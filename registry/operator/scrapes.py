@@ -1,10 +1,10 @@
 """Gets a sidecar's metrics, compressed with gzip: on its stream to this server, or on this machine."""
 
 import asyncio
+import socket
 from collections.abc import Callable
+from contextlib import closing
 from itertools import count
-
-import aiohttp
 
 from weft.kernel.bodies import BodyTooLarge, read_whole
 from weft.kernel.errors import Unavailable
@@ -51,17 +51,23 @@ class StreamScraper:
 
 async def scrape_locally(instance_key: str, form: Format) -> bytes | None:
     """None if no such sidecar runs here. The caller sets the time-out. Raises ScrapeFailed."""
-    connector = aiohttp.UnixConnector(metrics_socket(instance_key))
-    headers = {"Accept": form.value, "Accept-Encoding": "gzip"}
-    try:
-        async with (
-            aiohttp.ClientSession(connector=connector, auto_decompress=False) as session,
-            session.get("http://localhost/metrics", headers=headers, allow_redirects=False) as answer,
-        ):
-            if answer.status != 200:
-                raise ScrapeFailed(f"it answers with status {answer.status}")
-            return await read_whole(answer.content, GZIP_BYTES_MAX)
-    except BodyTooLarge:
-        raise ScrapeFailed("its page is too large") from None
-    except (aiohttp.ClientError, OSError):
-        return None
+    request = (
+        f"GET /metrics HTTP/1.0\r\nHost: localhost\r\nAccept: {form.value}\r\nAccept-Encoding: gzip\r\n\r\n"
+    )
+    # Not aiohttp: its connector asks the loop to connect, and uvloop refuses abstract names.
+    with socket.socket(socket.AF_UNIX) as connection:
+        connection.setblocking(False)
+        if connection.connect_ex(metrics_socket(instance_key)):
+            return None
+        reader, writer = await asyncio.open_unix_connection(sock=connection.dup())
+    with closing(writer):
+        writer.write(request.encode())
+        try:
+            head, _, page = (await read_whole(reader, GZIP_BYTES_MAX)).partition(b"\r\n\r\n")
+        except BodyTooLarge:
+            raise ScrapeFailed("its page is too large") from None
+        except OSError as error:
+            raise ScrapeFailed(f"its answer broke off ({error.strerror})") from None
+    if not head.startswith(b"HTTP/1.1 200 "):
+        raise ScrapeFailed("it closed the connection without a page")
+    return page

@@ -6,6 +6,7 @@ import uuid
 from types import SimpleNamespace
 
 import pytest
+import uvloop
 from prometheus_client import parser as text_parser
 from prometheus_client.openmetrics import parser as openmetrics_parser
 
@@ -96,8 +97,12 @@ async def test_a_scraper_that_stops_reading_is_cut_off_and_holds_up_no_other_pag
     await admin.close()
 
 
-async def test_a_successor_takes_over_the_socket_for_the_agent(monkeypatch):
+def test_a_successor_takes_over_the_socket_for_the_agent(monkeypatch):
     monkeypatch.setattr("sidecar.admin.agent_socket.RETRY_S", 0.01)
+    uvloop.run(hand_over())  # the loop of real processes treats abstract sockets differently
+
+
+async def hand_over():
     key, running = f"dc1/n1/{uuid.uuid4()}", {}
 
     async def serves(version):
