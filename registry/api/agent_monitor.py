@@ -14,10 +14,10 @@ from weft.kernel.log_feed import FEED
 
 from ..acl.access import Access
 from ..acl.caller import Caller
-from .agent_node import metrics_document
 from .current_caller import may_still
 from .errors import BadRequest
 from .handling import Call
+from .metrics import metrics_document
 from .respond import JSON_TYPE, Reply
 
 LEVELS = {"trace": 0, "debug": 0, "info": 1, "warn": 2, "err": 3, "error": 3}

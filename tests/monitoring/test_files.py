@@ -1,0 +1,43 @@
+"""The rules pass their tests, and the files that Grafana reads are current and fit together."""
+
+import re
+import subprocess
+
+import pytest
+import yaml
+
+from monitoring import dashboards
+from tests.support import peers
+from tests.support.sources import PROJECT
+from weft.kernel.grpc_status import FAILED
+
+RULES, TESTS = (PROJECT / "monitoring/prometheus" / it for it in ("rules.yml", "rules_test.yml"))
+
+
+@pytest.mark.peer("promtool")
+def test_the_rules_pass_their_tests():
+    subprocess.run([peers.require("promtool"), "test", "rules", TESTS], check=True, timeout=120)
+
+
+def test_every_alert_has_a_test_and_a_row_in_the_manual():
+    alerts = set(re.findall(r"alert: (\w+)", RULES.read_text()))
+    assert alerts == set(re.findall(r"alertname: (\w+)", TESTS.read_text()))
+    assert alerts == set(re.findall(r"`(Weft\w+)`", (PROJECT / "docs/operating/alerts.md").read_text()))
+
+
+def test_the_rules_count_the_failures_that_the_graph_counts():
+    (statuses,) = re.findall(r'grpc_status=~"(.*?)"', RULES.read_text())
+    assert set(map(int, statuses.split("|"))) == set(FAILED)
+
+
+def test_the_dashboards_are_current():
+    found = {it: it.read_text() for it in dashboards.FOLDER.iterdir()}
+    assert found == dashboards.files(), "run python -m monitoring.dashboards"
+
+
+def test_compose_mounts_the_dashboards_where_the_provider_looks():
+    folder = PROJECT / "cluster-compose"
+    grafana = yaml.safe_load((folder / "compose.grafana.yaml").read_text())["services"]["grafana"]
+    mounts = {it.split(":")[1]: (folder / it.split(":")[0]).resolve(strict=True) for it in grafana["volumes"]}
+    provided = yaml.safe_load((mounts["/etc/grafana/provisioning/dashboards"] / "weft.yml").read_text())
+    assert mounts[provided["providers"][0]["options"]["path"]] == dashboards.FOLDER
