@@ -26,6 +26,7 @@ from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session
 
+from .admin.agent_socket import serve_agent
 from .admin.pages import Pages
 from .admin.server import Admin
 from .config.options import SidecarConfig
@@ -241,9 +242,10 @@ class Sidecar:
             await self._wait_then_serve(*cached, patience_s=CACHE_PATIENCE_S if fresh else 0.0)
         await self._serving.started.wait()
         self._exporters.start()
-        self._spawn(
-            LoadReporter(self._session, self._telemetry, self._tapped, self._rng).run(), "observation"
-        )
+        reporter = LoadReporter(self._session, self._telemetry, self._tapped, self._rng, self._pages.scrape)
+        self._spawn(reporter.run(), "observation")
+        key = self._credential.instance_key
+        self._spawn(serve_agent(key, self._pages.metrics, self._admin.closed), "metrics for the agent")
         self._spawn(self._drain_reports.run(), "reports of a drain")
         address = admin_address or await self._open_admin()
         self._take_over()
