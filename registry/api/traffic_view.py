@@ -165,9 +165,13 @@ def _rule(rule: Rule) -> Json:
     }
 
 
+def _offset_s(call: Call) -> float:
+    """From the time of the measurements to Unix time."""
+    return call.parts.clock.wall() - call.parts.clock.monotonic()
+
+
 def _unix_ms(call: Call, at_s: float) -> int:
-    """Of a time of the measurements."""
-    return int((at_s + call.parts.clock.wall() - call.parts.clock.monotonic()) * 1000)
+    return int((at_s + _offset_s(call)) * 1000)
 
 
 def _time(call: Call, at_s: float) -> str:
@@ -214,7 +218,7 @@ async def _reading(call: Call) -> tuple[Reading, float | None]:
     if at := call.query.text("at"):
         now = aggregator.now()
         # Answers show whole seconds, so a step holds the second in which it begins.
-        return await aggregator.store.past(now, _unix_s(at) + 1 - _unix_ms(call, 0) / 1000), None
+        return await aggregator.store.past(now, _unix_s(at) + 1 - _offset_s(call)), None
     return await aggregator.live(wanted_s, period_s(call.parts.log.view())), wanted_s
 
 

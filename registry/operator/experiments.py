@@ -11,7 +11,7 @@ import structlog
 from ..audit.event import Event, Outcome
 from ..audit.log import Audit
 from ..catalog.tables import experiments
-from ..catalog.tables.experiments import EXPERIMENTS, Experiment
+from ..catalog.tables.experiments import EXPERIMENTS, REASON_CHARS_MAX, Experiment
 from ..chaos.conditions import BLIND_S, SPAN_S, Condition, Finding, judge, parse
 from ..replica.writer import Writer
 from .aggregator import Aggregator
@@ -46,7 +46,7 @@ class Experiments:
         self._blind_since = {key: at for key, at in self._blind_since.items() if key[0] in running}
         for row in running.values():
             if reason := self._over(row):
-                await self._end(row, reason)
+                await self._end(row, reason[-REASON_CHARS_MAX:])  # its end names the condition
 
     def _over(self, row: Experiment) -> str:
         """Why it is; "" where it goes on."""

@@ -135,3 +135,16 @@ def test_unreachable_instances_are_told_until_they_are_back() -> None:
         one.pool("orders@west", "x").unreachable = count
         gained.add(told(gains))
         assert supervisor.pool("orders@west", "x").unreachable == count
+
+
+def test_without_details_the_released_buckets_still_arrive() -> None:
+    """An older worker sends none, and an older supervisor reads none."""
+    worker, supervisor = Telemetry(), Telemetry()
+    series = worker.series(Direction.INBOUND, "web", "orders")
+    series.fine[40] = 3
+    series.refuse("denied")
+    DeltaMerger(supervisor).add(
+        {key: it for key, it in told(DeltaSource(worker)).items() if key != "details"}
+    )
+    found = supervisor.series(*series.call)
+    assert (found.buckets, found.reasons) == (series.histogram(), {"denied": 1})

@@ -1,0 +1,42 @@
+"""After a change of leader the graph goes on, and says since when it knows."""
+
+import time
+from datetime import datetime
+
+import pytest
+
+from bench.reporting_mesh import CALLS_PER_S, plan, reporting
+from tests.support.mesh import in_thread
+from tests.support.servers import TOKEN, running_servers
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.long
+
+
+async def graph_with(server, calls):
+    """The first graph in which all edges have so many calls."""
+
+    async def look():
+        found = await in_thread(server.ok, "GET", "/v1/mesh/graph?window=60s")
+        return sum(it["Requests"] >= calls and bool(it["Targets"]) for it in found["Edges"]) == 12 and found
+
+    return await until(look, "calls on all edges", 40)
+
+
+async def test_a_new_leader_counts_only_what_it_heard_as_leader(tmp_path):
+    with running_servers(tmp_path, 3) as cluster:
+        old, followers = cluster.leader(), cluster.followers()
+        async with reporting(old.told["http"], [it.told["grpc"] for it in followers], plan(12, 12), TOKEN):
+            await graph_with(followers[0], 8 * CALLS_PER_S)
+            killed = time.time()
+            await in_thread(old.kill)
+            new = await in_thread(cluster.leader)
+            elected = time.time()
+            found = await graph_with(new, 1)
+            now = time.time()
+    print(f"elected after {elected - killed:.1f} s; all edges are back {now - elected:.1f} s later")
+    assert int(killed) <= datetime.fromisoformat(found["Since"]).timestamp() <= now
+    assert f"The figures begin at {found['Since']}" in found["Notes"][0]
+    assert max(it["Requests"] for it in found["Edges"]) <= (now - killed + 3) * CALLS_PER_S
+    (denied,) = (it for it in found["Edges"] if it["State"] == "denied")
+    assert denied["Reasons"] == {"denied": denied["Requests"]}

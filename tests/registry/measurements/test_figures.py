@@ -1,0 +1,132 @@
+"""From a sidecar's counters to the figures of a flow, and into the history."""
+
+import math
+import random
+from bisect import bisect_left
+
+import pytest
+
+from registry.chaos.conditions import own_error_rate
+from registry.measurements import history, window
+from registry.measurements.errors import InvalidMeasurement
+from registry.measurements.evidence import Evidence
+from registry.measurements.flows import Figures, Flow, LeftOut, Traffic, add_up, figures_of
+from registry.measurements.reasons import REASONS
+from registry.measurements.tally import Edge, Tally
+from registry.measurements.wire import NOT_ALLOWED, of_server, of_sidecar, report
+from sidecar.control_plane.measurements import LoadMeter
+from sidecar.policy.local_replies import LOCAL_REPLIES
+from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
+from weft.kernel.histogram import BOUNDS_S, FINE_BOUNDS_S, FINE_BUCKETS
+
+WEB = Edge(False, "web", "orders")
+
+
+def finished(steps):
+    try:
+        while True:
+            next(steps)
+    except StopIteration as done:
+        return done.value
+
+
+def message(statuses, times_s=None, **reasons):
+    """A sidecar's report of calls to orders, by HTTP status."""
+    telemetry = Telemetry()
+    meter, series = LoadMeter(telemetry), telemetry.series(Direction.OUTBOUND, "web", "orders")
+    for status, count in statuses.items():
+        series.ended[OUTCOME[status] - 1] += count
+    for seconds in times_s or [0.012] * sum(statuses.values()):
+        series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
+    series.reasons = reasons
+    return meter.take()
+
+
+def tally(statuses, times_s=None, **reasons):
+    """As the leader gets it from another server."""
+    return dict(of_server(report(dict(of_sidecar(message(statuses, times_s, **reasons), "web")))))[WEB]
+
+
+def test_any_latency_is_shown_within_five_percent():
+    for bound in FINE_BOUNDS_S[:-1]:
+        for seconds in (bound, bound * 1.0001):
+            assert tally({200: 1}, [seconds]).quantile_s(0.99) == pytest.approx(seconds, rel=0.05)
+
+
+def test_100_000_latencies_give_true_quantiles_and_the_released_buckets():
+    rng = random.Random(1)
+    times_s = [rng.lognormvariate(-6, 1.2) for _ in range(100_000 - len(BOUNDS_S))] + list(BOUNDS_S)
+    whole = Tally.of_rows([tally({200: 10_000}, times_s[at::10]).row for at in range(10)])
+    times_s.sort()
+    for share in (0.5, 0.9, 0.99):
+        assert whole.quantile_s(share) == pytest.approx(times_s[math.ceil(share * 100_000) - 1], rel=0.05)
+    places = [bisect_left(BOUNDS_S, it) for it in times_s]
+    assert whole.buckets == [places.count(at) for at in range(len(BOUNDS_S) + 1)]
+
+
+def test_calls_of_an_older_sidecar_are_not_lost_among_finer_ones():
+    both = Tally.of((tally({200: 50}), Tally(50, 0, [0] * 10 + [50])))
+    assert 0.5 < dict(of_server(report({WEB: both})))[WEB].quantile_s(0.99) <= 1
+
+
+def test_only_a_sidecars_refusals_are_refused():
+    found = figures_of(tally({200: 5, 403: 7, 503: 3}, denied=4, fault=2, newer=1))
+    assert found[:3] == (15, 3, 4)
+    assert found.reasons == {"denied": 4, "fault": 2, "other": 1}
+    assert {it.reason for it in LOCAL_REPLIES.values()} <= set(REASONS)
+
+
+def test_refusals_are_no_successes_for_canaries_and_experiments():
+    calls, evidence = tally({200: 5, 500: 5, 429: 990}, rate_limited=990), Evidence()
+    evidence.add(WEB, calls)
+    assert (evidence.told.ended, evidence.told.error_rate, own_error_rate(calls)) == (10, 0.5, 0.5)
+
+
+def test_of_a_denied_pair_only_denials_count_even_without_reasons():
+    found = dict(of_sidecar(message({200: 3, 403: 7}), "web", lambda _: None))
+    assert (found[NOT_ALLOWED].ended, found[WEB].ended, found[WEB].refused) == (3, 7, 7)
+
+
+@pytest.mark.parametrize(
+    "wrong",
+    [{"fine_latency": b"abc"}, {"fine_first": FINE_BUCKETS}, {"reasons": {str(it): 1 for it in range(65)}}],
+)
+def test_the_new_fields_are_bounded(wrong):
+    told = message({200: 1})
+    told.calls[0].MergeFrom(type(told.calls[0])(**wrong))
+    with pytest.raises(InvalidMeasurement):
+        list(of_sidecar(told, "web"))
+
+
+def test_a_minute_of_2226_busy_pairs_loses_no_call():
+    edges = [Edge(side, f"a{at % 500}", f"b{at}") for at in range(2226) for side in (False, True)]
+    minute = window.Window()
+    for second in range(70):
+        assert minute.add_batch(window.Batch(second, edges, [tally({200: 3}).row] * len(edges)))
+    flows, _ = finished(add_up(minute.batches(9, 69)))
+    assert [it.figures.requests for it in flows] == [180] * 2226
+
+
+def step(number, source="web"):
+    flow = Flow(source, "orders", Figures(number + 1, 0, 1, 900, 12_000, {"denied": 1}), [])
+    return Traffic(number * 10, number * 10 + 10, 10, LeftOut(number), [flow])
+
+
+def test_the_history_holds_an_hour():
+    hour = history.History()
+    for number in range(400):
+        finished(hour.record(step(number, "web" if number else "gone")))
+    assert hour.totals == {("web", "orders"): (sum(range(41, 401)), 360)}
+    found = finished(hour.at(1234))
+    assert (found.flows, found.left_out.lost) == (step(123).flows, 123)
+    assert [bool(finished(hour.at(it))) for it in (399, 400, 4009, 4010)] == [False, True, True, False]
+
+
+@pytest.mark.parametrize(("bound", "value"), [("BYTES_MAX", 400), ("PAIRS_MAX", 5)])
+def test_a_full_history_gets_shorter(monkeypatch, bound, value):
+    monkeypatch.setattr(history, bound, value)
+    hour = history.History()
+    for number in range(30):
+        finished(hour.record(step(number, f"web{number}")))
+    assert 1 < len(hour.steps) == len(hour.totals) < 10
+    assert hour.steps[-1].until_s == 300
