@@ -98,6 +98,7 @@ def _snapshot(snapshot: Snapshot) -> dict[str, Any]:
 def _upstream(upstream: Upstream) -> dict[str, Any]:
     return {
         "listen": str(upstream.listen),
+        "original_destinations": upstream.original_destinations,
         "protocol": upstream.protocol.value,
         "default_target": upstream.default_target,
         "routes": [_shown(route) for route in upstream.routes],

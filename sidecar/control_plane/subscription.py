@@ -10,6 +10,7 @@ import structlog
 from weft import __version__
 from weft.kernel.peers import GATEWAYS, PEERING
 from weft.kernel.scraping import METRICS
+from weft.kernel.transparent import TRANSPARENT
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, merged
@@ -20,7 +21,7 @@ from ..errors import InvalidResource
 from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 
-FEATURES = (PEERING, GATEWAYS, METRICS)
+FEATURES = (PEERING, GATEWAYS, TRANSPARENT, METRICS)
 REASON_CHARS_MAX = 500  # of a refusal, in its Ack
 VERSION_CHARS = 16  # of the configuration's hash; enough to tell two apart in a dashboard
 
