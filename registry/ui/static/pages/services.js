@@ -49,7 +49,10 @@ export default async function services(page) {
   );
   await page.poll(async () => {
     /** @type {[Summary[], Graph]} */
-    const [summaries, graph] = await Promise.all([listServices(), get("mesh/graph", { edges: "false" })]);
+    const [summaries, graph] = await Promise.all([
+      listServices(),
+      get("mesh/graph", { edges: "false", all: true }),
+    ]);
     const byName = new Map(summaries.map((it) => [it.Name, it]));
     const rows = graph.Services.map((it) => ({ ...byName.get(it.Name), ...it }));
     redraw(remarks, notes(graph));

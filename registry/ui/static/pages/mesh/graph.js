@@ -9,7 +9,8 @@ import { Viewport } from "./viewport.js";
 
 /** @import { Arrow, Box, Picture } from "./picture.js" */
 
-const LABELS_MAX = 20; // more would cover each other
+const CROWD = 20; // among more edges, the healthy ones fade and lose their labels
+const LABEL = { width: 90, height: 34 };
 const ZOOM_STEP = 1.3;
 const NAME_CHAR_PX = 7.6;
 const LABEL_CHAR_PX = 6.6;
@@ -39,7 +40,11 @@ export function graph(select) {
     const chosen = find(picture, selected);
     const stop = find(picture, cursor) ?? chosen ?? picture.Edges.find(isSick) ?? picture.Boxes[0];
     const near = picture.Edges.filter((it) => !chosen || [it, it.from, it.to].includes(chosen));
-    const labelled = near.length > LABELS_MAX ? near.filter(isSick).slice(0, LABELS_MAX) : near;
+    const crowded = picture.Edges.length > CROWD;
+    const labelled = withRoom([
+      ...(near.length > CROWD ? near.filter(isSick) : near),
+      ...(crowded ? [] : picture.Edges),
+    ]);
 
     /**
      * @param {Box | Arrow} part
@@ -88,14 +93,13 @@ export function graph(select) {
     // Edges that matter come last, so they lie on top. The order does not follow the rates, which change.
     const layer = (/** @type {Arrow} */ it) => 2 * Number(labelled.includes(it)) + Number(isSick(it));
     const edges = picture.Edges.toSorted((a, b) => layer(a) - layer(b) || (a.ID < b.ID ? -1 : 1));
-    const crowded = picture.Edges.length > LABELS_MAX;
     redraw(
       scene,
       edges.map((it) =>
         item(
           it,
           ["edge", (chosen ? !near.includes(it) : crowded && !isSick(it)) && "faint"],
-          edgeShapes(it, !crowded || labelled.includes(it)),
+          edgeShapes(it, labelled.includes(it)),
         ),
       ),
       picture.Boxes.map((it) => item(it, ["box", it.Kind, it.Match && "match"], boxShapes(it))),
@@ -113,6 +117,23 @@ export function graph(select) {
   );
   const element = h("div", { class: "graph" }, frame, hint, h("div", { class: "zoom" }, buttons));
   return { element: stateful(element), update, fit: () => viewport.fit() };
+}
+
+/**
+ * The edges whose label would not cover that of an earlier edge.
+ * @param {Arrow[]} edges
+ */
+function withRoom(edges) {
+  /** @type {Arrow[]} */
+  const placed = [];
+  for (const edge of edges) {
+    const covers = placed.some(
+      (it) =>
+        Math.abs(it.LabelX - edge.LabelX) < LABEL.width && Math.abs(it.LabelY - edge.LabelY) < LABEL.height,
+    );
+    if (!covers) placed.push(edge);
+  }
+  return placed;
 }
 
 function arrowheads() {
@@ -170,14 +191,14 @@ function edgeLabel(edge) {
   const first = sick ? edge.State : rate(edge.RequestsPerSecond);
   let second = edge.P99Ms ? `p99 ${millis(edge.P99Ms)}` : edge.State;
   if (sick) second = TONES[edge.State] === "denied" ? rate(edge.RequestsPerSecond) : percent(edge.ErrorRate);
-  const width = Math.max(first.length + (sick ? 4 : 0), second.length) * LABEL_CHAR_PX + 8;
+  const width = Math.max(first.length + (sick ? 3 : 0), second.length) * LABEL_CHAR_PX + 8;
   return svg(
     "g",
     { class: "label", transform: `translate(${edge.LabelX} ${edge.LabelY})` },
-    svg("rect", { x: -width / 2, y: -18, width, height: 36, rx: 7 }),
+    svg("rect", { x: -width / 2, y: -LABEL.height / 2, width, height: LABEL.height, rx: 7 }),
     sick && mark(edge.State, 13 - width / 2, -7),
     svg("text", { class: "name", x: sick ? 8 : 0, y: -3 }, first),
-    svg("text", { y: 12 }, second),
+    svg("text", { y: 11 }, second),
   );
 }
 

@@ -1,7 +1,7 @@
 /** Beside the graph: the selected box or edge, or else all that needs attention. */
 
 import { h, redraw } from "../../lib/dom.js";
-import { count, plural, rate } from "../../lib/format.js";
+import { count, millis, plural, rate } from "../../lib/format.js";
 import { may } from "../../lib/rights.js";
 import { link } from "../../lib/router.js";
 import { figurePairs, isSick, ruleLink, serviceLink, stateBadge } from "../../lib/traffic.js";
@@ -14,6 +14,7 @@ import { find } from "./picture.js";
 /** @import { Arrow, Box, Picture } from "./picture.js" */
 
 const LISTED_MAX = 30;
+const SLOWEST_MAX = 5;
 
 /**
  * @param {Page} page
@@ -58,6 +59,21 @@ export function panel(page, select) {
       ? notice("good", "No edge is failing or denied.")
       : notice("idle", "There are no calls to judge.");
     return [h("h2", {}, "Needs attention"), parts.length ? list(parts) : calm];
+  }
+
+  /** @param {Picture} picture */
+  function slowest({ Edges }) {
+    const edges = Edges.filter((it) => it.P99Ms).sort((a, b) => b.P99Ms - a.P99Ms);
+    const items = edges
+      .slice(0, SLOWEST_MAX)
+      .map((it) =>
+        h(
+          "li",
+          { "data-key": it.ID },
+          h("div", { class: "row spread" }, selector(it), h("span", { class: "numeric" }, millis(it.P99Ms))),
+        ),
+      );
+    return items.length > 0 && [h("h2", {}, "Slowest by p99"), h("ul", { class: "findings" }, items)];
   }
 
   /**
@@ -113,7 +129,7 @@ export function panel(page, select) {
   /** @param {Picture} picture */
   async function update(picture) {
     const part = find(picture, page.param("select"));
-    if (!part) return redraw(element, attention(picture));
+    if (!part) return redraw(element, attention(picture), slowest(picture));
     const details = "from" in part ? await edgeDetails(part) : boxDetails(part, picture);
     if (part.ID !== page.param("select")) return; // the user chose another meanwhile
     redraw(

@@ -3,7 +3,7 @@
 import { get, send } from "../../lib/api.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field, form, lines } from "../../lib/form.js";
-import { badge, card, tags } from "../../lib/widgets.js";
+import { badge, card, notice, tags } from "../../lib/widgets.js";
 
 /** @typedef {[text: string, next: any[]]} Step */
 /** @typedef {{Steps: Step[], Arrivals: Record<string, {Service: string, Allowed?: boolean}>}} Explanation */
@@ -13,7 +13,7 @@ export default async function explain({ page, name, body }) {
   /** @type {import("../../lib/traffic.js").Graph} */
   const graph = await get("mesh/graph", { service: name });
   const callers = graph.Edges.filter((it) => it.Destination === name).map((it) => it.Source);
-  const result = h("div", { "aria-live": "polite" });
+  const result = h("div", { class: "stack", "aria-live": "polite" });
 
   /** @param {import("../../lib/form.js").Values} values */
   async function submit({ source, method, path, headers }) {
@@ -28,7 +28,11 @@ export default async function explain({ page, name, body }) {
     };
     /** @type {Explanation} */
     const found = await send("POST", "mesh/explain", { json });
-    redraw(result, card([`${source} → ${name} `, verdicts(found)], tree(found.Steps)));
+    redraw(
+      result,
+      card([`${source} → ${name} `, verdicts(found)], tree(found.Steps)),
+      await gaps([json.Source, ...Object.values(found.Arrivals).map((it) => it.Service)]),
+    );
   }
 
   const question = form(
@@ -52,6 +56,17 @@ export default async function explain({ page, name, body }) {
   );
   body.append(card(null, question), result);
   if (page.param("source")) question.requestSubmit();
+}
+
+/**
+ * What instances that run Envoy or proxyless gRPC do differently.
+ * @param {string[]} services
+ */
+async function gaps(services) {
+  /** @type {{Proxies: {Gaps?: string[]}[]}[]} */
+  const lists = await Promise.all([...new Set(services)].map((service) => get("mesh/proxies", { service })));
+  const found = new Set(lists.flatMap((it) => it.Proxies).flatMap((it) => it.Gaps ?? []));
+  return [...found].map((it) => notice("warn", `Instances on another data plane differ: ${it}`));
 }
 
 /** @param {string} text */

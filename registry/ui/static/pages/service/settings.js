@@ -2,6 +2,8 @@
  * A part of a config entry as short phrases. They use the entry's own field names, so none is ever missing.
  */
 
+const SILENT = ["HTTP", "Name"]; // "Header x-beta Exact 1" is clear without them
+
 /**
  * `{Abort: {HTTPStatus: 503}, Reset: true}` becomes "Abort HTTPStatus 503" and "Reset".
  * @param {object} [part]
@@ -12,6 +14,6 @@ export function settings(part = {}) {
     if (value === true) return [name];
     if (!value && value !== 0) return [];
     const items = [value].flat().map((it) => (typeof it === "object" ? settings(it).join(" ") : it));
-    return [`${name} ${items.join(", ")}`];
+    return [SILENT.includes(name) ? items.join(", ") : `${name} ${items.join(", ")}`];
   });
 }

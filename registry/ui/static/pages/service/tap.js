@@ -8,8 +8,8 @@ import { table } from "../../lib/table.js";
 import { badge, button, card } from "../../lib/widgets.js";
 
 /**
- * @typedef {Record<"time" | "source" | "destination" | "method" | "path" | "reason" | "user_agent", string> &
- * {http_status?: number, grpc_status?: number, duration_ms?: number}} Call
+ * @typedef {Record<"source" | "destination" | "method" | "path" | "reason" | "sidecar", string> &
+ * {time: number, http_status?: number, grpc_status?: number, duration_ms?: number}} Call
  */
 
 const ROWS_MAX = 100;
@@ -18,7 +18,7 @@ const DRAW_MS = 500;
 
 /** @type {import("../../lib/table.js").Column<Call>[]} */
 const COLUMNS = [
-  { title: "Time", cell: (it) => clock(it.time) },
+  { title: "Time", cell: (it) => clock(it.time * 1000) },
   { title: "Call", cell: (it) => `${it.source ?? "unknown"} → ${it.destination}` },
   { title: "Request", cell: (it) => h("code", {}, it.method, " ", it.path) },
   { title: "Status", cell: outcome },
@@ -28,7 +28,7 @@ const COLUMNS = [
     value: (it) => it.duration_ms ?? 0,
     cell: (it) => millis(it.duration_ms ?? 0),
   },
-  { title: "User agent", cell: (it) => it.user_agent },
+  { title: "Seen by", cell: (it) => it.sidecar },
 ];
 
 /** @param {import("../service.js").Tab} tab */
