@@ -1,30 +1,16 @@
 """Drives the web UI in a real Chromium."""
 
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, expect
 
 WAIT_MS = 60_000  # on a busy machine
-FLAGS = (
-    "--disable-gpu",
-    "--disable-quic",
-    "--no-first-run",
-    "--disable-background-networking",
-    "--disable-component-update",
-    "--disable-sync",
-)
 HOSTILE = """"'><img src=x onerror=alert(1)><script>alert(2)</script>&amp;${3}"""
 _REPORT_CSP = "addEventListener('securitypolicyviolation', (it) => reportError(Error(it.violatedDirective)))"
 
 expect.set_options(timeout=WAIT_MS)
-
-
-@contextmanager
-def chromium(path: str) -> Iterator[Browser]:
-    with sync_playwright() as driver, closing(driver.chromium.launch(executable_path=path, args=FLAGS)) as it:
-        yield it
 
 
 @contextmanager
@@ -34,7 +20,7 @@ def checked_tab(browser: Browser, **options) -> Iterator[Page]:
         problems = []
         context.set_default_timeout(WAIT_MS)
         context.add_init_script(_REPORT_CSP)
-        context.on("weberror", lambda it: problems.append(it.error.stack))
+        context.on("weberror", lambda it: problems.append(it.error.stack or it.error.message))
         yield context.new_page()
         assert not problems, problems
 
@@ -59,8 +45,8 @@ def sign_in(tab: Page, token: str) -> None:
 
 
 def assert_accessible(tab: Page) -> None:
-    """Runs all rules of axe in the light theme, and its contrast rules in the dark theme."""
-    for theme, rules in ("dark", {"runOnly": ["cat.color"]}), ("light", {}):
+    """Runs axe's default rules in the light theme, and its contrast rules in the dark theme."""
+    for theme, rules in ("dark", {"runOnly": ["color-contrast", "link-in-text-block"]}), ("light", {}):
         tab.emulate_media(color_scheme=theme)
         found = Axe().run(tab, options={"resultTypes": ["violations"], "preload": 0, **rules})
         assert not found.violations_count, f"{tab.url} ({theme}): {found.generate_report()}"

@@ -2,8 +2,9 @@
 
 import pytest
 
+from bench.chromium import chromium
 from tests.support import peers
-from tests.support.browser import checked_tab, chromium
+from tests.support.browser import checked_tab
 
 
 @pytest.fixture(scope="module")  # Playwright holds the thread's event loop, which other modules need

@@ -1,0 +1,129 @@
+"""The shell, tables and the intention matrix, against a server without access control or traffic."""
+
+import re
+from urllib.parse import urlencode
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.browser import HOSTILE, visit
+from tests.support.dev import running_dev
+
+pytestmark = pytest.mark.long
+
+SET_HIDDEN = """(value) => {
+  Object.defineProperty(document, "hidden", { value, configurable: true });
+  document.dispatchEvent(new Event("visibilitychange"));
+}"""
+
+
+@pytest.fixture(scope="module")
+def dev():
+    with running_dev("--default-intention", "allow") as server:
+        for name in "abc":
+            server.register(
+                {"Name": name, "Port": 1, "Connect": {"SidecarService": {"Check": {"TTL": "1h"}}}}
+            )
+        for number in range(120):
+            server.register({"Name": f"plain-{number}", "Port": 1})
+        yield server
+
+
+@pytest.fixture
+def ui(dev):
+    return f"http://{dev.http}/ui/"
+
+
+def test_each_cell_of_the_matrix_agrees_with_the_server(tab, dev, ui):
+    for rule in (
+        "a * deny",
+        "* b allow",
+        "c b deny",
+        "* c deny",
+        "b c allow",
+        "*@east a allow",
+        "a@east c allow",
+    ):
+        dev.intention(*rule.split())
+    visit(tab, ui + "intentions")
+    labels = tab.locator("td button").evaluate_all("(cells) => cells.map((it) => it.ariaLabel)")
+    assert len(labels) == 6 * 4
+    for label in labels:
+        source, destination, action = re.match(r"(\S+) → (\S+): (\w+)", label).groups()
+        found = dev.ok(
+            "GET", "/v1/connect/intentions/check?" + urlencode({"source": source, "destination": destination})
+        )
+        assert action == ("allow" if found["Allowed"] else "deny"), label
+    tab.get_by_label("Search destinations").press("Tab")
+    for key in "ArrowDown", "ArrowDown", "ArrowRight", "ArrowRight", "Enter":
+        tab.keyboard.press(key)
+    expect(tab.get_by_role("dialog", name="a → b")).to_be_visible()
+
+
+def test_an_intention_is_created_kept_from_a_stale_edit_and_deleted(tab, dev, ui):
+    exact = "/v1/connect/intentions/exact?source=x&destination=y"
+    save = tab.get_by_role("button", name="Save")
+    visit(tab, ui + "intentions?tab=list")
+    tab.get_by_role("button", name="New intention").click()
+    tab.get_by_label("Caller").fill("x")
+    tab.get_by_label("Destination").fill("y")
+    tab.get_by_label("Action").select_option("permissions")
+    save.click()
+    tab.get_by_role("button", name="x → y").click()
+    expect(tab.get_by_label("Permissions")).to_have_value(re.compile("GET"))
+    dev.intention("x", "y", "deny")
+    save.click()
+    expect(tab.get_by_text("has changed meanwhile")).to_be_visible()
+    assert dev.ok("GET", exact)["Action"] == "deny"
+    visit(tab, tab.url)
+    tab.get_by_label("Action").select_option("delete")
+    save.click()
+    expect(tab.get_by_text("Deleted x → y.")).to_be_visible()
+    assert dev.call("GET", exact)[0] == 404
+
+
+def test_a_table_keeps_search_order_and_page_in_its_address(tab, ui):
+    visit(tab, ui + "services")
+    tab.get_by_label("Search services").fill("PLAIN")
+    tab.get_by_role("button", name="Service", exact=True).click(click_count=2)
+    tab.get_by_role("button", name="Next").click()
+    visit(tab, tab.url)
+    expect(tab.locator("tbody a")).to_have_text([f"plain-{it}" for it in reversed(range(20))])
+
+
+def test_a_hidden_tab_and_a_page_that_was_left_ask_nothing(tab, ui):
+    def fetches_in_a_minute():
+        tab.evaluate("() => (fetches = 0)")
+        tab.clock.run_for(60_000)
+        return tab.evaluate("() => fetches")
+
+    tab.clock.install()
+    tab.add_init_script("window.fetches = 0; const real = fetch; fetch = (...it) => (fetches++, real(...it))")
+    visit(tab, ui + "services")
+    tab.evaluate(SET_HIDDEN, True)
+    assert fetches_in_a_minute() == 0
+    with tab.expect_response("**/mesh/graph*"):
+        tab.evaluate(SET_HIDDEN, False)
+    tab.evaluate("() => import('./lib/router.js').then((it) => it.go('nowhere'))")
+    expect(tab.locator("h1")).to_have_text("Not found")
+    assert fetches_in_a_minute() == 0
+
+
+def test_a_page_says_since_when_it_is_stale_and_recovers(tab, ui):
+    visit(tab, ui + "mesh?idle=true")
+    tab.context.set_offline(True)
+    expect(tab.get_by_role("alert")).to_contain_text("Not updated since")
+    assert 0 < tab.locator(".box").count() <= 80
+    tab.context.set_offline(False)
+    expect(tab.locator("#banner")).to_be_empty()
+
+
+def test_a_hostile_name_in_the_graph_stays_text(tab, dev, ui):
+    picture = dev.ok("GET", "/v1/mesh/picture?idle")
+    picture["Boxes"][0] |= {"ID": HOSTILE, "Name": HOSTILE, "Why": HOSTILE}  # the catalog refuses such a name
+    tab.route("**/v1/mesh/picture*", lambda route: route.fulfill(json=picture))
+    visit(tab, ui + "mesh?idle=true")
+    tab.locator(".box").first.click()
+    expect(tab.get_by_label("Details").get_by_role("heading")).to_have_text(HOSTILE)
+    expect(tab.locator("main img, body script")).to_have_count(0)
+    tab.unroute_all(behavior="wait")

@@ -1,0 +1,340 @@
+"""A user's tasks in Chromium, on a running mesh. `--rewrite` also writes the screenshots in docs/images."""
+
+import re
+import time
+from urllib.parse import urlencode
+
+import pytest
+from playwright.sync_api import expect
+
+from bench.chromium import disable_cache, transferred_bytes
+from tests.support.browser import HOSTILE, assert_accessible, sign_in, visit
+from tests.support.mesh import wait_for
+from tests.support.sources import PROJECT
+from tests.ui.shop import CALLS, EDGES, running_shop
+
+pytestmark = pytest.mark.long
+
+PAGE_BYTES_MAX = 150_000
+CANARY = {
+    "Kind": "service-canary",
+    "Name": "orders",
+    "ServiceSubset": "v2",
+    "Steps": [25, 50, 100],
+    "Interval": "1h",
+}
+READ_ONLY = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }'
+# axe does not judge text in SVG. The formula is that of WCAG 2.2.
+LEAST_CONTRAST = """(texts) => {
+  const light = (it) => getComputedStyle(it).fill.match(/[\\d.]+/g)
+    .map((c) => ((c / 255 + 0.055) / 1.055) ** 2.4)
+    .reduce((sum, c, at) => sum + c * [0.2126, 0.7152, 0.0722][at], 0.05);
+  const ratios = texts.map((it) => light(it) / light(it.parentNode.querySelector("rect")));
+  return Math.min(...ratios.map((it) => Math.max(it, 1 / it)));
+}"""
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory):
+    with running_shop(tmp_path_factory.mktemp("shop")) as shop:
+        yield shop
+
+
+@pytest.fixture
+def shop(running):
+    yield running
+    running.api("DELETE", "mesh/chaos/experiments")
+    for name in CALLS:
+        sources = [{"Name": source, "Action": "allow"} for source, it in EDGES if it == name]
+        if sources:
+            running.api("PUT", "config", {"Kind": "service-intentions", "Name": name, "Sources": sources})
+
+
+@pytest.fixture
+def canary(shop):
+    shop.api("PUT", "config", CANARY)
+    wait_for(lambda: shop.api("GET", "mesh/canaries")[0]["Weight"] == 25, "the canary takes its first step")
+    yield
+    if "Live" in shop.api("GET", "mesh/canaries")[0]:
+        shop.api("PUT", "mesh/canary/abort/orders")
+    for kind in "service-canary", "service-splitter":
+        shop.api("DELETE", f"config/{kind}/orders")
+
+
+@pytest.fixture
+def enter(tab, shop):
+    """Follows a colleague's link, and signs in there."""
+
+    def follow(address, token=shop.token):
+        visit(tab, shop.ui + address)
+        sign_in(tab, token)
+        assert tab.url.startswith(shop.ui + address)
+
+    return follow
+
+
+def edge(tab, source, destination, state=""):
+    return tab.get_by_role("application").get_by_role("button", name=f"{source} → {destination}: {state}")
+
+
+def button(scope, name):
+    return scope.get_by_role("button", name=name, exact=True)
+
+
+def submit(tab, name):
+    button(tab.get_by_role("dialog"), name).click()
+    expect(tab.get_by_role("dialog")).to_have_count(0)
+
+
+def start_fault(shop, service, **fault):
+    fault = {"Percent": 30, "Abort": {"HTTPStatus": 503}} | fault
+    shop.api("PUT", "mesh/chaos/experiment", {"Name": "outage-drill", "Service": service, "Fault": fault})
+
+
+def addresses(tab, selector):
+    return tab.locator(selector).evaluate_all("(links) => links.map((it) => it.href)")
+
+
+def test_every_page_is_accessible_and_small(tab, shop, enter, canary, request, tmp_path):
+    shop.intend("orders", "shipping", Action="deny")
+    shop.intend("web", "catalog", Permissions=[{"Action": "allow", "HTTP": {"Methods": ["GET"]}}])
+    shop.intend("*", "stock", Action="allow")
+    start_fault(shop, "payments")
+    enter("")
+    disable_cache(tab)
+    pages = [
+        *addresses(tab, "#menu a"),
+        shop.ui + "service?name=orders",
+        shop.ui + "node?name=vm-1",
+        shop.ui + "mesh?table=true",
+    ]
+    for page in pages:
+        visit(tab, page)
+        size = transferred_bytes(tab)
+        print(f"{size / 1000:4.0f} kB  {page.removeprefix(shop.ui)}")
+        assert 10_000 < size < PAGE_BYTES_MAX
+        expect(tab.locator("h1")).not_to_have_text(re.compile("did not load|Not found|denied|Sign in"))
+        assert_accessible(tab)
+        pages += [it for it in addresses(tab, ".tabs a")[1:] if it not in pages]
+
+    images = PROJECT / "docs/images" if request.config.getoption("--rewrite") else tmp_path
+    visit(tab, shop.ui)
+    expect(edge(tab, "orders", "payments", "failing")).to_be_attached()
+    expect(edge(tab, "orders", "shipping", "denied")).to_be_attached()
+    if images != tmp_path:  # the note is there for the first half minute
+        expect(tab.get_by_text("The figures begin at")).to_have_count(0)
+    for theme, name in ("dark", "mesh-dark"), ("light", "mesh"):
+        tab.emulate_media(color_scheme=theme)
+        assert 4.5 <= tab.locator(".graph text").evaluate_all(LEAST_CONTRAST) <= 21
+        tab.screenshot(path=images / f"ui-{name}.png")
+    for name, page in ("service", "service?name=orders"), ("intentions", "intentions"):
+        visit(tab, shop.ui + page)
+        tab.screenshot(path=images / f"ui-{name}.png")
+
+
+def test_an_edit_in_the_matrix_has_a_preview_and_changes_the_edge(tab, shop, enter):
+    shop.intend("catalog", "stock", Action="allow", Description="reads levels", Meta={"team": "a"})
+    enter("mesh")
+    expect(edge(tab, "catalog", "stock", "ok")).to_be_attached()
+    tab.get_by_role("link", name="Intentions").click()
+    tab.get_by_role("grid").get_by_role("button", name="catalog → stock: allow").click()
+    tab.get_by_label("Action").select_option("deny")
+    expect(tab.get_by_text(re.compile(r"would have denied [\d,]+ requests? from catalog"))).to_be_visible()
+    assert_accessible(tab)
+    assert shop.call("catalog", "stock") == 200
+    submit(tab, "Save")
+    expect(tab.get_by_role("button", name="catalog → stock: deny")).to_be_focused()
+    saved = shop.api("GET", "connect/intentions/exact?source=catalog&destination=stock")
+    assert (saved["Description"], saved["Meta"]) == ("reads levels", {"team": "a"})
+    tab.go_back()
+    expect(edge(tab, "catalog", "stock", "denied")).to_be_attached()
+    wait_for(lambda: shop.call("catalog", "stock") == 403, "the sidecar denies")
+
+
+def test_the_keyboard_alone_finds_the_failing_edge_and_changes_its_rule(tab, shop, enter):
+    def tab_to(target):
+        for _ in range(30):
+            if target.evaluate("(it) => it === document.activeElement"):
+                return
+            tab.keyboard.press("Tab")
+        pytest.fail(f"Tab does not reach {target}")
+
+    shop.intend("orders", "shipping", Action="deny")
+    enter("mesh?window=10s")
+    denied = edge(tab, "orders", "shipping", "denied")
+    tab_to(denied)
+    tab.keyboard.press("ArrowRight")
+    expect(tab.locator(":focus")).to_have_accessible_name(re.compile("^shipping: "))
+    tab.keyboard.press("ArrowLeft")
+    tab.wait_for_event("requestfinished")  # an update must not take the focus away
+    expect(denied).to_be_focused()
+    tab.keyboard.press("Enter")
+    expect(tab.get_by_label("Details")).to_be_focused()
+    tab_to(tab.get_by_role("link", name="intention orders → shipping"))
+    tab_to(button(tab, "Edit intention"))
+    tab.keyboard.press("Enter")
+    expect(tab.get_by_label("Action")).to_be_focused()
+    tab.keyboard.press("ArrowUp")
+    tab_to(button(tab, "Save"))
+    tab.keyboard.press("Enter")
+    expect(edge(tab, "orders", "shipping", "ok")).to_be_attached()
+    expect(button(tab, "Edit intention")).to_be_focused()
+    wait_for(lambda: shop.call("orders", "shipping") == 200, "the sidecar allows")
+
+
+def test_a_fault_starts_shows_in_the_graph_and_stops(tab, shop, enter):
+    enter("service?name=catalog&tab=experiments")
+    button(tab, "Start experiment").click()
+    tab.get_by_label("Percent of requests").fill("100")
+    tab.get_by_label("Duration").fill("soon")
+    button(tab, "Start").click()
+    expect(tab.get_by_role("dialog").get_by_role("alert")).to_contain_text("Duration")
+    assert_accessible(tab)
+    tab.get_by_label("Duration").fill("5m")
+    submit(tab, "Start")
+    tab.get_by_role("link", name="Show in the mesh").click()
+    edge(tab, "web", "catalog", "failing").locator(".label").click()
+    tab.get_by_role("link", name="experiment catalog-fault").click()
+    assert shop.call("web", "catalog") == 503
+    button(tab, "Stop").click()
+    expect(tab.get_by_role("row", name="catalog-fault")).to_contain_text("ended")
+    wait_for(lambda: shop.call("web", "catalog") == 200, "the fault is gone")
+
+
+@pytest.mark.parametrize(
+    ("steps", "weights"),
+    [
+        ({"Pause": "paused", "Resume": "running", "Promote": "promoted"}, ["0%", "100%"]),
+        ({"Abort": "aborted"}, []),
+    ],
+)
+def test_the_buttons_of_a_canary_change_the_routing(tab, enter, canary, steps, weights):
+    enter("service?name=orders&tab=routing")
+    splits = tab.locator(".chain div:has(> progress) strong")
+    expect(splits).to_have_text(["75%", "25%"])
+    tab.get_by_role("link", name="Canary").click()
+    for action, phase in steps.items():
+        button(tab, action).click()
+        tab.get_by_label("Reason").fill(HOSTILE)
+        submit(tab, action)
+        expect(tab.locator("main .badge")).to_have_text(phase)
+    assert_stays_text(tab)
+    tab.get_by_role("link", name="Routing").click()
+    expect(tab.locator(".chain")).to_contain_text("x-beta")
+    expect(splits).to_have_text(weights)
+
+
+def test_explain_names_the_route_and_the_intention(tab, shop, enter):
+    enter("service?name=orders&tab=explain&source=web")
+    expect(tab.get_by_text("route default: yes")).to_be_visible()
+    shop.intend("web", "orders", Action="deny")
+    tab.get_by_label("Headers").fill("x-beta: 1")
+    button(tab, "Explain").click()
+    expect(tab.get_by_text("route orders/0: yes")).to_be_visible()
+    expect(tab.get_by_text("refused by orders (403)")).to_contain_text("intention web => orders")
+    assert "x-beta" not in tab.url
+
+
+def test_a_read_only_token_is_offered_no_change_and_is_refused_one(tab, shop, enter, canary):
+    start_fault(shop, "orders", Percent=0.01)
+    enter("mesh?select=web+orders", shop.token_with(READ_ONLY))
+    rule = tab.get_by_role("link", name="intention web → orders")
+    expect(rule).to_be_visible()
+    expect(button(tab, "Edit intention")).to_have_count(0)
+    rule.click()
+    expect(tab.get_by_role("dialog")).to_contain_text("may not change")
+    changes = tab.locator("button", has_text=re.compile("^(New|Save|Start|Pause|Promote|Abort|Stop$)"))
+    expect(changes).to_have_count(0)
+    for name in "canary", "experiments":
+        visit(tab, f"{shop.ui}service?name=orders&tab={name}")
+        expect(tab.get_by_text("running", exact=True)).to_be_visible()
+        expect(changes).to_have_count(0)
+    expect(tab.locator(".tabs a")).to_have_text(["Overview", "Routing", "Canary", "Experiments"])
+    promote = """() => import("./lib/api.js")
+        .then((api) => api.send("PUT", "mesh/canary/promote/orders")).catch((error) => error.status)"""
+    assert tab.evaluate(promote) == 403
+    visit(tab, shop.ui + "service?name=orders&tab=tap")
+    expect(tab.locator("h1")).to_have_text("Permission denied")
+    expect(button(tab, "Sign out")).to_be_visible()
+    assert_accessible(tab)
+
+
+def test_a_token_for_one_service_may_edit_only_that(tab, shop, enter):
+    rules = """
+        service_prefix "orders" { policy = "write", intentions = "write" }
+        service_prefix "web" { policy = "read", intentions = "deny" }
+        node_prefix "" { policy = "read" }
+    """
+    enter("services", shop.token_with(rules))
+    expect(tab.locator("tbody a")).to_have_count(2)
+    tab.get_by_role("link", name="Intentions").click()
+    expect(tab.get_by_role("button", name="orders → web: unknown")).to_be_visible()
+    expect(tab.get_by_role("button", name="orders → orders: deny, by default")).to_be_visible()
+    tab.get_by_role("button", name="web → orders: allow").click()
+    submit(tab, "Save")
+
+
+def test_the_address_keeps_search_time_and_selection(tab, shop, enter):
+    enter("mesh")
+    tab.get_by_label("Search services").fill("pay")
+    expect(tab.locator(".box")).to_have_count(2)
+    scene = tab.locator(".graph > svg > g")
+    fitted = scene.get_attribute("transform")
+    button(tab, "Zoom in").click()
+    zoomed = scene.get_attribute("transform")
+    tab.get_by_role("button", name=re.compile("^payments: ")).click()
+    slider = tab.get_by_role("slider")
+    expect(slider).to_be_enabled()
+    slider.press("ArrowLeft")
+    expect(button(tab, "Live")).to_have_attribute("aria-pressed", "false")
+    assert fitted != zoomed == scene.get_attribute("transform")
+    span = slider.get_attribute("aria-valuetext")
+    visit(tab, tab.url)
+    expect(slider).to_have_attribute("aria-valuetext", span)
+    button(tab, "Live").click()
+    expect(slider).to_have_attribute("aria-valuetext", "Live")
+    expect(tab.locator(".box")).to_have_count(2)
+    expect(tab.get_by_label("Details").get_by_role("heading")).to_have_text("payments")
+
+
+def assert_stays_text(tab, text=HOSTILE):
+    expect(tab.locator("main")).to_contain_text(text)
+    expect(tab.locator("main img, body script")).to_have_count(0)
+
+
+def test_hostile_text_stays_text(tab, shop, enter):
+    match = {"HTTP": {"Header": [{"Name": "x-note", "Exact": HOSTILE}]}}
+    service = {"ID": "odd", "Service": "stock", "Tags": [HOSTILE], "Meta": {"note": HOSTILE}}
+    check = {"CheckID": "odd", "Name": HOSTILE, "Notes": HOSTILE, "Output": HOSTILE, "Status": "warning"}
+    shop.api(
+        "PUT", "catalog/register", {"Node": "odd", "Address": "127.0.0.1", "Service": service, "Check": check}
+    )
+    shop.api("PUT", "config", {"Kind": "service-router", "Name": "stock", "Routes": [{"Match": match}]})
+    shop.intend("catalog", "stock", Action="allow", Description=HOSTILE)
+    start_fault(shop, "stock", Match=match)
+
+    enter("service?name=stock&tab=tap&path=%2Fodd")
+    button(tab, "Start tap").click()
+    expect(tab.get_by_text("Listening to 1 sidecar.")).to_be_visible()
+    markup = HOSTILE.replace(" ", "/")  # a path has no spaces
+    rows = tab.get_by_role("row", name="catalog → stock GET /odd")
+    wait_for(
+        lambda: shop.call("catalog", "stock", f"/odd{markup}") and rows.count(),
+        "a tapped call",
+    )
+    assert_stays_text(tab, markup)
+    lately = {time.strftime("%H:%M:%S", time.localtime(time.time() - ago)) for ago in range(600)}
+    assert rows.get_by_role("cell").first.inner_text() in lately
+    with tab.expect_event("requestfailed", lambda it: "mesh/tap" in it.url):  # leaving ends the stream
+        tab.get_by_role("link", name="Overview").click()
+
+    tabs = [
+        f"service?name=stock&tab={it}"
+        for it in ("overview", "routing", "experiments", "explain&source=catalog")
+    ]
+    named = [f"{page}?{urlencode({key: HOSTILE})}" for page, key in (("service", "name"), ("mesh", "focus"))]
+    for page in "services", "intentions?tab=list", "node?name=odd", *tabs, *named:
+        visit(tab, shop.ui + page)
+        assert_stays_text(tab)
+    shop.api("PUT", "catalog/deregister", {"Node": "odd"})
+    shop.api("DELETE", "config/service-router/stock")
