@@ -278,6 +278,7 @@ CATALOG = (
     get("/v1/internal/ui/service-topology/~-svc?kind=", SERVICE_READ),
     get("/v1/internal/ui/catalog-overview", "operator:read"),
     get("/v1/internal/ui/config-names"),
+    get("/v1/internal/ui/intention-summaries"),
     post("/v1/internal/ui/config-validate", SERVICE_WRITE, {"Kind": "service-resolver", "Name": "~-svc"}),
     get("/v1/internal/ui/metrics-proxy/api/v1/query", "service:read * & node:read *", status=404),
     get("/v1/internal/ui/node/~-node", status=0),
