@@ -59,6 +59,7 @@ class SecretBox:
         self._sealing = {key.fingerprint: derive(key, cluster_id, b"weft acl seal 1") for key in keys}
         self._coding = [derive(key, cluster_id, b"weft acl code 1") for key in keys]
         self._first = keys[0].fingerprint
+        self.fingerprints = tuple(self._sealing)
 
     def seal(self, secret: str, accessor_id: str, nonce: bytes) -> SealedSecret:
         """`nonce` is 12 random bytes, never used before."""

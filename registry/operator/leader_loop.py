@@ -29,6 +29,7 @@ from .experiments import Experiments
 from .operator_token import OperatorToken
 from .servers import Members, Server, registered, servers
 from .session_timers import SessionTimers
+from .token_resealer import TokenResealer
 from .upgrade import tell_of_changed_rules
 
 log = structlog.get_logger(__name__)
@@ -49,6 +50,7 @@ class LeaderLoop:
         session_timers: SessionTimers,
         token: OperatorToken | None = None,
         experiments: Experiments | None = None,
+        resealer: TokenResealer | None = None,
     ) -> None:
         self._log = replica
         self._writer = writer
@@ -56,6 +58,7 @@ class LeaderLoop:
         self._session_timers = session_timers
         self._token = token
         self._experiments = experiments
+        self._resealer = resealer
         self._rounds = 0
 
     async def run(self) -> None:
@@ -79,6 +82,8 @@ class LeaderLoop:
                     await self._experiments.look()
                 if self._rounds % every == 0:
                     await self._expire()
+                if self._resealer:
+                    await self._resealer.look()
             except WeftError as error:
                 log.warning("a duty of the leader is put off", reason=str(error))
 

@@ -4,6 +4,7 @@ A row holds no plain secret. It has a code to find the row by, and the secret se
 because reads must return it (`acl/secrets.py`).
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
@@ -17,7 +18,7 @@ from ...errors import Conflict, InvalidCommand
 from .. import rules
 from ..acl_rules import ACL_LEVEL, Mode, acl_watches, put_by_mode
 from ..columns import Layout
-from ..command import WIDE_LEVEL, Stamp, handles, new_command
+from ..command import WIDE_LEVEL, Level, Stamp, handles, new_command
 from ..draft import Draft, on_delete
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -25,6 +26,8 @@ from ..state import State
 from ..table import Expiry, Single, Table
 from .acl_auth_methods import AUTH_METHODS, AuthMethod
 from .acl_roles import NO_GRANTS, Grants, grants_from_pb, grants_to_pb, validate_grants
+
+RESEAL_LEVEL = Level(22)
 
 ANONYMOUS_ACCESSOR = "00000000-0000-0000-0000-000000000002"
 ANONYMOUS_SECRET = "anonymous"
@@ -127,6 +130,25 @@ def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
     return ""
 
 
+def reseal_tokens(stamp: Stamp, rows: Iterable[Token]) -> Command:
+    """`rows` are stored tokens with the same secrets under new seals."""
+    command = new_command(stamp, RESEAL_LEVEL)
+    seals = (Token(row.accessor_id, row.secret, indexes=row.indexes) for row in rows)
+    command.reseal_tokens.CopyFrom(acl_pb2.ResealTokens(tokens=map(token_to_pb, seals)))
+    return command
+
+
+@handles("reseal_tokens")
+def _apply_reseal_tokens(draft: Draft, command: acl_pb2.ResealTokens) -> str:
+    for new in map(token_from_pb, command.tokens):
+        _validate_secret(new.secret)
+        old = draft.state[TOKENS].get((new.accessor_id,))
+        is_free = (new.secret.code,) not in draft.state[TOKENS_BY_CODE]
+        if old and old.secret.code and old.indexes.modify == new.indexes.modify and is_free:
+            draft.put(TOKENS, replace(old, secret=new.secret))
+    return ""
+
+
 @on_delete(AUTH_METHODS)
 def _delete_with_method(draft: Draft, method: AuthMethod) -> None:
     draft.delete(TOKENS, *(row for row in draft.state[TOKENS].values() if row.auth_method == method.name))
@@ -141,10 +163,7 @@ def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool, is_wi
             not row.secret.code and not row.expires_ms, "the anonymous token has no secret of its own"
         )
     else:
-        refuse_unless(
-            len(row.secret.code) == CODE_BYTES and 0 < len(row.secret.ciphertext) <= SEALED_BYTES_MAX,
-            "SecretID: is missing",
-        )
+        _validate_secret(row.secret)
         other = state[TOKENS_BY_CODE].get((row.secret.code,))
         refuse_unless(
             other is None or other.accessor_id == row.accessor_id, "SecretID: another token has this secret"
@@ -160,6 +179,11 @@ def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool, is_wi
         f"AuthMethod: {row.auth_method[:64]!r} does not exist",
     )
     validate_grants(row.grants, state)
+
+
+def _validate_secret(secret: SealedSecret) -> None:
+    is_whole = len(secret.code) == CODE_BYTES and 0 < len(secret.ciphertext) <= SEALED_BYTES_MAX
+    refuse_unless(is_whole, "SecretID: is missing")
 
 
 # Protobuf

@@ -502,3 +502,28 @@ class BootstrapAcl(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BootstrapAcl: _TypeAlias = BootstrapAcl  # noqa: Y015
+
+@_typing.final
+class ResealTokens(_message.Message):
+    """Replaces the sealed secrets of tokens, after a change of the operator key.
+    Each has its accessor id, its new seal, and the modify index that the row
+    must still have; other rows are skipped.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TOKENS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def tokens(self) -> _containers.RepeatedCompositeFieldContainer[Global___AclToken]: ...
+    def __init__(
+        self,
+        *,
+        tokens: _abc.Iterable[Global___AclToken] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["tokens", b"tokens"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ResealTokens: _TypeAlias = ResealTokens  # noqa: Y015

@@ -1,0 +1,70 @@
+"""Seals ACL tokens with the new operator key, so that they outlive the old one."""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from itertools import islice
+
+import structlog
+
+from ca.errors import KeyUnusable
+from ca.sealing import NONCE_BYTES
+
+from ..acl.secrets import SecretBox
+from ..catalog.feature_level import all_servers_know
+from ..catalog.state import State
+from ..catalog.tables.acl_tokens import RESEAL_LEVEL, TOKENS, TOKENS_BY_CODE, Token, reseal_tokens
+from ..identity.authenticator import Authenticator
+from ..replica.port import Log
+from ..replica.writer import Entropy, Writer
+
+log = structlog.get_logger(__name__)
+
+BATCH_TOKENS_MAX = 100  # in one command, which applies in a few milliseconds
+BATCHES_MAX = 10  # in one look, because the leader's other duties wait meanwhile
+
+
+class TokenResealer:
+    """A duty of the leader. It does nothing while the server has only one operator key."""
+
+    def __init__(self, replica: Log, writer: Writer, authenticator: Authenticator, entropy: Entropy) -> None:
+        self._log = replica
+        self._writer = writer
+        self._authenticator = authenticator
+        self._entropy = entropy
+        self._done: object = None  # the tokens in which the last look found nothing to do
+
+    async def look(self) -> None:
+        """Raises what Log.propose raises."""
+        state = self._log.view()
+        if state.cluster is None or state[TOKENS] is self._done or not all_servers_know(state, RESEAL_LEVEL):
+            return
+        if len(self._authenticator.box(state).fingerprints) == 1:
+            return
+        await self._log.read_index()
+        state = self._log.view()
+        box = self._authenticator.box(state)
+        rows = self._resealed(state, box)
+        for number in range(BATCHES_MAX):
+            if batch := list(islice(rows, BATCH_TOKENS_MAX)):
+                self._done = None
+                await self._writer.propose(partial(reseal_tokens, rows=batch))
+            elif number == 0:
+                if self._done is None:
+                    log.info("ACL tokens need only the first operator key", fingerprint=box.fingerprints[0])
+                self._done = state[TOKENS]
+
+    def _resealed(self, state: State, box: SecretBox) -> Iterator[Token]:
+        """Skips tokens that nobody can use: damaged ones, and those whose secret a newer token has."""
+        older = box.fingerprints[1:]
+        for row in state[TOKENS].values():
+            if row.secret.sealed_by not in older:
+                continue
+            try:
+                secret = box.open(row.secret, row.accessor_id)
+            except KeyUnusable as error:
+                log.warning("a token cannot be sealed anew", reason=str(error))
+                continue
+            sealed = box.seal(secret, row.accessor_id, self._entropy(NONCE_BYTES))
+            if (sealed.code,) not in state[TOKENS_BY_CODE]:
+                yield replace(row, secret=sealed)
