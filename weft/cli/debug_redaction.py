@@ -13,6 +13,7 @@ _SAFE_KEY = re.compile(
     r"|destination|target|subset|upstream|route|addr|address|addresses|host|lan|wan|port|protocol|mode|policy"
     r"|action|method|status|state|phase|version|feature|os|arch|tag|path|pathexact|pathprefix|retryon"
     r"|time|timestamp|timeout|interval|duration|ttl|window|since|until|notbefore|notafter|contact|edat"
+    r"|date|expires|dataplane|unsupported|index|ipv4|ipv6|endpoint|sourcens|destinationns"
     r"|namespace|partition|direction|level|event|message|error|exception|reason|refused|warning|why)s?$"
 )
 # Users choose the keys or the values below these, or the key itself names a secret.
