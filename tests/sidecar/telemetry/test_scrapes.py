@@ -2,6 +2,8 @@
 
 import asyncio
 import gzip
+import subprocess
+import sys
 import uuid
 from types import SimpleNamespace
 
@@ -41,6 +43,12 @@ ODD = 'a"} 1\n# EOF\\n é'
 )
 def test_the_accept_header_chooses_the_format(accept, form):
     assert negotiate(accept) is form
+
+
+def test_a_sidecar_starts_without_libraries_for_metrics_traces_or_http():
+    program = "import sys, sidecar.app, sidecar.worker; print(*sys.modules)"
+    loaded = subprocess.check_output([sys.executable, "-c", program], text=True).split()
+    assert not {"prometheus_client", "opentelemetry", "aiohttp", "requests"}.intersection(loaded)
 
 
 def test_both_formats_say_the_same_and_openmetrics_adds_exemplars():
