@@ -74,9 +74,7 @@ services:
 
   east-web:
     <<: *east-service
-    command: >
-      run --service web --port 9000 --upstream orders=9002 --upstream orders@west=9003
-      --admin-address 127.0.0.1:9004 -- python /srv/web.py
+    command: run --service web --port 9000 --upstream orders=9002 --upstream orders@west=9003 -- python /srv/web.py
     ports: ["127.0.0.1:8081:9000"]
 
   west-1:
@@ -115,9 +113,7 @@ services:
 
   west-web:
     <<: *west-service
-    command: >
-      run --service web --port 9000 --upstream orders=9002 --upstream orders@east=9003
-      --admin-address 127.0.0.1:9004 -- python /srv/web.py
+    command: run --service web --port 9000 --upstream orders=9002 --upstream orders@east=9003 -- python /srv/web.py
     ports: ["127.0.0.1:8082:9000"]
 
   # The only way between the clusters: a port for each mesh gateway, and one for west's servers.
@@ -133,7 +129,11 @@ services:
     networks: [east, west]
     user: "64321" # the owner of the tokens
     command: --config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/tmp/data --storage.tsdb.retention.time=6h
-    volumes: ["./prometheus.yml:/etc/prometheus/prometheus.yml:ro", "east-tokens:/east:ro", "west-tokens:/west:ro"]
+    volumes:
+      - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
+      - ../monitoring/prometheus/rules.yml:/etc/prometheus/rules.yml:ro
+      - east-tokens:/east:ro
+      - west-tokens:/west:ro
     tmpfs: ["/tmp:mode=1777"]
     ports: ["127.0.0.1:9090:9090"]
     restart: unless-stopped

@@ -123,9 +123,10 @@ stop_customer
 
 if [[ $PROMETHEUS ]]; then
   step "Ask Prometheus at $PROMETHEUS"
-  await "it scrapes six servers and both sidecars of web" '"8"]' query 'sum(up)'
+  await "it scrapes six servers, both gateways and both sidecars of web" '"10"]' \
+    query 'sum(up{service!="orders"})'
   await "it has counted the calls that failed over to west" '"value"' \
-    query 'weft_requests_total{cluster="east", destination="orders", target=~".*west", status_class="2xx"} > 0'
+    query 'weft_requests_total{datacenter="east", destination="orders", target=~".*west", status_class="2xx"} > 0'
 fi
 
 printf '\nEvery step was verified, in %d s.\n' $SECONDS

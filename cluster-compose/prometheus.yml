@@ -1,26 +1,20 @@
-global: {scrape_interval: 5s}
+global: {scrape_interval: 5s, evaluation_interval: 15s}
+rule_files: [rules.yml]
 
 scrape_configs:
-  - job_name: weft-servers-east
-    scheme: https
-    metrics_path: /v1/agent/metrics
-    params: {format: [prometheus]}
+  - job_name: east
     tls_config: {ca_file: /east/ca.pem}
-    authorization: {credentials_file: /east/metrics.token}
-    static_configs:
-      - {targets: ["east-1:8501", "east-2:8501", "east-3:8501"], labels: {cluster: east}}
-
-  - job_name: weft-servers-west
-    scheme: https
-    metrics_path: /v1/agent/metrics
-    params: {format: [prometheus]}
+    authorization: {type: Bearer, credentials_file: /east/metrics.token}
+    http_sd_configs:
+      - url: https://east-1:8501/v1/mesh/scrape-targets
+        refresh_interval: 5s
+        tls_config: {ca_file: /east/ca.pem}
+        authorization: {type: Bearer, credentials_file: /east/metrics.token}
+  - job_name: west
     tls_config: {ca_file: /west/ca.pem}
-    authorization: {credentials_file: /west/metrics.token}
-    static_configs:
-      - {targets: ["west-1:8501", "west-2:8501", "west-3:8501"], labels: {cluster: west}}
-
-  # A sidecar's admin port is on loopback, so web passes its sidecar's metrics on.
-  - job_name: weft-sidecars
-    static_configs:
-      - {targets: ["east-web:9000"], labels: {cluster: east}}
-      - {targets: ["west-web:9000"], labels: {cluster: west}}
+    authorization: {type: Bearer, credentials_file: /west/metrics.token}
+    http_sd_configs:
+      - url: https://west-1:8501/v1/mesh/scrape-targets
+        refresh_interval: 5s
+        tls_config: {ca_file: /west/ca.pem}
+        authorization: {type: Bearer, credentials_file: /west/metrics.token}

@@ -42,6 +42,6 @@ finish() {
   if $ONCE; then
     compose --profile canary down -v -t 3
   else
-    say "To remove the clusters: cd $PWD && $COMPOSE --profile canary down -v"
+    say "To remove the clusters: cd $PWD && $COMPOSE --profile canary down -v --remove-orphans"
   fi
 }

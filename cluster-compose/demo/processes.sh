@@ -58,7 +58,7 @@ complete_cluster() { # CLUSTER PEER
   as "$1" services spawn "$1-gateway" weft gateway mesh --address "127.0.0.${n}4" \
     --wan-address "$LINK:944$n" --wan-bind "127.0.0.${n}4:8444" --token-file "$tokens/gateway.token"
   as "$1" services spawn "$1-web" weft run --service web --port "18${n}00" --address "127.0.0.${n}5" \
-    --upstream "orders=18${n}02" --upstream "orders@$2=18${n}03" --admin-address "127.0.0.1:18${n}04" \
+    --upstream "orders=18${n}02" --upstream "orders@$2=18${n}03" \
     -- env BIND=127.0.0.1 "PORT=18${n}00" python3 shop/web.py
 }
 

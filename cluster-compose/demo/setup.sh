@@ -18,7 +18,10 @@ token gateway 'mesh = "write"
 service "mesh-gateway" { policy = "write" }
 service_prefix "" { policy = "read" }
 node_prefix "" { policy = "read" }'
-token metrics 'agent_prefix "" { policy = "read" }'
+token metrics 'peering = "read"
+agent_prefix "" { policy = "read" }
+service_prefix "" { policy = "read" }
+node_prefix "" { policy = "read" }'
 weft config write "$(dirname "$0")/../config/defaults.hcl"
 weft intention create --replace web orders
 cp "$keys/ca.pem" "$out/ca.pem"

@@ -9,9 +9,8 @@ HOST = os.environ.get("BIND", "0.0.0.0")
 PORT = int(os.environ.get("PORT", "9000"))
 WELCOME = b"Welcome. There are "
 PAGES = {
-    "/": (WELCOME, f"http://127.0.0.1:{PORT + 2}/"),  # the upstream orders
-    "/peer": (WELCOME, f"http://127.0.0.1:{PORT + 3}/"),  # orders in the other cluster
-    "/metrics": (b"", f"http://127.0.0.1:{PORT + 4}/metrics"),  # the admin port
+    "/": f"http://127.0.0.1:{PORT + 2}/",  # the upstream orders
+    "/peer": f"http://127.0.0.1:{PORT + 3}/",  # orders in the other cluster
 }
 
 
@@ -19,10 +18,10 @@ class Web(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
     def do_GET(self) -> None:
-        heading, url = PAGES.get(self.path, PAGES["/"])
+        url = PAGES.get(self.path, PAGES["/"])
         try:
             with urllib.request.urlopen(url, timeout=30) as answer:
-                status, text = 200, heading + answer.read()
+                status, text = 200, WELCOME + answer.read()
         except urllib.error.HTTPError as error:
             status, text = error.code, error.read()
         except OSError as error:
