@@ -65,6 +65,7 @@ from ..operator.servers import GRPC_META, grpc_addresses, others
 from ..operator.session_timers import SessionTimers
 from ..operator.snapshot_saver import saver
 from ..operator.taps import TapHub
+from ..operator.token_resealer import TokenResealer
 from ..peering.links import PeerLinks
 from ..peering.parts import PeeringParts
 from ..replica.etcd.engine import EtcdLog
@@ -430,7 +431,11 @@ class Registry:
         self.tasks.spawn(self.canaries.run(), "canaries")
         experiments = Experiments(self._writer, self.aggregator, self.audit)
         token = self._operator_token()
-        loop = LeaderLoop(self.log, self._writer, self._members, self.session_timers, token, experiments)
+        acl = self.authenticator
+        resealer = TokenResealer(self.log, self._writer, acl, os.urandom) if acl else None
+        loop = LeaderLoop(
+            self.log, self._writer, self._members, self.session_timers, token, experiments, resealer
+        )
         self.tasks.spawn(loop.run(), "duties of the leader")
         self.tasks.spawn(self.rotation.run(), "rotation of the CA")
         self.tasks.spawn(self.peer_links.run(), "streams to peers")

@@ -304,6 +304,7 @@ def unlisted() -> list[str]:
     """Routes of Consul's paths that no group names; ours (`/`, the document, `/v1/mesh`) are not Consul's."""
     ours = {"/", "/v1/internal/dns", "/v1/openapi.json", "/v1/operator/raft/transfer-leader"}
     ours |= {route.path for route in ROUTES if route.path.startswith("/v1/mesh/")}
+    ours.add("/v1/agent/metrics/sidecar")
     ours |= {it.path for it in enrolment.ROUTES}
     listed = {
         route.path
