@@ -32,7 +32,10 @@ class EnvoyOptions:
 
 
 def envoy_bootstrap(options: EnvoyOptions) -> Json:
-    service: Json = {"envoy_grpc": {"cluster_name": _AGENT}}
+    retry = {
+        "retry_back_off": {"base_interval": "0.5s", "max_interval": "3s"}
+    }  # Envoy's default reaches 30 s
+    service: Json = {"envoy_grpc": {"cluster_name": _AGENT, "retry_policy": retry}}
     if options.token:
         service["initial_metadata"] = [{"key": TOKEN_KEY, "value": options.token}]
     source = {"transport_api_version": "V3", "grpc_services": [service]}

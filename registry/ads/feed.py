@@ -22,6 +22,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..errors import Conflict
 from .credentials import CredentialStore
+from .protocol import version_of
 from .secrets import secrets_of
 from .wire import Software
 
@@ -35,6 +36,7 @@ _RANDOM = random.SystemRandom()
 class Config(NamedTuple):
     view: Resources
     secrets: dict[str, bytes]
+    generation: str  # changes with the credential, which means that all earlier leaves are revoked
 
 
 @dataclass(slots=True, eq=False)
@@ -61,7 +63,7 @@ class Feed:
     ) -> None:
         self.instance_key = instance_key
         self.config: Config | None = None
-        self.problem = "no server has answered yet"  # why there is no configuration
+        self.problem = ""  # of the last failed call to a server
         self.failure: Exception | None = None  # ends the clients' streams
         self.certificate_renewals = self.certificate_failures = 0
         self.service = service
@@ -74,6 +76,7 @@ class Feed:
         self._session: Session | None = None
         self._identity: Identity | None = None
         self._reported = pb.DataPlane()
+        self._generation = ""
         self._failures = 0
         # These outlast the clients, so that Envoy can restart while the servers are away.
         self._view: Resources = {}
@@ -83,7 +86,7 @@ class Feed:
     @asynccontextmanager
     async def serving(self, client: Client) -> AsyncIterator[None]:
         if not self._clients:
-            self.config, self.failure, self._is_view_usable = None, None, False
+            self.config, self.failure, self.problem, self._failures = None, None, "", 0
             self._tasks = Tasks()
             self._tasks.spawn(self._run(), f"xDS feed of {self.instance_key}")
         self._clients.append(client)
@@ -113,11 +116,13 @@ class Feed:
         try:
             credential = await self._credentials.get(self.instance_key)
             while True:
+                self._generation = version_of(credential.secret.encode())
+                self._is_view_usable = False
                 with suppress(CredentialRejected):
                     await self._follow(Session(credential, self._servers()))
                 self.config = self._svid = None  # the leaf is revoked
+                await self._back_off()
                 credential = await self._credentials.replace(self.instance_key)
-                await asyncio.sleep(backoff_s(1, _RANDOM.random()))
         except Exception as error:
             self.failure = error
             self._wake()
@@ -143,15 +148,21 @@ class Feed:
             try:
                 await session.subscribe(hello, self._take)
             except RegistryUnreachable as error:
-                self.problem, self._is_view_usable = str(error), True
-                if not self._failures:
-                    log.warning("registry not connected", instance=self.instance_key, error=self.problem)
-            if self.config is None:
-                self._publish()
+                if self._failures:  # one failure may only mean that the next server is needed
+                    self._cut_off(str(error))
             if session.address == address:  # else a renewal has left that server already
                 await session.next_address()
-            self._failures += 1
-            await asyncio.sleep(backoff_s(self._failures, _RANDOM.random()))
+            await self._back_off()
+
+    async def _back_off(self) -> None:
+        self._failures += 1
+        await asyncio.sleep(backoff_s(self._failures, _RANDOM.random()))
+
+    def _cut_off(self, problem: str) -> None:
+        log.warning("registry not connected", instance=self.instance_key, error=problem)
+        self.problem, self._is_view_usable = problem, True
+        if self.config is None:
+            self._publish()
 
     async def _take(self, delta: pb.Delta) -> pb.Ack:
         self._view, self._is_view_usable, self._failures = merged(self._view, delta), True, 0
@@ -189,7 +200,7 @@ class Feed:
         identity.signed_by(svid, bundles.get(proxy.trust_domain, pb.TrustBundle()).signing_key_id)
         identity.peered_with(svid, bundles)
         secrets = secrets_of(svid.chain_pem, svid.key_pem, bundles.values(), proxy.trust_domain)
-        self.config = Config(view, secrets)
+        self.config = Config(view, secrets, self._generation)
         self._wake()
 
     def _wake(self) -> None:

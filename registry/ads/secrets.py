@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from ca.bundle import chain_to_pem
 from weft.pb.mesh.v1.mesh_pb2 import TrustBundle
 from weft.pb.vendor.envoy.v3 import tls_pb2 as pb
+from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.core_pb2 import DataSource
 
 from ..xds.names import LEAF_SECRET, ROOTS_SECRET, roots_secret
@@ -27,6 +28,14 @@ def secrets_of(
     if own in roots:
         made.append(_one_domain(OWN_ROOTS_SECRET, roots[own]))
     return {it.name: it.SerializeToString() for it in made}
+
+
+def stamped(clusters: dict[str, bytes], generation: str) -> dict[str, bytes]:
+    """Envoy keeps its connections for a new leaf, but replaces them for a changed cluster. So clusters change
+    when the old leaf is revoked. Protobuf merges concatenated messages."""
+    stamp = Cluster()
+    stamp.metadata.filter_metadata["weft"]["generation"] = generation
+    return {name: it + stamp.SerializeToString() for name, it in clusters.items()}
 
 
 def _one_domain(name: str, roots: DataSource) -> pb.Secret:

@@ -11,11 +11,13 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import Unavailable
 
 from ..xds.compile import compile_xds
-from ..xds.names import LISTENER, PUBLIC_LISTENER, SECRET
+from ..xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, SECRET
+from ..xds.planes import Plane
 from . import wire
 from .contract import REFUSAL_REMEDY
 from .feed import Client, Config, Feed
 from .protocol import Discovery
+from .secrets import stamped
 
 log = structlog.get_logger(__name__)
 
@@ -60,7 +62,7 @@ class Stream:
         while True:
             await asyncio.sleep(RECHECK_S)
             await self._authorize()
-            if self._config is None:
+            if self._config is None and self._feed.problem:
                 raise Unavailable(f"no configuration yet ({self._feed.problem}): see `weft doctor`")
 
     async def _write(self, write: Callable[[bytes], Awaitable[None]]) -> None:
@@ -100,7 +102,9 @@ class Stream:
         for gap in sorted(set(gaps).difference(self._client.gaps)):
             log.warning("the data plane lacks a feature", instance=self._feed.instance_key, gap=gap)
         self._client.gaps, self._expires_unix_ms = gaps, compiled.expires_unix_ms
-        return compiled.resources
+        if plane is not Plane.ENVOY:
+            return compiled.resources
+        return compiled.resources | {CLUSTER: stamped(compiled.resources[CLUSTER], config.generation)}
 
     def _note_progress(self) -> None:
         client, refusals = self._client, tuple(self._discovery.refusals())
