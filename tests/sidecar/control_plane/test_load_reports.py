@@ -5,6 +5,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -28,7 +29,7 @@ class Running:
         self.sinks = Sinks(self.telemetry, SystemClock())
         self.session = Session(registry.credential)
         self.observer = LoadReporter(
-            self.session, self.telemetry, partial(tapped, self.sinks), random.Random(1)
+            self.session, self.telemetry, partial(tapped, self.sinks), random.Random(1), AsyncMock()
         )
 
     def call(self) -> None:
