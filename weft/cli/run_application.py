@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ..kernel.errors import PortTaken
 from .api_client import takes_address
 from .instance_options import instance_of, instance_options, supervise
 from .redirect_options import fail_open_option, redirect_of
@@ -68,10 +69,16 @@ def _run_redirected(
     user = _user(given["user"])
     if user is None:
         raise click.UsageError("--redirect needs --user: the rules catch all processes of one user")
-    port = given["redirect_port"] or machine.free_port({it.port for it in nft.loaded() if it.is_held})
-    instance = instance_of(api, service, given | {"redirect_port": port})
-    holder = Holder(redirect_of(service, port, given), os.geteuid)
+    while True:
+        port = given["redirect_port"] or machine.free_port({it.port for it in nft.loaded() if it.is_held})
+        try:
+            holder = Holder(redirect_of(service, port, given), os.geteuid)
+            break
+        except PortTaken:  # by a redirect that started at the same time
+            if given["redirect_port"]:
+                raise
     try:
+        instance = instance_of(api, service, given | {"redirect_port": port})
         return supervise(api, instance, application, given, user, holder)
     finally:
         holder.remove()

@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 import structlog
 
-from ..kernel.errors import EnvironmentProblem
+from ..kernel.errors import EnvironmentProblem, PortTaken
 from . import machine, nft, rules
 from .rules import Redirect
 
@@ -67,10 +67,11 @@ class Holder:
         self._cgroup_id, self._is_catching = self._find_cgroup(), False
         self._session = nft.Session()
         try:
-            self._session.run([*rules.guard(self._redirect), *rules.owned_table(self._redirect)])
+            self._session.run(rules.start(self._redirect))
             machine.ensure_route()
         except EnvironmentProblem:
             self._session.close()
+            check(self._redirect)  # names a holder that was quicker
             raise
 
     def _find_cgroup(self) -> int:
@@ -88,4 +89,4 @@ def check(redirect: Redirect) -> None:
                 f"{other.caught} already calls as {other.service}; give each service its own user or unit"
             )
         if other.port == redirect.port:
-            raise EnvironmentProblem(f"{other.service} has port {other.port}; give another --redirect-port")
+            raise PortTaken(f"{other.service} has port {other.port}; give another --redirect-port")

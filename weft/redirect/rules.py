@@ -67,6 +67,18 @@ def owned_table(redirect: Redirect) -> list[str]:
     ]
 
 
+def claims(redirect: Redirect) -> list[str]:
+    """Empty tables as locks. Of two holders that start at once, only one gets a port, user or slice."""
+    caught = redirect.caught.replace(" ", "_").replace(":", "-")
+    return [
+        f"create table inet weft_claim_{it} {{ flags owner; }}" for it in (f"port_{redirect.port}", caught)
+    ]
+
+
+def start(redirect: Redirect) -> list[str]:
+    return [*claims(redirect), *guard(redirect), *owned_table(redirect)]
+
+
 def catch(redirect: Redirect) -> list[str]:
     action = f"counter redirect to :{redirect.port}"
     return [
@@ -81,7 +93,7 @@ def release(redirect: Redirect) -> list[str]:
 
 def script(redirect: Redirect) -> list[str]:
     """All that is loaded while the sidecar listens."""
-    return [*guard(redirect), *owned_table(redirect), *catch(redirect)]
+    return [*start(redirect), *catch(redirect)]
 
 
 def _keep_nat(table: str) -> list[str]:

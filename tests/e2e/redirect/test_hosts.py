@@ -54,6 +54,12 @@ with socket.create_connection((address, 80)) as caller:
     caller.shutdown(socket.SHUT_WR)
     print(caller.makefile().read())
 """
+BRIDGED = f"""
+ip link add eth0 type veth peer name guest netns 1
+nsenter --target 1 --net ip link set guest master docker0 up
+ip address add 172.17.0.9/16 dev eth0 && ip link set eth0 up && ip route add default via 172.17.0.1
+setpriv --reuid {WEB} curl -qsS -m 20 http://{OLD_ADDRESS}/
+"""
 
 
 def until(condition, what):
@@ -174,6 +180,11 @@ def test_a_user_or_a_service_has_only_one_redirect(vm):
     hold = "weft redirect hold --sidecar-user root"
     assert "already calls as web" in vm.run(f"{hold} --service x --user {WEB} --redirect-port 1", check=False)
     assert "redirected already" in vm.run(f"{hold} --service web --user {STRANGER}", check=False)
+    for claim in (
+        f"--user {WEB} --redirect-port 1",
+        "--user 1 --redirect-port 15001",
+    ):  # as after a lost race
+        assert "Error" in vm.run(f"{hold} --service x {claim} --dry-run > r && nft -c -f r", check=False)
     assert "stop it first" in vm.run("weft redirect off --service web", check=False)
 
 
@@ -218,6 +229,25 @@ def test_the_listener_of_another_user_gets_nothing(hosts):
     assert states(s1) == {"x": "no sidecar"}
 
 
+def test_no_call_fails_while_a_sidecar_with_workers_takes_over(vm):
+    uid, proxy = 2004, {"Mode": "transparent", "TransparentProxy": {"OutboundListenerPort": 15100}}
+    definition = {"Name": "web", "ID": "own", "Port": 1, "Connect": {"SidecarService": {"Proxy": proxy}}}
+    vm.write("/root/own.json", json.dumps(definition))
+    vm.run("weft services register --token-file services.token --credential own.credential own.json")
+    sidecar = "weft sidecar --credential own.credential --state-dir own --takeover"
+    old = vm.start(sidecar)
+    hold = f"weft redirect hold --service own --user {uid} --sidecar-user root --redirect-port 15100"
+    holder = vm.start(f"echo $$ > own.pid; exec {hold}")
+    until(lambda: call(vm, uid) == "web", "it serves")
+    vm.start(f"{sidecar} --workers 2")
+    outcomes = set()
+    until(lambda: outcomes.add(call(vm, uid)) or old.poll() is not None, "the old sidecar has ended")
+    assert outcomes | {call(vm, uid)} == {"web"}
+    vm.run("kill $(cat own.pid)")
+    assert holder.wait(60) == 0
+    vm.run("weft redirect off --service own")
+
+
 def test_without_the_agent_only_new_lookups_fail(vm):
     virtual = vm.run(f"getent hosts {NAME}").split()[0]
     vm.run("kill -9 $(cat agent.pid)")
@@ -232,6 +262,8 @@ def test_docker_adds_its_rules_beside_ours(vm):
     with tempfile.TemporaryDirectory() as folder, closing(Engine(Path(folder), vm.in_network())):
         assert "DOCKER" in vm.run("iptables -t nat -S OUTPUT")
         assert (call(vm, WEB), call(vm, WEB, OLD_ADDRESS), call(vm, 0)) == ("web", "web", REFUSED)
+        vm.write("/root/bridged.sh", BRIDGED)
+        assert vm.run("unshare --net sh -e bridged.sh") == "plain"
 
 
 def test_calls_outlive_a_flush_of_all_rules_and_a_killed_nft(vm):
