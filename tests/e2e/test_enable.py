@@ -91,8 +91,6 @@ def test_names_resolve_beside_another_server_of_systemd_resolved(joined: Booted)
     joined.write("/etc/systemd/resolved.conf.d/other.conf", "[Resolve]\nDNS=127.0.0.1:5300\n")
     joined.write("/root/names.py", OTHER_NAME_SERVER)
     joined.run("systemd-run", "--quiet", "python3", "/root/names.py")
-    # Not every kernel has dummy links. The drop-in takes a link that is there.
-    joined.run("sh", "-c", "ip link add weft0 type veth peer name other0 && ip link set other0 up")
     joined.run("systemctl", "daemon-reload")
     joined.run("systemctl", "restart", "systemd-resolved")
     joined.run("systemctl", "restart", "weft-agent")
