@@ -13,6 +13,7 @@ BOX_WIDTH, BOX_HEIGHT = 180, 44
 COLUMN_GAP, ROW_GAP, MARGIN = 130, 24, 20
 LOOP_WIDTH = 60  # of an edge within one column
 BACK_OFFSET = 12  # an edge to the left runs below its opposite
+ROOMY_HEIGHT, STRETCH_MAX = 640, 2.5  # a lower picture spreads its rows, to make room for the labels of edges
 SWEEPS = 6
 LANES_MAX = 60  # with more, long edges pass behind the boxes: lanes would make the picture too tall
 
@@ -46,9 +47,11 @@ def lay_out(boxes: frozenset[tuple[str, int]], edges: frozenset[Pair]) -> Layout
         routes[edge] = [edge[0], *((edge, at) for at in crossed), edge[1]]
     layers = [[it for it in column if column[it] == at] for at in sorted(set(column.values()))]
     _untangle(layers, column, routes)
-    height = max(map(_height, layers), default=0) + 2 * MARGIN
+    packed = max(map(_height, layers), default=0)
+    stretch = min(STRETCH_MAX, max(1, ROOMY_HEIGHT / (packed or 1)))
+    height = round(packed * stretch) + 2 * MARGIN
     places = {
-        node: (MARGIN + at * (BOX_WIDTH + COLUMN_GAP), height // 2 + y)
+        node: (MARGIN + at * (BOX_WIDTH + COLUMN_GAP), height // 2 + round(y * stretch))
         for at, layer in enumerate(layers)
         for node, y in _middles(layer).items()
     }
