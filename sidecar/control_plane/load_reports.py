@@ -54,7 +54,7 @@ class LoadReporter:
         telemetry: Telemetry,
         open_tap: OpenTap,
         rng: random.Random,
-        render: Render | None = None,
+        render: Render,
     ) -> None:
         self._render = render
         self._session = session
@@ -89,7 +89,7 @@ class LoadReporter:
 class _Stream:
     """What goes to the registry while one stream lasts, and what it asks."""
 
-    def __init__(self, telemetry: Telemetry, open_tap: OpenTap, render: Render | None) -> None:
+    def __init__(self, telemetry: Telemetry, open_tap: OpenTap, render: Render) -> None:
         self._waiting: asyncio.Queue[Observation] = asyncio.Queue(WAITING_MAX)
         self._taps = RemoteTaps(open_tap, self._waiting.put)
         self._tasks = Tasks()
@@ -97,8 +97,7 @@ class _Stream:
         self._paced = asyncio.Event()
         self._tasks.spawn(self._measure(LoadMeter(telemetry)), "measurements")
         self._scrapes: asyncio.Queue[Scrape] = asyncio.Queue(WAITING_MAX)
-        if render:
-            self._tasks.spawn(self._answer_scrapes(render), "scrapes")
+        self._tasks.spawn(self._answer_scrapes(render), "scrapes")
 
     async def close(self) -> None:
         await self._taps.close()
