@@ -33,6 +33,7 @@ PHASE_S = 30  # a multiple of the sidecars' period and of the history's step
 
 
 async def leader(pid: int, http: str, grpc: str, mesh: Plan) -> None:
+    await _phase(pid, "an empty server", STEP_S)
     async with reporting(http, [grpc], mesh):
         await asyncio.sleep(STEP_S)
         print(f"{len(mesh)} sidecars are connected: {rss_mb(pid):.0f} MB")
@@ -45,10 +46,10 @@ async def leader(pid: int, http: str, grpc: str, mesh: Plan) -> None:
         await _compare(http, mesh)
 
 
-async def _phase(pid: int, name: str) -> None:
+async def _phase(pid: int, name: str, seconds: int = PHASE_S) -> None:
     before = cpu_s(pid)
-    await asyncio.sleep(PHASE_S)
-    print(f"{name}: {(cpu_s(pid) - before) / PHASE_S:.1%} of a core, {rss_mb(pid):.0f} MB")
+    await asyncio.sleep(seconds)
+    print(f"{name}: {(cpu_s(pid) - before) / seconds:.1%} of a core, {rss_mb(pid):.0f} MB")
 
 
 async def _tab(http: str) -> None:

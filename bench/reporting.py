@@ -10,7 +10,7 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
-from statistics import median, quantiles
+from statistics import fmean, stdev
 from unittest.mock import patch
 
 from sidecar.control_plane.measurements import LoadMeter
@@ -24,7 +24,7 @@ from .pair import Pair
 from .processes import end_on_signals, start_backend
 from .workloads import WORKLOADS
 
-ROUNDS, REQUESTS = 30, 30_000  # a sample lasts about as long as a report's period
+ROUNDS, REQUESTS = 240, 5000  # short turns, so that both modes meet the same machine
 _ON, _OFF = signal.SIGRTMIN, signal.SIGRTMIN + 1
 _LOAD_TIMEOUT_S = 120.0
 
@@ -64,10 +64,10 @@ def main() -> None:
         _cpu_us(pair, directory, _ON)
         turns = [(_ON, _OFF), (_OFF, _ON)] * (ROUNDS // 2)
         rounds = [{mode: _cpu_us(pair, directory, mode) for mode in turn} for turn in turns]
-    on, off = (median(it[mode] for it in rounds) for mode in (_ON, _OFF))
-    low, middle, high = quantiles(it[_ON] / it[_OFF] - 1 for it in rounds)
+    on, off = (fmean(it[mode] for it in rounds) for mode in (_ON, _OFF))
+    error = 2 * stdev(it[_ON] - it[_OFF] for it in rounds) / ROUNDS**0.5 / off
     print(f"W1, both sidecars: {on:.2f} µs a request with reporting, {off:.2f} µs without")
-    print(f"median of {ROUNDS} pairs: {middle:+.1%} (quartiles {low:+.1%} and {high:+.1%})")
+    print(f"{ROUNDS} pairs: {on / off - 1:+.1%} ± {error:.1%} (two standard errors)")
 
 
 if __name__ == "__main__":

@@ -81,8 +81,10 @@ def figures_of(tally: Tally) -> Figures:
     return Figures(tally.ended, tally.failed, tally.refused, round(p50_s * 1e6), round(p99_s * 1e6), reasons)
 
 
-def add_up(batches: Iterable[Batch]) -> Steps[tuple[list[Flow], dict[Pair, Link]]]:
-    """The flows of these reports, and the link behind each."""
+def add_up(
+    batches: Iterable[Batch], *, with_links: bool = False
+) -> Steps[tuple[list[Flow], dict[Pair, Link]]]:
+    """The flows of these reports, and on request the link behind each."""
     by_source: dict[str, dict[Edge, list[Row]]] = defaultdict(lambda: defaultdict(list))
     for batch in batches:
         for edge, row in zip(batch.edges, batch.rows, strict=True):
@@ -92,7 +94,8 @@ def add_up(batches: Iterable[Batch]) -> Steps[tuple[list[Flow], dict[Pair, Link]
     for source in sorted(by_source):
         for link in links({edge: Tally.of_rows(rows) for edge, rows in by_source.pop(source).items()}):
             flows.append(Flow(source, link.destination, figures_of(link.calls), _rerouted(link)))
-            by_pair[source, link.destination] = link
+            if with_links:
+                by_pair[source, link.destination] = link
         yield
     return flows, by_pair
 

@@ -11,7 +11,7 @@ from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic
 
 STEP_S = 10
 HOUR_S = 3600
-BYTES_MAX = 96 * 1024 * 1024  # of all steps; a busy pair takes some 13 bytes in each
+BYTES_MAX = 96 * 1024 * 1024  # of all steps; a busy pair takes some 10 bytes in each
 PAIRS_MAX = 100_000  # in the totals, each some 300 bytes
 _CHUNK_FLOWS = 1000  # packed or unpacked at once, in about 2 ms
 
@@ -58,7 +58,7 @@ class History:
         step = next((it for it in reversed(self.steps) if it.since_s <= at_s), None)
         if step is None or at_s >= step.until_s + (STEP_S if step is self.steps[-1] else 0):
             return None
-        flows = []
+        flows: list[Flow] = []
         for chunk in step.chunks:
             flows += _unpack(chunk)
             yield

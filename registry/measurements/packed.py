@@ -1,4 +1,4 @@
-"""A vector of counters in one integer. Adding two integers adds all counters, 20 times faster than lists."""
+"""A vector of counters in one integer. Adding two integers adds all counters at once."""
 
 import struct
 from collections.abc import Sequence
@@ -14,6 +14,12 @@ class Packing:
 
     def pack(self, counts: Sequence[int]) -> int:
         return int.from_bytes(self._structs[len(counts)].pack(*counts), "little")
+
+    def trim(self, packed: int) -> tuple[int, int]:
+        """The position of the first counter that is not zero, and the counters from there on."""
+        packed &= self._mask
+        first = ((packed ^ (packed - 1)).bit_length() - 1) // self.bits
+        return first, packed >> first * self.bits
 
     def unpack(self, packed: int) -> tuple[int, ...]:
         """The counters, without the zeroes at the end."""

@@ -146,7 +146,8 @@ class Tally:
         return self.quantiles_s(share)[0]
 
     def quantiles_s(self, *shares: float) -> list[float]:
-        if not self.coarse and (fine := FINE.unpack(self.fine)):
-            return fine_quantiles_s(fine, shares)
+        first, fine = FINE.trim(self.fine)
+        if fine and not self.coarse:
+            return fine_quantiles_s(first, FINE.unpack(fine), shares)
         buckets = self.buckets
         return [quantile_s(buckets, share) for share in shares]

@@ -80,7 +80,7 @@ def _sidecar_edge(service: str, side: int, peer: str, route: str, target: str) -
 
 def _tally(call: Measurement) -> Tally:
     tally, refusable = Tally(), 0
-    for outcome in call.ended:
+    for outcome in call.ended[:]:  # a list iterates faster than the field
         kind, requests = _OUTCOMES.get((outcome.status_class, outcome.grpc_status)), outcome.requests
         if kind is None:
             raise _invalid("a status that does not exist")
@@ -124,8 +124,7 @@ def report(tallies: Mapping[Edge, Tally]) -> ReportRequest:
 
 
 def _call_tally(edge: Edge, tally: Tally) -> CallTally:
-    fine = b"" if tally.coarse else FINE.to_bytes(tally.fine)
-    first = (len(fine) - len(fine.lstrip(b"\0"))) // _FINE_BYTES
+    first, fine = FINE.trim(0 if tally.coarse else tally.fine)
     return CallTally(
         inbound=edge.inbound,
         source=edge.source,
@@ -141,7 +140,7 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
         unanswered=tally.unanswered,
         refused=tally.refused,
         reasons=unpack_reasons(tally.reasons),
-        fine_latency=fine[first * _FINE_BYTES :],
+        fine_latency=FINE.to_bytes(fine),
         fine_first=first,
     )
 

@@ -141,7 +141,7 @@ class Aggregator:
                 rows.append(tally.row)
                 if edge.reporter or self.meters:
                     self._count_judged(now, edge, tally)
-        if rows and not self.window.add_batch(Batch(now, edges, rows)):
+        if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows))):
             self.store.leave_out(now, lost=Tally.of_rows(rows).ended)
 
     def _count_judged(self, now: float, edge: Edge, tally: Tally) -> None:

@@ -16,9 +16,7 @@ T = TypeVar("T")
 SLICE_S = 0.005
 READINGS_MAX = 6  # spans and past steps that are kept; each takes some 1 kB for a pair
 CHEAP_TALLIES_MAX = 500  # so few add up in a millisecond or two, so their readers always get the newest
-FLOWS_PER_S = (
-    500  # a reading is kept a second for each so many flows, which holds its cost near 1 % of a core
-)
+FLOWS_PER_S = 500  # a reading is kept a second for each so many flows, up to a period
 
 
 def sliced(steps: Steps[T]) -> Awaitable[T]:
@@ -72,7 +70,7 @@ class TrafficStore:
         span_s = min(wanted_s, known_s, now_s - self.window.whole_since_s)
         span_s = max(period_s, span_s // period_s * period_s if period_s > 1 else span_s)
         return await self._shared(
-            wanted_s, now_s, period_s, lambda: self._traffic(now_s - span_s, now_s, span_s)
+            wanted_s, now_s, period_s, lambda: self._traffic(now_s - span_s, now_s, span_s, with_links=True)
         )
 
     async def past(self, now_s: float, at_s: float) -> Reading:
@@ -104,9 +102,11 @@ class TrafficStore:
                 del self._readings[next(iter(self._readings))]
             return kept
 
-    async def _traffic(self, since_s: float, until_s: float, span_s: float) -> Traffic:
+    async def _traffic(
+        self, since_s: float, until_s: float, span_s: float, *, with_links: bool = False
+    ) -> Traffic:
         left_out = _sum([it for at, it in self._left_out.items() if math.floor(since_s) < at <= until_s])
-        flows, links = await sliced(add_up(self.window.batches(since_s, until_s)))
+        flows, links = await sliced(add_up(self.window.batches(since_s, until_s), with_links=with_links))
         return Traffic(since_s, until_s, span_s, left_out, flows, links)
 
 

@@ -40,10 +40,10 @@ def coarsened(fine: Sequence[int]) -> list[int]:
     return [sum(fine[start:end]) for start, end in pairwise(_CUTS)]
 
 
-def fine_quantiles_s(fine: Sequence[int], shares: Sequence[float]) -> list[float]:
-    """Quantiles of a fine histogram that holds calls, in seconds: within 5 % from 0.1 ms to 100 s."""
+def fine_quantiles_s(first: int, fine: Sequence[int], shares: Sequence[float]) -> list[float]:
+    """Quantiles of the fine buckets from `first` on, in seconds: within 5 % from 0.1 ms to 100 s."""
     ranks = list(accumulate(fine))
-    return [_MIDDLES_S[bisect_left(ranks, share * ranks[-1])] for share in shares]
+    return [_MIDDLES_S[first + bisect_left(ranks, share * ranks[-1])] for share in shares]
 
 
 def quantile_s(buckets: Sequence[int], share: float) -> float:
