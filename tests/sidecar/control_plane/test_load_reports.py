@@ -1,15 +1,16 @@
 """The stream of observations comes, comes back, and never gets in the way."""
 
+import asyncio
 import random
 from bisect import bisect_left
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
 
-from sidecar.control_plane.load_reports import LoadReporter
+from sidecar.control_plane.load_reports import LoadReporter, _Stream
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from sidecar.telemetry.tap_feed import tapped
@@ -20,6 +21,7 @@ from weft.kernel.clock import SystemClock
 from weft.kernel.histogram import BOUNDS_S
 from weft.mesh_client.errors import CredentialRejected
 from weft.mesh_client.session import Session
+from weft.pb.mesh.v1.observe_pb2 import ObservationRequest, Pace
 
 
 class Running:
@@ -95,3 +97,15 @@ async def test_trap_4_a_withdrawn_credential_is_final(registry: FakeRegistry) ->
     with pytest.raises(CredentialRejected):
         await sidecar.observer.run()
     await sidecar.session.close()
+
+
+async def test_a_shorter_period_takes_effect_at_once() -> None:
+    telemetry = Telemetry()
+    stream = _Stream(telemetry, None, None)
+    telemetry.series(Direction.OUTBOUND, "web", "orders").ended[OUTCOME[200]] += 1
+    for period_ms in (60_000, 100):
+        stream.asked(ObservationRequest(pace=Pace(period_ms=period_ms)))
+        await asyncio.sleep(0)
+    async with asyncio.timeout(30), aclosing(stream.told()) as told:
+        assert (await anext(told)).measurements.calls
+    await stream.close()
