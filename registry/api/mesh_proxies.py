@@ -37,6 +37,8 @@ async def list_all(call: Call) -> Reply:
     told = [row | {"Server": _server(may, row["Server"])} | kinds.get(row["Instance"], {}) for row in shown]
     for row in told:
         row["CertificateExpires"] = _certificate_expiry(call.parts.log.view(), row["Instance"])
+        if not may.allows_intention(row["Service"], Access.READ):  # gaps name intentions
+            row["Gaps"] = []
     return call.json({"Proxies": told, "Silent": [_server(may, name) for name in silent]})
 
 
