@@ -122,6 +122,35 @@ def test_a_call_crosses_vms(servers: list[Host], vms: list[Host]) -> None:
     eventually(lambda: buys(other) == "orders", "the call is answered on the other VM", 60)
 
 
+def test_envoy_and_proxyless_grpc_call_across_vms(servers: list[Host], vms: list[Host]) -> None:
+    """As docs/guides/envoy.md and docs/guides/proxyless-grpc.md say."""
+    one, other = vms
+    envoy, proxyless = "guides/envoy.md", "guides/proxyless-grpc.md"
+    typed = {}
+    for host, page, name in ((one, envoy, "store"), (one, proxyless, "till"), (other, proxyless, "stock")):
+        made = servers[0].run(f"{AS_OPERATOR}; weft acl token create --service-identity {name} --format json")
+        host.write(f"/root/{name}.token", json.loads(made)["SecretID"])
+        host.write(f"/root/{name}.json", block(page, f'{{"Name": "{name}"'))
+        typed[name] = (
+            f"export WEFT_HTTP_TOKEN_FILE={name}.token; {block(page, f'weft services register {name}')}"
+        )
+    client = block(proxyless, "# till.py")
+    one.write("/root/till.py", client)
+    one.write("/root/store.py", client.replace("xds:///stock", "127.0.0.1:9191"))
+    other.write("/root/stock.py", block(proxyless, "# stock.py"))
+    defaults = json.dumps({"Kind": "service-defaults", "Name": "stock", "Protocol": "grpc"})
+    servers[0].run(f"{AS_OPERATOR}; echo '{defaults}' | weft config write -")
+    other.start(typed["stock"])
+    one.start(typed["store"])
+    for name, call in (("store", "python store.py"), ("till", typed["till"])):
+        eventually(
+            lambda call=call: "PERMISSION_DENIED" in one.run(call, check=False), f"{name} is denied", 60
+        )
+        servers[0].run(f"{AS_OPERATOR}; weft intention create {name} stock")
+        eventually(lambda call=call: "SERVING" in one.run(call, check=False), f"{name} is answered", 60)
+    assert all("envoy/1." in it.run(f"{AS_OPERATOR}; weft proxies store") for it in servers)
+
+
 def test_a_vm_that_loses_its_power_comes_back_with_its_services(servers: list[Host], vms: list[Host]) -> None:
     one, other = vms
     one.power_off()

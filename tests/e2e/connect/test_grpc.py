@@ -1,0 +1,77 @@
+"""`weft connect grpc` with the real libraries: a client calls a server, and neither has a proxy."""
+
+import os
+import signal
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from tests.support.servers import eventually
+from tests.support.xds_clients import LANGUAGES, client_command
+
+pytestmark = pytest.mark.long
+
+
+def connected(instance, *command):
+    folder = instance.machine.folder / instance.id
+    instance.connect("grpc", "-service", instance.service, "-dir", str(folder), "--", *command)
+    eventually((folder / "bootstrap.json").exists, "the bootstrap")
+    return folder
+
+
+@contextmanager
+def client(language, folder):
+    environment = os.environ | {"GRPC_XDS_BOOTSTRAP": str(folder / "bootstrap.json")}
+    pipe = subprocess.PIPE
+    with subprocess.Popen(
+        client_command(language), stdin=pipe, stdout=pipe, env=environment, text=True
+    ) as it:
+
+        def call(service):
+            print(f"xds:///{service}\t/matrix.Echo/Get\t20000", file=it.stdin, flush=True)
+            return it.stdout.readline().strip()
+
+        yield call
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_intentions_hold_between_a_client_and_a_server(machine, language):
+    web, orders = machine.add("web-1", "orders"), machine.add("orders-1")
+    connected(orders, *client_command(language), "serve", f"127.0.0.1:{orders.public_port}")
+    with client(language, connected(web)) as call:
+        eventually(lambda: call("orders") == "0\tok", "a call")
+        machine.intention("web", "orders", "deny")
+        eventually(lambda: call("orders").startswith("7\t"), "PERMISSION_DENIED")
+        assert call("billing").startswith("14\t")
+        eventually(lambda: "billing" in str(web.row()["Gaps"]), "the unknown target is named")
+        assert web.row()["DataPlane"] == orders.row()["DataPlane"] == f"grpc-{language}"
+    assert "billing" in machine.agent.said()
+    assert "Traceback" not in web.proxy.said() + orders.proxy.said()
+
+
+def test_the_files_are_private_and_renewed(machine):
+    web = machine.add("web")
+    folder = connected(web)
+    first, chain = web.proxy, folder / "certs" / "cert.pem"
+    old = chain.read_bytes()
+    assert folder.stat().st_mode & 0o777 == 0o700
+    assert web.token not in (folder / "bootstrap.json").read_text()
+    connected(web)
+    assert web.proxy.wait(30) == 1 and "another process serves it" in web.proxy.said()
+    machine.agent.stop()
+    machine.agent.start()
+    eventually(lambda: chain.read_bytes() != old, "a new leaf")
+    key = load_pem_private_key(chain.with_name("key.pem").read_bytes(), None)
+    assert x509.load_pem_x509_certificate(chain.read_bytes()).public_key() == key.public_key()
+    first.signal(signal.SIGTERM)
+    assert first.wait(30) == 0
+
+
+def test_the_command_ends_with_its_application(machine):
+    web = machine.add("web")
+    connected(web, "sh", "-c", 'test -f "$GRPC_XDS_BOOTSTRAP" && exit 7')
+    assert web.proxy.wait(30) == 7
+    assert web.proxy.said() == ""

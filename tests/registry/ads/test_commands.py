@@ -1,0 +1,83 @@
+"""`weft connect`: Consul's flags, and one line for each bad input."""
+
+import asyncio
+import json
+import re
+
+import pytest
+
+from tests.support.guarded import MANAGEMENT
+from weft.cli import run
+
+
+@pytest.fixture
+def connect(site, token, capsys):
+    async def typed(line):
+        plane, *flags = line.split()
+        api = "-http-addr", site.client.registry.http, "-token", token["SecretID"]
+        capsys.readouterr()
+        return await asyncio.to_thread(run, ["connect", plane, *api, *flags]), *capsys.readouterr()
+
+    return typed
+
+
+def bootstrap(out):
+    return json.JSONDecoder().raw_decode(out, out.index("{\n"))[0]
+
+
+async def test_a_service_token_finds_the_port(site, token, connect, monkeypatch):
+    monkeypatch.setenv("CONNECT_SIDECAR_FOR", "web")
+    code, out, _ = await connect("envoy -bootstrap=true -node-name n1")
+    assert code == 0 and bootstrap(out)["node"] == {"id": "web-sidecar-proxy", "cluster": "web"}
+    assert f'"port_value": {site.client.registry.xds.port}' in out and token["SecretID"] in out
+
+
+async def test_the_flags_that_nomad_gives(connect):
+    flags = (
+        "-grpc-addr unix://alloc/tmp/consul_grpc.sock -admin-bind 127.0.0.2:19001 -address 127.0.0.1:19101"
+    )
+    _, out, _ = await connect(f"envoy {flags} -proxy-id web-sidecar-proxy -bootstrap")
+    assert '"path": "alloc/tmp/consul_grpc.sock"' in out
+    assert bootstrap(out)["admin"]["address"]["socket_address"] == {
+        "address": "127.0.0.2",
+        "port_value": 19001,
+    }
+
+
+async def test_bootstrap_keys_come_from_proxy_defaults(site, connect):
+    config = {"envoy_prometheus_bind_addr": "127.0.0.1:9102", "envoy_statsd_url": "udp://localhost:8125"}
+    await site.told("PUT", "/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": config})
+    line = f"envoy -sidecar-for web -bootstrap -token {MANAGEMENT}"
+    _, out, err = await connect(f"{line} -prometheus-scrape-path /scrape -prometheus-backend-port 20100")
+    assert all(it in out for it in ("9102", "/scrape", "20100")) and "ignoring envoy_statsd_url" in err
+    _, out, _ = await connect(f"{line} -no-central-config")
+    assert bootstrap(out)["static_resources"]["listeners"] == []
+
+
+async def test_a_newer_envoy_gets_a_warning(connect):
+    code, _, err = await connect("envoy -sidecar-for web -bootstrap -envoy-version 1.99.0")
+    assert code == 0 and "1.99.0 is newer" in err
+
+
+async def test_bad_input_gets_one_line_with_the_remedy(connect):
+    envoy = "envoy -bootstrap -no-central-config -sidecar-for"
+    for line, expected in {
+        f"{envoy} web -token=": "no token was given.*--service-identity",
+        f"{envoy} web -token unknown": "ACL not found.*--service-identity",
+        f"{envoy} orders": "'service:write' on \"orders\".*--service-identity",
+        f"{envoy} nobody": "no sidecar for nobody: register",
+        f"{envoy} web -proxy-id web": "not a sidecar: use --sidecar-for",
+        f"{envoy} web -envoy-version 1.20.0": "not supported: install Envoy",
+        f"{envoy} web -envoy-version banana": "not supported: install Envoy",
+        f"{envoy} web -admin-bind 19000": "--admin-bind.*HOST:PORT",
+        f"{envoy} web -node-name n2": "run this on n2",
+        f"{envoy} web -grpc-addr https://127.0.0.1:1": "needs --grpc-ca-file",
+        "envoy -sidecar-for web -envoy-binary ./missing": "install Envoy",
+        "envoy -sidecar-for web -envoy-binary true": "names no Envoy version",
+        "envoy -gateway=mesh": "weft gateway",
+        "envoy": "give --sidecar-for",
+        "grpc -service web -token=": "no token was given",
+        "grpc -service orders": "'service:write' on \"orders\"",
+    }.items():
+        code, _, err = await connect(line)
+        assert code and re.fullmatch(f"weft: .*{expected}.*\n", err), (line, err)

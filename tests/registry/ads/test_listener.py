@@ -1,0 +1,38 @@
+"""The xDS port never stops a process that does not ask for it."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+from registry.ads import listener
+from tests.support.processes import free_port
+from tests.support.registry import running_registry
+from weft.kernel.errors import PortTaken
+
+
+async def announced(**settings):
+    async with running_registry(**settings) as client:
+        return (await client.get("/v1/agent/self"))["xDS"]["Ports"]["Plaintext"]
+
+
+async def test_a_second_process_takes_another_port_and_keeps_it(tmp_path, monkeypatch):
+    usual = free_port()
+    monkeypatch.setattr(listener, "DEFAULT_PORT", usual)
+    async with running_registry(xds_port=None) as first:
+        assert first.registry.xds.port == usual
+        other = await announced(xds_port=None, data_dir=tmp_path / "data")
+    assert other not in (usual, -1)
+    assert await announced(xds_port=None, data_dir=tmp_path / "data") == other
+
+
+async def test_a_named_port_must_be_free():
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(PortTaken, match="--xds-port"):
+        await announced(xds_port=taken.getsockname()[1])
+    assert await announced(xds_port=-1) == -1
+
+
+def test_no_process_loads_envoys_contracts_at_its_start():
+    code = "import sys, registry.processes.agent, registry.processes.server; print(*sys.modules)"
+    assert "vendor.envoy" not in subprocess.check_output([sys.executable, "-c", code], text=True)

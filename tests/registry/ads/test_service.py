@@ -1,0 +1,157 @@
+"""Who gets a stream, for how long, and with which secrets."""
+
+from contextlib import asynccontextmanager
+
+import grpc
+import pytest
+from cryptography import x509
+
+from ca.bundle import chain_to_pem
+from registry.ads import service, stream
+from registry.ads.contract import ADS, PROXY_KEY, STATE_OF_THE_WORLD, TOKEN_KEY
+from registry.ads.credentials import FOLDER, CredentialStore
+from registry.ads.secrets import secrets_of
+from registry.xds.names import LISTENER, SECRET
+from tests.support.guarded import MANAGEMENT
+from tests.support.pki import Domain
+from tests.support.waiting import until
+from weft.kernel.svid import spiffe_id
+from weft.mesh_client import renewal
+from weft.pb.mesh.v1.mesh_pb2 import TrustBundle
+from weft.pb.vendor.envoy.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
+from weft.pb.vendor.envoy.v3.tls_pb2 import Secret, SPIFFECertValidatorConfig
+
+WEB = {"id": "web-sidecar-proxy", "user_agent_name": "envoy", "user_agent_version": "1.40.0"}
+
+
+@asynccontextmanager
+async def connected(site, secret, *metadata, **node):
+    async with grpc.aio.insecure_channel(site.client.registry.xds.address) as channel:
+        codecs = DiscoveryRequest.SerializeToString, DiscoveryResponse.FromString
+        call = channel.stream_stream(f"/{ADS}/{STATE_OF_THE_WORLD}", *codecs)(
+            metadata=[(TOKEN_KEY, secret), *metadata], timeout=30
+        )
+        await call.write(DiscoveryRequest(node=WEB | node, type_url=SECRET, resource_names=["leaf"]))
+        yield call
+
+
+async def next_leaf(call):
+    response = await call.read()
+    await call.write(
+        DiscoveryRequest(type_url=SECRET, resource_names=["leaf"], response_nonce=response.nonce)
+    )
+    secret = Secret.FromString(response.resources[0].value)
+    return x509.load_pem_x509_certificate(secret.tls_certificate.certificate_chain.inline_bytes)
+
+
+async def ending(call):
+    with pytest.raises(grpc.aio.AioRpcError) as raised:
+        await call.read()
+    return raised.value.code().name, raised.value.details()
+
+
+@pytest.fixture
+def rotate(site, monkeypatch):
+    monkeypatch.setattr(renewal, "ROTATION_SPREAD_S", 0)
+    return lambda: site.told("PUT", "/v1/connect/ca/configuration?rotate=true", {})
+
+
+@pytest.mark.parametrize(
+    ("secret", "node", "code", "words"),
+    [
+        ("", {}, "PERMISSION_DENIED", ("anonymous token lacks permission 'service:write'", "--token-file")),
+        ("unknown", {}, "PERMISSION_DENIED", ("ACL not found", "--token-file")),
+        (None, {"id": "orders-sidecar-proxy"}, "PERMISSION_DENIED", ("'service:write' on \"orders\"",)),
+        (None, {"id": "web"}, "NOT_FOUND", ("Connect.SidecarService",)),
+        (None, {"user_agent_version": "1.20.0"}, "INVALID_ARGUMENT", ("1.20.0", "install Envoy")),
+        (None, {"user_agent_version": ""}, "INVALID_ARGUMENT", ("install Envoy",)),
+        (None, {"user_agent_name": "other"}, "INVALID_ARGUMENT", ("'other' is unknown: use Envoy",)),
+    ],
+)
+async def test_bad_input_ends_the_stream_with_a_remedy(site, token, secret, node, code, words):
+    async with connected(site, token["SecretID"] if secret is None else secret, **node) as call:
+        status, line = await ending(call)
+    assert status == code and all(it in line for it in words) and "\n" not in line
+
+
+async def test_the_socket_names_the_proxy_and_not_the_node(site):
+    async with connected(site, MANAGEMENT, (PROXY_KEY, "orders-sidecar-proxy")) as call:
+        assert spiffe_id(await next_leaf(call)).service == "orders"
+
+
+async def test_a_deleted_token_ends_its_stream_and_no_other(site, token, monkeypatch):
+    monkeypatch.setattr(stream, "RECHECK_S", 0.05)
+    async with connected(site, MANAGEMENT) as other, connected(site, token["SecretID"]) as call:
+        assert await next_leaf(call) == await next_leaf(other)
+        await site.told("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        assert (await ending(call))[0] == "PERMISSION_DENIED"
+        await other.write(DiscoveryRequest(type_url=LISTENER))
+        assert (await other.read()).resources
+
+
+async def test_a_new_root_brings_a_new_leaf_but_not_to_a_deleted_token(site, token, rotate):
+    async with connected(site, MANAGEMENT) as other, connected(site, token["SecretID"]) as call:
+        old, _ = await next_leaf(call), await next_leaf(other)
+        await site.told("DELETE", f"/v1/acl/token/{token['AccessorID']}")
+        await rotate()
+        new = await next_leaf(other)
+        assert new.issuer != old.issuer and new.public_key() != old.public_key()
+        assert (await ending(call))[0] == "PERMISSION_DENIED"
+
+
+async def test_a_proxy_that_becomes_another_services_gives_no_key(site, token):
+    async with connected(site, token["SecretID"]) as call:
+        await next_leaf(call)
+        other = {"ID": "web", "Name": "bank", "Port": 1, "Connect": {"SidecarService": {"Checks": []}}}
+        await site.told("PUT", "/v1/agent/service/register", other)
+        assert (await ending(call))[0] in ("ABORTED", "PERMISSION_DENIED")
+
+
+async def test_a_credential_outlives_the_process_but_not_its_proxy(site, token, tmp_path, monkeypatch):
+    monkeypatch.setattr(service, "SWEEP_S", 0.05)
+    async with connected(site, token["SecretID"]) as call:
+        await next_leaf(call)
+        (file,) = (tmp_path / "data" / FOLDER).iterdir()
+        assert file.stat().st_mode & 0o777 == 0o600
+        assert await CredentialStore(None, tmp_path / "data").get("dc1/n1/web-sidecar-proxy")
+        await site.told("PUT", "/v1/agent/service/deregister/web")
+        assert (await ending(call))[0] == "NOT_FOUND"
+    await until(lambda: not file.exists(), "the file is deleted")
+
+
+async def test_the_servers_show_a_refusal(site, token):
+    async def refused():
+        return (await site.told("GET", "/v1/mesh/proxies?state=refused"))["Proxies"]
+
+    async with connected(site, token["SecretID"]) as call:
+        nack = {"response_nonce": (await call.read()).nonce, "error_detail": {"message": "weak key"}}
+        await call.write(DiscoveryRequest(type_url=SECRET, resource_names=["leaf"], **nack))
+        (row,) = await until(refused, "a refusal")
+    assert (row["DataPlane"], row["DataPlaneVersion"]) == ("envoy", "1.40.0")
+    assert row["Refused"] == "secret leaf: weak key"
+
+
+async def test_gaps_need_the_right_to_read_intentions(site, token):
+    async def gaps(secret=MANAGEMENT):
+        return (await site.told("GET", "/v1/mesh/proxies?service=web", None, secret))["Proxies"][0]["Gaps"]
+
+    rules = 'node "n1" { policy = "read" }\nservice "web" { policy = "read"\nintentions = "deny" }'
+    async with connected(site, token["SecretID"], user_agent_name="gRPC Go") as call:
+        await call.write(DiscoveryRequest(type_url=LISTENER, resource_names=["billing"]))
+        assert "billing" in (await until(gaps, "a gap"))[0]
+        assert await gaps(await site.secret(rules)) == []
+
+
+def test_trap_08_each_root_speaks_only_for_its_trust_domain():
+    roots = {name: Domain(name).root_der for name in ("east", "west")}
+    bundles = [TrustBundle(trust_domain=name, roots_der=[der]) for name, der in roots.items()]
+    made = {
+        name: Secret.FromString(it).validation_context
+        for name, it in secrets_of(b"", b"", bundles, "east").items()
+    }
+    pems = {name: chain_to_pem([der]) for name, der in roots.items()}
+    config = SPIFFECertValidatorConfig.FromString(made["roots"].custom_validator_config.typed_config.value)
+    assert {it.name: it.trust_bundle.inline_bytes for it in config.trust_domains} == pems
+    assert not made["roots"].HasField("trusted_ca")
+    assert made["roots/west"].trusted_ca.inline_bytes == pems["west"]
+    assert made["own-roots"].trusted_ca.inline_bytes == pems["east"]
