@@ -6,6 +6,7 @@ node-id     a UUID, made at the first start: a node that comes back is the same 
 node-name   its name, and the id of the machine that had it
 services/   registrations (`store`)
 tokens.json what they are registered with (`tokens`)
+xds-*       the xDS port, and the credentials of xDS proxies (`registry.ads`)
 """
 
 import os
