@@ -1,34 +1,18 @@
-"""Who is calling: principals, and revoked certificates.
-
-Envoy's own principal also matches DNS names and the subject, which a peer's CA may choose freely. So Envoy's
-first filter copies the URI and the serial of the verified certificate to headers, and the rules read those.
-The route removes both headers.
-"""
+"""Who is calling: principals, and revoked certificates."""
 
 from collections import defaultdict
 
 from weft.kernel.peers import split_qualified
-from weft.pb.vendor.envoy.v3 import header_mutation_pb2, mutation_rules_pb2
 from weft.pb.vendor.envoy.v3.matcher_pb2 import StringMatcher
 from weft.pb.vendor.envoy.v3.rbac_pb2 import RBAC, Permission, Policy, Principal
 from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher
 
 from .context import Context
+from .header_copies import CALLER, SERIAL
 from .matching import header, literal, regex
-from .messages import header_option
 
 ANY_SERVICE = "*"
-CALLER, SERIAL = "x-weft-peer-uri", "x-weft-peer-serial"
 SERIALS_MAX = 256  # in one pattern, which keeps it far below RE2's memory limit
-
-IDENTIFY = header_mutation_pb2.HeaderMutation(
-    mutations=header_mutation_pb2.Mutations(
-        request_mutations=[
-            mutation_rules_pb2.HeaderMutation(append=header_option(name, value, replaces=True))
-            for name, value in ((CALLER, "%DOWNSTREAM_PEER_URI_SAN%"), (SERIAL, "%DOWNSTREAM_PEER_SERIAL%"))
-        ]
-    )
-)
 
 
 def principal(context: Context, domain: str, service: str = ANY_SERVICE, datacenter: str = "") -> Principal:

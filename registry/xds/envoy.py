@@ -13,9 +13,10 @@ from weft.pb.vendor.envoy.v3.route_pb2 import Route, RouteConfiguration, RouteMa
 from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
 
 from . import tls
-from .callers import CALLER, IDENTIFY, SERIAL, revocation_rules
+from .callers import revocation_rules
 from .clusters import CONNECTION_MS_MAX, HEADERS_MAX, application_clusters
 from .context import Context
+from .header_copies import COPIER, copier_config, copies
 from .inbound_filters import IDLE_FILTERS, filter_configs
 from .intentions import DENY_ALL, INTENTIONS, intention_rules, per_route, reads_requests
 from .matching import header
@@ -108,7 +109,7 @@ def _public_manager(context: Context) -> HttpConnectionManager:
     made = _manager(
         context.proxy,
         PUBLIC_LISTENER,
-        http_filter("envoy.filters.http.header_mutation", IDENTIFY),
+        COPIER,
         http_filter(_REVOCATIONS, rbac_filter_pb2.RBAC()),
         *token_filters(context),
         DENY_ALL,
@@ -150,11 +151,12 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         to(APP_HTTP2_CLUSTER, RouteMatch(prefix="", grpc=RouteMatch.GrpcRouteMatchOptions())),
         to(APP_HTTP2_CLUSTER if speaks_http2 else APP_CLUSTER, EVERY_REQUEST),
     ]
-    filters = filter_configs(context, faults)
+    filters, copied = filter_configs(context, faults), copies(context.intentions)
+    filters[COPIER.name] = copier_config(copied)
     filters[INTENTIONS] = per_route(intention_rules(context))
     filters[_REVOCATIONS] = per_route(revocation_rules(context))
     made = route_configuration(PUBLIC_LISTENER, routes, filters)
-    made.virtual_hosts[0].request_headers_to_remove.extend([CALLER, SERIAL, *withheld_headers(context)])
+    made.virtual_hosts[0].request_headers_to_remove.extend([*copied, *withheld_headers(context)])
     return made
 
 

@@ -10,8 +10,9 @@ from weft.pb.vendor.envoy.v3 import core_pb2, fault_filter_pb2, fault_pb2, rate_
 from weft.pb.vendor.envoy.v3.rate_limit_filter_pb2 import LocalRateLimit
 from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher, RateLimit
 
-from .callers import CALLER, source_matcher
+from .callers import source_matcher
 from .context import Context
+from .header_copies import CALLER
 from .matching import header, header_matchers, literal, method_matcher, path_matcher, regex
 from .messages import MILLION, UINT32_MAX, duration, http_filter, share, uint
 

@@ -14,6 +14,7 @@ from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission
 
 from .conditions import Condition, all_of, any_of, negated
 from .context import Context
+from .header_copies import joined
 from .matching import (
     can_read,
     can_run,
@@ -108,20 +109,22 @@ class _Translator:
             return self._undecided(f"read the header {said.name}", in_doubt)
         if not can_run(self.context.plane, said.regex):
             return self._undecided(f"run the pattern {said.regex!r}", in_doubt)
-        present = _header(said.name)
+        present = Permission(header=header(said.name))
         if said.present:
             return negated(present) if said.invert else present
         value = self._any_value(said) if in_doubt != said.invert else self._every_value(said)
         return all_of(present, negated(value) if said.invert else value)
 
-    # The planes join a header's lines with commas, but an application may read any one of them.
+    def _value(self, name: str, value: StringMatcher) -> Permission:
+        """Tests the header's lines, joined with commas. An application may read any one of them."""
+        return Permission(header=header(joined(name) if self.context.is_envoy else name, value))
 
     def _every_value(self, said: pb.HeaderMatch) -> Condition:
-        whole = _header(said.name, value_matcher(said))
+        whole = self._value(said.name, value_matcher(said))
         if said.exact or said.contains or said.name in ("host", "cookie"):
             return whole
         self._note(f"check each value of {said.name} if it has a comma")
-        return all_of(whole, negated(_header(said.name, StringMatcher(contains=","))))
+        return all_of(whole, negated(self._value(said.name, StringMatcher(contains=","))))
 
     def _any_value(self, said: pb.HeaderMatch) -> Condition:
         name, is_host = said.name, said.name == "host"
@@ -134,14 +137,14 @@ class _Translator:
             whole = value_matcher(said)
             if is_host:
                 whole = regex(f"(?i){whole.safe_regex.regex}")
-            return any_of(_header(name, whole), negated(_header(name, single)))
+            return any_of(self._value(name, whole), negated(self._value(name, single)))
         text = said.exact or said.prefix or said.suffix or said.contains
         before = ".*" if said.suffix or said.contains else rf"(?:.*{separator})?\s*"
         end = r"\.*(?::.*)?" if is_host else rf"\s*(?:{separator}.*)?"
         member = re.sub(", ?", ", ?", literal(text, ignore_case=said.ignore_case or is_host))
         pattern = before + member + (".*" if said.prefix or said.contains else end)
-        is_text = _header(name, regex(".*"))  # no pattern matches bytes that are not UTF-8
-        return any_of(_header(name, regex(pattern)), negated(is_text))
+        is_text = self._value(name, regex(".*"))  # no pattern matches bytes that are not UTF-8
+        return any_of(self._value(name, regex(pattern)), negated(is_text))
 
     def _undecided(self, task: str, in_doubt: bool) -> bool:
         self._note(task)
@@ -149,10 +152,6 @@ class _Translator:
 
     def _note(self, task: str) -> None:
         self.context.note(self.subject, f"cannot {task}, and denies the calls that depend on it", denies=True)
-
-
-def _header(name: str, value: StringMatcher | None = None) -> Permission:
-    return Permission(header=header(name, value))
 
 
 def _path(path: StringMatcher) -> Permission:

@@ -29,7 +29,7 @@ def draw(shape, chance):
 TEXT = ("a", "A b", "a, b", "50%", "%REQ(x)%", "%DOWNSTREAM_PEER_URI%", "(.*[\\", "x" * 500)
 PATH = ("/", "/a", "/a/", "/A.b/C", "/a%2Fb", "/(a\\1", "/%REQ(x)%")
 PATTERN = (".*", "^/a$|^/b$", "(?i)/a+", r"/\pL{20}", r"/\Qa)", "[$)]", "(?P<n>a)")
-HEADER = ("x-a", "X_B", "cookie", "authorization", "x-b-bin", "x-envoy-a")
+HEADER = ("x-a", "X_B", "cookie", "authorization", "x-b-bin", "x-envoy-a", "x-%a'%")
 TIME = ("1ms", "250ms", "60s")
 COUNT = (1, 2, 100)
 PERCENT = (1, 50, 100)
