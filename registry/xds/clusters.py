@@ -31,6 +31,7 @@ UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
 EJECTED_PERCENT = 50
 CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
 
+_ROUND_ROBIN = extension("load_balancing_policies.round_robin.v3.RoundRobin")
 _POLICIES = {
     pb.Target.BALANCE_ROUND_ROBIN: Cluster.ROUND_ROBIN,
     pb.Target.BALANCE_RANDOM: Cluster.RANDOM,
@@ -52,7 +53,7 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
         if context.is_envoy:
             cluster = _envoy_cluster(context, target, hosts, retries.get(target.id))
         else:
-            cluster = _grpc_cluster(context, target)
+            cluster = _grpc_cluster(context, target, hosts)
         endpoints = assignment(context, target, hosts)
         if all(is_ip(it.endpoint.address) for it in hosts):
             cluster.type = Cluster.EDS
@@ -161,7 +162,7 @@ def _health_check(target: pb.Target) -> core_pb2.HealthCheck:
 # gRPC
 
 
-def _grpc_cluster(context: Context, target: pb.Target) -> Cluster:
+def _grpc_cluster(context: Context, target: pb.Target, hosts: Sequence[Host]) -> Cluster:
     subject, ejection = f"target {target.id}", target.ejection
     context.note_ignored(
         subject,
@@ -188,9 +189,12 @@ def _grpc_cluster(context: Context, target: pb.Target) -> Cluster:
     if target.balance in HASHING:
         made.lb_policy = Cluster.RING_HASH
         made.ring_hash_lb_config.CopyFrom(_ring(target))
+    elif not hosts and context.plane is Plane.GRPC_GO:
+        # Under a policy by locality, version 1.63 would hold each call until its deadline.
+        made.load_balancing_policy.CopyFrom(_first_known(_ROUND_ROBIN))
     elif target.balance not in _POLICIES and context.plane in (Plane.GRPC_GO, Plane.GRPC_JAVA):
         least = least_request_pb2.LeastRequest(choice_count=uint(max(2, target.choice_count)))
-        picking = _first_known(packed(least), extension("load_balancing_policies.round_robin.v3.RoundRobin"))
+        picking = _first_known(packed(least), _ROUND_ROBIN)
         by_locality = wrr_locality_pb2.WrrLocality(endpoint_picking_policy=picking)
         made.load_balancing_policy.CopyFrom(_first_known(packed(by_locality)))
     return made

@@ -40,7 +40,7 @@ def grpc_resources(
 
 
 def _client_listener(context: Context, name: str) -> Listener:
-    """A missing listener would cost each call 15 s. One without a virtual host fails calls at once."""
+    """A missing listener would cost each call 15 s. One without routes fails calls at once."""
     upstream = unquote(name).partition(":")[0]
     manager = connection_manager(routes_name(upstream))
     if upstream not in context.upstreams:
@@ -48,7 +48,9 @@ def _client_listener(context: Context, name: str) -> Listener:
             f"channel {name[:128]!r}",
             f"fails its calls; add the service to Proxy.Upstreams of {context.proxy.service_id}",
         )
-        manager.route_config.name = name
+        manager.route_config.CopyFrom(route_configuration(name, []))
+        if context.plane is Plane.GRPC_JAVA:  # it reports an empty virtual host as INTERNAL
+            manager.route_config.ClearField("virtual_hosts")
     return Listener(name=name, api_listener=ApiListener(api_listener=packed(manager)))
 
 

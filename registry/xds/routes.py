@@ -30,11 +30,15 @@ from .matching import (
     regex,
 )
 from .messages import NO_TIMEOUT, duration, extension, header_option, route_configuration, share, uint
+from .planes import Plane
 
 GRPC_ATTEMPTS_MAX = 5  # gRFC A6
+# C-core ends a configured time-out one to two seconds early, so a short one would fail every call.
+# See https://github.com/grpc/grpc/issues/40633.
+CORE_EARLY_MS = 2000
 HOST_PICKS_MAX = 16  # to find an instance that the request has not tried
 BACKOFF_BASE_MS, BACKOFF_MAX_MS = 25, 250  # the sidecar's defaults
-_UNPROCESSED = ("connect-failure", "refused-stream")  # the sidecar and gRPC retry these without a policy
+_UNPROCESSED = ("connect-failure", "refused-stream")  # the sidecar retries these without a policy
 _GRPC_STATUSES = ("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable")
 _ANOTHER_HOST = RetryPolicy.RetryHostPredicate(
     name="envoy.retry_host_predicates.previous_hosts",
@@ -51,9 +55,7 @@ def upstream_routes(context: Context, name: str) -> RouteConfiguration:
     routes = (
         build(context, f"route {it.name} of upstream {name}", it) for it in context.upstreams[name].routes
     )
-    made = route_configuration(routes_name(name), list(filter(None, routes)))
-    made.most_specific_header_mutations_wins = True  # a split's edits follow the route's
-    return made
+    return route_configuration(routes_name(name), list(filter(None, routes)))
 
 
 def limited_action(timeout_ms: int) -> RouteAction:
@@ -74,7 +76,10 @@ def _route(context: Context, said: pb.Route) -> Route:
         match.prefix = path.prefix
     if path.ignore_case:
         match.case_sensitive.value = False
-    return Route(name=said.name, match=match, route=limited_action(said.request_timeout_ms))
+    timeout_ms = said.request_timeout_ms
+    if timeout_ms and context.plane is Plane.GRPC_CORE:
+        timeout_ms += CORE_EARLY_MS
+    return Route(name=said.name, match=match, route=limited_action(timeout_ms))
 
 
 def _hash_inputs(context: Context, subject: str, said: pb.Route) -> Iterable[pb.HashPolicy.Input]:
@@ -103,7 +108,7 @@ def _retry(said: pb.RetryPolicy, conditions: Iterable[str]) -> RetryPolicy:
 # Envoy
 
 
-def _envoy_route(context: Context, subject: str, said: pb.Route) -> Route | None:
+def _envoy_route(context: Context, subject: str, said: pb.Route) -> Route:
     made = _route(context, said)
     action = made.route
     if said.match.methods:
@@ -111,11 +116,7 @@ def _envoy_route(context: Context, subject: str, said: pb.Route) -> Route | None
     for query in said.match.query:
         value = regex(closed(query.regex)) if query.regex else StringMatcher(exact=query.exact)
         made.match.query_parameters.add(name=query.name, string_match=None if query.present else value)
-    _edit_headers(made, said)
-    for split in said.splits:
-        _edit_headers(
-            action.weighted_clusters.clusters.add(name=split.target, weight=uint(split.weight)), split
-        )
+    action.weighted_clusters.clusters.extend(_envoy_split(said, it) for it in said.splits)
     if said.sticky.inputs:
         action.weighted_clusters.use_hash_policy.value = True
     action.hash_policy.extend(map(_envoy_hash, _hash_inputs(context, subject, said)))
@@ -129,17 +130,28 @@ def _envoy_route(context: Context, subject: str, said: pb.Route) -> Route | None
     return made
 
 
-def _edit_headers(made: Route | WeightedCluster.ClusterWeight, said: pb.Route | pb.Split) -> None:
-    for edits, added, removed in (
-        (said.request_headers, made.request_headers_to_add, made.request_headers_to_remove),
-        (said.response_headers, made.response_headers_to_add, made.response_headers_to_remove),
-    ):
-        removed.extend(edits.remove)
-        for values, replaces in ((edits.set, True), (edits.add, False)):
+def _envoy_split(route: pb.Route, split: pb.Split) -> WeightedCluster.ClusterWeight:
+    """The split also holds the route's edits, because Envoy would apply those last."""
+    return WeightedCluster.ClusterWeight(
+        name=split.target,
+        weight=uint(split.weight),
+        request_headers_to_remove=[*route.request_headers.remove, *split.request_headers.remove],
+        request_headers_to_add=_additions(route.request_headers, split.request_headers),
+        response_headers_to_remove=[*route.response_headers.remove, *split.response_headers.remove],
+        response_headers_to_add=_additions(route.response_headers, split.response_headers),
+    )
+
+
+def _additions(*edits: pb.HeaderEdits) -> list[core_pb2.HeaderValueOption]:
+    made: list[core_pb2.HeaderValueOption] = []
+    for edit in edits:
+        made = [it for it in made if it.header.key not in (*edit.remove, *edit.set)]
+        for values, replaces in ((edit.set, True), (edit.add, False)):
             for name, value in sorted(values.items()):
                 # The application has no certificate, and no other text may become one of Envoy's variables.
                 text = value.replace("%DOWNSTREAM_PEER_URI%", "-").replace("%", "%%")
-                added.append(header_option(name, text, replaces=replaces))
+                made.append(header_option(name, text, replaces=replaces))
+    return made
 
 
 def _rewrite(made: Route, said: pb.Route) -> None:
