@@ -26,9 +26,8 @@ _ESSENTIAL = re.compile(
     r"|Namespace|Partition)\b"
 )
 """Fields that select requests or targets. Without one, the rest of its entry would mean something else."""
-_GUARD = re.compile(
-    r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization|MeshDestinationsOnly)\b"
-)
+_ENVOY_VARIABLE = re.compile(r"%[A-Z_]{3,}[%(]")
+_GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization)\b")
 """Fields that may keep a caller out."""
 
 
@@ -97,6 +96,8 @@ def _prune(kind: Any, raw: Any, path: str) -> Iterator[tuple[str, str]]:
             yield place, "Weft has no such setting."
         elif _fault(known.spec, value):
             yield from _prune_value(known.spec, raw, key, place)
+        if key in ("Set", "Add") and _ENVOY_VARIABLE.search(str(value)):
+            yield place, "Weft does not expand Envoy's variables. The header gets the text as it is."
 
 
 def _prune_value(spec: Spec, raw: Json, key: str, place: str) -> Iterator[tuple[str, str]]:

@@ -169,8 +169,9 @@ class BridgeProcess:
                 port = str(self._reconciler.port(f"{name} admin"))
                 command = [it.replace("{port}", port).replace("{id}", name) for it in self._consul_proxy]
                 self._watch(consul, name, Child(command, self._for_consul))
+        needed = {*found.in_consul.proxies, *(it.name for it in found.closing)}
         for (registry, name), child in self._children.items():
-            if registry is consul and name not in found.in_consul.proxies:
+            if registry is consul and name not in needed:
                 child.signal(signal.SIGTERM)
 
     async def _start_sidecar(self, name: str, proxy: "Json", folder: Path) -> None:

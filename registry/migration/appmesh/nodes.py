@@ -97,8 +97,8 @@ def upstream_settings(plan: Plan, listener: Listener) -> Json:
             },
         }
     )
-    if share := outliers["maxEjectionPercent"]:
-        found.setdefault("PassiveHealthCheck", {})["MaxEjectionPercent"] = share.integer()
+    if share := outliers["maxEjectionPercent"]:  # 0 would stand for Weft's default
+        found.setdefault("PassiveHealthCheck", {})["MaxEjectionPercent"] = share.integer() or 1
     return found
 
 
@@ -108,10 +108,16 @@ def discovery(plan: Plan, node: Field) -> dict[str, str]:
     cloud_map = found["awsCloudMap"]
     cloud_map.skip("namespaceName", "serviceName")
     found["dns"].skip("hostname", "responseType")
+    for it in (cloud_map, found["dns"]):
+        ip_preference(plan, it)
     if found:
         text = "Instances register with Weft. A host without a sidecar needs an egress gateway."
         plan.note(Level.CHANGED, found, text)
     return traffic.meta({it["key"].required(): it["value"].text() for it in cloud_map["attributes"]})
+
+
+def ip_preference(plan: Plan, discovery: Field) -> None:
+    plan.drop(discovery["ipPreference"], "Callers dial the one address that an instance registers.")
 
 
 def proxy_settings(plan: Plan, spec: Field) -> None:

@@ -34,6 +34,7 @@ def translate(documents: Sequence[Document], options: Options, target: Target) -
     _Mesh(plan, export, options).translate()
     for mesh in export["mesh"].values():
         _egress(plan, mesh["spec"]["egressFilter"])
+        nodes.ip_preference(plan, mesh["spec"]["serviceDiscovery"])
     if not export["mesh"]:
         _egress(plan, Field(None, "mesh (not in the input)"))
     for task in export[TASK].values():

@@ -89,8 +89,10 @@ class Bridge:
         self.problems: list[str] = []
         self.to_consul = self._within(list(self._lanes(consul, VIA_CONSUL)), LANES_TO_CONSUL_MAX)
         self.to_weft = self._within(self._called_lanes(), UPSTREAMS_MAX)
-        self._caller(consul, self.in_consul, self.to_consul, VIA_CONSUL)
-        self._caller(weft, self.in_weft, self.to_weft, VIA_WEFT)
+        self.closing = list(self._closing_lanes())
+        if self.to_consul:  # a Consul without a mesh may have no Envoy
+            self._caller(consul, self.in_consul, self.to_consul, VIA_CONSUL)
+        self._caller(weft, self.in_weft, [*self.to_weft, *self.closing][:UPSTREAMS_MAX], VIA_WEFT)
         self._gateway()
         for lane in self.to_weft:
             self._consul_proxy(lane)
@@ -131,6 +133,14 @@ class Bridge:
         ]
         divided = {it.service for it in lanes if it.subset}
         return [it for it in lanes if it.subset or it.service not in divided]
+
+    def _closing_lanes(self) -> Iterator[Lane]:
+        """Lanes to Weft that leave Consul in this round. They serve until the next, so callers can notice."""
+        staying = {it.name for it in self.to_weft}
+        for name, proxy in self._consul.local.items():
+            if name.endswith(VIA_WEFT) and mark_of(proxy) and name not in staying:
+                service = proxy["Proxy"]["DestinationServiceName"]
+                yield Lane(name, service, name.removesuffix(VIA_WEFT)[len(service) :].lstrip("-"), [])
 
     def _within(self, lanes: list[Lane], most: int) -> list[Lane]:
         fit = [it for it in lanes if NAME.fullmatch(it.name)]

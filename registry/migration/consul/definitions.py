@@ -92,10 +92,16 @@ def _sidecar(plan: Plan, sidecar: Field, mode: str) -> Json:
     proxy.skip("DestinationServiceName", "DestinationServiceID")
     drop_extensions(plan, proxy["EnvoyExtensions"])
     plan.drop(proxy["Expose"], "Weft exposes no path without mutual TLS. The agent checks on loopback.")
+    plan.drop(proxy["AccessLogs"], "Only proxy-defaults sets access logs.")
+    here, is_transparent = plan.target.datacenter, proxy["Mode"].text(mode) == "transparent"
+    if not sidecar.file and any(it["Config"] for it in (proxy, *proxy["Upstreams"])):
+        text = "The agent merges defaults into each Config. Remove them, or they override your entries."
+        plan.note(Level.TODO, proxy, text)
     for it in proxy["Upstreams"]:
-        here = plan.target.datacenter
-        if it["CentrallyConfigured"].flag():
-            it.take()  # service-defaults has it
+        if it["CentrallyConfigured"].flag() or it["DestinationName"].text() == "*":
+            it.take()  # the agent has merged it in from service-defaults
+        elif not (it["LocalBindPort"] or it["LocalBindSocketPath"] or is_transparent):
+            plan.drop(it, "It has no local address.")
         elif it["DestinationType"].text("service") != "service" or it["Datacenter"].text(here) != here:
             plan.drop(it, "An upstream is a service of this cluster or of a peer. Use a resolver or peering.")
         else:

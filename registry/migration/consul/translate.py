@@ -88,7 +88,8 @@ def translate(dump: Dump, target: Target) -> Plan:
 
 def _row(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> bool:
     """Whether the plan takes it."""
-    resource = plan.read(Field(compact(row), str(key)))
+    unknown = {name: it for name, it in row.items() if name not in (*TABLES[key.kind].fields, *_BOOKKEEPING)}
+    resource = plan.read(Field(compact(unknown), str(key)))
     if not (reason := _obstacle(plan, key, row, refused, now)):
         try:
             body = shape(key.kind, row)
@@ -98,11 +99,10 @@ def _row(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetim
     if reason:
         plan.drop(resource, reason)
         return False
-    resource.skip(*TABLES[key.kind].fields, *_BOOKKEEPING)
     if resource["TokenLocality"].text() == "global":
         plan.drop(resource["TokenLocality"], "A token is valid in one cluster.")
-    if resource["Service"]["Failover"]:
-        plan.note(Level.CHANGED, resource["Service"]["Failover"], "A query fails over only to peers.")
+    if "Failover" in body.get("Service", ()):
+        plan.note(Level.CHANGED, resource, "A query fails over only to peers.")
     if key.kind == "binding-rule" and any(it.kind == row["BindType"] for it in refused):
         plan.note(Level.WIDER, resource, "It may bind a role or policy that stays behind, with its denials.")
     plan.put(key, body, resource)
@@ -168,13 +168,16 @@ def _entry(plan: Plan, key: Key, body: Json, consul: Target) -> None:
             resource, "Calls cannot go to another datacenter. Peer the clusters, and use Redirect.Peer."
         )
         return
-    if key.kind == RESOLVER and not compact(body).keys() - {"Kind", "Name", *_BOOKKEEPING}:
+    if key.kind == RESOLVER and set(filter(body.get, body)) <= {"Kind", "Name", *_BOOKKEEPING}:
         return  # it says what holds without it
     for target in (it for _, each in resource["Failover"].pairs() for it in each["Targets"]):
         if target["Datacenter"].text(here) != here:
             plan.drop(target["Datacenter"], "It has no effect. Peer the clusters, and use Peer.")
     if body.pop("Mode", "") == "transparent":
         plan.note(Level.TODO, resource["Mode"], "The definitions carry the mode. Set up `weft redirect`.")
+    if key.kind == "mesh" and compact(body.pop("TransparentProxy", None)):
+        text = "Weft does not block hosts outside the mesh. Use a firewall."
+        plan.drop(resource["TransparentProxy"], text, Level.WIDER)
     if body.pop("EnvoyExtensions", None):
         drop_extensions(plan, resource["EnvoyExtensions"])
     if body.pop("Config", None):

@@ -112,7 +112,7 @@ def _upstream_settings(plan: Plan, policy: Field) -> Json:
             "ConsecutiveGatewayFailure": gateway_errors,
             "Interval": outliers["interval"].text(),
             "BaseEjectionTime": outliers["baseEjectionTime"].text(),
-            "MaxEjectionPercent": outliers["maxEjectionPercent"].integer(MAX_EJECTION_PERCENT),
+            "MaxEjectionPercent": outliers["maxEjectionPercent"].integer() or MAX_EJECTION_PERCENT,
             "PanicPercent": outliers["minHealthPercent"].integer() or None,
         }
     return found

@@ -55,6 +55,7 @@ class Inventory:
         """Raises UsageError."""
         self.plan, self.options = plan, options
         self.services: dict[str, Service] = {}
+        self.used_routes: set[Field] = set()
         self._kinds: dict[str, dict[str, Field]] = defaultdict(dict)
         self._asked: set[str] = set()
         tops = [it for file, value in documents for it in self._unlisted(Field(value, "", file))]

@@ -34,8 +34,8 @@ class Router:
             route.skip("name")
             matches = [found for it in route["match"] if (found := self._match(it, route)) is not None]
             if route["match"] and not matches:
-                route.take()  # `_match` has reported it, or another gateway has it
                 continue
+            self._mesh.used_routes.add(route)
             routes = plan.entry("service-router", self._name, self._resource).setdefault("Routes", [])
             to = self._destination(route, f"{self._name}.r{len(routes) + 1}")
             for match in matches or [{}]:
@@ -49,6 +49,7 @@ class Router:
             if not route["match"] or any(self._match(it, route) == {} for it in route["match"]):
                 targets = [(it["weight"].integer(), self._target(it["destination"])) for it in route["route"]]
                 traffic.redirect(self._plan, self._name, targets, route["route"])
+                self._mesh.used_routes.add(route)
                 return True
         return False
 

@@ -38,7 +38,8 @@ def translate(documents: Sequence[Document], options: Options, target: Target) -
     for kind in mesh.other_kinds():
         for resource in mesh.all(kind):
             _other(mesh.plan, kind, resource)
-    mesh.plan.note(Level.CHANGED, "", traffic.OTHER_DEFAULTS)
+    for text in (traffic.OTHER_DEFAULTS, "Without a router, Weft retries only an unprocessed request, once."):
+        mesh.plan.note(Level.CHANGED, "", text)
     return finish(mesh.plan)
 
 
@@ -126,6 +127,9 @@ def _virtual_services(mesh: Inventory) -> None:
             plan.drop(spec["exportTo"], "A router applies to all callers.")
         if not is_used and not own:
             plan.drop(resource, "None of its hosts gets a router.")
+            continue
+        for route in {*spec["http"], *spec["tcp"]} - mesh.used_routes:
+            plan.drop(route, "No call takes this route in Weft.")
 
 
 def _outside(plan: Plan, resource: Field) -> None:

@@ -1,0 +1,198 @@
+"""App Mesh's resources, in each form of export."""
+
+import json
+import re
+from itertools import combinations
+from pathlib import Path
+
+import pytest
+
+from registry.migration.appmesh.translate import Options, translate
+from registry.migration.documents import Document, parse
+from registry.migration.plan import Target
+from registry.migration.traffic import percentages, range_pattern
+from weft.kernel.errors import UsageError
+
+TEMPLATE = (Path(__file__).parents[2] / "samples/migration/appmesh.yaml").read_text()
+
+
+def planned(*parts, **options):
+    text = "\n".join(it if isinstance(it, str) else json.dumps(it) for it in parts)
+    return translate(parse(text, "export"), Options(**options), Target())
+
+
+def described(kind, name, parent=None, **spec):
+    return {
+        kind: {"meshName": "m", f"{kind}Name": name, "spec": spec, "metadata": {"uid": "1"}, **(parent or {})}
+    }
+
+
+def listening(kind, name, protocol="http", ports=(80,), **more):
+    return described(
+        kind, name, listeners=[{"portMapping": {"port": it, "protocol": protocol}, **more} for it in ports]
+    )
+
+
+def route(
+    name, match, *, protocol="http", targets=({"virtualNode": "a", "weight": 1},), priority=None, **more
+):
+    spec = {f"{protocol}Route": {"match": match, "action": {"weightedTargets": targets}, **more}}
+    return described("route", name, {"virtualRouterName": "r"}, priority=priority, **spec)
+
+
+def routed(*more, protocol="http", ports=(80,)):
+    return planned(
+        *(listening("virtualNode", it, protocol, ports) for it in "ab"),
+        listening("virtualRouter", "r", protocol, ports),
+        described("virtualService", "s", provider={"virtualRouter": {"virtualRouterName": "r"}}),
+        described("virtualNode", "web", backends=[{"virtualService": {"virtualServiceName": "s"}}]),
+        *more,
+    )
+
+
+def dropped(plan):
+    return [f"{it.resource} {it.field}".strip() for it in plan.notes if it.level == "dropped"]
+
+
+def test_routes_go_by_priority_and_then_by_the_longest_prefix():
+    priorities = {"/": None, "/long": None, "/p5": 5, "/z": 0}
+    plan = routed(
+        *(route(f"r{n}", {"prefix": it}, priority=priorities[it]) for n, it in enumerate(priorities))
+    )
+    routes = plan.items["service-router", "s"]["Routes"]
+    assert [it["Match"]["HTTP"]["PathPrefix"] for it in routes] == ["/z", "/p5", "/long", "/"]
+    assert not dropped(plan)
+
+
+def test_a_route_keeps_its_match_and_its_policies():
+    match = {"serviceName": "p.S", "metadata": [{"name": "x", "invert": True, "match": {"suffix": "y"}}]}
+    retry = {"maxRetries": 3, "httpRetryEvents": ["server-error"], "grpcRetryEvents": ["internal"]}
+    retry["perRetryTimeout"] = {"unit": "ms", "value": 250}
+    never = {"perRequest": {"unit": "s", "value": 0}}
+    plan = routed(route("x", match, protocol="grpc", retryPolicy=retry, timeout=never), protocol="grpc")
+    (found,) = plan.items["service-router", "s"]["Routes"]
+    assert found["Match"] == {
+        "GRPC": {"Service": "p.S"},
+        "HTTP": {"Header": [{"Name": "x", "Suffix": "y", "Invert": True}]},
+    }
+    assert found["Destination"] == {
+        "Service": "a",
+        "NumRetries": 3,
+        "RetryOn": ["5xx", "internal"],
+        "PerTryTimeout": "250ms",
+    }
+
+
+def test_a_caller_keeps_the_old_host_name():
+    plan = routed(route("x", {"prefix": "/"}))
+    proxy = plan.definitions["web.json"]["Connect"]["SidecarService"]["Proxy"]
+    assert (proxy, plan.aliases) == (
+        {"Mode": "transparent", "Upstreams": [{"DestinationName": "s"}]},
+        {"s": "s"},
+    )
+    assert plan.items["service-intentions", "b"]["Sources"] == [{"Name": "*", "Action": "deny"}]
+
+
+def test_each_listener_is_a_service():
+    plan = routed(
+        route("x", {"port": 81}, targets=[{"virtualNode": "a", "weight": 1, "port": 80}]), ports=(80, 81)
+    )
+    assert plan.items["service-router", "s-81"]["Routes"][0]["Destination"]["Service"] == "a-80"
+    assert ("service-router", "s-80") not in plan.items
+
+
+def test_tcp_goes_to_the_heaviest_target():
+    targets = [{"virtualNode": "a", "weight": 1}, {"virtualNode": "b", "weight": 2}]
+    plan = routed(route("x", None, protocol="tcp", targets=targets), protocol="tcp")
+    assert plan.items["service-resolver", "s"]["Redirect"] == {"Service": "b"}
+    assert dropped(plan) == ["route/r/x spec.tcpRoute.action.weightedTargets"]
+
+
+def test_a_gateway_that_checked_client_certificates_stays_closed():
+    plan = planned(listening("virtualGateway", "g", tls={"mode": "STRICT", "validation": {"trust": {}}}))
+    assert (plan.items, dropped(plan)) == ({}, ["virtualGateway/g spec.listeners[0]"])
+
+
+def test_terraform_state_gives_the_same_plan():
+    listener = {"port_mapping": [{"port": 80, "protocol": "http"}], "tls": [], "health_check": []}
+    values = {"id": "1", "name": "a", "mesh_name": "m", "tags": {}, "spec": [{"listener": [listener]}]}
+    resource = {"type": "aws_appmesh_virtual_node", "mode": "managed"}
+    state = {"resources": [resource | {"instances": [{"attributes": values}]}]}
+    shown = {"values": {"root_module": {"child_modules": [{"resources": [resource | {"values": values}]}]}}}
+    expected = planned(listening("virtualNode", "a"))
+    for it in (state, shown):
+        plan = planned(it | {"terraform_version": "1.9.0"})
+        assert (plan.items, plan.definitions, plan.notes) == (
+            expected.items,
+            expected.definitions,
+            expected.notes,
+        )
+
+
+def test_a_template_names_the_parameter_that_it_needs():
+    text = TEMPLATE.replace(", Default: local", "")
+    with pytest.raises(UsageError, match="give --parameter Domain=VALUE"):
+        planned(text)
+    assert planned(text, parameters={"Domain": "local"}).items == planned(TEMPLATE).items
+
+
+def test_conditions_and_imports_are_evaluated():
+    text = TEMPLATE.replace("Weight: 9", "Weight: !If [IsLocal, !ImportValue share, 0]")
+    text += "Conditions: {IsLocal: !Equals [!Ref Domain, local]}\n---\n"
+    plan = planned(text, "Resources: {}\nOutputs: {Share: {Value: 3, Export: {Name: share}}}")
+    assert plan.items["service-splitter", "stock.local.r1"]["Splits"][0]["Weight"] == 75
+
+
+def objects(value):
+    if isinstance(value, dict) and not any(it.startswith(("Fn::", "Ref")) for it in value):
+        yield value
+        value = list(value.values())
+    for it in value if isinstance(value, list) else ():
+        yield from objects(it)
+
+
+def test_an_unknown_field_is_reported_wherever_it_stands():
+    template = parse(TEMPLATE, "t")[0].value
+    for it in list(objects([it["Properties"] for it in template["Resources"].values()])):
+        it["Novel"] = "1"
+        assert "Novel" in str(translate([Document("t", template)], Options(), Target()).notes), it
+        del it["Novel"]
+
+
+def test_a_listed_resource_without_a_spec_is_reported():
+    listing = {"virtualNodes": [{"virtualNodeName": it} for it in "ab"]}
+    assert planned(listing, listening("virtualNode", "a")).tally() == {
+        "virtualNode": {"whole": 1, "left out": 1}
+    }
+
+
+@pytest.mark.parametrize(
+    ("parts", "message"),
+    [
+        ([""], "no App Mesh resource"),
+        ([{"spec": {}}], "without a name"),
+        ([listening("virtualNode", "a", it) for it in ("http", "tcp")], "differs from its definition"),
+        ([described("mesh", it) for it in "xy"], "choose one with --mesh"),
+        (
+            [listening("virtualNode", "a", ports=["eighty"])],
+            r"virtualNode/a: spec.listeners\[0\].portMapping.port",
+        ),
+        (["a: 1\na: 2"], "appears twice"),
+        (["a:\n\tb: 1"], "line 2: indent with spaces"),
+        (["a: " + "[" * 101 + "]" * 101], "levels deep"),
+        (["a0: &a0 x", *(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]" for n in range(40))], "aliases stand for"),
+    ],
+)
+def test_bad_input_is_refused_with_its_cause(parts, message):
+    with pytest.raises(UsageError, match=message):
+        planned(*parts)
+
+
+def test_weights_sum_to_a_hundred():
+    assert percentages([1, 1, 1, 0]) == [33.34, 33.33, 33.33, 0]
+
+
+def test_a_range_matches_exactly_its_numbers():
+    for start, end in combinations((-120, -10, -1, 0, 1, 9, 10, 100, 150, 1001), 2):
+        pattern = re.compile(range_pattern(start, end))
+        assert [it for it in range(-200, 1200) if pattern.fullmatch(str(it))] == list(range(start, end))

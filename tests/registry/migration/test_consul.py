@@ -1,0 +1,198 @@
+"""What of Consul's stays behind, and what the bridge adds."""
+
+from collections import defaultdict
+from datetime import UTC, datetime
+from itertools import count
+
+import pytest
+
+from registry.migration.consul.bridge import Bridge, Side, Wanted
+from registry.migration.consul.bridge_steps import steps
+from registry.migration.consul.definitions import Agent
+from registry.migration.consul.overlay import keeping_bridge, with_failover, without_bridge
+from registry.migration.consul.rows import key_of
+from registry.migration.consul.translate import Dump, translate
+from registry.migration.plan import Target
+from weft.kernel.errors import UsageError
+
+TOKEN = {"AccessorID": "t", "SecretID": "0123456789"}
+SERVER = Target()
+
+
+def planned(*rows, target=SERVER, **more):
+    found = {key_of(kind, row): row for kind, row in rows}
+    return translate(
+        Dump(SERVER, datetime(2030, 1, 1, tzinfo=UTC), {it for it, _ in rows}, found, **more), target
+    )
+
+
+def entry(kind, name="api", **fields):
+    return f"service-{kind}", {"Kind": f"service-{kind}", "Name": name, **fields}
+
+
+def fields(plan, level):
+    return [it.field for it in plan.notes if it.level == level]
+
+
+@pytest.mark.parametrize(
+    ("kind", "row"),
+    [
+        ("token", TOKEN | {"SecretID": "<hidden>"}),
+        ("token", TOKEN | {"AuthMethod": "sso"}),
+        ("token", TOKEN | {"ExpirationTime": "2030-01-03T00:00:00.123456789Z"}),
+        ("token", TOKEN | {"Rules": 'key "" { policy = "deny" }'}),
+        ("auth-method", {"Name": "k", "Type": "kubernetes"}),
+        ("key", {"Key": "lock", "Session": "s"}),
+        ("key", {"Key": "a/../b"}),
+        ("query", {"ID": "1", "Service": {"Service": "db"}}),
+        entry("resolver", Redirect={"Datacenter": "dc2"}),
+        entry("resolver", Redirect={"Service": "db", "Namespace": "team"}),
+        entry("router", Routes=[{"Match": {"HTTP": {"Novel": "x"}}}]),
+        entry("splitter", Splits=[{"Weight": 100, "ServiceSubset": "missing"}]),
+    ],
+)
+def test_what_cannot_move_is_counted_as_left_out(kind, row):
+    plan = planned((kind, row))
+    assert (plan.items, plan.tally()) == ({}, {kind: {"left out": 1}})
+
+
+def test_a_token_never_moves_without_one_of_its_policies():
+    plan = planned(
+        ("token", TOKEN | {"Roles": [{"Name": "r"}]}),
+        ("role", {"Name": "r", "Policies": [{"Name": "p"}]}),
+        ("policy", {"Name": "p", "Rules": 'namespace "default" { acl = "deny" }'}),
+    )
+    assert not plan.items
+
+
+def test_an_entry_loses_single_values():
+    to = {"NumRetries": 1, "RetryOn": ["reset", "envoy-ratelimited"], "Novel": 1}
+    plan = planned(entry("router", Routes=[{"Destination": to}]))
+    assert plan.items["service-router", "api"]["Routes"] == [
+        {"Destination": {"NumRetries": 1, "RetryOn": ["reset"]}}
+    ]
+    assert fields(plan, "dropped") == ["Routes[0].Destination.Novel", "Routes[0].Destination.RetryOn[1]"]
+
+
+def test_a_subset_without_a_filter_moves():
+    assert planned(entry("resolver", Subsets={"all": {}})).items["service-resolver", "api"]["Subsets"] == {
+        "all": {}
+    }
+
+
+def test_a_variable_of_envoy_is_reported():
+    to = {"RequestHeaders": {"Set": {"x-client": "%DOWNSTREAM_REMOTE_ADDRESS%"}}}
+    assert fields(planned(entry("router", Routes=[{"Destination": to}])), "dropped") == [
+        "Routes[0].Destination.RequestHeaders.Set"
+    ]
+
+
+def test_a_permission_never_loses_a_condition():
+    source = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/", "Novel": "x"}}]}
+    plan = planned(entry("intentions", Sources=[source]))
+    assert plan.items["service-intentions", "api"]["Sources"] == [{"Name": "*", "Action": "deny"}]
+
+
+def test_laxer_defaults_are_closed_or_reported():
+    row = entry("intentions", Sources=[{"Name": "web", "Action": "allow"}])
+    plan = planned(row, target=Target(allows_calls=True))
+    assert plan.items["service-intentions", "*"]["Sources"] == [{"Name": "*", "Action": "deny"}]
+    assert not fields(plan, "wider")
+    for it in (Target(has_acls=False), Target(allows_requests=True), Target("dc2")):
+        assert fields(planned(row, target=it), "wider")
+
+
+def test_nothing_read_is_an_error():
+    with pytest.raises(UsageError, match="nothing to move"):
+        planned()
+
+
+def test_a_proxy_of_consul_becomes_part_of_its_service():
+    upstreams = [
+        {"DestinationName": "db", "LocalBindPort": 9},
+        {"DestinationType": "prepared_query", "LocalBindPort": 8},
+        {"DestinationName": "*"},
+    ]
+    proxy = {"DestinationServiceID": "../w", "Upstreams": upstreams, "Config": {"envoy_stats_tags": ["a"]}}
+    services = [
+        {"ID": "../w", "Service": "web"},
+        {"ID": "p", "Service": "p", "Kind": "connect-proxy", "Proxy": proxy},
+    ]
+    plan = planned(agents=[Agent("n", services, [])])
+    ((file, definition),) = plan.definitions.items()
+    assert file == "n/%2E.%2Fw.json"
+    assert definition["Connect"] == {"SidecarService": {"Proxy": {"Upstreams": upstreams[:1]}}}
+    assert fields(plan, "dropped") == ["Sidecar.Proxy.Config.envoy_stats_tags", "Sidecar.Proxy.Upstreams[1]"]
+
+
+def test_lanes_come_before_the_fail_over_of_the_user_and_leave_no_trace():
+    _, own = entry("resolver", Subsets={"v1": {}}, Failover={"*": {"Targets": [{"Service": "spare"}]}})
+    bridged = with_failover(own, {"api-via-consul", "api--v1-via-consul", "spare-via-consul"})
+    assert [it["Service"] for it in bridged["Failover"]["v1"]["Targets"]] == [
+        "api--v1-via-consul",
+        "spare",
+        "spare-via-consul",
+    ]
+    assert without_bridge(bridged) == own
+    assert keeping_bridge(own, bridged) == bridged
+
+
+def side(*entries, status="passing", **upstreams):
+    def instance(name, called):
+        proxy = {"DestinationServiceName": name, "Upstreams": [{"DestinationName": it} for it in called]}
+        service = {"Kind": "connect-proxy", "ID": name, "Service": name, "Proxy": proxy}
+        return {
+            "Node": {"Node": "n", "Address": "10.0.0.2"},
+            "Service": service,
+            "Checks": [{"Status": status}],
+        }
+
+    return Side(
+        "b",
+        "10.0.0.1",
+        [instance(*it) for it in upstreams.items()],
+        {key_of(*it): it[1] for it in entries},
+        {},
+    )
+
+
+def bridged(consul, weft):
+    return Bridge(consul, weft, defaultdict(count(1024).__next__).__getitem__)
+
+
+def test_a_lane_has_the_intentions_of_its_service_before_it_opens():
+    sources = [{"Name": "web", "Action": "deny"}]
+    weft = side(entry("intentions", Sources=sources))
+    first, *rest = steps(weft, bridged(side(api=[]), weft).in_weft)
+    assert (first.request.body, first.is_guard) == (
+        entry("intentions", "api-via-consul", Sources=sources)[1],
+        True,
+    )
+    assert not any(it.request.body.get("Service", {}).get("Kind") for it in rest)
+
+
+def test_only_a_healthy_service_that_consul_calls_gets_a_lane_to_weft():
+    consul = side(web=["api"])
+    assert bridged(consul, side(api=[], other=[])).in_weft.callees == {"api"}
+    assert not bridged(consul, side(api=[], status="critical")).to_weft
+
+
+def test_a_lane_leaves_consul_a_round_before_it_closes():
+    consul = side(web=["api"])
+    consul.local["api--v1-via-weft"] = {
+        "Meta": {"mesh-bridge": "1"},
+        "Proxy": {"DestinationServiceName": "api"},
+    }
+    found = bridged(consul, side())
+    assert "api--v1-via-weft" not in found.in_consul.proxies
+    assert found.in_weft.entries["service-resolver", "api--v1-via-weft"]["Redirect"] == {
+        "Service": "api",
+        "ServiceSubset": "v1",
+    }
+
+
+def test_removal_leaves_the_rows_of_the_user():
+    denial = entry("intentions", Sources=[{"Name": "mesh-bridge", "Action": "deny"}])
+    assert not list(
+        steps(side(denial, entry("resolver", Failover={"*": {"Service": "x"}}), api=[]), Wanted())
+    )

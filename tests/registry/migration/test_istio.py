@@ -1,0 +1,247 @@
+"""Istio's resources. A model of Istio's authorization checks that no plan allows more."""
+
+import random
+import re
+from fnmatch import fnmatchcase
+from itertools import product
+
+import pytest
+
+from registry.filter.expression import filter_of
+from registry.filter.rows import HEALTH_ENTRY
+from registry.migration.documents import Document
+from registry.migration.istio.inventory import Options
+from registry.migration.istio.translate import translate
+from registry.migration.plan import Target
+
+TO_API = [{"destination": {"host": "api"}}]
+ON_API = {"matchLabels": {"app": "api"}}
+
+
+def resource(kind, name, namespace="default", **spec):
+    return {
+        "apiVersion": "networking.istio.io/v1",
+        "kind": kind,
+        "metadata": {"name": name, "namespace": namespace},
+        "spec": spec,
+    }
+
+
+def workload(app, namespace="default", **labels):
+    name = "-".join((app, *labels.values()))
+    return resource("WorkloadEntry", name, namespace, labels={"app": app, **labels}, serviceAccount=app)
+
+
+def planned(*resources, **options):
+    return translate([Document("mesh.yaml", it) for it in resources], Options(**options), Target())
+
+
+def places(plan, level):
+    return [f"{it.resource} {it.field}".strip() for it in plan.notes if it.level == level]
+
+
+def test_each_match_is_a_route_with_the_default_retries():
+    targets = [{"destination": {"host": "api", "subset": it}, "weight": 1} for it in ("V_1", "v2")]
+    route = {"match": [{"uri": {"prefix": "/a"}}, {"uri": {"exact": "/b"}}], "route": targets}
+    route |= {
+        "rewrite": {"uri": "/"},
+        "mirror": {"host": "shadow"},
+        "corsPolicy": {"maxAge": "1h"},
+        "novel": 1,
+    }
+    plan = planned(resource("VirtualService", "v", hosts=["api"], http=[route]))
+    first, second, _ = plan.items["service-router", "api"]["Routes"]
+    assert first["Destination"] == second["Destination"]
+    assert first["Destination"] == {
+        "Service": "api.r1",
+        "PrefixRewrite": "/",
+        "NumRetries": 2,
+        "RetryOn": ["connect-failure", "refused-stream", "unavailable", "cancelled"],
+        "Mirrors": [{"Service": "shadow"}],
+    }
+    assert list(plan.items["service-resolver", "api"]["Subsets"]) == ["v-1", "v2"]
+    assert places(plan, "dropped") == [
+        f"VirtualService/v spec.http[0].{it}" for it in ("corsPolicy", "novel")
+    ]
+
+
+def test_a_request_that_istio_answered_itself_does_not_reach_the_service():
+    blocked = {"match": [{"uri": {"prefix": "/admin"}}], "directResponse": {"status": 403}}
+    unclear = blocked | {"match": [{"sourceLabels": {"app": "x"}}]}
+    plan = planned(resource("VirtualService", "v", hosts=["api"], http=[blocked, unclear, {"route": TO_API}]))
+    assert plan.items["service-router", "api"]["Routes"][0]["Destination"] == {"Service": "no-route"}
+    assert places(plan, "wider") == ["VirtualService/v spec.http[1].match[0]"]
+
+
+def test_a_subset_selects_the_definition_of_its_workload():
+    labels = {"app.kubernetes.io/part-of": "1.10"}
+    rule = resource("DestinationRule", "d", host="api", subsets=[{"name": "x", "labels": labels}])
+    plan = planned(rule, workload("api", **labels), workload("api"))
+    keeps = filter_of(plan.items["service-resolver", "api"]["Subsets"]["x"]["Filter"], HEALTH_ENTRY)
+    assert [name for name, it in plan.definitions.items() if keeps({"Service": it})] == ["api-1.10.json"]
+
+
+def test_a_traffic_policy_goes_to_the_resolver_and_the_callers():
+    policy = {
+        "outlierDetection": {"consecutive5xxErrors": 7},
+        "loadBalancer": {"consistentHash": {"httpHeaderName": "u"}},
+    }
+    plan = planned(resource("DestinationRule", "d", host="api", trafficPolicy=policy), workload("web"))
+    assert plan.items["service-resolver", "api"]["LoadBalancer"] == {
+        "Policy": "ring_hash",
+        "HashPolicies": [{"Field": "header", "FieldValue": "u"}],
+    }
+    assert plan.items["service-defaults", "web"]["UpstreamConfig"]["Overrides"] == [
+        {"Name": "api", "PassiveHealthCheck": {"Consecutive5xx": 7, "MaxEjectionPercent": 10}}
+    ]
+
+
+def test_a_fault_needs_an_end():
+    fault = {"delay": {"fixedDelay": "7s", "percentage": {"value": 0.5}}}
+    service = resource("VirtualService", "v", hosts=["api"], http=[{"route": TO_API, "fault": fault}])
+    assert places(planned(service), "dropped") == ["VirtualService/v spec.http[0].fault"]
+    (found,) = planned(service, faults_until="2030-01-01T00:00:00Z").items["service-faults", "api"]["Faults"]
+    assert (found["Percent"], found["Delay"]) == (0.5, {"Fixed": "7s"})
+
+
+def test_a_gateway_opens_only_what_weft_can_guard():
+    servers = [
+        {"port": {"number": port, "protocol": "HTTPS"}, "hosts": ["./*.example"], "tls": {"mode": mode}}
+        for port, mode in ((443, "SIMPLE"), (444, "MUTUAL"))
+    ]
+    plan = planned(
+        resource("Gateway", "g", servers=servers),
+        resource("VirtualService", "v", hosts=["a.example"], gateways=["g"], http=[{"route": TO_API}]),
+        resource(
+            "VirtualService",
+            "v",
+            "other",
+            hosts=["b.example"],
+            gateways=["default/g"],
+            http=[{"route": TO_API}],
+        ),
+    )
+    assert [it["Port"] for it in plan.items["api-gateway", "g"]["Listeners"]] == [443]
+    assert sorted(map(str, plan.items)) == [
+        "api-gateway/g",
+        "http-route/g.443.a.example",
+        "service-router/g.443.a.example",
+    ]
+
+
+def test_a_request_principal_needs_a_token():
+    rule = {"from": [{"source": {"requestPrincipals": ["https://id/ada"]}}]}
+    plan = planned(
+        resource(
+            "RequestAuthentication", "id", jwtRules=[{"issuer": "https://id", "jwksUri": "https://id/k"}]
+        ),
+        resource("AuthorizationPolicy", "p", selector=ON_API, rules=[rule]),
+    )
+    (permission,) = plan.items["service-intentions", "api"]["Sources"][0]["Permissions"]
+    assert permission["JWT"]["Providers"] == [
+        {"Name": "id", "VerifyClaims": [{"Path": ["sub"], "Value": "ada"}]}
+    ]
+
+
+@pytest.mark.parametrize(
+    "spec",
+    [
+        {},
+        {"action": "CUSTOM", "provider": {"name": "opa"}, "rules": [{}]},
+        {"rules": [{"to": [{"operation": {"methods": ["not a method"]}}]}]},
+        {"rules": [{"form": [{"source": {"namespaces": ["x"]}}]}]},
+        {"rules": [{"from": [{"source": {"requestPrincipals": ["*"]}}]}]},
+    ],
+)
+def test_what_weft_cannot_decide_is_denied(spec):
+    plan = planned(workload("api"), resource("AuthorizationPolicy", "p", **spec))
+    assert plan.items["service-intentions", "api"]["Sources"] == [{"Name": "*", "Action": "deny"}]
+
+
+@pytest.mark.parametrize(
+    "guard",
+    [
+        resource("EnvoyFilter", "x"),
+        resource("AuthorizationPolicy", "x", selector={"matchLabels": {"tier": "db"}}),
+        resource("AuthorizationPolicy", "x", targetRefs=[{"name": "api"}]),
+    ],
+)
+def test_a_guard_that_ends_widens_access(guard):
+    assert f"{guard['kind']}/x" in places(planned(workload("api"), guard), "wider")
+
+
+CALLERS = {"web": ("default", "web"), "job.ops": ("ops", "job"), "unlisted": ("ops", "unlisted")}
+PRINCIPALS = [
+    *(f"cluster.local/ns/{it}/sa/{name}" for it, name in CALLERS.values()),
+    "*",
+    "*/sa/web",
+    "cluster.local/ns/ops/*",
+]
+SOURCES = {
+    "principals": PRINCIPALS,
+    "notPrincipals": PRINCIPALS,
+    "namespaces": ["ops", "def*"],
+    "notNamespaces": ["ops"],
+    "ipBlocks": ["10.0.0.1", "10.0.0.2"],
+}
+OPERATIONS = {
+    "methods": ["GET", "POST", "*"],
+    "paths": ["/a", "/a*", "*/b", "*"],
+    "notPaths": ["/a"],
+    "notMethods": ["GET"],
+}
+
+
+def istio_allows(policies, facts):
+    def holds(tests):
+        return all(
+            fnmatchcase(facts[key.lower().removeprefix("not")], pattern) != key.startswith("not")
+            for key, (pattern,) in tests.items()
+        )
+
+    def matches(action):
+        rules = (it["spec"]["rules"][0] for it in policies if it["spec"]["action"] == action)
+        return [holds(it["from"][0]["source"]) and holds(it["to"][0]["operation"]) for it in rules]
+
+    return not any(matches("DENY")) and any(matches("ALLOW") or [True])
+
+
+def weft_allows(sources, caller, method, path):
+    source = next(it for it in sources if it["Name"] in (caller, "*"))
+    for it in source.get("Permissions", ()):
+        http = it["HTTP"]
+        pattern = http.get("PathRegex") or http.get("PathExact") or http.get("PathPrefix", "") + ".*"
+        if re.fullmatch(pattern, path) and method in http.get("Methods", [method]):
+            return it["Action"] == "allow"
+    return source.get("Action") == "allow"
+
+
+def test_intentions_never_allow_more_and_allow_less_only_with_a_note():
+    chance = random.Random(1)
+
+    def some(tests):
+        return {it: [chance.choice(tests[it])] for it in chance.sample(list(tests), chance.randrange(3))}
+
+    def policy(name):
+        rule = {"from": [{"source": some(SOURCES)}], "to": [{"operation": some(OPERATIONS)}]}
+        return resource(
+            "AuthorizationPolicy",
+            name,
+            selector=ON_API,
+            action=chance.choice(["ALLOW", "DENY"]),
+            rules=[rule],
+        )
+
+    for _ in range(300):
+        policies = [policy(f"p{it}") for it in range(chance.randint(1, 3))]
+        plan = planned(workload("api"), workload("web"), workload("job", "ops"), *policies)
+        levels = {it.level for it in plan.notes if it.resource.startswith("AuthorizationPolicy")}
+        for caller, method, path in product(CALLERS, ("GET", "POST"), ("/a", "/a/b", "/c")):
+            namespace, account = CALLERS[caller]
+            facts = {"principals": f"cluster.local/ns/{namespace}/sa/{account}", "namespaces": namespace}
+            before = istio_allows(
+                policies, facts | {"methods": method, "paths": path, "ipblocks": "10.0.0.1"}
+            )
+            after = weft_allows(plan.items["service-intentions", "api"]["Sources"], caller, method, path)
+            is_told = "dropped" in levels or (levels and caller == "unlisted")
+            assert after == before or (before and is_told), (policies, caller, method, path)
