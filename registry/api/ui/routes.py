@@ -4,13 +4,14 @@ from ...filter import rows
 from .. import config
 from ..permission import INSIDE, OPEN, OPERATOR_READ, SIEVED
 from ..route import Route, ask, by, kept, read, write
-from . import catalog, metrics, sessions
+from . import catalog, intentions, metrics, sessions
 
 ROUTES: tuple[Route, ...] = (
     kept(read("/v1/internal/ui/catalog-overview", catalog.overview, OPERATOR_READ)),
     kept(read("/v1/internal/ui/config-names", config.names, SIEVED)),
     # A server that did not know a `?dry-run` of `/v1/config` would write the entry.
     write("POST", "/v1/internal/ui/config-validate", config.validate, INSIDE),
+    kept(read("/v1/internal/ui/intention-summaries", intentions.summaries, SIEVED)),
     ask("/v1/internal/ui/metrics-proxy/:path", metrics.proxy, INSIDE),
     kept(read("/v1/internal/ui/node/:node", catalog.node, SIEVED)),
     kept(read("/v1/internal/ui/node-summaries", catalog.node_summaries, SIEVED)),
