@@ -79,7 +79,10 @@ class BrowserGate:
         return files.serve(request)
 
     async def _api_headers(self, request: web.BaseRequest) -> CIMultiDict[str]:
-        headers = CIMultiDict(request.headers)
+        # `clone` raises for bytes that are not UTF-8, such as a user name that a proxy adds in Latin-1.
+        headers = CIMultiDict(
+            (name, it.encode(errors="replace").decode()) for name, it in request.headers.items()
+        )
         key = headers.popall(SESSION_HEADER, [""])[0]
         cookies = _session_cookies(headers.popall("Cookie", []))
         is_proxied = self._is_proxied(request)

@@ -3,6 +3,7 @@
 import hashlib
 
 from ...acl.browser_sessions import LIFETIME_S, BrowserSession, halves_of
+from ...audit.trail import TRAIL
 from ...catalog.cross_table.acl import delete_acl
 from ...identity.errors import TokenUnknown
 from ...identity.management import token_of
@@ -21,7 +22,7 @@ SCHEME_HEADER = "X-Forwarded-Proto"
 
 def cookie_name(key: str) -> str:
     """Each session has its own cookie, so clusters on two ports of a host do not sign each other out."""
-    return COOKIE_PREFIX + hashlib.sha256(key.encode(errors="replace")).hexdigest()[:12]
+    return COOKIE_PREFIX + hashlib.sha256(key.encode()).hexdigest()[:12]
 
 
 async def identity(call: Call) -> Reply:
@@ -38,7 +39,7 @@ async def sign_in(call: Call) -> Reply:
     method, secret = read_whole(decode_object(call.body), "", _proof)
     if method:
         _, secret = await token_for_bearer(call, method, secret, "web UI sign-in", LIFETIME_S * 1000)
-    elif authenticator.session(secret) or not _accessor_id(call, secret):  # a session cannot prolong itself
+    if authenticator.session(secret) or not _identify(call, secret):  # a session cannot prolong itself
         raise Forbidden(
             "This token is unknown or has expired. Give its SecretID, or a JWT with its auth method."
         )
@@ -52,7 +53,7 @@ async def sign_out(call: Call) -> Reply:
     """Removes the session's cookie, and revokes the token if the sign-in created it."""
     authenticator, token = enabled(call), token_of("", call.headers)
     session, halves = authenticator.session(token), halves_of(token)
-    if session and session.owns_token and (accessor_id := _accessor_id(call, session.secret)):
+    if session and (accessor_id := _identify(call, session.secret)) and session.owns_token:
         await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor_id))
     return call.json(True, _set_cookie(call, halves.key, "", 0) if halves else None)
 
@@ -66,11 +67,15 @@ def _proof(fields: Fields) -> tuple[str, str]:
     return method, secret
 
 
-def _accessor_id(call: Call, secret: str) -> str | None:
+def _identify(call: Call, secret: str) -> str | None:
+    """Returns the token's accessor id, and gives it to the audit log: an open route has no caller."""
     try:
-        return enabled(call).caller(newest(call), secret).accessor_id
+        accessor_id = enabled(call).caller(newest(call), secret).accessor_id
     except TokenUnknown:
         return None
+    if trail := TRAIL.get():
+        trail.accessor_id = accessor_id
+    return accessor_id
 
 
 def _set_cookie(call: Call, key: str, value: str, age_s: int) -> dict[str, str]:

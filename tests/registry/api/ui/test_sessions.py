@@ -1,5 +1,6 @@
 """Sessions of browsers at one server. tests/ui/test_sessions.py adds Chromium, agents and a proxy."""
 
+import asyncio
 import json
 import os
 
@@ -7,6 +8,7 @@ import pytest
 
 from ca.sealing import OperatorKey
 from registry.acl.browser_sessions import BrowserSession, Halves, SessionBox
+from registry.audit.settings import AuditSettings
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
 from registry.ui.settings import UiSettings, public_address
@@ -18,10 +20,11 @@ PATH = "/v1/ui-session"
 
 
 @pytest.fixture
-async def client():
+async def client(tmp_path):
     """The default token may do everything, so a request that falls back to it stands out."""
     ui = UiSettings(addresses=(public_address("https://ops.example/weft"),))
-    async with running_registry(acl=AclSettings(management=ManagementToken(TOKEN)), ui=ui) as found:
+    acl, audit = AclSettings(management=ManagementToken(TOKEN)), AuditSettings(tmp_path / "audit.log")
+    async with running_registry(acl=acl, audit=audit, ui=ui) as found:
         await found.put(f"/v1/agent/token/default?token={TOKEN}", {"Token": TOKEN})
         yield found
 
@@ -100,6 +103,20 @@ async def test_a_proxy_adds_one_origin_and_gets_no_default_token(client):
     assert await write(client, Host="ops.example", Origin="https://ops.example", **session) == 200
     assert await write(client, Host="ops.example", Origin="https://ops.example:8443", **session) == 403
     assert await write(client, Host="other.example", **session) == 403
+
+
+async def test_the_audit_log_says_who_signs_in_and_out(client, tmp_path):
+    await client.call("DELETE", PATH, **await sign_in(client, Token=TOKEN))
+    lines = [json.loads(it) for it in (tmp_path / "audit.log").read_text().splitlines() if PATH in it]
+    assert [it["accessor_id"] for it in lines] == [ManagementToken(TOKEN).accessor_id] * 2
+
+
+async def test_a_proxy_may_add_a_header_in_latin_1(client):
+    reader, writer = await asyncio.open_connection(*client.registry.http.split(":"))
+    writer.write(b"GET /weft/v1/ui-session HTTP/1.0\r\nHost: ops.example\r\nX-User: Ren\xe9\r\n\r\n")
+    answer = await reader.read()
+    writer.close()
+    assert b" 200 OK" in answer
 
 
 def test_a_session_survives_a_change_of_the_operator_key():
