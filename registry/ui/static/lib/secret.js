@@ -1,6 +1,6 @@
 /** Hands a new secret to the user. It stays masked until the user asks, as screens are often shared. */
 
-import { dialog } from "./dialog.js";
+import { inform } from "./dialog.js";
 import { h } from "./dom.js";
 import { button, code } from "./widgets.js";
 
@@ -13,10 +13,8 @@ export function handOver(title, secret, ...notes) {
     await navigator.clipboard.writeText(secret);
     status.textContent = "Copied.";
   }
-  return dialog(
+  return inform(
     title,
-    "Done",
-    () => {},
     notes,
     isSecureContext && h("div", { class: "row" }, button("Copy the secret", copy), status),
     h("details", {}, h("summary", {}, "Show the secret"), code(secret)),

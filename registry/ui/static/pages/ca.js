@@ -8,7 +8,7 @@ import { may } from "../lib/rights.js";
 import { badge, button, card, code, facts, heading, notice, time } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/router.js" */
-/** @typedef {{ID: string, Active: boolean, NotBefore: string, NotAfter: string, RootCert: string, SigningKeyID: string}} Root */
+/** @typedef {{ID: string, Active: boolean, NotBefore: string, NotAfter: string, RootCert: string}} Root */
 /** @typedef {{Config: Record<string, string | number>, State: Record<string, string>, ModifyIndex: number}} Settings */
 
 const SETTINGS = "connect/ca/configuration";

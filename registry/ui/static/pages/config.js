@@ -61,7 +61,7 @@ async function showList(page) {
 /** @type {(page: Page, kind: Kind) => void} */
 function showNew(page, { Kind, OnlyName, MayCreate }) {
   if (!MayCreate) throw new ApiError(403, `Your token may not write ${Kind} entries.`);
-  const body = editor({ Kind, Name: OnlyName }, 0, (it) => go("config", { kind: it.Kind, name: it.Name }));
+  const body = editor({ Kind, Name: OnlyName }, 0);
   page.show(heading(`New ${Kind}`, { parent: link("config", {}, "Config entries") }), card(null, body));
 }
 
@@ -74,12 +74,7 @@ async function showEntry(page, kind) {
   page.show(
     heading(entry.Name, { about: entry.Kind, parent: link("config", {}, "Config entries"), actions }),
     Status?.Conditions?.map(condition),
-    card(
-      null,
-      mayWrite
-        ? editor(entry, ModifyIndex, () => showEntry(page, kind))
-        : code(JSON.stringify(entry, null, 2)),
-    ),
+    card(null, mayWrite ? editor(entry, ModifyIndex) : code(JSON.stringify(entry, null, 2))),
   );
 }
 
@@ -89,9 +84,8 @@ const condition = (it) => notice("info", `${it.Type}: ${it.Status}. ${it.Message
 /**
  * @param {Entry} entry
  * @param {number} cas The entry's ModifyIndex, or 0 for a new entry.
- * @param {(entry: Entry) => unknown} saved
  */
-function editor(entry, cas, saved) {
+function editor(entry, cas) {
   const verdict = h("div", { role: "status" });
   const element = form(
     "Save",
@@ -125,7 +119,7 @@ function editor(entry, cas, saved) {
     const found = await validate(body);
     if (!(await send("PUT", "config", { query: { cas }, body })))
       throw new Error(cas ? CHANGED : "This entry exists already.");
-    await saved(found);
+    go("config", { kind: found.Kind, name: found.Name });
     toast(`Saved ${found.Kind} ${found.Name}.`);
   }
 

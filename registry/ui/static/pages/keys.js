@@ -53,7 +53,7 @@ async function showKey(page, key) {
     const body = value.replace(/\r?\n/g, text?.includes("\r\n") ? "\r\n" : "\n");
     const query = { cas: entry.ModifyIndex, flags: entry.Flags };
     if (!(await send("PUT", path`kv/${key}`, { query, body }))) throw new Error(CHANGED);
-    await showKey(page, key);
+    go("keys", { key });
     toast(`Saved ${key}.`);
   }
 

@@ -5,7 +5,7 @@ import { h, redraw } from "../lib/dom.js";
 import { count } from "../lib/format.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
-import { badge, card, code, heading, notice, stats, time } from "../lib/widgets.js";
+import { badge, code, heading, notice, stats, time } from "../lib/widgets.js";
 
 /** @import { Page } from "../lib/router.js" */
 /** @import { Tone } from "../lib/widgets.js" */
@@ -46,10 +46,7 @@ export default async function sidecars(page) {
     const { Proxies, Silent } = await get("mesh/proxies");
     redraw(
       summary,
-      card(
-        null,
-        stats(STATES.map((name) => [name, count(Proxies.filter((it) => it.State === name).length)])),
-      ),
+      stats(STATES.map((name) => [name, count(Proxies.filter((it) => it.State === name).length)])),
       Silent.length > 0 &&
         notice("warn", `These servers do not answer, so their sidecars are missing: ${Silent.join(", ")}.`),
       versions(Proxies),

@@ -100,8 +100,8 @@ async function choices(group, chosen) {
     all.length > 0 &&
     h(
       "div",
-      { class: "field", role: "group", "aria-label": group },
-      h("strong", {}, group),
+      { role: "group", "aria-label": group },
+      h("div", {}, h("strong", {}, group)),
       all.length > CHOICES_MAX && search,
       list,
     )

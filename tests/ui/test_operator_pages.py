@@ -1,0 +1,290 @@
+"""The operator's pages in Chromium: editing, hostile text, a read-only token, and axe."""
+
+import base64
+import json
+from contextlib import contextmanager
+from queue import SimpleQueue
+from urllib.parse import quote
+
+import grpc
+import pytest
+from playwright.sync_api import expect
+
+from tests.registry.rpc.test_mesh import csr
+from tests.support.browser import HOSTILE, assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
+from tests.support.dev import running_dev
+from tests.support.processes import free_port
+from tests.support.servers import TOKEN, running_servers
+from weft.kernel.credential import Credential
+from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with running_servers(tmp_path_factory.mktemp("server"), 1) as cluster:
+        yield cluster.leader()
+
+
+@contextmanager
+def signed_in(browser, server, secret):
+    with checked_tab(browser, base_url=f"http://{server.told['http']}/ui/") as tab:
+        visit(tab, "nodes")
+        sign_in(tab, secret)
+        yield tab
+
+
+@pytest.fixture(scope="module")
+def tab(browser, server):
+    with signed_in(browser, server, TOKEN) as page:
+        yield page
+
+
+def click(scope, name, role="button"):
+    scope.get_by_role(role, name=name, exact=True).click()
+
+
+def submit(tab, label, fields=()):
+    dialog = tab.locator("dialog[open]").last
+    for name, value in dict(fields).items():
+        dialog.get_by_label(name, exact=True).fill(value)
+    click(dialog, label)
+
+
+def shows(tab, *texts):
+    for text in texts:
+        expect(tab.locator("body")).to_contain_text(text)
+
+
+def inspect(tab, *texts):
+    """The page shows the texts as text, fits the window, and passes axe."""
+    shows(tab, *texts)
+    wait_until_drawn(tab)
+    assert tab.locator("img[src=x], main script").count() == 0
+    assert tab.evaluate("() => document.documentElement.scrollWidth <= innerWidth")
+    assert_accessible(tab)
+
+
+def revealed_secret(tab):
+    expect(tab.locator("dialog pre")).to_be_hidden()
+    tab.get_by_text("Show the secret").click()
+    secret = tab.locator("dialog pre").inner_text()
+    inspect(tab)
+    submit(tab, "Close")
+    return secret
+
+
+def test_a_failing_node_comes_first_and_recovers(server, tab):
+    service = {"ID": HOSTILE, "Service": HOSTILE, "Tags": [HOSTILE]}
+    check = {"Name": HOSTILE, "ServiceID": HOSTILE, "Output": f"said {HOSTILE}", "Notes": HOSTILE}
+    node = {"Node": "vm-9", "Address": "127.0.0.9", "NodeMeta": {"rack": HOSTILE}, "Service": service}
+    server.ok("PUT", "/v1/catalog/register", node | {"Check": check | {"Status": "critical"}})
+    visit(tab, "nodes")
+    inspect(tab, "0 of 1 instance passing")
+    tab.locator("tbody a").first.click()
+    inspect(tab, f"said {HOSTILE}", f"rack: {HOSTILE}", "critical")
+    server.ok("PUT", "/v1/catalog/register", node | {"Check": check | {"Status": "passing"}})
+    expect(tab.locator("main")).not_to_contain_text("critical")
+
+
+def test_sidecars_show_their_certificate_and_why_they_refuse(server, tab):
+    definition = {"Name": "web", "Port": free_port(), "Connect": {"SidecarService": {"Port": free_port()}}}
+    metadata = [
+        Credential.from_json(
+            server.call("PUT", "/v1/agent/service/register?credential", definition)[2]
+        ).metadata()
+    ]
+    visit(tab, "sidecars")
+    expect(tab.locator("tbody")).to_contain_text("absent")
+    shows(tab, "no valid certificate")
+    trust, requests = grpc.ssl_channel_credentials(server.told["registry_ca_pem"].encode()), SimpleQueue()
+    with grpc.secure_channel(server.told["grpc"], trust) as channel:
+        mesh = mesh_pb2_grpc.MeshStub(channel)
+        mesh.SignCertificate(mesh_pb2.SignCertificateRequest(csr_der=csr()), metadata=metadata)
+        deltas = mesh.Subscribe(iter(requests.get, None), metadata=metadata)
+        requests.put(mesh_pb2.SubscribeRequest(hello={"sidecar_version": "0.0.7"}))
+        requests.put(mesh_pb2.SubscribeRequest(ack={"nonce": next(deltas).nonce, "error": HOSTILE}))
+        inspect(tab, HOSTILE, "0.0.7", "in 3 days")
+        requests.put(None)
+
+
+def test_a_key_is_created_and_deleted(server, tab):
+    key = f"app/?#%41 {HOSTILE}"
+    visit(tab, "keys")
+    click(tab, "New key")
+    submit(tab, "Create", {"Key": key, "Value": HOSTILE})
+    expect(tab.locator("h1")).to_have_text(key)
+    inspect(tab)
+    assert server.call("GET", f"/v1/kv/{quote(key)}?raw")[2].decode() == HOSTILE
+    click(tab, "app/", "link")
+    inspect(tab, "Delete folder", "?#%41")
+    click(tab, "New key")
+    submit(tab, "Create", {"Key": key})
+    shows(tab, "exists already")
+    submit(tab, "Cancel")
+    server.ok("PUT", "/v1/kv/apple", b"")
+    click(tab, "Delete folder")
+    submit(tab, "Delete")
+    click(tab, "apple", "link")
+    click(tab, "Delete")
+    submit(tab, "Delete")
+    expect(tab.locator("h1")).to_have_text("Keys")
+    assert server.call("GET", "/v1/kv/app?keys")[0] == 404
+
+
+def test_saving_a_key_damages_nothing(server, tab):
+    value, flags = "\ufeffé\r\nb\r\n".encode(), 2**64 - 3
+    server.ok("PUT", f"/v1/kv/ini?flags={flags}", value)
+    visit(tab, "keys?key=ini")
+    click(tab, "Save")
+    shows(tab, "Saved")
+    (row,) = server.ok("GET", "/v1/kv/ini")
+    assert (base64.b64decode(row["Value"]), row["Flags"]) == (value, flags)
+    visit(tab, "keys?key=ini")
+    server.ok("PUT", "/v1/kv/ini", b"\xff\xfe")
+    click(tab, "Save")
+    shows(tab, "Someone changed this key")
+    tab.reload()
+    shows(tab, "//4=")
+    assert tab.locator("textarea").count() == 0
+
+
+def test_a_policy_reaches_a_token_through_a_role(server, tab):
+    for number in range(9):
+        server.ok("PUT", "/v1/acl/policy", {"Name": f"other-{number}"})
+    visit(tab, "access?tab=policies")
+    click(tab, "New policy")
+    submit(tab, "Create", {"Name": "writer", "Description": HOSTILE, "Rules": "key {"})
+    expect(tab.locator("dialog [role=alert]")).not_to_be_empty()
+    submit(tab, "Create", {"Rules": 'key "k" { policy = "write" }'})
+    inspect(tab, "All policies", HOSTILE)
+
+    visit(tab, "access?tab=roles")
+    click(tab, "New role")
+    tab.locator("dialog").get_by_role("searchbox").fill("writ")
+    tab.get_by_label("writer").check()
+    submit(tab, "Create", {"Name": "team", "Description": HOSTILE})
+    shows(tab, "All roles", HOSTILE)
+
+    visit(tab, "access")
+    click(tab, "New token")
+    tab.get_by_label("team").check()
+    inspect(tab)
+    submit(tab, "Create", {"Description": HOSTILE, "Lifetime": "1h"})
+    secret = revealed_secret(tab)
+    assert server.call("PUT", "/v1/kv/k", b"", token=secret)[0] == 200
+    click(tab, "All tokens", "link")
+    inspect(tab, "role team", HOSTILE)
+    assert secret not in tab.content()
+    click(tab, HOSTILE, "link")
+    click(tab, "Delete")
+    submit(tab, "Delete")
+    shows(tab, "New token")
+    assert server.call("PUT", "/v1/kv/k", b"", token=secret)[0] == 403
+
+
+def test_editing_a_token_keeps_what_the_form_does_not_show(server, tab):
+    grants = {
+        "Policies": [{"Name": "builtin/global-read-only"}],
+        "ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc2"]}],
+        "NodeIdentities": [{"NodeName": "vm", "Datacenter": "dc1"}],
+        "TemplatedPolicies": [{"TemplateName": "builtin/service", "TemplateVariables": {"Name": "db"}}],
+    }
+    old = server.ok("PUT", "/v1/acl/token", {"ExpirationTTL": "1h", "Local": True, **grants})
+    visit(tab, f"access?id={old['AccessorID']}")
+    click(tab, "Edit")
+    submit(tab, "Save", {"Description": "renamed"})
+    expect(tab.locator("h1")).to_have_text("renamed")
+    new = server.ok("GET", f"/v1/acl/token/{old['AccessorID']}")
+    assert {name for name in old if old[name] != new[name]} == {"Description", "Hash", "ModifyIndex"}
+
+
+def test_a_config_entry_is_validated_saved_and_deleted(server, tab):
+    entry = {"Kind": "service-defaults", "Name": "orders", "Meta": {"note": HOSTILE}}
+    path, editor = "/v1/config/service-defaults/orders", tab.get_by_label("Entry as JSON")
+    visit(tab, "config")
+    click(tab, "New entry")
+    submit(tab, "Continue")
+    editor.fill(json.dumps(entry | {"Protocol": "smoke"}))
+    click(tab, "Validate")
+    inspect(tab, "'smoke' is none of")
+    editor.fill(json.dumps(entry))
+    click(tab, "Validate")
+    shows(tab, "The entry is valid")
+    assert server.call("GET", path)[0] == 404
+    click(tab, "Save")
+    expect(tab.locator("h1")).to_have_text("orders")
+    assert json.loads(editor.input_value())["Meta"] == server.ok("GET", path)["Meta"] == entry["Meta"]
+
+    server.ok("PUT", "/v1/config", entry | {"Protocol": "grpc"})
+    click(tab, "Save")
+    shows(tab, "Someone changed this entry")
+    tab.locator("main").get_by_role("link").click()
+    inspect(tab, "New entry")
+    click(tab, "orders", "link")
+    click(tab, "Delete")
+    submit(tab, "Delete")
+    shows(tab, "New entry")
+    assert server.call("GET", path)[0] == 404
+
+
+def test_the_root_is_rotated(server, tab):
+    visit(tab, "ca")
+    click(tab, "Edit settings")
+    submit(tab, "Save", {"Leaf lifetime": "71h"})
+    shows(tab, "71h")
+    click(tab, "Rotate the root")
+    submit(tab, "Rotate")
+    inspect(tab, "Old root", "The old root retires")
+    shows(tab, server.ok("GET", "/v1/connect/ca/roots")["ActiveRootID"])
+    assert tab.get_by_role("button", name="Rotate the root").count() == 0
+
+
+def test_two_clusters_peer_by_their_pages(server, tab):
+    gateway = {"Service": "border", "Kind": "mesh-gateway", "Port": free_port()}
+    server.ok("PUT", "/v1/catalog/register", {"Node": "edge", "Address": "127.0.0.1", "Service": gateway})
+    visit(tab, "peers")
+    click(tab, "Invite a peer")
+    submit(tab, "Create token", {"Peer name": "west"})
+    token = revealed_secret(tab)
+    with running_dev() as west, tab.context.new_page() as other:
+        exports = [{"Name": "*", "Consumers": [{"Peer": "east"}]}]
+        west.ok("PUT", "/v1/config", {"Kind": "exported-services", "Services": exports})
+        visit(other, f"http://{west.http}/ui/access")
+        shows(other, "everyone may do everything")
+        click(other, "Peers and gateways", "link")
+        click(other, "Accept a token")
+        submit(other, "Establish", {"Peer name": "east", "Peering token": token})
+        submit(other, "Peer anyway")
+        inspect(tab, "active", "border")
+        click(tab, "Delete west")
+        submit(tab, "Delete")
+        shows(other, "terminated")
+
+
+def test_a_read_only_token_is_offered_no_change(browser, server):
+    token = server.ok("PUT", "/v1/acl/token", {"Policies": [{"Name": "builtin/global-read-only"}]})
+    server.ok("PUT", "/v1/kv/docs/one", HOSTILE.encode())
+    server.ok("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "shop", "Meta": {"a": HOSTILE}})
+    server.ok("POST", "/v1/peering/token", {"PeerName": "north"})
+    pages = {
+        "keys?prefix=docs/": "one",
+        "keys?key=docs/one": HOSTILE,
+        "config": "shop",
+        "config?kind=service-defaults&name=shop": HOSTILE,
+        "config?kind=mesh": "may not write",
+        "access": token["AccessorID"],
+        f"access?id={token['AccessorID']}": "global-read-only",
+        "ca": "Leaf lifetime",
+        "peers": "north",
+    }
+    with signed_in(browser, server, token["SecretID"]) as tab:
+        for page, text in pages.items():
+            visit(tab, page)
+            expect(tab.locator("main")).to_contain_text(text)
+            assert set(tab.locator("main button:not(th *)").all_inner_texts()) <= {"Go to", "Sign in"}, page
+        write = (
+            "() => import('/ui/lib/api.js').then((api) => api.send('PUT', 'kv/x')).catch((it) => it.status)"
+        )
+        assert tab.evaluate(write) == 403
