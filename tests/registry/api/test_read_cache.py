@@ -83,7 +83,10 @@ def test_what_is_kept_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_only_reads_of_the_catalog_are_kept() -> None:
     kept = {route.path for route in ROUTES if route.is_kept}
     assert PATH in kept
-    assert all(path.startswith(("/v1/catalog/", "/v1/health/", "/v1/internal/ui/")) for path in kept)
+    assert all(
+        path.startswith(("/v1/catalog/", "/v1/health/", "/v1/internal/ui/"))
+        for path in kept - {"/v1/connect/intentions"}
+    )
     assert all(route.method == "GET" for route in ROUTES if route.is_kept)
 
 

@@ -29,9 +29,9 @@ def test_reads_change_nothing_and_writes_take_a_body() -> None:
     changing = (Requires.BODY, Requires.UPLOAD)
     assert {route.method for route in ROUTES if route.needs in changing} == {"PUT", "DELETE", "POST"}
     reads = [route for route in ROUTES if route.needs not in changing]
-    # Consul takes the overrides of a compilation as a body.
+    # Consul takes the overrides of a compilation as a body. The request to explain is a body too.
     by_post = {route.path for route in reads if route.method != "GET"}
-    assert by_post == {"/v1/discovery-chain/:service"}
+    assert by_post == {"/v1/discovery-chain/:service", "/v1/mesh/explain"}
 
 
 OPEN = {
