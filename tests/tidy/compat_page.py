@@ -225,6 +225,9 @@ GROUPS = (
             "GET,PUT /v1/snapshot",
             "GET /v1/internal/federation-states",
             "PUT /v1/internal/service-virtual-ip",
+            "GET /v1/internal/ui/catalog-overview",
+            "GET /v1/internal/ui/metrics-proxy/:path",
+            "GET /v1/internal/ui/node/:node",
             "GET /v1/internal/ui/nodes",
             "GET /v1/internal/ui/services",
             "GET /v1/internal/ui/service-topology/:service",
@@ -249,6 +252,8 @@ NOTES: dict[str, str] = {
     "/v1/coordinate/nodes": "as clients report them: Weft measures nothing itself",
     "/v1/query": "`Failover` reaches peers, but no other datacenter",
     "/v1/internal/ui/service-topology/:service": "as proxies register it; calls: `/v1/mesh/graph`",
+    "/v1/internal/ui/nodes": "without imported nodes",
+    "/v1/internal/ui/services": "without imported services",
     "/v1/operator/keyring": "always 400: servers use certificates, not a gossip key",
     "/v1/connect/intentions/:id": "names of source and destination cannot be changed",
 }
@@ -305,6 +310,7 @@ def unlisted() -> list[str]:
     ours = {"/", "/v1/internal/dns", "/v1/openapi.json", "/v1/operator/raft/transfer-leader"}
     ours |= {route.path for route in ROUTES if route.path.startswith("/v1/mesh/")}
     ours.add("/v1/agent/metrics/sidecar")
+    ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/internal/ui/", "/v1/ui-session"))}
     ours |= {it.path for it in enrolment.ROUTES}
     listed = {
         route.path

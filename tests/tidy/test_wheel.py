@@ -29,6 +29,11 @@ def test_the_wheel_holds_every_module_and_the_generated_code(wheel: zipfile.ZipF
     assert "weft/pb/mesh/v1/mesh_pb2.py" in names
 
 
+def test_the_wheel_holds_the_web_ui(wheel: zipfile.ZipFile) -> None:
+    files = {str(it.relative_to(PROJECT)) for it in (PROJECT / "registry/ui/static").rglob("*.*")}
+    assert {"registry/ui/static/index.html", *files} <= set(wheel.namelist())
+
+
 def test_the_wheel_brings_licence_and_command(wheel: zipfile.ZipFile) -> None:
     info = f"weft-{__version__}.dist-info"
     assert b"Apache License" in wheel.read(f"{info}/licenses/LICENSE")
