@@ -4,7 +4,13 @@ from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import Cluster
-from ..config_entries.routing import POLICIES, LoadBalancer, PrioritizeByLocality, ServiceResolver
+from ..config_entries.routing import (
+    POLICIES,
+    LoadBalancer,
+    PrioritizeByLocality,
+    RingHashConfig,
+    ServiceResolver,
+)
 from ..config_entries.service_defaults import Limits, PassiveHealthCheck, ProxyDefaults, UpstreamConfig
 from ..discovery_chain.chain import CONNECT_TIMEOUT_MS, Chain, ResolverNode, Target
 from .matching import hash_policy, health_check
@@ -14,6 +20,7 @@ _BALANCE = {
     **{name: pb.Target.Balance.Value(f"BALANCE_{name.upper()}") for name in POLICIES},
 }
 NEVER = 10_000  # failures in a row that nothing reaches: what a check that is switched off waits for
+RING_SIZE_MIN = 1024  # the default of every data plane
 EJECTION_FAILURES = 5
 EJECTION_BASE_MS, EJECTION_MAX_MS = 30_000, 300_000
 
@@ -38,7 +45,7 @@ def target_of(
         spiffe_id=SpiffeId(cluster.trust_domain, datacenter, leg.service).uri,
         balance=_BALANCE[told.balance or balancer.policy],
         hash=hash_policy(balancer.hash_policies),
-        ring_size_min=ring.minimum if ring else 0,
+        ring_size_min=_ring_minimum(ring) if ring else 0,
         ring_size_max=ring.maximum if ring else 0,
         choice_count=least.choice_count if least else 0,
         connect_timeout_ms=told.connect_timeout_ms or _connect_timeout_ms(entry),
@@ -72,6 +79,11 @@ def imported_target(
         made.ring_size_min, made.ring_size_max = said.ring_size_min, said.ring_size_max
         made.choice_count, made.slow_start_ms = said.choice_count, said.slow_start_ms
     return made
+
+
+def _ring_minimum(ring: RingHashConfig) -> int:
+    """The maximum wins, because every data plane refuses a minimum above it."""
+    return ring.maximum if 0 < ring.maximum < (ring.minimum or RING_SIZE_MIN) else ring.minimum
 
 
 def _connect_timeout_ms(entry: ServiceResolver | None) -> int:

@@ -388,3 +388,10 @@ def test_a_dot_in_a_name_is_no_subset(world: World) -> None:
         "target/v2.orders.default.default.dc1",
     }
     assert CLUSTER.trust_domain in found["target/v2%2Eorders.default.default.dc1"].target.spiffe_id
+
+
+@pytest.mark.parametrize("minimum", [0, 2048])
+def test_a_small_ring_lowers_its_minimum(world: World, minimum: int) -> None:
+    ring = {"MinimumRingSize": minimum, "MaximumRingSize": 512}
+    put(world, "service-resolver", "orders", LoadBalancer={"Policy": "ring_hash", "RingHashConfig": ring})
+    assert compiled(world)["target/orders.default.default.dc1"].target.ring_size_min == 512

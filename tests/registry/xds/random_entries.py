@@ -69,7 +69,7 @@ DESTINATION = EDITS | {
     "Sticky?": [HASH],
     "Mirrors?": [tuple({"Percent": (0.01, 100), **it} for it in TO)],
 }
-RING = {"MinimumRingSize?": (1, 2048), "MaximumRingSize?": (2048, 4096)}
+RING = {"MinimumRingSize?": (1, 2048), "MaximumRingSize?": (8, 4096)}
 BALANCER = (
     {"Policy": ("random", "round_robin"), "SlowStart?": TIME},
     {"Policy": "least_request", "LeastRequestConfig?": {"ChoiceCount": COUNT}, "SlowStart?": TIME},
