@@ -74,6 +74,7 @@ SANS_IO = (
     "registry.replica.handshake",
     "registry.replica.session",
     "registry.replica.wire",
+    "registry.xds",
     "weft.redirect.rules",
     "sidecar.policy",
     "sidecar.h2",
