@@ -25,7 +25,7 @@ from .reporting_mesh import plan, reporting
 
 TRAFFIC_PAGES = ("mesh", "services", "service?name=svc-0002", "intentions")
 OTHER_PAGES = ("config", "nodes", "sidecars", "peers", "keys", "access", "ca")
-LOADS = 3
+LOADS = 3  # of each page about traffic
 PHASE_S = 20  # a multiple of the periods of sidecars and pages
 _NOTE_DRAWN = """performance.setResourceTimingBufferSize(10000);
 new MutationObserver(() => {
@@ -52,7 +52,7 @@ def measure_pages(tab: Page, ui: str) -> None:
     disable_cache(tab)
     print("| Page | First paint | Complete | Sent |\n|---|--:|--:|--:|")
     for page in (*TRAFFIC_PAGES, *OTHER_PAGES):
-        loads = [load(tab, ui + page) for _ in range(LOADS)]
+        loads = [load(tab, ui + page) for _ in range(LOADS if page in TRAFFIC_PAGES else 1)]
         paint_ms, drawn_ms, size = map(statistics.median, zip(*loads, strict=True))
         print(f"| {tab.inner_text('h1')} | {paint_ms:.0f} ms | {drawn_ms:.0f} ms | {size / 1000:.0f} kB |")
 

@@ -123,10 +123,10 @@ def test_every_page_is_accessible_and_small(tab, shop, enter, canary, request, t
     expect(edge(tab, "orders", "shipping", "denied")).to_be_attached()
     if images != tmp_path:  # the note is there for the first half minute
         expect(tab.get_by_text("The figures begin at")).to_have_count(0)
-    for theme, name in ("dark", "mesh-dark"), ("light", "mesh"):
+    for theme in "dark", "light":
         tab.emulate_media(color_scheme=theme)
         assert 4.5 <= tab.locator(".graph text").evaluate_all(LEAST_CONTRAST) <= 21
-        tab.screenshot(path=images / f"ui-{name}.png")
+    tab.screenshot(path=images / "ui-mesh.png")
     for name, page in ("service", "service?name=orders"), ("intentions", "intentions"):
         visit(tab, shop.ui + page)
         tab.screenshot(path=images / f"ui-{name}.png")
@@ -270,6 +270,7 @@ def test_a_token_for_one_service_may_edit_only_that(tab, shop, enter):
     tab.get_by_role("link", name="Intentions").click()
     expect(tab.get_by_role("button", name="orders → web: unknown")).to_be_visible()
     expect(tab.get_by_role("button", name="orders → orders: deny, by default")).to_be_visible()
+    expect(button(tab, "New intention")).to_be_visible()
     tab.get_by_role("button", name="web → orders: allow").click()
     submit(tab, "Save")
 
@@ -281,8 +282,8 @@ def test_the_address_keeps_search_time_and_selection(tab, shop, enter):
     scene = tab.locator(".graph > svg > g")
     fitted = scene.get_attribute("transform")
     button(tab, "Zoom in").click()
-    zoomed = scene.get_attribute("transform")
     tab.get_by_role("button", name=re.compile("^payments: ")).click()
+    zoomed = scene.get_attribute("transform")
     slider = tab.get_by_role("slider")
     expect(slider).to_be_enabled()
     slider.press("ArrowLeft")

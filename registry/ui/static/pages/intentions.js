@@ -1,9 +1,8 @@
 /** Which service may call which: as a matrix, or as the list of rules. */
 
-import { get } from "../lib/api.js";
+import { ApiError, get } from "../lib/api.js";
 import { LIST_POLL_MS, listServices } from "../lib/catalog.js";
 import { h, redraw } from "../lib/dom.js";
-import { may } from "../lib/rights.js";
 import { table } from "../lib/table.js";
 import { button, heading, tabs, time } from "../lib/widgets.js";
 import { editIntention, newIntention } from "./intentions/editor.js";
@@ -34,25 +33,17 @@ export default async function intentions(page) {
     view.element,
   );
   await page.poll(async () => {
-    const [rules, services] = await Promise.all([get("connect/intentions"), listServices()]);
+    const [found, services] = await Promise.all([get("internal/ui/intention-summaries"), listServices()]);
+    if (!found.Default) throw new ApiError(403, "Your token may not read the intentions of any service.");
     const names = services
       .filter((it) => it.ConnectedWithProxy || it.ConnectedWithGateway || it.Kind === "ingress-gateway")
       .map((it) => it.Name);
-    await view.update(rules, names);
-    redraw(
-      actions,
-      (await mayWriteAny(names)) && button("New intention", () => newIntention(page, names), "primary"),
-    );
+    await view.update(found.Intentions, names, found.Default);
+    redraw(actions, found.MayCreate && button("New intention", () => newIntention(page, names), "primary"));
   }, LIST_POLL_MS);
 
   const [source, destination] = [page.param("source"), page.param("destination")];
   if (source && destination) edit(source, destination).catch((error) => page.fail(error));
-}
-
-/** @param {string[]} destinations */
-async function mayWriteAny(destinations) {
-  if (await may("intention", "*", "write")) return true;
-  return (await Promise.all(destinations.map((it) => may("intention", it, "write")))).includes(true);
 }
 
 /**
@@ -70,7 +61,12 @@ function list(page, edit) {
     { title: "Action", value: actionOf, cell: (it) => actionBadge(actionOf(it)) },
     { title: "Description", value: (it) => it.Description },
     { title: "Precedence", numeric: true, value: (it) => it.Precedence },
-    { title: "Changed", numeric: true, value: (it) => it.ModifyIndex, cell: (it) => time(it.UpdatedAt) },
+    {
+      title: "Changed",
+      numeric: true,
+      value: (it) => Date.parse(it.UpdatedAt),
+      cell: (it) => time(it.UpdatedAt),
+    },
   ];
   return table({
     label: "Intentions",

@@ -1,6 +1,5 @@
 /** Callers in rows, destinations in columns, and the decision in each cell. The cells are one tab stop. */
 
-import { get, unless } from "../../lib/api.js";
 import { h, redraw } from "../../lib/dom.js";
 import { searchBox } from "../../lib/form.js";
 import { may } from "../../lib/rights.js";
@@ -33,11 +32,12 @@ export function matrix(page, edit) {
   /**
    * @param {Intention[]} intentions
    * @param {string[]} names
+   * @param {Action} policy
    */
-  async function update(intentions, names) {
+  async function update(intentions, names, policy) {
     rules = new Map(intentions.map((it) => [nameOf(it), it]));
     services = names;
-    if (byDefault === "unknown") byDefault = await defaultAction(rules, names);
+    byDefault = policy;
     await draw();
   }
 
@@ -161,21 +161,6 @@ const header = (scope, name) => h("th", { scope }, name === "*" ? "All services 
 function promote(names, size, first) {
   const wanted = new Set(["*", ...first]);
   if (names.length > size) names.sort((a, b) => Number(wanted.has(b)) - Number(wanted.has(a)));
-}
-
-/**
- * Learns the default policy from the server's decision on a pair that no intention covers.
- * @param {Map<string, Intention>} rules
- * @param {string[]} services
- * @returns {Promise<Action>}
- */
-async function defaultAction(rules, services) {
-  for (const destination of ["*", ...services]) {
-    if (deciding(rules, "*", destination) || !(await may("intention", destination, "read"))) continue;
-    const found = await unless([403], get("connect/intentions/check", { source: "*", destination }));
-    if (found) return found.Allowed ? "allow" : "deny";
-  }
-  return "unknown";
 }
 
 /** @param {KeyboardEvent & {target: HTMLElement, currentTarget: HTMLTableElement}} event */

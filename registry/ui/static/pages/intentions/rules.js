@@ -3,6 +3,7 @@
 import { badge } from "../../lib/widgets.js";
 
 /**
+ * A summary has no Permissions, Meta or ModifyIndex.
  * @typedef {object} Intention
  * @property {string} SourceName
  * @property {string} [SourcePeer]
@@ -10,9 +11,9 @@ import { badge } from "../../lib/widgets.js";
  * @property {"allow" | "deny" | ""} Action
  * @property {object[]} [Permissions]
  * @property {string} Description
- * @property {Record<string, string> | null} Meta
+ * @property {Record<string, string> | null} [Meta]
  * @property {number} Precedence
- * @property {number} ModifyIndex
+ * @property {number} [ModifyIndex]
  * @property {string} UpdatedAt
  */
 /** @typedef {keyof typeof TONES} Action */

@@ -31,6 +31,7 @@ export function graph(select) {
     { key: "0", title: "Fit", shape: "M2 6V2h4M10 2h4v4M14 10v4h-4M6 14H2v-4", run: () => viewport.fit() },
   ];
   let cursor = "";
+  let revealed = "";
 
   /**
    * @param {Picture} picture
@@ -92,7 +93,10 @@ export function graph(select) {
 
     // Edges that matter come last, so they lie on top. The order does not follow the rates, which change.
     const layer = (/** @type {Arrow} */ it) => 2 * Number(labelled.includes(it)) + Number(isSick(it));
-    const edges = picture.Edges.toSorted((a, b) => layer(a) - layer(b) || (a.ID < b.ID ? -1 : 1));
+    const rise = (/** @type {Arrow} */ it) => Math.abs(it.from.Y - it.to.Y); // steep edges pass under labels
+    const edges = picture.Edges.toSorted(
+      (a, b) => layer(a) - layer(b) || rise(b) - rise(a) || (a.ID < b.ID ? -1 : 1),
+    );
     redraw(
       scene,
       edges.map((it) =>
@@ -105,6 +109,9 @@ export function graph(select) {
       picture.Boxes.map((it) => item(it, ["box", it.Kind, it.Match && "match"], boxShapes(it))),
     );
     viewport.resize(picture.Width, picture.Height);
+    const pressed = scene.querySelector("[aria-pressed=true]");
+    if (pressed && selected !== revealed && frame.isConnected) viewport.reveal(pressed);
+    revealed = selected;
   }
 
   const buttons = controls.map(({ title, shape, run }) =>

@@ -8,7 +8,7 @@ import { figurePairs, isSick, ruleLink, serviceLink, stateBadge } from "../../li
 import { button, facts, notice, tags } from "../../lib/widgets.js";
 import { editIntention } from "../intentions/editor.js";
 import { serviceRights } from "../service/rights.js";
-import { find } from "./picture.js";
+import { find, isFolded } from "./picture.js";
 
 /** @import { Page } from "../../lib/router.js" */
 /** @import { Arrow, Box, Picture } from "./picture.js" */
@@ -101,7 +101,7 @@ export function panel(page, select) {
   async function edgeDetails(edge) {
     const reasons = Object.entries(edge.Reasons).map(([reason, n]) => `${reason}: ${count(n)}`);
     const figures = [...figurePairs(edge), ["Reasons", tags(reasons)]];
-    if (edge.from.Kind === "folded" || edge.to.Kind === "folded") {
+    if (isFolded(edge)) {
       return [
         facts(figures),
         h(

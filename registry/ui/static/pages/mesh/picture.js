@@ -35,9 +35,13 @@ export function connect(picture) {
     edge.to = boxes[edge.Destination];
     edge.ID = `${edge.Source} ${edge.Destination}`;
     edge.Name = `${edge.from.Name} → ${edge.to.Name}`;
+    if (isFolded(edge)) edge.Rule = null; // no single rule decides a sum of edges
   }
   return picture;
 }
+
+/** @param {Arrow} edge */
+export const isFolded = (edge) => edge.from.Kind === "folded" || edge.to.Kind === "folded";
 
 /**
  * @param {Picture} picture

@@ -3,6 +3,7 @@
 const SCALE_MIN = 0.1;
 const SCALE_MAX = 3;
 const FIT_SCALE_MAX = 1.15;
+const READABLE_SCALE = 0.7;
 const DRAG_PX = 4; // a shorter move is a click
 
 export class Viewport {
@@ -42,6 +43,7 @@ export class Viewport {
    * @param {number} height
    */
   resize(width, height) {
+    if (width === this.#size.width && height === this.#size.height) return;
     this.#size = { width: width || 1, height: height || 1 };
     this.#apply();
   }
@@ -59,10 +61,12 @@ export class Viewport {
   }
 
   /**
-   * Centres an element that is not fully in view.
+   * Zooms in until text is readable, and centres an element that is then not fully in view.
    * @param {Element} element
    */
   reveal(element) {
+    const scale = this.#matrix().a;
+    if (scale < READABLE_SCALE) this.zoom(READABLE_SCALE / scale);
     const [frame, it] = [this.#frame, element].map((each) => each.getBoundingClientRect());
     if (it.left >= frame.left && it.right <= frame.right && it.top >= frame.top && it.bottom <= frame.bottom)
       return;
