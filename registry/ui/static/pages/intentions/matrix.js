@@ -68,12 +68,9 @@ export function matrix(page, edit) {
     );
     const sources = axis(all.map(sourceOf), "from");
     // Most cells of a large matrix are empty, so names with a rule come to the first page.
-    if (page.param("from"))
-      promote(
-        destinations,
-        COLUMNS,
-        all.filter((it) => sources.includes(sourceOf(it))).map((it) => it.DestinationName),
-      );
+    const searched = new Set(page.param("from") ? sources : []);
+    const reached = all.filter((it) => searched.has(sourceOf(it))).map((it) => it.DestinationName);
+    promote(destinations, COLUMNS, reached);
     const columns = paged("Destinations", destinations, COLUMNS, page.param("columns"), (columns) =>
       change({ columns, rows: "" }),
     );
