@@ -14,7 +14,7 @@ from weft import __version__
 from weft.kernel.aio import Tasks, first_of
 from weft.kernel.clock import Clock
 from weft.kernel.peers import PEERING
-from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
+from weft.mesh_client.errors import CallBroken, CredentialRejected, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
 from weft.mesh_client.session import Resources, Session, merged
@@ -149,7 +149,7 @@ class Feed:
                 await session.subscribe(hello, self._take)
             except RegistryUnreachable as error:
                 if self._failures:  # one failure may only mean that the next server is needed
-                    self._cut_off(str(error))
+                    self._cut_off(error)
             if session.address == address:  # else a renewal has left that server already
                 await session.next_address()
             await self._back_off()
@@ -158,10 +158,11 @@ class Feed:
         self._failures += 1
         await asyncio.sleep(backoff_s(self._failures, _RANDOM.random()))
 
-    def _cut_off(self, problem: str) -> None:
-        log.warning("registry not connected", instance=self.instance_key, error=problem)
-        self.problem, self._is_view_usable = problem, True
-        if self.config is None:
+    def _cut_off(self, error: RegistryUnreachable) -> None:
+        log.warning("registry not connected", instance=self.instance_key, error=str(error))
+        self.problem = str(error)
+        if self.config is None and not isinstance(error, CallBroken):  # else the cached leaf may be revoked
+            self._is_view_usable = True
             self._publish()
 
     async def _take(self, delta: pb.Delta) -> pb.Ack:

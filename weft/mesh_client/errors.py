@@ -11,3 +11,8 @@ class CredentialRejected(UsageError):
 
 class RegistryUnreachable(Unavailable):
     """Expected. The registry did not answer; what is served already stays served."""
+
+
+class CallBroken(RegistryUnreachable):
+    """Expected. A server was reached, but the call ended with INTERNAL. gRPC also reports a rejected
+    credential this way, when the rejection overtakes our first message."""

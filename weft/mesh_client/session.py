@@ -14,7 +14,7 @@ from ..kernel.aio import Tasks
 from ..kernel.credential import Credential
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from . import DATA_PLANE_KEY
-from .errors import CredentialRejected, RegistryUnreachable
+from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
@@ -169,7 +169,8 @@ def _of_rpc(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | R
             "deregistered; register the service again"
         )
     detail = " ".join((error.details() or "").split())[:DETAIL_CHARS_MAX]
-    return RegistryUnreachable(f"registry {address}: {error.code().name} {detail}")
+    kind = CallBroken if error.code() is grpc.StatusCode.INTERNAL else RegistryUnreachable
+    return kind(f"registry {address}: {error.code().name} {detail}")
 
 
 async def _send(stream: Any, told: AsyncIterator[Any]) -> None:
