@@ -4,7 +4,7 @@ const grpc = require("@grpc/grpc-js");
 const xds = require("@grpc/grpc-js-xds");
 
 const encode = (text) => Buffer.from(text);
-const decode = (bytes) => bytes.toString();
+const decode = (bytes) => bytes; // a server takes an empty string for a missing request
 
 function serve(address) {
   const server = new xds.XdsServer();
