@@ -34,9 +34,7 @@ def machine(weft_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
     """With a server of its own, which in earnest is elsewhere."""
     there = Booted(weft_tree, tmp_path_factory.mktemp("booted") / "nspawn.log")
     try:
-        there.run(
-            "sh", "-c", "cd /etc/systemd/system && rm weft-agent* weft-gateway* weft-service* weft-sidecar*"
-        )
+        there.run("sh", "-c", "cd /etc/systemd/system && rm weft-agent* weft-*@*")
         there.write("/etc/weft/server.toml", SERVER_TOML)
         there.start("weft-server")
         eventually(lambda: there.run("ls", f"{KEYS}/agents.join", check=False), "the cluster stands", 60)

@@ -145,9 +145,11 @@ def test_a_killed_supervisor_takes_the_application_and_its_children_along(dev):
     )
     command = [*WEFT, "run", "--http-addr", dev.http, "--service", "killed", "--", *program]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as run:
-        assert run.stdout.read(12) == b"begun\n" * 2
-        eventually(lambda: len(children(run.pid)) == 3, "sidecar, application and tether run")
-        run.kill()
+        try:
+            assert run.stdout.read(12) == b"begun\n" * 2
+            eventually(lambda: len(children(run.pid)) == 3, "sidecar, application and tether run")
+        finally:
+            run.kill()
         assert run.communicate(timeout=60)[0] == b"asked\n"  # the pipe ends with the last of them
 
 
