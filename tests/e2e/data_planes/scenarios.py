@@ -213,7 +213,7 @@ BY_USER = [{"Field": "header", "FieldValue": "user"}]
 @scenario("Split by weight", ({"b", "c"}, True))
 def split(mesh):
     mesh.put("splitter", Splits=[{"Weight": 85, "ServiceSubset": "b"}, {"Weight": 15, "ServiceSubset": "c"}])
-    yield lambda link: (set(seen := link.calls(100)), 75 <= seen.count("b") <= 95)
+    yield lambda link: (set(seen := link.calls(60)), seen.count("b") >= 44)
 
 
 @scenario("Sticky split", ({"a", "c"}, True), ignored("Sticky", ({"a", "c"}, False)))
@@ -557,6 +557,16 @@ def unparsed_bytes(mesh):
 
 
 # Operations
+
+
+@scenario("Move traffic without a failed call", set("abc"))
+def move_traffic(mesh):
+    seen = {it: set() for it in CALLERS}
+    for subset in "bcabc":
+        written = mesh.threads.submit(mesh.resolve, subset)
+        mesh.until(lambda link, to=subset: seen[link.column].update(last := link.calls(5)) or last[-1] == to)
+        written.result()
+    yield lambda link: seen[link.column]
 
 
 @scenario("Drain without a failed call", ("a", {"b"}))

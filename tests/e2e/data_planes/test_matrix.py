@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.e2e.data_planes.mesh import CLIENTS, Column, Mesh
-from tests.e2e.data_planes.scenarios import SCENARIOS, UNAVAILABLE, allow, deny, header
+from tests.e2e.data_planes.scenarios import DENIED, SCENARIOS, UNAVAILABLE, allow, deny, header
 from tests.support.servers import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
@@ -48,6 +48,17 @@ def test_each_cell_is_equal_or_explained(mesh, scenario):
         troubles = mesh.each(trouble, scenario.columns).values()
         print(f"{scenario.title}: {len(troubles)} columns, {time.monotonic() - began:.2f} s")
     assert not any(troubles), "\n".join(filter(None, troubles))
+
+
+def test_a_denial_follows_an_allowed_call_directly(mesh):
+    """Prints the time from the write to the first denied call, for one called side at a time."""
+    for link in (it for it in mesh.links.values() if it.column.caller == "weft"):
+        began, sources = time.monotonic(), [{"Name": "web", "Action": "deny"}]
+        mesh.put("intentions", planes=[link.column.callee], Sources=sources)
+        while (reply := link.call()) != DENIED:
+            assert reply in ("a", "ok"), f"{link.column}: {link.last_error}"
+            assert time.monotonic() < began + SETTLE_S, f"{link.column} is still allowed"
+        print(f"{link.column}: denied after {(time.monotonic() - began) * 1000:.0f} ms")
 
 
 def test_a_channel_to_an_unknown_service_fails_and_names_the_remedy(mesh):
