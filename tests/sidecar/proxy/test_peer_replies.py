@@ -1,0 +1,28 @@
+"""A local reply counts on the edge where it happened, and on no other."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from sidecar.h2.block import NO_EXTRA, Block
+from sidecar.h2.fields import response_head
+from sidecar.policy.local_replies import LOCAL_REPLIES
+from sidecar.proxy.exchange import _ending
+from sidecar.proxy.peer_replies import attribute
+from sidecar.telemetry.stats import Direction, Telemetry
+
+
+def exchange(direction, grpc):
+    plan = SimpleNamespace(grpc=grpc, series=Telemetry().series(direction, "web", "orders"))
+    return SimpleNamespace(plan=plan, reason="", answered=False)
+
+
+@pytest.mark.parametrize("grpc", [False, True])
+def test_each_reply_is_recognised_until_an_application_passes_it_on(grpc):
+    for how in LOCAL_REPLIES.values():
+        caller, outer = exchange(Direction.OUTBOUND, grpc), exchange(Direction.OUTBOUND, grpc)
+        inbound = exchange(Direction.INBOUND, grpc)
+        reply = Block(response_head(_ending(caller, how, f"{how.grpc_message} (a rule)")), NO_EXTRA)
+        assert attribute(caller, reply, from_sidecar=True) is reply
+        attribute(outer, attribute(inbound, reply, from_sidecar=False), from_sidecar=True)
+        assert (caller.reason, inbound.reason, outer.reason) == (how.reason, "", "")
