@@ -106,15 +106,9 @@ class Connection(RequestHandler):
     def _offer(self) -> None:
         """aiohttp keeps the first request, which starts its idle timer, and clients that read slowly."""
         message, payload = self._messages[0]
-        is_whole = isinstance(message, RawRequestMessage) and payload.is_eof()
         repeated = self._connections.repeated
-        if (
-            repeated
-            and is_whole
-            and len(self._messages) == 1
-            and self._request_count > 1
-            and not self._paused
-        ):
+        is_plain = payload.is_eof() and len(self._messages) == 1 and self._request_count > 1
+        if repeated and isinstance(message, RawRequestMessage) and is_plain and not self._paused:
             self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
             repeated.answer(message, self._is_tls, self._answered)
         else:

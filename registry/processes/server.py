@@ -31,7 +31,6 @@ from ..dns.settings import NO_DNS, DnsSettings
 from ..errors import DiskFull, NotReady
 from ..host import LOOPBACK, join, port_free
 from ..identity.authenticator import Authenticator, caller_of
-from ..identity.bootstrap_reset import written_index
 from ..identity.certificate_keys import CertificateKeys
 from ..identity.credentials import Credentials
 from ..identity.issuer import Issuer
@@ -81,6 +80,7 @@ from ..rpc.registration import Registration
 from ..rpc.server import GrpcServer
 from ..rpc.servers import Servers
 from ..ui.prometheus import Prometheus
+from .access import authenticator_of
 from .agents_port import AgentsPort, AgentsPortParts
 from .data_keys import Keys, keys_of
 from .log_engine import open_log
@@ -226,7 +226,7 @@ class Registry:
             lambda: self.identity.root_pem,
             lambda state: grpc_addresses(state, self.grpc),
         )
-        self.authenticator = self._authenticator(keys)
+        self.authenticator = authenticator_of(self.settings, keys.operator, self._clock)
         registration = Registration(agent, runner, credentials, self.log.view, self.authenticator)
         gate = Interceptor(self.audit, self.limits)
         self._port = port = AgentsPort(self._needs(keys, to_leader, proof, gate))
@@ -285,21 +285,6 @@ class Registry:
             PeeringParts(*basics, keys.operator, self.identity, self.settings.peering)
         )
         return Peering(self.peer_links)
-
-    def _authenticator(self, keys: Keys) -> Authenticator | None:
-        """None: whoever reaches this machine's loopback may do everything."""
-        acl = self.settings.acl
-        if acl is None:
-            return None
-        return Authenticator(
-            keyring=keys.operator,
-            datacenter=self.settings.datacenter,
-            default_allow=acl.default_allow,
-            management=acl.management,
-            now_ms=lambda: int(self._clock.wall() * 1000),
-            entropy=os.urandom,
-            reset_index=lambda: written_index(self.settings.data_dir),
-        )
 
     def _owner(self, state: State, accessor_id: str) -> Caller | None:
         """Who has a token that a row names; None where it is gone."""

@@ -33,7 +33,8 @@ generates this page from the route table. `GET /v1/openapi.json` describes the s
 - Catalog and health find services and nodes in any letter case. Unlike in Consul, `web` and `Web` stay two
   services where both are registered, and names in the mesh must match exactly.
 - The name of a node is printable ASCII without spaces and slashes.
-- A [transparent proxy](../guides/transparent-proxy.md) catches only outbound calls. There are no services with several ports.
+- A [transparent proxy](../guides/transparent-proxy.md) catches only outbound calls.
+- There are no services with several ports.
 - `/v1/imported-services` is an object, as the Go client decodes it.
 - Config entries show `CookieConfig.TTL`, `Interval` and `BaseEjectionTime` of a `PassiveHealthCheck`, and the
   durations of a JWT provider as nanoseconds. Other durations are text.
