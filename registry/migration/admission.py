@@ -1,7 +1,7 @@
 """Applies the registry's own rules to a plan, so that the report shows a refusal before any write."""
 
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import orjson
@@ -9,13 +9,12 @@ import orjson
 from weft.kernel.errors import WeftError
 
 from ..config_entries.api_rules import taken
-from ..config_entries.checks import NAME
+from ..config_entries.checks import NAME, service_name
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.kinds import KINDS, entry_of
 from ..config_entries.schema import Spec, canonical, fields_of, show
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.validate import ROUTING
-from ..local_services.service_definition import NodeRef, parse_service
 from .plan import Json, Key, Level, Plan, compact
 from .source import Field
 
@@ -64,16 +63,23 @@ def finish(plan: Plan) -> Plan:
 
 
 def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str = "") -> None:
-    """Adds a service definition, if an agent would take it."""
-    try:
-        spec = parse_service(orjson.dumps(definition), NodeRef("", plan.target.datacenter))
-        if spec.sidecar and not NAME.fullmatch(spec.service.name):
-            raise InvalidEntry("Name", "use up to 128 letters, digits, '.', '-' and '_'")
-    except WeftError as error:
-        plan.note(Level.DROPPED, origin, f"Weft refuses the service definition: {error}.")
-        return
+    """Adds a service definition, under a file name that cannot leave its directory."""
     parts = (re.sub(r"^\.|[^\w.-]", lambda it: f"%{ord(it[0]):02X}", it) for it in (folder, name) if it)
-    plan.definitions["/".join(parts) + ".json"] = definition
+    file = "/".join(parts) + ".json"
+    plan.definitions[file], plan.origins[Key("definition", file)] = definition, origin
+
+
+def check_definitions(plan: Plan, read: Callable[[bytes], object]) -> None:
+    """Removes and reports the definitions for which `read`, an agent's reader, raises WeftError."""
+    for file, definition in list(plan.definitions.items()):
+        try:
+            read(orjson.dumps(definition))
+            if "Connect" in definition:
+                service_name(definition["Name"], "Name")
+        except WeftError as error:
+            del plan.definitions[file]
+            origin = plan.origins[Key("definition", file)]
+            plan.note(Level.DROPPED, origin, f"Weft refuses the service definition: {error}.")
 
 
 def _prune(kind: Any, raw: Any, path: str) -> Iterator[tuple[str, str]]:

@@ -18,6 +18,11 @@ DEPTH_MAX = 100  # the readers recurse
 ALIASED_VALUES_MAX = 200_000  # of one file: nested aliases multiply
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _NULLS = ("", "~", "null", "Null", "NULL")
+_SLIPS = {
+    "\t": "indent with spaces, not tabs",
+    "\xa0": "replace the no-break space here or in the line above",
+    "```": "remove the Markdown fence",
+}
 _NOT_BLANK = re.compile(r"\S")
 
 
@@ -36,8 +41,8 @@ def parse(text: str, file: str) -> list[Document]:
         raise UsageError(f"{file} is not valid JSON: {json_fault(text, error.pos, error.msg)}") from None
     except yaml.MarkedYAMLError as error:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
-        has_tab = "\t" in "".join(text.split("\n")[line - 1 : line])
-        reason = "indent with spaces, not tabs" if has_tab else error.problem
+        near = "".join(text.split("\n")[max(line - 2, 0) : line])
+        reason = next((mend for slip, mend in _SLIPS.items() if slip in near), error.problem)
         raise UsageError(f"{file} is not valid YAML: line {line}: {reason}") from None
     except RecursionError:
         raise UsageError(f"{file}: nests more than {DEPTH_MAX} levels deep") from None
@@ -68,8 +73,9 @@ def _mapping(pairs: Iterable[tuple[Any, Any]]) -> dict[str, Any]:
     for key, value in pairs:
         if not isinstance(key, str):
             raise ValueError("a key is not text; render the file first if it is a template")
-        if found.setdefault(key, value) != value:
+        if key in found and found[key] != value:
             raise ValueError(f"the key {key[:80]!r} appears twice in one object; keep one")
+        found[key] = value
     return found
 
 

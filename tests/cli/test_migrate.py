@@ -178,6 +178,13 @@ def test_the_files_of_an_agent_keep_their_checks(migrate, tmp_path):
     assert file.read_text() == "edited"
 
 
+def test_a_definition_that_an_agent_would_refuse_is_reported(migrate, tmp_path):
+    file = saved(tmp_path / "db.hcl", 'service { name = "db" port = 70000 }')
+    found = json.loads(migrate("consul", "--only=services", "--definitions", file, "--format=json"))
+    assert not found["Definitions"]
+    assert "Invalid Port" in found["Notes"][0]["Text"]
+
+
 def test_a_wrong_address_or_token_is_named(sides, migrate, tmp_path):
     weft = sides[1]
     assert "the same registry" in migrate("consul", *flags(weft, weft), code=2)

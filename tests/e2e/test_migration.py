@@ -180,7 +180,7 @@ def test_a_datacenter_moves_under_load_without_a_failed_call(tmp_path, capsys):
             "bridge", "migrate", "bridge", *flags(consul, weft), "--apply", "--accept-wider-access",
             "--interval=1s", "--first-port=10000", f"--consul-proxy={consul.proxy_command}",
         )  # fmt: skip
-        wait(lambda: "is running" in bridge.said() or bridge.exit_code, "the bridge starts")
+        wait(lambda: "is running" in bridge.log.read_text() or bridge.exit_code, "the bridge starts")
         assert bridge.exit_code is None, bridge.said()
         new_web = Caller(stack, start(weft, "web", "web-new")[0])
         new_web.reaches("old")
@@ -205,7 +205,7 @@ def test_a_datacenter_moves_under_load_without_a_failed_call(tmp_path, capsys):
         old_web.stop()
         bridge.signal(signal.SIGTERM)
         assert bridge.wait(90) == 0
-        log = (tmp_path / "bridge.log").read_text()
+        log = bridge.log.read_text()
         assert (
             log.count("write service-intentions/s7-via-consul")
             == log.count("write service-resolver/s7\n")

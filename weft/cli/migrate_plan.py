@@ -58,8 +58,11 @@ class Migration:
 
     def run(self, plan: "Plan", kinds: Collection[str] = ()) -> int:
         """Returns the exit code. `kinds` are compared even if the plan has none of them."""
+        from registry.local_services.service_definition import NodeRef, parse_service
+        from registry.migration.admission import check_definitions
         from registry.migration.consul.rows import comparable
 
+        check_definitions(plan, lambda body: parse_service(body, NodeRef("", plan.target.datacenter)))
         given, kinds = self._given, {*kinds, *(it.kind for it in plan.items)}
         rows = self.weft.rows(kinds) if self.weft else {}
         found = report(plan, comparable(rows))

@@ -96,6 +96,8 @@ class Bridge:
         self._gateway()
         for lane in self.to_weft:
             self._consul_proxy(lane)
+        for name, it in self.in_consul.proxies.items():
+            it["Proxy"]["DestinationServiceID"] = name  # without a local id, Consul's agent logs errors
         _copy_names(consul, self.in_weft, VIA_CONSUL)
         _copy_names(weft, self.in_consul, VIA_WEFT)
 
@@ -186,8 +188,7 @@ class Bridge:
         for lane in self.to_consul:
             wanted.failover[lane.name] = lane.service
             _same_protocol(weft, wanted, lane)
-            if intentions := weft.entries.get(Key(INTENTIONS, lane.service)):
-                wanted.entries[Key(INTENTIONS, lane.name)] = normal(intentions | {"Name": lane.name})
+            self._copy_intentions(lane)
             service = {"ID": lane.name, "Service": lane.name, "Port": self._port(lane.name)}
             _register(wanted, BRIDGE, LOOPBACK, service, "passing" if lane.healthy else "critical")
         if self.to_consul:
@@ -196,13 +197,27 @@ class Bridge:
             weft, GATEWAY
         )
 
+    def _copy_intentions(self, lane: Lane) -> None:
+        """The bridge's own calls fail over too, from the round in which it may make them."""
+        entry = self._weft.entries.get(Key(INTENTIONS, lane.service), {"Kind": INTENTIONS, "Sources": []})
+        sources = list(entry["Sources"])
+        if lane.service in self.in_weft.callees and all(it["Name"] != BRIDGE for it in sources):
+            sources.append({"Name": BRIDGE, "Action": "allow"})
+        if sources:
+            copy = entry | {"Name": lane.name, "Sources": sources}
+            self.in_weft.entries[Key(INTENTIONS, lane.name)] = normal(copy)
+
     def _consul_proxy(self, lane: Lane) -> None:
         """In Consul, a lane is one more proxy of the service, with the labels of an instance behind it."""
         model = lane.healthy[0]["Service"]
+        # It shares the name of the other proxies. Consul 1.20 leaves an endpoint in Envoy if the last proxy
+        # of one name goes while a proxy of another name stays.
+        others = (it["Service"] for it in self._consul.in_mesh.get(lane.service, ()))
+        names = (it["Service"] for it in (self._consul.local.get(lane.name, {}), *others) if it.get("Kind"))
         proxy = {"DestinationServiceName": lane.service, "LocalServicePort": self._port(lane.name)}
         self.in_consul.proxies[lane.name] = {
             "Kind": CONNECT_PROXY,
-            "Name": lane.name,
+            "Name": next(names, f"{lane.service}-sidecar-proxy"),
             "Tags": model.get("Tags") or [],
             "Meta": model.get("Meta") or {},
             "Proxy": proxy | _direct(self._consul),

@@ -36,6 +36,8 @@ class Rule:
         """`known` are the identities of the callers that the input names."""
         self._mesh, self._callee, self._known = mesh, callee, known
         self.action = action
+        self.accounts: set[str] = set()
+        """The service accounts that it may treat unlike an unknown caller; `*` stands for all."""
         self._headers: list[Json] = []
         self._claims: list[Json] = []
         conditions = [self._condition(it) for it in rule["when"]]
@@ -76,7 +78,9 @@ class Rule:
         for kind, is_negated in product(_SOURCE_TESTS, (False, True)):
             if patterns := source[f"not{kind}" if is_negated else kind]:
                 tests.append((kind, is_negated, patterns.texts()))
+                self.accounts.update(it.rpartition("/")[2] for it in patterns.texts() if it != "*")
                 if self._test(*tests[-1], None) is None:
+                    self.accounts.add("*")
                     text = "It may cover services that the input lacks. They get less access; see --identity."
                     self._mesh.plan.note(Level.CHANGED, patterns, text)
         principals = source["requestPrincipals"].texts() if self.action == "allow" else []

@@ -36,7 +36,7 @@ def translate_security(mesh: Inventory) -> None:
         action = "allow" if _action(resource) == "ALLOW" else "deny"
         for service, is_whole in _selected(mesh, resource):
             bound[service.name].append(_Policy(resource, action, is_whole))
-    callers = _callers(mesh)
+    callers = _Callers(mesh)
     for name, own in bound.items():
         _intentions(mesh, mesh.services[name], own, issuers[name], callers)
     for resource in policies:
@@ -125,27 +125,36 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
     return found
 
 
-def _callers(mesh: Inventory) -> dict[str, set[Identity]]:
-    found: dict[str, set[Identity]] = defaultdict(set)
-    for service in mesh.services.values():
-        for it in service.workloads:
-            found[service.name].add(Identity(it.namespace, it.account))
-    for identity, name in mesh.options.identities:
-        namespace, _, account = identity.rpartition("/")
-        found[name].add(Identity(namespace or mesh.options.namespace, account))
-    return found
+class _Callers:
+    """The identities of each service, from its workloads and from the options."""
+
+    def __init__(self, mesh: Inventory) -> None:
+        pairs = [
+            (name, Identity(it.namespace, it.account))
+            for name, service in mesh.services.items()
+            for it in service.workloads
+        ]
+        for text, name in mesh.options.identities:
+            namespace, _, account = text.rpartition("/")
+            pairs.append((name, Identity(namespace or mesh.options.namespace, account)))
+        self.known = {identity for _, identity in pairs}
+        self._identities: dict[str, set[Identity]] = defaultdict(set)
+        self._by_account: dict[str, set[str]] = defaultdict(set, {"*": {name for name, _ in pairs}})
+        for name, identity in pairs:
+            self._identities[name].add(identity)
+            self._by_account[identity.account].add(name)
+
+    def named_by(self, rules: list[Rule]) -> dict[str, set[Identity]]:
+        accounts = {it for rule in rules for it in rule.accounts}
+        names = sorted(name for it in accounts for name in self._by_account[it])
+        return {name: self._identities[name] for name in names}
 
 
 def _intentions(
-    mesh: Inventory,
-    service: Service,
-    policies: list[_Policy],
-    issuers: dict[str, str],
-    callers: dict[str, set[Identity]],
+    mesh: Inventory, service: Service, policies: list[_Policy], issuers: dict[str, str], callers: _Callers
 ) -> None:
     entry = mesh.plan.entry(INTENTIONS, service.name, policies[0].resource)
     callee = Callee(frozenset(map(service.port_of, service.workloads)) - {0}, issuers)
-    known = {it for identities in callers.values() for it in identities}
     allowing = [it for it in policies if it.action == "allow"]
     is_uniform = all(_labels(it.resource) == _labels(allowing[0].resource) for it in allowing)
     rules = []
@@ -160,9 +169,9 @@ def _intentions(
             if action == "deny" and rule.value == _NEEDS_TOKEN and issuers:
                 entry["JWT"] = {"Providers": [{"Name": it} for it in issuers]}
             else:
-                rules.append(Rule(mesh, rule, action, callee, known))
+                rules.append(Rule(mesh, rule, action, callee, callers.known))
     others = _decision(rules, [None], is_open=not allowing)
-    named = {name: _decision(rules, it, is_open=not allowing) for name, it in callers.items()}
+    named = {name: _decision(rules, it, is_open=not allowing) for name, it in callers.named_by(rules).items()}
     entry["Sources"] = [{"Name": name, **it} for name, it in named.items() if it != others]
     entry["Sources"].append({"Name": "*", **others})
 

@@ -177,6 +177,8 @@ def test_a_listed_resource_without_a_spec_is_reported():
             [listening("virtualNode", "a", ports=["eighty"])],
             r"virtualNode/a: spec.listeners\[0\].portMapping.port",
         ),
+        (["```yaml"], "Markdown fence"),
+        (["a:\xa01\nb: 2"], "no-break space"),
         (["a: 1\na: 2"], "appears twice"),
         (["a:\n\tb: 1"], "line 2: indent with spaces"),
         (["a: " + "[" * 101 + "]" * 101], "levels deep"),

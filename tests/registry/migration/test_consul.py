@@ -191,6 +191,11 @@ def test_a_lane_leaves_consul_a_round_before_it_closes():
     }
 
 
+def test_a_lane_to_weft_shares_the_name_of_the_other_proxies():
+    found = bridged(side(web=["api"], api=[]), side(api=[]))
+    assert found.in_consul.proxies["api-via-weft"]["Name"] == "api"
+
+
 def test_removal_leaves_the_rows_of_the_user():
     denial = entry("intentions", Sources=[{"Name": "mesh-bridge", "Action": "deny"}])
     assert not list(
