@@ -12,6 +12,7 @@ from .messages import packed
 from .names import CLUSTER, ENDPOINTS, LISTENER, ROUTE
 from .planes import Plane
 from .proxyless import grpc_resources
+from .staging import STAGE_MS, Resources, first_step
 
 _NAME_FIELDS = {CLUSTER: "name", ENDPOINTS: "cluster_name", LISTENER: "name", ROUTE: "name"}
 
@@ -20,15 +21,23 @@ _NAME_FIELDS = {CLUSTER: "name", ENDPOINTS: "cluster_name", LISTENER: "name", RO
 class Compiled:
     """Equal inputs give equal bytes."""
 
-    resources: dict[str, dict[str, bytes]]  # by type URL and name
+    resources: Resources
     gaps: tuple[Gap, ...]
-    expires_unix_ms: int | None  # a fault ends then, and the caller must compile again
+    expires_unix_ms: int | None  # the caller must compile again then: a fault or a first step ends
 
 
 def compile_xds(
-    view: Iterable[pb.Resource], plane: Plane, *, now_unix_ms: int, listeners: Iterable[str] = ()
+    view: Iterable[pb.Resource],
+    plane: Plane,
+    *,
+    now_unix_ms: int,
+    listeners: Iterable[str] = (),
+    previous: Compiled | None = None,
 ) -> Compiled:
-    """`listeners` are the names that gRPC asks for. Raises UnsupportedProxy for a gateway."""
+    """`listeners` are the names that gRPC asks for. `previous` is the last result for the same client.
+
+    Raises UnsupportedProxy for a gateway.
+    """
     context = Context(view, plane)
     proxy, telemetry = context.proxy, context.proxy.telemetry
     context.note_ignored(
@@ -41,8 +50,10 @@ def compile_xds(
         context.note("egress", "opens no forward proxy")
     faults = [it for it in proxy.faults if it.ends_unix_ms > now_unix_ms]
     own = envoy_resources(context, faults) if context.is_envoy else grpc_resources(context, faults, listeners)
-    resources: dict[str, dict[str, bytes]] = {type_url: {} for type_url in _NAME_FIELDS}
+    resources: Resources = {type_url: {} for type_url in _NAME_FIELDS}
     for message in (*own, *target_resources(context)):
         body = packed(message)
         resources[body.type_url][getattr(message, _NAME_FIELDS[body.type_url])] = body.value
+    if plane is Plane.GRPC_GO and previous and (step := first_step(previous.resources, resources)):
+        return Compiled(step, context.gaps, now_unix_ms + STAGE_MS)
     return Compiled(resources, context.gaps, min((it.ends_unix_ms for it in faults), default=None))

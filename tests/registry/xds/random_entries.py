@@ -135,7 +135,7 @@ ENTRIES = {
     "exported-services/default": {"Services": [{"Name": "web", "Consumers": [{"Peer": "west"}]}]},
     "jwt-provider/idp": PROVIDER | {"JSONWebKeySet": {"Local": {"JWKS": KEYS}}},
     "jwt-provider/far": PROVIDER | {"JSONWebKeySet": {"Remote": {"URI": "https://idp.invalid/keys"}}},
-    "service-defaults/db": {"Protocol?": ("tcp", "http", "grpc")},
+    "service-defaults/cache": {"Protocol?": ("tcp", "http", "grpc")},
     "service-defaults/web": {
         "Protocol?": ("http", "http2", "grpc"),
         "MaxInboundConnections?": COUNT,
@@ -180,6 +180,7 @@ def random_view(seed):
     upstreams = (
         Upstream("orders", 9191, draw(("", "::1"), chance)),
         Upstream("orders", 9192, destination_peer="west"),
+        Upstream("cache", 9193),
         Upstream("db", local_bind_socket_path="/run/web/db.sock"),
     )
     east.world.register(replace(proxy("web-1", "web", upstreams=upstreams), locality_json=here))

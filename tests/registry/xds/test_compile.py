@@ -6,7 +6,7 @@ from registry.xds.compile import compile_xds
 from registry.xds.intentions import INTENTIONS
 from registry.xds.names import CLUSTER, ENDPOINTS, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
 from registry.xds.planes import Plane, UnsupportedProxy
-from tests.registry.mesh.clusters import HOME, WEST, joined
+from tests.registry.mesh.clusters import HOME, SUBSETS, WEST, joined
 from tests.registry.mesh.test_entries import _instance, compiled
 from tests.registry.xds.random_entries import random_view
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -25,8 +25,10 @@ def east():
     return joined()[0]
 
 
-def xds(site, plane=Plane.ENVOY, now_unix_ms=0, listeners=ASKED):
-    return compile_xds(compiled(site.world).values(), plane, now_unix_ms=now_unix_ms, listeners=listeners)
+def xds(site, plane=Plane.ENVOY, now_unix_ms=0, listeners=ASKED, previous=None):
+    return compile_xds(
+        compiled(site.world).values(), plane, now_unix_ms=now_unix_ms, listeners=listeners, previous=previous
+    )
 
 
 def policies(made):
@@ -62,6 +64,20 @@ def test_intentions_limits_and_faults_drain_no_listener(east):
     east.put("service-rate-limits", "web", Limits=[{"Name": "all", "RequestsPerSecond": 1}])
     east.put("service-faults", "web", Faults=[FAULT])
     assert [kind for kind, found in xds(east).resources.items() if found != before[kind]] == [ROUTE]
+
+
+def test_go_learns_a_new_target_before_a_call_can_reach_it(east):
+    def targets(made):
+        (host,) = RouteConfiguration.FromString(made.resources[ROUTE]["upstream.orders"]).virtual_hosts
+        return [it.route.weighted_clusters.clusters[0].name for it in host.routes]
+
+    old = xds(east, Plane.GRPC_GO)
+    east.put("service-resolver", DefaultSubset="v2", Subsets=SUBSETS)
+    first = xds(east, Plane.GRPC_GO, previous=old)
+    assert targets(first) == [HOME, f"v2.{HOME}"]
+    assert hosts(first, HOME) == hosts(old, HOME)
+    second = xds(east, Plane.GRPC_GO, first.expires_unix_ms, previous=first)
+    assert (targets(second), second.expires_unix_ms) == ([f"v2.{HOME}"], None)
 
 
 def test_a_fault_ends_by_the_clock(east):

@@ -1,0 +1,32 @@
+"""Two-step route changes for gRPC in Go.
+
+Go uses a new route before its balancer knows the route's new clusters, and fails the calls in between. So it
+first gets its old routes, with the new clusters in routes that no call reaches.
+"""
+
+from weft.pb.vendor.envoy.v3.route_pb2 import Route, RouteConfiguration
+
+from .names import CLUSTER, ENDPOINTS, ROUTE
+
+Resources = dict[str, dict[str, bytes]]  # by type URL and name
+
+STAGE_MS = 250  # between the steps; no acknowledgement says that the balancer is ready
+
+
+def first_step(old: Resources, new: Resources) -> Resources | None:
+    """None if the client can take `new` at once."""
+    staged = {}
+    for name in old[ROUTE].keys() & new[ROUTE].keys():
+        before, after = (RouteConfiguration.FromString(it[ROUTE][name]) for it in (old, new))
+        routes = before.virtual_hosts[0].routes
+        known = set[str]().union(*map(_clusters, routes))
+        if added := [it for it in after.virtual_hosts[0].routes if _clusters(it) - known]:
+            routes.extend(added)  # behind the route that matches everything
+            staged[name] = before.SerializeToString(deterministic=True)
+    if not staged:
+        return None
+    return new | {ROUTE: new[ROUTE] | staged} | {it: old[it] | new[it] for it in (CLUSTER, ENDPOINTS)}
+
+
+def _clusters(route: Route) -> set[str]:
+    return {it.name for it in route.route.weighted_clusters.clusters}
