@@ -10,7 +10,7 @@ from weft.kernel.aio import first_of
 from weft.kernel.clock import Clock
 from weft.kernel.errors import Unavailable
 
-from ..xds.compile import compile_xds
+from ..xds.compile import Compiled, compile_xds
 from ..xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, SECRET
 from ..xds.planes import Plane
 from . import wire
@@ -46,7 +46,7 @@ class Stream:
         self._discovery.receive(wire.request_of(first))
         self._config: Config | None = None  # as last compiled
         self._listeners: frozenset[str] = frozenset()
-        self._expires_unix_ms: int | None = None
+        self._compiled: Compiled | None = None
 
     async def run(self, requests: AsyncIterator[bytes], write: Callable[[bytes], Awaitable[None]]) -> None:
         """Returns when the client hangs up."""
@@ -79,9 +79,9 @@ class Stream:
         raise self._feed.failure
 
     def _expires_in_s(self) -> float | None:
-        if self._expires_unix_ms is None:
+        if self._compiled is None or self._compiled.expires_unix_ms is None:
             return None
-        return max(0.0, self._expires_unix_ms / 1000 - self._clock.wall())
+        return max(0.0, self._compiled.expires_unix_ms / 1000 - self._clock.wall())
 
     async def _refresh(self, config: Config) -> None:
         listeners = self._discovery.names(LISTENER)
@@ -97,11 +97,17 @@ class Stream:
         if plane is None:
             return {}
         now_ms = int(self._clock.wall() * 1000)
-        compiled = compile_xds(config.view.values(), plane, now_unix_ms=now_ms, listeners=self._listeners)
+        compiled = compile_xds(
+            config.view.values(),
+            plane,
+            now_unix_ms=now_ms,
+            listeners=self._listeners,
+            previous=self._compiled,
+        )
         gaps = tuple(map(str, compiled.gaps))
         for gap in sorted(set(gaps).difference(self._client.gaps)):
             log.warning("the data plane lacks a feature", instance=self._feed.instance_key, gap=gap)
-        self._client.gaps, self._expires_unix_ms = gaps, compiled.expires_unix_ms
+        self._client.gaps, self._compiled = gaps, compiled
         if plane is not Plane.ENVOY:
             return compiled.resources
         return compiled.resources | {CLUSTER: stamped(compiled.resources[CLUSTER], config.generation)}
