@@ -40,7 +40,7 @@ def get(reading: ReadRequest) -> Answer:
     callers = reading.read_filter.keep(_downstreams(state, service), read_rights.service_name)
     shown: Json = {
         "Protocol": declared_protocol(service, partial(get_config, state)),
-        "TransparentProxy": False,
+        "TransparentProxy": _is_transparent(state, service),
         "Upstreams": [_summary(reading, name, service, name) for name in called],
         "Downstreams": [_summary(reading, name, name, service) for name in callers],
     }
@@ -54,6 +54,11 @@ def _proxies(state: State) -> Iterator[WatchKey]:
     """Of every service that has some: any of them may come to call this one."""
     names = dict.fromkeys(row.connects_to for row in state[SERVICES].values() if row.proxy)
     return map(watch_connect, names)
+
+
+def _is_transparent(state: State, service: str) -> bool:
+    """As in Consul: every proxy of the service is."""
+    return {row.is_transparent for row in state[SERVICES_BY_CONNECT].prefix((service,))} == {True}
 
 
 def _upstreams(state: State, service: str) -> list[str]:
@@ -84,7 +89,7 @@ def _summary(reading: ReadRequest, name: str, source: str, destination: str) -> 
         has_proxy = _has_proxy(state, entries)
     return {
         **summary(name, reading.parts.datacenter, entries, (it for entry in entries for it in entry.checks)),
-        "TransparentProxy": False,
+        "TransparentProxy": not peer and _is_transparent(state, name),
         "ConnectedWithProxy": has_proxy,
         "Source": REGISTRATION,
         # Only the peer knows its intentions.

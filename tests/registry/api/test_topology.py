@@ -69,3 +69,12 @@ async def test_neighbours_that_the_token_may_not_read_are_left_out() -> None:
         assert (found["Upstreams"], found["FilteredByACLs"]) == ([], True)
         status, _, _ = await client.call("GET", f"{PATH}/stock?kind=", X_Consul_Token=token["SecretID"])
         assert status == 403
+
+
+async def test_a_transparent_proxy_is_shown_as_such(client: Client) -> None:
+    web = service("web", "orders")
+    web["Connect"]["SidecarService"]["Proxy"]["Mode"] = "transparent"
+    await client.register(web)
+    assert (await client.get(f"{PATH}/web?kind="))["TransparentProxy"] is True
+    orders = await client.get(f"{PATH}/orders?kind=")
+    assert (orders["TransparentProxy"], orders["Downstreams"][0]["TransparentProxy"]) == (False, True)
