@@ -15,7 +15,17 @@ from .decoder import Decoder
 from .encoder import Encoder
 from .errors import ConnectionFault, ErrorCode
 from .flow import CREDIT_BYTES, JOIN_BYTES, discard, park, pump, pump_blocked
-from .frames import DATA, END_HEADERS, END_STREAM, FRAME_BYTES_MAX, HEADER, HEADERS, PADDED, WINDOW_MAX
+from .frames import (
+    DATA,
+    END_HEADERS,
+    END_STREAM,
+    FRAME_BYTES_MAX,
+    HEADER,
+    HEADERS,
+    PADDED,
+    SHORT_HEADER,
+    WINDOW_MAX,
+)
 from .outbox import Outbox
 from .stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 
@@ -41,8 +51,10 @@ LARGE_BLOCKS_BYTES = 256 * 1024
 # than this gets an error for them.
 RESETS_REMEMBERED_MAX = 4096
 
+_LAST_HEADERS = END_HEADERS | END_STREAM
+_CONNECTION_CREDIT_BYTES = settings.CONNECTION_WINDOW_BYTES // 2
 _unpack = HEADER.unpack_from
-_pack = HEADER.pack
+_pack = SHORT_HEADER.pack
 
 
 class Transport(Protocol):
@@ -233,11 +245,16 @@ class Connection:
             self.fail(fault)
         if self.abuse.restless and not self.rested and not self.waits and not self.closing:
             self.rest()
-        outbox.flush()
+        if len(data) < FRAME_BYTES_MAX and len(self.streams) <= 1 and not self.waits:
+            outbox.flush_lone()
+        else:
+            outbox.flush()
 
     def _walk(self, data: bytes, at: int) -> None:
         # One loop, no object per frame, no call for a forwarded DATA frame: 1.1 µs per frame against 2.5
         # with a method per type. Locals are bound once per read.
+        # CPython has quick instructions to compare and add small integers, but none for their bits or their
+        # truth. So the usual flags are compared, not masked, and ids from 2^30 on take the general way.
         size = len(data)
         streams = self.streams
         dirty = self.dirty
@@ -246,20 +263,26 @@ class Connection:
         walked = 0
         self.steps = steps = iter(self.turn)
         for walked in steps:  # noqa: B007  # not `while`: +0.02 µs a frame, of 1.1
-            if size - at < 9:
-                break
-            high, low, kind, flags, sid = _unpack(data, at)
             start = at + 9
-            stop = start + (high << 16 | low)
-            if stop - start > FRAME_BYTES_MAX:
+            if start > size:
+                break
+            high, length, kind, flags, sid = _unpack(data, at)
+            if high != 0 or length > FRAME_BYTES_MAX:
                 raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "frame longer than SETTINGS_MAX_FRAME_SIZE")
+            stop = start + length
             if stop > size:
                 break
             at = stop
-            if partial is not None or kind == frames.CONTINUATION:
+            if partial is not None:
                 partial = control.continuation(self, kind, flags, sid, data[start:stop])
+            elif kind == HEADERS:
+                if flags == END_HEADERS and 0 < sid <= 0x3FFF_FFFF:
+                    self.on_block(sid, data[start:stop], 0)
+                elif flags == _LAST_HEADERS and 0 < sid <= 0x3FFF_FFFF:
+                    self.on_block(sid, data[start:stop], END_STREAM)
+                else:
+                    partial = control.headers(self, flags, sid & 0x7FFF_FFFF, data[start:stop])
             elif kind == DATA:
-                length = stop - start
                 received += length
                 stream = streams.get(sid)
                 if stream is None:
@@ -268,16 +291,18 @@ class Connection:
                     if stream is None:
                         control.stray_data(self, sid, length)
                         continue
-                if flags & PADDED:
-                    if start == stop or data[start] >= length:
-                        raise control.bad_padding(length)
-                    stop -= data[start]
-                    start += 1
+                passed, end = length, flags
+                if flags > END_STREAM:
+                    end = flags & END_STREAM
+                    if flags & PADDED:
+                        if start == stop or data[start] >= length:
+                            raise control.bad_padding(length)
+                        stop -= data[start]
+                        start += 1
+                        passed = stop - start
                 # Padding is credited by being counted as passed on at once (it is never parked).
                 stream.recv_window -= length
                 payload = data[start:stop]
-                passed = stop - start
-                end = flags & END_STREAM
                 if stream.recv_window < 0 or stream.state & RECV_DONE or not stream.headed:
                     control.refuse_data(stream)
                     continue
@@ -308,9 +333,9 @@ class Connection:
                     out = there.out
                     if not out:
                         dirty.append(there)
-                    out.append(_pack(passed >> 16, passed & 0xFFFF, DATA, end, peer.sid))
+                    out.append(_pack(passed, DATA, end, peer.sid))
                     out.append(payload)
-                    if end:
+                    if end != 0:
                         state = stream.state = stream.state | RECV_DONE
                         peer.state |= SENT_DONE
                         if peer.state == CLOSED:
@@ -326,14 +351,10 @@ class Connection:
                             stream.owed = 0
                 else:
                     self._park_data(stream, payload, end, length - passed)
-            elif kind == HEADERS:
-                # END_HEADERS and nothing but END_STREAM besides: what every client sends.
-                if flags & ~END_STREAM == END_HEADERS and sid and sid < 0x8000_0000:
-                    self.on_block(sid, data[start:stop], flags & END_STREAM)
-                else:
-                    partial = control.headers(self, flags, sid & 0x7FFF_FFFF, data[start:stop])
-            elif kind == frames.WINDOW_UPDATE and stop - start == 4:
-                increment = int.from_bytes(data[start:stop], "big") & WINDOW_MAX
+            elif kind == frames.CONTINUATION:
+                partial = control.continuation(self, kind, flags, sid, data[start:stop])
+            elif kind == frames.WINDOW_UPDATE and length == 4:
+                increment = frames.U32.unpack_from(data, start)[0] & WINDOW_MAX
                 if sid == 0 and increment:
                     self.window += increment
                     if self.window > WINDOW_MAX:
@@ -351,7 +372,7 @@ class Connection:
                 self.wait_for_turn(walked)
         if received:
             self.owed += received
-            if self.owed > settings.CONNECTION_WINDOW_BYTES // 2:
+            if self.owed > _CONNECTION_CREDIT_BYTES:
                 control.credit_connection(self)
         if at < size:
             self.tail = data[at:]

@@ -23,6 +23,7 @@ PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 # Length (high 8 and low 16 bits), type, flags, stream id.
 HEADER = Struct(">BHBBI")
+SHORT_HEADER = Struct(">xHBBI")  # the same, to write a frame below 64 KiB
 _SMALL = Struct(">BHBBII")
 _SETTING = Struct(">HI")
 _GOAWAY = Struct(">II")

@@ -85,6 +85,15 @@ class Outbox:
             self.began = self.now
             self.soon(self._write)
 
+    def flush_lone(self) -> None:
+        """After a read of a connection with one stream at most. If the connection onward has no other stream
+        either, no more frames are to be expected for it, so they leave without a callback."""
+        dirty = self.dirty
+        if not self._later and len(dirty) == 1 and len(dirty[0].streams) <= 1:
+            dirty.pop().flush()
+        if dirty:
+            self.flush()
+
     def _write(self) -> None:
         self._later = False
         dirty = self.dirty

@@ -57,6 +57,7 @@ GROWN_FIRST, GROWTH_PER_TURN = 128, 4
 LOST_PER_TURN = 16
 SLOW_S = 0.002
 _CANCELLED = 1
+_new, _init_exchange = object.__new__, Exchange.__init__
 
 
 class Downstream(Connection, asyncio.Protocol):
@@ -168,7 +169,8 @@ class Downstream(Connection, asyncio.Protocol):
         if head.plan_for is not manager.epoch:
             manager.plan(self, head)
         plan: Plan = head.plan  # type: ignore[assignment]  # a slot of ours; cast() costs 0.05 µs
-        exchange = Exchange(self, sid, self.stream_window, plan, decoded, self.outbox.now)
+        exchange = _new(Exchange)  # a call of the class enters the interpreter again from C
+        _init_exchange(exchange, self, sid, self.stream_window, plan, decoded, self.outbox.now)
         if manager.observer is not None:
             manager.observer.begin(exchange)
         if end:

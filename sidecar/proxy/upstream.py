@@ -16,7 +16,7 @@ from ..h2.decoder import Decoder
 from ..h2.encoder import Encoder
 from ..h2.errors import ConnectionFault, ErrorCode, StreamFault
 from ..h2.flow import discard, park, pump
-from ..h2.frames import END_HEADERS, HEADER, HEADERS, RST_STREAM
+from ..h2.frames import END_HEADERS, HEADERS, RST_STREAM, SHORT_HEADER
 from ..h2.outbox import NEVER, Outbox
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
@@ -46,7 +46,8 @@ APP_STREAMS_MAX = 512
 # What sidecars announce: they make a WebSocket's key themselves, and older ones add it to what came.
 SIDECAR_SETTINGS = 2048, 65_535
 NO_CONTENT = frozenset((204, 304))
-_pack = HEADER.pack
+_pack = SHORT_HEADER.pack
+_new, _init_stream = object.__new__, Stream.__init__
 
 
 class Upstream(Connection, asyncio.Protocol):
@@ -141,7 +142,8 @@ class Upstream(Connection, asyncio.Protocol):
         self.next_sid = sid + 2
         block = exchange.block
         plan = exchange.plan
-        half = Stream(self, sid, self.stream_window)
+        half = _new(Stream)  # a call of the class enters the interpreter again from C
+        _init_stream(half, self, sid, self.stream_window)
         half.peer = exchange
         exchange.peer = half
         exchange.endpoint = endpoint
@@ -158,7 +160,7 @@ class Upstream(Connection, asyncio.Protocol):
         if not out:
             self.dirty.append(self)
         if len(encoded) <= LARGE_BLOCK_BYTES:
-            out.append(_pack(0, len(encoded), HEADERS, END_HEADERS | end, sid))
+            out.append(_pack(len(encoded), HEADERS, END_HEADERS + end, sid))
             out.append(encoded)
         else:
             self.write_large(sid, encoded, end)
@@ -264,7 +266,7 @@ class Upstream(Connection, asyncio.Protocol):
             if not out:
                 there.dirty.append(there)
             if len(encoded) <= LARGE_BLOCK_BYTES:
-                out.append(_pack(0, len(encoded), HEADERS, END_HEADERS | end, exchange.sid))
+                out.append(_pack(len(encoded), HEADERS, END_HEADERS + end, exchange.sid))
                 out.append(encoded)
             else:
                 there.write_large(exchange.sid, encoded, end)

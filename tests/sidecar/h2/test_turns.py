@@ -49,6 +49,16 @@ class Called(Connection):
     client = True
 
 
+@pytest.mark.parametrize(("streams", "waits"), [(1, False), (2, True)])
+def test_only_the_frames_of_a_lone_stream_leave_without_a_callback(streams: int, waits: bool) -> None:
+    later = []
+    conn = Connected(Outbox(lambda: 0.0, later.append), Decoder(requests=True), Encoder())
+    conn.streams = {sid: Stream(conn, sid, 0) for sid in (1, 3)[:streams]}
+    conn.send(frame(DATA, 0, 1, b"x"))
+    conn.outbox.flush_lone()
+    assert (bool(later), bool(conn.out)) == (waits, waits)
+
+
 def test_who_waits_newly_goes_before_those_who_always_do() -> None:
     """RFC 9113 section 5.2: a short answer does not wait for a frame of each of a thousand downloads."""
     conn = Connected(Outbox(lambda: 0.0, lambda later: None), Decoder(requests=True), Encoder())
