@@ -35,9 +35,9 @@ ELECTION_TICKS = 12
 WAKE_BATCH = 32
 """Readers woken in one turn of the event loop: with half a millisecond each for the answer, 16 ms."""
 
-APPLY_SLICE_S = 0.001
+APPLY_SLICE_S = 0.004
 """Entries are applied for this long before the event loop runs again: it is the election timer, answers leave
-meanwhile, and what they bring about can begin."""
+meanwhile, and what they bring about can begin. A shorter slice splits the writes into more syncs."""
 
 FREED_LEAVES = 64
 FREED_AFTER_S = 1.0
