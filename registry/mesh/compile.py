@@ -28,6 +28,7 @@ from ..catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS
 from ..catalog.tables.roots import ROOTS, WATCH_ROOTS
 from ..catalog.tables.services import (
     CONNECT_PROXY,
+    SERVICES,
     Proxy,
     Service,
     get_instance,
@@ -84,7 +85,7 @@ class ProxyCompiler:
         The key may name the application's instance or its proxy. Raises NotFound when neither is
         registered as part of the mesh, or the cluster is not set up.
         """
-        row, cluster = _proxy_of(state, instance_key), state.cluster
+        row, cluster = self.proxy_row(state, instance_key), state.cluster
         if not row or not row.proxy or not cluster:
             raise NotFound(
                 f"instance {instance_key[:128]!r} has no sidecar; register it with Connect.SidecarService"
@@ -108,6 +109,12 @@ class ProxyCompiler:
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
         """All that `resources` reads, with the chains that it has made."""
         return depends(state, instance_key, self) | self._gateways.depends(state, instance_key)
+
+    def proxy_row(self, state: State, instance_key: str) -> Service | None:
+        """The registration of the instance's proxy."""
+        rows: dict[str, Service | None] = self._memo.get("rows", "", (state[SERVICES],), dict)
+        row = rows[instance_key] = rows.get(instance_key) or _proxy_of(state, instance_key)
+        return as_proxy(state, row) if row and row.is_gateway else row
 
     def effective(
         self, state: State, instance_key: str, proxy: Proxy, features: Features = ALL_FEATURES
@@ -198,7 +205,8 @@ def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = No
     The set itself changes only when one of its members moves.
     """
     keys = {watch_instance(instance_key), WATCH_ROOTS, WATCH_REVOCATIONS}
-    proxy = _proxy_of(state, instance_key)
+    compiler = compiler or ProxyCompiler(Settings(default_allow=True))
+    proxy = compiler.proxy_row(state, instance_key)
     row = get_instance(state, instance_key)
     if row and row.kind != CONNECT_PROXY:
         keys.add(watch_connect(row.name))  # where its proxy appears
@@ -215,7 +223,6 @@ def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = No
     entries |= {(JwtProvider.KIND, name) for name in providers_named(state, service)}
     keys |= {WATCH_PEERINGS, WATCH_PEER_TRUST, *(export_keys() if len(state[PEERINGS]) else ())}
     if state.cluster:
-        compiler = compiler or ProxyCompiler(Settings(default_allow=True))
         effective = compiler.effective(state, instance_key, proxy.proxy)
         keys.update(compiler.outbound.depends(state, state.cluster, effective))
     if proxy.is_transparent:
@@ -225,9 +232,9 @@ def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = No
 
 def _proxy_of(state: State, instance_key: str) -> Service | None:
     row = get_instance(state, instance_key)
-    if row is None or row.kind == CONNECT_PROXY:
+    if row is None or row.kind == CONNECT_PROXY or row.is_gateway:
         return row
-    return as_proxy(state, row) if row.is_gateway else next(sidecars_of(state, row), None)
+    return next(sidecars_of(state, row), None)
 
 
 def _spiffe_id(cluster: Cluster, service: str) -> str:
