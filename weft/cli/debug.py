@@ -9,7 +9,7 @@ from ..kernel.errors import Unavailable
 from ..kernel.files import written_whole
 from .api_client import ApiClient, takes_address
 from .options import seconds_between
-from .output import say
+from .output import say, show_result, takes_format
 
 REASONS_SHOWN_MAX = 5
 
@@ -32,8 +32,11 @@ REASONS_SHOWN_MAX = 5
 @click.option(
     "--service", multiple=True, metavar="NAME", help="Scrape only this service's sidecars. May be repeated."
 )
+@takes_format
 @takes_address
-def command(api: ApiClient, output: Path | None, duration: float, service: tuple[str, ...]) -> None:
+def command(
+    api: ApiClient, output: Path | None, duration: float, service: tuple[str, ...], form: str
+) -> None:
     """Save the state of the mesh, with this node's logs and metrics, in one archive.
 
     The archive holds names and addresses. It holds no tokens, keys, metadata, header values or check output.
@@ -55,7 +58,9 @@ def command(api: ApiClient, output: Path | None, duration: float, service: tuple
         bundle.collect(duration, service, KINDS)
         if bundle.files == ["index.json"]:
             raise Unavailable(next(iter(bundle.missing.values())))
-    say(f"Saved {len(bundle.files)} files in {output}")
+    show_result(
+        form, {"File": str(output), "Missing": bundle.missing}, f"Saved {len(bundle.files)} files in {output}"
+    )
     if bundle.missing:
         reasons = list(dict.fromkeys(bundle.missing.values()))[:REASONS_SHOWN_MAX]
         say("Some parts are missing; index.json lists them:", *(f"  {it}" for it in reasons), err=True)

@@ -10,7 +10,7 @@ import click
 from ..kernel.errors import WeftError
 from .api_client import ApiClient, takes_address
 from .graph import LOOK_S, span_options
-from .output import tell_hidden
+from .output import show_json, takes_format, tell_hidden
 
 ORDERS = ("state", "requests", "errors", "refused", "p99", "name")
 
@@ -23,9 +23,10 @@ ORDERS = ("state", "requests", "errors", "refused", "p99", "name")
 )
 @click.option("--services", "by_service", is_flag=True, help="Show one row for all calls to each service.")
 @click.option("--once", is_flag=True, help="Print all rows once, as when the output is no terminal.")
+@takes_format
 @takes_address
 def command(
-    api: ApiClient, service: str, window: str, at: str, sort: str, by_service: bool, once: bool
+    api: ApiClient, service: str, window: str, at: str, sort: str, by_service: bool, once: bool, form: str
 ) -> None:
     """Show a live table of the calls between services, worst first. With SERVICE, show only its calls.
 
@@ -50,7 +51,9 @@ def command(
             )
         return found
 
-    if once or at or not sys.stdout.isatty():
+    if form == "json":
+        show_json(look())
+    elif once or at or not sys.stdout.isatty():
         graph = look()
         print_once(graph, sort, by_service)
         tell_hidden(is_empty=not graph["Services"])
