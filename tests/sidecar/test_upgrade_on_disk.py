@@ -54,7 +54,7 @@ def test_the_released_exporter_makes_its_first_span_with_the_new_file(installed:
         assert old.returncode == 0, said
         (sent,) = received.spans()
     assert (sent.name, sent.kind) == ("shop.Orders/Get", sent.SPAN_KIND_CLIENT)
-    assert values(sent.attributes)["server.port"] == 21000
+    assert values(sent.attributes)["network.peer.port"] == 21000
 
 
 async def get(port: int, path: str) -> bytes:

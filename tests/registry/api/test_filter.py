@@ -37,6 +37,8 @@ CASES = {
     "/v1/health/node/:node": ("CheckID == serfHealth", 1),
     "/v1/health/service/:service": ("Service.Port == 81 and Checks.CheckID == serfHealth", 1),
     "/v1/health/state/:state": ("CheckID matches `^serf`", 1),
+    "/v1/internal/ui/nodes": ("Node == nobody", 0),
+    "/v1/internal/ui/services": ("Service.Service == web", 1),
 }
 
 

@@ -1,7 +1,6 @@
 """Who moves a canary, what is told of it, and that a leader of a moment ago does nothing."""
 
 from collections.abc import Callable
-from dataclasses import replace
 
 import pytest
 
@@ -30,7 +29,7 @@ def leads(client: Client, monkeypatch: pytest.MonkeyPatch) -> Callable[[bool], N
     real = client.registry.log.status
 
     def become(leader: bool) -> None:
-        monkeypatch.setattr(client.registry.log, "status", lambda: replace(real(), is_leader=leader))
+        monkeypatch.setattr(client.registry.log, "status", lambda: real()._replace(is_leader=leader))
 
     return become
 
