@@ -10,6 +10,7 @@ from weft.kernel.errors import UsageError
 from ..documents import Document
 from ..plan import Level, Plan
 from ..source import Field, add_once
+from .labels import LabelIndex
 
 _POD_OWNERS = ("Deployment", "StatefulSet", "DaemonSet", "Rollout")
 _PROTOCOLS = {"http": "http", "http2": "http2", "kubernetes.io/h2c": "http2", "grpc": "grpc"}
@@ -64,7 +65,19 @@ class Inventory:
         for top in tops:
             self._add(top)
         self.workloads = list(self._workloads())
+        self._workload_index = LabelIndex((it, it.labels) for it in self.workloads)
         self._find_services()
+        self._service_index = LabelIndex(
+            (name, it.labels) for name, service in self.services.items() for it in service.workloads
+        )
+
+    def selected_workloads(self, labels: Mapping[str, str]) -> list[Workload]:
+        return [it for it in self._workload_index.candidates(labels) if selects(labels, it)]
+
+    def candidate_services(self, labels: Mapping[str, str], name: str) -> list[Service]:
+        """The services that may have a workload with these labels, and the service with this name."""
+        names = dict.fromkeys((*self._service_index.candidates(labels), name))
+        return [self.services[it] for it in names if it in self.services]
 
     def all(self, kind: str) -> list[Field]:
         self._asked.add(kind)
@@ -170,8 +183,9 @@ class Inventory:
 
     def _fill(self, service: Service, spec: Field, selector: Field) -> None:
         if labels := selector.text_map():
-            near = (it for it in self.workloads if it.namespace == service.namespace)
-            service.workloads += [it for it in near if selects(labels, it)]
+            service.workloads += [
+                it for it in self.selected_workloads(labels) if it.namespace == service.namespace
+            ]
         for port in spec["ports"]:
             if service.port or port["protocol"].text().upper() in ("UDP", "SCTP"):
                 self.plan.drop(port, "A Weft service has one TCP port. Define a service for each port.")

@@ -85,7 +85,7 @@ def _app(labels: dict[str, str]) -> str:
 
 def _guess_service(mesh: Inventory, resource: Field) -> None:
     labels = _labels(resource)
-    if _app(labels) and not any(selects(labels, it) for it in mesh.workloads):
+    if _app(labels) and not mesh.selected_workloads(labels):
         name = mesh.service(_app(labels), resource).name
         text = f"No workload in the input has these labels. The plan takes them for the service {name}."
         level = Level.WIDER if mesh.plan.target.allows_calls else Level.CHANGED
@@ -99,7 +99,8 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
     if resource["spec"]["targetRef"] or resource["spec"]["targetRefs"]:
         plan.drop(resource, "Weft does not read targetRefs. Give the policy a selector.", Level.WIDER)
         return []
-    for service in mesh.services.values():
+    app = mesh.qualified(_app(labels), namespace) if _app(labels) and not is_global else ""
+    for service in mesh.candidate_services(labels, app) if app else mesh.services.values():
         if not is_global and service.namespace != namespace:
             continue
         fits = [selects(labels, it) for it in service.workloads]
@@ -116,7 +117,7 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
         plan.note(Level.WIDER, resource, "This cluster allows calls to services that the input lacks.")
     for gateway in mesh.all("Gateway"):
         own = gateway["spec"]["selector"].text_map()
-        pods = [it for it in mesh.workloads if own and selects(own, it)]
+        pods = mesh.selected_workloads(own) if own else []
         is_named = "gateway" in " ".join(labels.values()) or own.items() & labels.items()
         is_pod = any(it.namespace == namespace and selects(labels, it) for it in pods)
         if is_global or is_named or is_pod or not (labels or pods):

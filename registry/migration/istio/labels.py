@@ -1,0 +1,21 @@
+"""Narrows the search for what a label selector selects."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class LabelIndex(Generic[T]):
+    def __init__(self, labelled: Iterable[tuple[T, Mapping[str, str]]]) -> None:
+        self._all: list[T] = []
+        self._by_label: dict[tuple[str, str], list[T]] = defaultdict(list)
+        for item, labels in labelled:
+            self._all.append(item)
+            for label in labels.items():
+                self._by_label[label].append(item)
+
+    def candidates(self, selector: Mapping[str, str]) -> Sequence[T]:
+        """The items with the selector's rarest label, in their order."""
+        return min((self._by_label.get(it, []) for it in selector.items()), key=len, default=self._all)
