@@ -120,7 +120,8 @@ class Connection(RequestHandler):
             return
         if response is not None:
             self._messages.popleft()
-            if consumed := getattr(self._parser, "message_consumed", None):  # newer parsers count the queue
+            parser = getattr(self, "_parser", None)  # aiohttp 3.12 has another name for it
+            if consumed := getattr(parser, "message_consumed", None):  # newer parsers count the queue
                 consumed()
             self.transport.write(response)
         if self._messages and self._waiter is not None and not self._waiter.done():
