@@ -32,8 +32,9 @@ def test_idle_connections_are_held_by_both(monkeypatch: pytest.MonkeyPatch) -> N
     pytest.importorskip("envoy", reason="needs the bench extra")
     monkeypatch.setattr(idle, "CONNECTIONS", 20)
     before, told = children(), list[str]()
-    found = idle.compare(run.PAIRS, 1, told.append)
+    pairs = {side: run.PAIRS[side] for side in ("weft", "envoy")}
+    found = idle.compare(pairs, 1, told.append)
     assert len(told) == 2
-    assert all(found[side]["holding_mb"] > found[side]["rss_mb"] > 1 for side in run.PAIRS)
+    assert all(found[side]["holding_mb"] > found[side]["rss_mb"] > 1 for side in pairs)
     assert "| Weft/Envoy |" in idle.markdown(found, "measured so")
     assert children() == before
