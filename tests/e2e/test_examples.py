@@ -22,13 +22,16 @@ from weft.cli import run
 ELSEWHERE = {
     "agent": "tests/e2e/test_short_way.py",
     "canary": "tests/e2e/test_canary.py",
+    "connect": "tests/e2e/connect/test_envoy.py",
     "dev": "tests/cli/test_dev.py",
     "enable": "tests/e2e/test_enable.py",
     "gateway": "tests/e2e/test_mesh_gateway.py",
     "join": "tests/e2e/test_enable.py",
     "login": "tests/cli/test_login.py",
     "logout": "tests/cli/test_login.py",
+    "migrate": "tests/cli/test_migrate.py",
     "peering": "tests/registry/peering/test_processes.py",
+    "redirect": "tests/e2e/redirect/test_units.py",
     "run": "tests/e2e/test_run.py",
     "server": "tests/e2e/test_short_way.py",
     "sidecar": "tests/e2e/test_run.py",
@@ -54,6 +57,10 @@ _PROXY = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9191}]}
 FILES = {
     "agent.d/orders.hcl": 'service = { name = "orders", port = 9001, connect = { sidecar_service = {} } }',
     "web.json": json.dumps({"Name": "web", "Port": 9000, "Connect": {"SidecarService": {"Proxy": _PROXY}}}),
+    **{
+        f"{name}.json": json.dumps({"Name": name, "Port": port, "Connect": {"SidecarService": {}}})
+        for name, port in (("store", 9002), ("cart", 9003), ("till", 9004), ("stock", 9005))
+    },
     "corp.json": json.dumps({"JWTValidationPubKeys": [_KEY.decode()], "ClaimMappings": {"name": "name"}}),
 }
 EXAMPLES = [line for line in examples() if line.split()[1] not in ELSEWHERE]

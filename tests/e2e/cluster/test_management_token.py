@@ -1,5 +1,6 @@
 """The management token is replaced in the file that servers share, in a rolling restart."""
 
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,9 @@ def test_nobody_loses_access_and_the_old_token_ends(tmp_path: Path) -> None:
             assert 403 not in answers(cluster, TOKEN)
             server.stop()
             server.start()
+            # A server resolves tokens in its own state, so it knows the old one only after its replay.
+            read = partial(server.call, "GET", "/v1/catalog/nodes?consistent", token=NEW)
+            eventually(lambda read=read: read()[0] == 200, "it has caught up")
             eventually(lambda: answers(cluster, NEW) == {200}, "the new one works on all")
         eventually(lambda: answers(cluster, TOKEN) == {403}, f"the old one ends\n{cluster.said()}")
         assert 403 not in answers(cluster, NEW)
