@@ -2,11 +2,29 @@
 
 import asyncio
 import contextlib
+import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 HOST = "127.0.0.1"
+ACCEPT_TURNS = 3  # of the loop, from an accepted socket to the start of its task
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
+
+
+def close_listener(server: asyncio.Server) -> None:
+    """Refuses connections from now on.
+
+    asyncio accepts in one turn and makes the transport in the next. A server that is closed in between
+    leaks the socket, and the warning fails whichever test runs at the next garbage collection.
+    """
+    loop = server.get_loop()
+    if not isinstance(loop, asyncio.SelectorEventLoop):
+        server.close()
+        return
+    for bound in server.sockets:
+        if loop.remove_reader(bound.fileno()):
+            bound.shutdown(socket.SHUT_RDWR)
+    loop.call_soon(server.close)
 
 
 @contextlib.asynccontextmanager
@@ -31,7 +49,9 @@ async def listening(serve: Serve, port: int = 0, tls: ssl.SSLContext | None = No
     try:
         yield server.sockets[0].getsockname()[1]
     finally:
-        server.close()
+        close_listener(server)
+        for _ in range(ACCEPT_TURNS):
+            await asyncio.sleep(0)
         for task in list(tasks):
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)

@@ -35,6 +35,7 @@ from sidecar.proxy.downstream import Downstream
 from sidecar.proxy.engine import Engine
 from sidecar.proxy.outbound import OutboundManager
 from sidecar.telemetry.stats import Telemetry
+from tests.support.listener import close_listener
 from tests.support.pki import Domain
 from tests.support.wire import GRPC, App, Header, Wire, dial
 from weft.kernel.clock import SystemClock
@@ -271,6 +272,14 @@ class Plain:
         return caller, wire, (await wire.asked())[0]
 
     def close(self) -> None:
-        self._server.close()
+        close_listener(self._server)
         for caller in self._callers:
             caller.close()
+        abort_callers(self.manager)
+
+
+def abort_callers(manager: OutboundManager) -> None:
+    """For a manager that no engine knows. A connection that rests does not see that its caller has left."""
+    manager.cut_silent()
+    for conn in list(manager.connections):
+        conn.abort()

@@ -1,7 +1,6 @@
 """HTTP/2 peers that a test drives frame by frame: what a sound library would refuse to send."""
 
 import asyncio
-import socket
 import struct
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
@@ -10,6 +9,7 @@ from typing import Any, Self, cast
 
 import hpack
 
+from tests.support.listener import close_listener
 from tests.support.waiting import soon
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -238,19 +238,7 @@ class App:
         return sum(len(wire.requests()) for wire in self.wires)
 
     def close_listener(self) -> None:
-        """Refuses connections from now on.
-
-        asyncio accepts in one turn and makes the transport in the next. A server that is closed in between
-        leaks the socket, and the warning fails whichever test runs at the next garbage collection.
-        """
-        loop = self._server.get_loop()
-        if not isinstance(loop, asyncio.SelectorEventLoop):
-            self._server.close()
-            return
-        for bound in self._server.sockets:
-            if loop.remove_reader(bound.fileno()):
-                bound.shutdown(socket.SHUT_RDWR)
-        loop.call_soon(self._server.close)
+        close_listener(self._server)
 
     def close(self) -> None:
         self.close_listener()

@@ -14,7 +14,7 @@ import pytest
 from sidecar.config.snapshot import Address
 from sidecar.proxy.outbound import OutboundManager
 from sidecar.telemetry.stats import Telemetry
-from tests.support.switch import Mesh
+from tests.support.switch import Mesh, abort_callers
 from tests.support.waiting import until
 from tests.support.wire import GRPC
 
@@ -158,4 +158,5 @@ async def test_every_byte_arrives_and_the_oracle_is_content(seed: int) -> None:
         server.close()
     for peer in (client, *servers):
         peer.abort()
+    abort_callers(side)
     await mesh.close()
