@@ -12,9 +12,8 @@ from .handling import Call, Parts
 
 async def caller_by(parts: Parts, secret: str) -> Caller:
     """Who has this token. An agent asks a server first, since it only knows what it was told last. Raises
-    TokenUnknown; NoServers, PermissionDenied where nobody could be asked."""
-    await parts.refresh_token(secret)
-    return caller_of(parts.callers, parts.log.view(), secret)
+    TokenUnknown; NoServers, NotReady, PermissionDenied where nobody could be asked."""
+    return await parts.admit(secret, lambda state: caller_of(parts.callers, state, secret))
 
 
 async def caller_now(call: Call) -> Caller:

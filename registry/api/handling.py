@@ -15,6 +15,7 @@ from ..audit.log import Audit, Unaudited
 from ..catalog.state import Read, State, WatchKey
 from ..dns.resolver import DnsResolver
 from ..filter.expression import Row
+from ..identity.admission import Admission, Judge
 from ..identity.agent_tokens import AgentTokens
 from ..identity.authenticator import Authenticator, Callers, RemoteTokenLookup
 from ..identity.certificate_keys import CertificateKeys
@@ -57,6 +58,7 @@ class ServerParts:
     """What only a server has. Agents forward the routes that need it."""
 
     tls: ServerTls
+    admission: Admission
     leaves: ServiceLeaves
     certificate_keys: CertificateKeys
     session_timers: SessionTimers
@@ -110,10 +112,12 @@ class Parts:
         callers = self.callers
         return "deny" if callers and not callers.default_allow else "allow"
 
-    async def refresh_token(self, secret: str) -> None:
-        """An agent asks the servers what the token may do. Raises NoServers."""
-        if not isinstance(self.role, ServerParts):
-            await self.role.ask(secret)
+    async def admit(self, secret: str, judge: Judge, *, writes: bool = False) -> Caller:
+        """An agent first asks the servers what the token may do. Raises NoServers, NotReady, as `judge`."""
+        if isinstance(self.role, ServerParts):
+            return await self.role.admission.admit(judge, writes=writes)
+        await self.role.ask(secret)
+        return judge(self.log.view())
 
     @property
     def is_server(self) -> bool:

@@ -58,6 +58,12 @@ SHUTDOWN_S = 2.0  # parked queries are ended, and nothing else takes long
 _WITH_QUERY_META = ("/v1/acl/", "/v1/snapshot", "/v1/operator/", "/v1/connect/", "/v1/query")
 """Reads that do not block, and whose headers Consul's clients look at all the same."""
 
+_WITHOUT_LEADER = (
+    *("/v1/agent/join/", "/v1/agent/leave", "/v1/agent/reload", "/v1/agent/token/", "/v1/ui-session"),
+    *("/v1/acl/templated-policy/", "/v1/agent/connect/authorize", "/v1/internal/"),
+)
+"""Routes with a body that concern only this process, or change nothing. They must work in an outage."""
+
 Elsewhere = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 """Who answers for what this process does not know: an agent asks a server."""
 
@@ -262,9 +268,10 @@ class Api:
 
     async def _admit_now(self, route: Route, name: str, secret: str, noted: AuditContext) -> Caller:
         """Who asks, as of this moment: looked up before the work, and again before an answer that may have
-        taken its time (trap 26). Raises as `reads.admit`; NoServers where nobody could be asked."""
-        await self._parts.refresh_token(secret)
-        return reads.admit(self._parts, route, name, secret, self._parts.log.view(), noted)
+        taken its time (trap 26). Raises as `reads.admit` and `Parts.admit`."""
+        judge = partial(reads.admit, self._parts, route, name, secret, noted=noted)
+        writes = route.changes and not route.path.startswith(_WITHOUT_LEADER)
+        return await self._parts.admit(secret, judge, writes=writes)
 
     def _is_for_leader(self, route: Route, query: Query) -> bool:
         leader = self._parts.server.to_leader if route.at_leader else None

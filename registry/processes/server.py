@@ -30,6 +30,7 @@ from ..dns.server import DnsServer
 from ..dns.settings import NO_DNS, DnsSettings
 from ..errors import DiskFull, NotReady
 from ..host import LOOPBACK, join, port_free
+from ..identity.admission import Admission
 from ..identity.authenticator import Authenticator, caller_of
 from ..identity.certificate_keys import CertificateKeys
 from ..identity.credentials import Credentials
@@ -227,7 +228,8 @@ class Registry:
             lambda state: grpc_addresses(state, self.grpc),
         )
         self.authenticator = authenticator_of(self.settings, keys.operator, self._clock)
-        registration = Registration(agent, runner, credentials, self.log.view, self.authenticator)
+        admission = Admission(self.log)
+        registration = Registration(agent, runner, credentials, admission, self.authenticator)
         gate = Interceptor(self.audit, self.limits)
         self._port = port = AgentsPort(self._needs(keys, to_leader, proof, gate))
         self._closers.append(port.close)
@@ -240,6 +242,7 @@ class Registry:
         self.leaves = ServiceLeaves(self.log, self.issuer, self._clock)
         role = ServerParts(
             tls=self.identity,
+            admission=admission,
             leaves=self.leaves,
             certificate_keys=certificate_keys,
             session_timers=self.session_timers,

@@ -1,6 +1,6 @@
 """weft.registration.v1: registration over gRPC, with the model and the checks of the HTTP API."""
 
-from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import grpc
@@ -12,7 +12,7 @@ from weft.pb.registration.v1 import registration_pb2_grpc
 from ..acl.caller import Caller
 from ..api.origin import is_from_here
 from ..audit.trail import TRAIL
-from ..catalog.state import State
+from ..identity.admission import Admission
 from ..identity.authenticator import Authenticator, caller_of
 from ..identity.credentials import Credentials
 from ..identity.management import METADATA_KEY
@@ -34,26 +34,27 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         agent: LocalServices,
         runner: CheckRunner,
         credentials: Credentials,
-        view: Callable[[], State],
+        admission: Admission,
         authenticator: Authenticator | None = None,
     ) -> None:
-        self._view = view
+        self._admission = admission
         self._authenticator = authenticator
         self._agent = agent
         self._runner = runner
         self._credentials = credentials
 
-    def _caller(self, context: Context) -> Caller:
-        """Raises TokenUnknown."""
+    async def _caller(self, context: Context) -> Caller:
+        """Raises TokenUnknown, NotReady."""
         token = dict(context.invocation_metadata() or ()).get(METADATA_KEY, "")
-        caller = caller_of(self._authenticator, self._view(), token if isinstance(token, str) else "")
+        judge = partial(caller_of, self._authenticator, secret=token if isinstance(token, str) else "")
+        caller = await self._admission.admit(judge, writes=True)
         if trail := TRAIL.get():
             trail.accessor_id = caller.accessor_id
         return caller
 
     async def Register(self, request: pb.RegisterRequest, context: Context) -> pb.RegisterResponse:
         try:
-            caller, is_here = self._caller(context), _is_from_here(context)
+            caller, is_here = await self._caller(context), _is_from_here(context)
             key = await self._agent.register(request.definition_json, caller, is_from_here=is_here)
             self._runner.sync()
             credential = await self._credentials.mint(key)
@@ -71,7 +72,7 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
 
     async def Deregister(self, request: pb.DeregisterRequest, context: Context) -> pb.DeregisterResponse:
         try:
-            await self._agent.deregister(request.service_id, self._caller(context))
+            await self._agent.deregister(request.service_id, await self._caller(context))
             self._runner.sync()
         except Exception as error:
             await abort(context, error)
@@ -81,7 +82,7 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         self, request: pb.RevokeCredentialRequest, context: Context
     ) -> pb.RevokeCredentialResponse:
         try:
-            may_change_service(self._caller(context), self._agent.service(request.service_id))
+            may_change_service(await self._caller(context), self._agent.service(request.service_id))
             await self._credentials.revoke(self._agent.instance_key(request.service_id))
         except Exception as error:
             await abort(context, error)

@@ -10,6 +10,7 @@ from ...identity.management import token_of
 from ...local_services.fields import Fields, decode_object, read_whole
 from ..acl.context import enabled, newest
 from ..acl.login import token_for_bearer
+from ..current_caller import caller_by
 from ..errors import BadRequest, Forbidden
 from ..handling import Call
 from ..respond import Reply
@@ -39,7 +40,7 @@ async def sign_in(call: Call) -> Reply:
     method, secret = read_whole(decode_object(call.body), "", _proof)
     if method:
         _, secret = await token_for_bearer(call, method, secret, "web UI sign-in", LIFETIME_S * 1000)
-    if authenticator.session(secret) or not _identify(call, secret):  # a session cannot prolong itself
+    if authenticator.session(secret) or not await _identify(call, secret):  # a session cannot prolong itself
         raise Forbidden(
             "This token is unknown or has expired. Give its SecretID, or a JWT with its auth method."
         )
@@ -53,7 +54,7 @@ async def sign_out(call: Call) -> Reply:
     """Removes the session's cookie, and revokes the token if the sign-in created it."""
     authenticator, token = enabled(call), token_of("", call.headers)
     session, halves = authenticator.session(token), halves_of(token)
-    if session and (accessor_id := _identify(call, session.secret)) and session.owns_token:
+    if session and (accessor_id := await _identify(call, session.secret)) and session.owns_token:
         await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor_id))
     return call.json(True, _set_cookie(call, halves.key, "", 0) if halves else None)
 
@@ -67,10 +68,10 @@ def _proof(fields: Fields) -> tuple[str, str]:
     return method, secret
 
 
-def _identify(call: Call, secret: str) -> str | None:
+async def _identify(call: Call, secret: str) -> str | None:
     """Returns the token's accessor id, and gives it to the audit log: an open route has no caller."""
     try:
-        accessor_id = enabled(call).caller(newest(call), secret).accessor_id
+        accessor_id = (await caller_by(call.parts, secret)).accessor_id
     except TokenUnknown:
         return None
     if trail := TRAIL.get():

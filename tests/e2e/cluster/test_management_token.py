@@ -1,6 +1,6 @@
 """The management token is replaced in the file that servers share, in a rolling restart."""
 
-from functools import partial
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -23,11 +23,24 @@ def test_nobody_loses_access_and_the_old_token_ends(tmp_path: Path) -> None:
             assert 403 not in answers(cluster, TOKEN)
             server.stop()
             server.start()
-            # A server resolves tokens in its own state, so it knows the old one only after its replay.
-            read = partial(server.call, "GET", "/v1/catalog/nodes?consistent", token=NEW)
-            eventually(lambda read=read: read()[0] == 200, "it has caught up")
             eventually(lambda: answers(cluster, NEW) == {200}, "the new one works on all")
         eventually(lambda: answers(cluster, TOKEN) == {403}, f"the old one ends\n{cluster.said()}")
         assert 403 not in answers(cluster, NEW)
         assert TOKEN not in cluster.said()
         assert NEW not in cluster.said()
+
+
+@pytest.mark.long
+def test_a_stored_token_is_never_refused_by_a_server_that_is_behind(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 3) as cluster:
+        leader, (first, second) = cluster.leader(), cluster.followers()
+        for _ in range(20):
+            secret = leader.ok("PUT", "/v1/acl/token", {})["SecretID"]
+            assert first.call("GET", "/v1/acl/token/self", token=secret)[0] == 200
+        for server in cluster.servers:
+            server.kill()
+        first.start()
+        with ThreadPoolExecutor() as pool:
+            early = pool.submit(first.call, "GET", "/v1/acl/token/self", token=secret)
+            second.start()
+            assert early.result()[0] in (200, 500)  # 500: the election took too long
