@@ -62,6 +62,8 @@ def start(
         f"bind 127.0.0.1:{port} {plain}",
         f"server peer 127.0.0.1:{peer_port} {_tls(caller, authority.root)}",
     ]
+    if http1:  # HTTP/2 has no reason phrase, and h2load 1.52 counts a response without one as failed
+        outbound.append("http-response set-status 200 if { status 200 }")
     second = _run(stack, directory, "haproxy-second", inbound)
     first = _run(stack, directory, "haproxy-first", outbound)
     second.wait_until(listening(peer_port), "it listened")

@@ -35,8 +35,7 @@ def compare(
     for http1 in (False, True):
         chosen = [name for name in workloads if WORKLOADS[name].http1 is http1]
         if chosen:
-            sides = [it for it in pairs if not (http1 and it.startswith("haproxy"))]  # compared on gRPC only
-            measured = _measure(chosen, sides, http1, rounds, seconds, progress)
+            measured = _measure(chosen, pairs, http1, rounds, seconds, progress)
             found |= {name: results.compared(samples) for name, samples in measured.items()}
     return found
 
