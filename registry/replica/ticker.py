@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 
 FOLLOWER_TICKS_MAX = 2  # after a pause, the leader's heartbeats wait in a socket: read them first
+TIMER_MIN_S = 0.001  # uvloop counts milliseconds: it runs a shorter timer at once, and the loop spins
 
 
 class Ticker:
@@ -32,7 +33,7 @@ class Ticker:
     def _run(self, expected: float) -> None:
         self.longest_stall_s = max(self.longest_stall_s, self._loop.time() - expected)
         self.deliver()
-        after = max(self._delivered_until + self._tick_s, self._loop.time())
+        after = max(self._delivered_until + self._tick_s, self._loop.time() + TIMER_MIN_S)
         self._alarm = self._loop.call_at(after, self._run, after)
 
     def close(self) -> None:
