@@ -12,7 +12,8 @@ from .workloads import Load, Workload, path, percentile
 
 _FINISHED = re.compile(r"^finished in ([0-9.]+)(us|ms|s)\b", re.MULTILINE)
 _REQUESTS = re.compile(r"^requests: (\d+) total, .*?(\d+) succeeded", re.MULTILINE)
-_GRPC = ("-H", "te: trailers", "-H", "content-type: application/grpc", "-H", "user-agent: weft-bench")
+_DATA = re.compile(r"\((\d+)\) data$", re.MULTILINE)
+GRPC = ("-H", "te: trailers", "-H", "content-type: application/grpc", "-H", "user-agent: weft-bench")
 _HTTP1 = ("--h1", "-H", "content-type: application/json", "-H", "user-agent: weft-bench")
 _UNITS_S = {"us": 1e-6, "ms": 1e-3, "s": 1.0}
 
@@ -35,23 +36,33 @@ def run(
     headers: Sequence[str] = (),
 ) -> Load:
     """One run. Raises LoadFailed unless every request got a 200."""
-    body, log = directory / "request.bin", directory / "h2load.tsv"
     message = b"q" * workload.message_bytes
-    body.write_bytes(message if workload.http1 else frames.grpc_message(message))
-    log.unlink(missing_ok=True)
-    command = [
-        "h2load",
-        *("-n", str(requests), "-c", str(workload.connections), "-m", str(workload.streams)),
-        *("-d", str(body), "--log-file", str(log)),
-        *(_HTTP1 if workload.http1 else _GRPC),
+    options = [
+        *("-c", str(workload.connections), "-m", str(workload.streams)),
+        *(_HTTP1 if workload.http1 else GRPC),
         *(f"--header={it}" for it in headers),
         f"http://127.0.0.1:{port}{path(workload.http1)}",
     ]
+    body = message if workload.http1 else frames.grpc_message(message)
+    return send(options, body, requests, directory, timeout_s)
+
+
+def send(
+    options: Sequence[str], body: bytes, requests: int, directory: Path, timeout_s: float, bytes_min: int = 0
+) -> Load:
+    """Without a body, the requests are GETs. Raises LoadFailed unless all got a 200 with `bytes_min`."""
+    file, log = directory / "request.bin", directory / "h2load.tsv"
+    file.write_bytes(body)
+    log.unlink(missing_ok=True)
+    upload = ("-d", str(file)) if body else ()
+    command = ["h2load", "-n", str(requests), "--log-file", str(log), *upload, *options]
     try:
         done = subprocess.run(command, capture_output=True, text=True, timeout=timeout_s, check=False)
     except subprocess.TimeoutExpired:
         raise LoadFailed(f"h2load did not finish {requests} requests within {timeout_s:.0f} s") from None
     seconds = parse_seconds(done.stdout, requests)
+    if sum(map(int, _DATA.findall(done.stdout))) < bytes_min * requests:
+        raise LoadFailed(f"the responses had less than {bytes_min} bytes each")
     latencies = parse_log(log.read_text())
     return Load(requests, seconds, percentile(latencies, 0.50), percentile(latencies, 0.99))
 

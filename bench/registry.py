@@ -10,7 +10,7 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from . import procfs, registry_servers
+from . import h2load, procfs, registry_servers
 from .errors import LoadFailed
 from .processes import Child
 
@@ -27,6 +27,7 @@ CASES: dict[str, tuple[int, dict[str, str]]] = {
     "write_64_batched": (64, {"weft": "batched_write", "etcd": "batched_write"}),
     "read_1": (1, {"weft": "read", "etcd": "read"}),
     "read_64": (64, {"weft": "read", "etcd": "read"}),
+    "read_64_h2load": (64, {"weft": "h2load_read", "etcd": "h2load_read"}),
     "read_index_64": (64, {"weft": "read_index"}),
     "stale_read_64": (64, {"weft": "stale_read", "etcd": "stale_read"}),
 }
@@ -44,7 +45,8 @@ def consensus(rounds: int, seconds: float, progress: Progress) -> Json:
             home.mkdir()
             servers[side], told = start(stack, home)
             load.ask(json.dumps({"connect": told}))
-        return {case: _compared(_rounds(case, load, servers, rounds, seconds, progress)) for case in CASES}
+        cases = [case for case in CASES if h2load.program() or not case.endswith("h2load")]
+        return {case: _compared(_rounds(case, load, servers, rounds, seconds, progress)) for case in cases}
 
 
 def _rounds(

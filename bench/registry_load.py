@@ -13,6 +13,7 @@ import json
 import os
 import random
 import sys
+import tempfile
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -36,6 +37,7 @@ from weft.kernel.aio import Tasks
 from weft.pb.raft.v1 import raft_pb2 as raft
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as etcd
 
+from . import frames, h2load
 from .errors import LoadFailed
 
 _DATACENTER = "dc1"
@@ -43,6 +45,7 @@ _NODE = Node("bench", "127.0.0.1", _DATACENTER, "00000000-0000-4000-8000-0000000
 _SETTLE_S = 0.5  # connections are made meanwhile
 _ROWS = 1000  # services that writes go round
 _BATCH_MAX = 64  # services that one command registers; etcd's bound for a Txn is 128
+_H2LOAD_PER_S, _H2LOAD_S_MAX = 20_000, 120.0  # h2load takes a count, not a time
 _SERIALIZABLE = etcd.RangeRequest.FromString(b"\x38\x01")  # field 7; our copy of the contract is without
 
 
@@ -69,6 +72,9 @@ class Target(Protocol):
         """Linearizable."""
 
     async def stale_read(self, number: int) -> None: ...
+
+    def h2load_read(self, clients: int) -> tuple[list[str], bytes]:
+        """The options and the body with which h2load makes linearizable reads of one row."""
 
     async def close(self) -> None: ...
 
@@ -162,9 +168,15 @@ class WeftTarget:
     async def stale_read(self, number: int) -> None:
         await self._get(number, "stale")
 
+    def h2load_read(self, clients: int) -> tuple[list[str], bytes]:
+        token = f"X-Consul-Token: {self._http.headers['X-Consul-Token']}"
+        return ["--h1", "-c", str(clients), "-H", token, self._url(0, "consistent")], b""
+
+    def _url(self, number: int, mode: str) -> str:
+        return f"http://{self._address}/v1/catalog/service/bench-{number % _ROWS:04d}?{mode}"
+
     async def _get(self, number: int, mode: str) -> None:
-        url = f"http://{self._address}/v1/catalog/service/bench-{number % _ROWS:04d}?{mode}"
-        async with self._http.get(url) as response:
+        async with self._http.get(self._url(number, mode)) as response:
             body = await response.read()
             if response.status != 200 or len(body) < 10:
                 raise LoadFailed(f"a read was answered {response.status}: {body[:200]!r}")
@@ -204,6 +216,7 @@ class EtcdTarget:
     """The leader of an etcd cluster."""
 
     def __init__(self, address: str) -> None:
+        self._address = address
         self._way = grpc.aio.insecure_channel(address)
         self._put = self._call("Put", etcd.PutRequest, etcd.PutResponse)
         self._range = self._call("Range", etcd.RangeRequest, etcd.RangeResponse)
@@ -247,6 +260,11 @@ class EtcdTarget:
         request = etcd.RangeRequest(key=_key(number))
         request.MergeFrom(_SERIALIZABLE)
         self._check(await self._range(request))
+
+    def h2load_read(self, clients: int) -> tuple[list[str], bytes]:
+        """All clients share one connection, as they do with grpc.aio."""
+        options = ["-m", str(clients), *h2load.GRPC, f"http://{self._address}/etcdserverpb.KV/Range"]
+        return options, frames.grpc_message(etcd.RangeRequest(key=_key(0)).SerializeToString())
 
     @staticmethod
     def _check(found: Any) -> None:
@@ -306,6 +324,14 @@ async def run(call: Callable[[int], Awaitable[None]], clients: int, seconds: flo
     }
 
 
+def run_h2load(target: Target, clients: int, seconds: float) -> dict[str, float]:
+    """As `run`, with a client that takes little of the machine."""
+    count, row_bytes = max(clients, int(seconds * _H2LOAD_PER_S)), len(registration(0))
+    with tempfile.TemporaryDirectory() as directory:
+        load = h2load.send(*target.h2load_read(clients), count, Path(directory), _H2LOAD_S_MAX, row_bytes)
+    return {"per_s": load.rps, "p50_ms": load.p50_ms, "p99_ms": load.p99_ms, "count": count}
+
+
 async def serve() -> None:
     targets: dict[str, Any] = {}
     loop = asyncio.get_running_loop()
@@ -318,6 +344,9 @@ async def serve() -> None:
             for number in range(0, _ROWS, 50):
                 await asyncio.gather(*(target.write(at) for at in range(number, number + 50)))
             answer: dict[str, Any] = {"rows": _ROWS}
+        elif wish["call"] == "h2load_read":
+            target = targets[wish["side"]]
+            answer = await asyncio.to_thread(run_h2load, target, wish["clients"], wish["seconds"])
         else:
             call = getattr(targets[wish["side"]], wish["call"])
             answer = await run(call, wish["clients"], wish["seconds"])

@@ -15,6 +15,7 @@ _TITLES = {
     "write_64_batched": "the same, in batches",
     "read_1": "linearizable reads, 1 reader",
     "read_64": "linearizable reads, 64 readers",
+    "read_64_h2load": "the same of one row, from h2load",
     "read_index_64": "read index alone, 64 readers",
     "stale_read_64": "stale reads, 64 readers",
 }

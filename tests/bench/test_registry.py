@@ -60,6 +60,7 @@ def test_sides_are_compared_by_medians_and_by_round(scale: Measured) -> None:
 @pytest.mark.long
 def test_weft_and_etcd_side_by_side() -> None:
     peers.require("etcd")
+    peers.require("h2load")
     before, told = children(), list[str]()
     found = registry.consensus(1, 0.2, told.append)
     assert set(found) == set(registry.CASES)
