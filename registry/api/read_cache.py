@@ -7,7 +7,8 @@ index is the one that the state gives for the same things now.
 """
 
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+
+from msgspec import Struct
 
 from ..acl.authorizer import Authorizer
 from ..catalog.state import State
@@ -28,7 +29,7 @@ _NOT_THE_ANSWERS = frozenset(
 """Parameters about when to answer, and who asks: who asks is in the key by what he may do."""
 
 
-class Key(NamedTuple):
+class Key(Struct, frozen=True):
     """`may` is one object for one set of policies (`acl.resolve`), so it stands for what they say."""
 
     path: str  # of the route
@@ -46,7 +47,7 @@ class CachedAnswer:
 
 
 def key_of(path: str, name: str, query: Query, may: Authorizer) -> Key:
-    return Key(path, name, tuple(pair for pair in query.pairs() if pair[0] not in _NOT_THE_ANSWERS), may)
+    return Key(path, name, tuple([it for it in query.pairs() if it[0] not in _NOT_THE_ANSWERS]), may)
 
 
 class ReadCache:

@@ -8,6 +8,7 @@ from ..acl.caller import EVERYBODY, Caller, ReadFilter
 from ..catalog.state import State
 from ..filter.expression import Row
 from ..identity.authenticator import caller_of
+from ..replica.port import Status
 from . import blocking
 from .audit import AuditContext
 from .catalog_imports import ImportReads
@@ -31,6 +32,29 @@ class ParsedRead(NamedTuple):
     secret: str  # of the token
 
 
+class Turn:
+    """What the reads of one turn of the event loop share. Nobody may keep it across an `await`."""
+
+    def __init__(self, parts: Parts) -> None:
+        self.state = parts.log.view()
+        self.status = parts.log.status()
+        self.default_policy = parts.default_policy
+        self.now_s = int(parts.clock.wall())
+        self._parts = parts
+        self._callers: dict[str, Caller] = {}
+
+    def admit(self, asked: ParsedRead) -> Caller:
+        """As `admit`, but resolves each token once."""
+        parts, guard, secret = self._parts, asked.route.guard, asked.secret
+        if guard.how is GuardKind.OPEN:
+            return EVERYBODY
+        caller = self._callers.get(secret)
+        if caller is None:
+            caller = self._callers[secret] = caller_of(parts.callers, self.state, secret)
+        guard.check(caller, asked.name, parts.agent.node.name)
+        return caller
+
+
 class Reads:
     """Answers the reads of one process."""
 
@@ -46,7 +70,8 @@ class Reads:
 
         def look(state: State) -> Answer:
             nonlocal caller, read_filter
-            found, caller, read_filter = self._look(asked, state, noted)
+            caller = admit(self._parts, asked.route, asked.name, asked.secret, state, noted)
+            found, read_filter = self._look(asked, state, caller)
             return found
 
         parts = self._parts
@@ -60,33 +85,32 @@ class Reads:
         )
         if peer := asked.query.peer():
             found = self._imports.with_age(found, peer, caller)
-        return sifted(self._reply(found, asked.query, sure), caller, read_filter)
+        return sifted(self._reply(found, asked.query, sure, parts.log.status()), caller, read_filter)
 
-    def read_now(self, asked: ParsedRead) -> Reply:
+    def read_now(self, asked: ParsedRead, turn: Turn) -> Reply:
         """For a read of this cluster that has passed its consistency gate. Raises what refuses it."""
-        found, caller, read_filter = self._look(asked, self._parts.log.view(), None)
-        return sifted(self._reply(found, asked.query, asked.options.consistency), caller, read_filter)
+        caller = turn.admit(asked)
+        found, read_filter = self._look(asked, turn.state, caller)
+        reply = self._reply(found, asked.query, asked.options.consistency, turn.status)
+        return sifted(reply, caller, read_filter)
 
-    def _look(
-        self, asked: ParsedRead, state: State, noted: AuditContext | None
-    ) -> tuple[Answer, Caller, ReadFilter]:
-        route, name, query, _, keeps, body, secret = asked
-        caller = admit(self._parts, route, name, secret, state, noted)
+    def _look(self, asked: ParsedRead, state: State, caller: Caller) -> tuple[Answer, ReadFilter]:
+        route, name, query, _, keeps, body, _ = asked
         read_filter = ReadFilter(caller)
         key = key_of(route.path, name, query, caller.may) if route.is_kept else None
         if key and (kept := self._cache.find(key, state)):
             read_filter.left_out = kept.left_out
-            return kept.answer, caller, read_filter
+            return kept.answer, read_filter
         reading = ReadRequest(state, query, name, self._parts, caller, read_filter, keeps, body)
         found = cast(ReadHandler, route.handler)(reading)
         if key:
             found = self._cache.keep(key, found, left_out=read_filter.left_out, pretty=query.flag("pretty"))
-        return found, caller, read_filter
+        return found, read_filter
 
-    def _reply(self, found: Answer, query: Query, consistency: Consistency) -> Reply:
+    def _reply(self, found: Answer, query: Query, consistency: Consistency, status: Status) -> Reply:
         headers = {
             **found.headers,
-            **query_meta(self._parts, found.index),
+            **query_meta(status, found.index),
             "X-Consul-Effective-Consistency": consistency.value,
             "X-Consul-Query-Backend": "blocking-query",
         }
@@ -99,21 +123,17 @@ class Reads:
         return json_reply(found.body, pretty=query.flag("pretty"), headers=headers)
 
 
-def admit(
-    parts: Parts, route: Route, name: str, secret: str, state: State, noted: AuditContext | None
-) -> Caller:
+def admit(parts: Parts, route: Route, name: str, secret: str, state: State, noted: AuditContext) -> Caller:
     """Raises TokenUnknown, PermissionDenied. An open route is open to every token, known or not."""
     if route.guard.how is GuardKind.OPEN:
         return EVERYBODY
     caller = caller_of(parts.callers, state, secret)
-    if noted:
-        noted.trail.accessor_id = caller.accessor_id
+    noted.trail.accessor_id = caller.accessor_id
     route.guard.check(caller, name, parts.agent.node.name)
     return caller
 
 
-def query_meta(parts: Parts, index: int) -> dict[str, str]:
-    status = parts.log.status()
+def query_meta(status: Status, index: int) -> dict[str, str]:
     return {
         "X-Consul-Index": str(max(index, 1)),
         "X-Consul-KnownLeader": "true" if status.leader else "false",

@@ -17,7 +17,7 @@ from weft.kernel.aio import Tasks
 from . import blocking
 from .handling import Parts
 from .query import Consistency
-from .reads import ParsedRead, Reads
+from .reads import ParsedRead, Reads, Turn
 from .respond import Reply, compressed, headers_of, refuse
 
 REQUESTS_MAX = 4096  # then all are forgotten
@@ -31,7 +31,7 @@ _Waiting = tuple[ParsedRead, RawRequestMessage, Done]
 
 
 class RepeatedReads:
-    """Of one server. Reads that arrive together share one read index."""
+    """Of one server. Reads that arrive together share one read index and one `Turn`."""
 
     def __init__(self, parts: Parts, reads: Reads) -> None:
         self._parts = parts
@@ -64,9 +64,8 @@ class RepeatedReads:
         asked = self._known.get(key) if message.method == "GET" else None
         if asked is None or message.version != HttpVersion11 or message.should_close or message.upgrade:
             done(None)
-        elif (consistency := asked.options.consistency) is Consistency.STALE:
-            done(self._response(asked, message))
         else:
+            consistency = asked.options.consistency
             batch = self._batches.get(consistency)
             if batch is None or len(batch) >= BATCH_MAX:
                 batch = self._batches[consistency] = []
@@ -78,26 +77,27 @@ class RepeatedReads:
         try:
             await blocking.gate(self._parts.log, consistency)
         except Exception as error:
-            refusal = self._encode(refuse(error))
+            refusal = self._encode(refuse(error), Turn(self._parts))
             for _, _, done in batch:
                 done(refusal)
         else:
+            turn = Turn(self._parts)
             for asked, message, done in batch:
-                done(self._response(asked, message))
+                done(self._response(asked, message, turn))
 
-    def _response(self, asked: ParsedRead, message: RawRequestMessage) -> bytes | None:
+    def _response(self, asked: ParsedRead, message: RawRequestMessage, turn: Turn) -> bytes | None:
         try:
-            reply = self._reads.read_now(asked)
+            reply = self._reads.read_now(asked, turn)
         except Exception:  # the ordinary way meets it again, and reports it
             return None
-        return self._encode(compressed(reply, message.headers.get("Accept-Encoding", "")))
+        return self._encode(compressed(reply, message.headers.get("Accept-Encoding", "")), turn)
 
-    def _encode(self, reply: Reply) -> bytes | None:
-        headers = headers_of(reply, self._parts.default_policy)
+    def _encode(self, reply: Reply, turn: Turn) -> bytes | None:
+        headers = headers_of(reply, turn.default_policy)
         if not "".join(headers.values()).isprintable():
             return None
         lines = "\r\n".join(map(": ".join, headers.items()))
-        opening = _opening(reply.status, int(self._parts.clock.wall()))
+        opening = _opening(reply.status, turn.now_s)
         return f"{opening}{lines}\r\nContent-Length: {len(reply.body)}\r\n\r\n".encode() + reply.body
 
 

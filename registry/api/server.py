@@ -257,9 +257,8 @@ class Api:
             with following(noted.trail):
                 reply = await handler(call)
         if route.method == "GET" and route.path.startswith(_WITH_QUERY_META):
-            reply = replace(
-                reply, headers={**query_meta(self._parts, self._parts.log.view().index), **reply.headers}
-            )
+            meta = query_meta(self._parts.log.status(), self._parts.log.view().index)
+            reply = replace(reply, headers={**meta, **reply.headers})
         if reply.stream or reply.file:
             return replace(reply, stream=_while_admitted(reply, admit))
         if not route.changes:  # what is done is told

@@ -9,6 +9,7 @@ import hmac
 import re
 import uuid
 from collections.abc import Mapping
+from functools import cached_property
 
 from ca.sealing import OperatorKey
 from weft.kernel.errors import ConfigError
@@ -50,7 +51,7 @@ class ManagementToken:
         """For the log, where it is sealed."""
         return self._token
 
-    @property
+    @cached_property
     def accessor_id(self) -> str:
         """The same on every server, so that they all write one row."""
         return accessor_of(self._token)

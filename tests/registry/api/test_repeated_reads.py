@@ -123,6 +123,14 @@ async def test_a_read_never_uses_a_read_index_that_began_before_it(registry, wir
         assert (await late.ask())[::2] == ("500 Internal Server Error", b"No cluster leader")
 
 
+async def test_reads_of_one_batch_keep_the_rights_of_their_own_tokens(registry, wire):
+    narrow = get("/v1/kv/?keys", await registry.secret('key "a" { policy = "read" }'))
+    async with connected(registry) as other:
+        await wire.ask(get("/v1/kv/?keys")), await other.ask(narrow)
+        wire.send(get("/v1/kv/?keys")), other.send(narrow)
+        assert [(await it.ask())[2] for it in (wire, other)] == [b'["a","b"]', b'["a"]']
+
+
 async def test_a_pipelined_request_waits_for_the_repeat_before_it(registry, wire, hold_gates):
     await wire.ask(get("/v1/kv/a?raw"))
     gates = hold_gates()
