@@ -6,16 +6,16 @@ removal. Where a generation begins follows from the indexes alone: a restored se
 """
 
 from collections.abc import Generator, Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
 from itertools import groupby
 from typing import NamedTuple
+
+from msgspec import Struct, field
 
 from . import limits
 from .tree import Tree
 
 
-@dataclass(frozen=True, slots=True)
-class CommandResult:
+class CommandResult(Struct, frozen=True):
     """The outcome of an applied command, for a retry of it."""
 
     time_ms: int
@@ -30,8 +30,7 @@ class _Generation(NamedTuple):
     by_id: Mapping[bytes, CommandResult]
 
 
-@dataclass(frozen=True, slots=True)
-class Answers:
+class Answers(Struct, frozen=True):
     """An immutable map from request id to outcome."""
 
     newest: Tree[CommandResult] = field(default_factory=Tree)  # request id

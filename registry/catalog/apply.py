@@ -5,20 +5,20 @@ raises UnknownCommand: skipping it would let servers drift apart, so the server 
 """
 
 from collections.abc import Generator
-from dataclasses import dataclass, replace
 
 from google.protobuf.unknown_fields import UnknownFieldSet
+from msgspec import Struct
+from msgspec.structs import replace
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..errors import REFUSALS, Code, CommandRefused, UnknownCommand
+from ..errors import REFUSALS, Code, CommandRefused, InvalidCommand, UnknownCommand
 from . import limits
 from .answers import CommandResult
 from .command import REQUEST_ID_BYTES
 from .draft import Draft
 from .expiry import apply_expire
 from .restore import apply_restore
-from .rules import refuse_unless
 from .schema import COMMAND_VERSION, HANDLERS, begin
 from .state import State, WatchKey
 from .steps import run_steps
@@ -26,8 +26,7 @@ from .steps import run_steps
 _RUN = {it.kind: it.run for it in (*HANDLERS, apply_expire, apply_restore)}
 
 
-@dataclass(frozen=True, slots=True)
-class Applied:
+class Applied(Struct, frozen=True):
     """The next state, what to answer, and which watch keys moved."""
 
     state: State
@@ -45,7 +44,7 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     ensure_known(command)
     now_ms = max(state.time_ms, command.time_ms)
     if known := state.answers.get(command.request_id):
-        return Applied(replace(state, index=index, time_ms=now_ms), known, frozenset())
+        return Applied(state.replace(index=index, time_ms=now_ms), known, frozenset())
     draft = begin(state, index, now_ms)
     draft.level = command.version
     code, message, value = Code.OK, "", ""
@@ -102,9 +101,8 @@ def _kept(answer: CommandResult) -> CommandResult:
 
 
 def _check_request_id(command: Command) -> None:
-    refuse_unless(
-        len(command.request_id) == REQUEST_ID_BYTES, f"request_id: must have {REQUEST_ID_BYTES} bytes"
-    )
+    if len(command.request_id) != REQUEST_ID_BYTES:
+        raise InvalidCommand(f"request_id: must have {REQUEST_ID_BYTES} bytes")
 
 
 def _code_of(refusal: CommandRefused) -> Code:

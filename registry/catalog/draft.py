@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Literal, TypeVar
 
+from msgspec.structs import force_setattr
+
 from .rows import Indexes, same_content, with_indexes
 from .state import WATCH_EVERYTHING, State, WatchIndex, WatchKey
 from .table import Index, Single, Table, Watch
@@ -136,7 +138,7 @@ class Draft:
     def update(self, **fields: Any) -> None:
         """Sets fields of the state. Nobody else holds the state before `finish`."""
         for name, value in fields.items():
-            object.__setattr__(self.state, name, value)
+            force_setattr(self.state, name, value)
 
     def replace_state(self, state: State) -> None:
         """Another state replaces this one. Every reader has to read again."""

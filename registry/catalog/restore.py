@@ -3,7 +3,6 @@
 import hashlib
 import struct
 from collections.abc import Generator, Iterable
-from dataclasses import replace
 
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -93,8 +92,7 @@ def _continued(draft: Draft, found: State) -> State:
             f"the snapshot is of {theirs}, this cluster of {here.datacenter if here else 'none'}; "
             "give one of this datacenter"
         )
-    return replace(
-        found,
+    return found.replace(
         index=draft.index,
         time_ms=draft.now_ms,
         floor=draft.index,

@@ -2,12 +2,16 @@
 
 A read answers a `Read`: rows in a stable order, the index of what it read, and its watch keys. A blocking
 query waits until the index of one of those keys is above the index that the client has.
+
+The values that every command makes are structs: a frozen dataclass takes ten times as long to build.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass, field
-from operator import attrgetter
+from dataclasses import dataclass
 from typing import Any, Generic, TypeAlias, TypeVar
+
+from msgspec import Struct, field
+from msgspec.structs import replace
 
 from .answers import Answers
 from .tree import Tree
@@ -30,8 +34,7 @@ class Read(Generic[T]):
     keys: tuple[WatchKey, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class WatchIndex:
+class WatchIndex(Struct, frozen=True):
     """When what a watch key covers last changed."""
 
     index: int
@@ -54,8 +57,7 @@ class Slot(Generic[T]):
         self.default = default
 
 
-@dataclass(frozen=True, slots=True)
-class State:
+class State(Struct, frozen=True):
     """The head of a snapshot, the records of `apply` itself, and the tables."""
 
     index: int = 0  # of the last applied command
@@ -73,10 +75,12 @@ class State:
         found: T = self.slots.get(slot, slot.default)
         return found
 
+    def replace(self, **changes: Any) -> "State":
+        return replace(self, **changes)
+
     def branch(self) -> "State":
         """A copy that nobody else holds."""
-        *head, slots = _fields(self)
-        return State(*[*head, slots.copy()])
+        return replace(self, slots=self.slots.copy())
 
     def nodes_of_rows(self) -> list[object]:
         """The leaves of all trees, so that a large state can be freed in steps."""
@@ -97,6 +101,3 @@ class State:
     def read(self, rows: T, *keys: WatchKey) -> Read[T]:
         """Rows that were read under these keys, with the index that the keys give."""
         return Read(rows, max(map(self.index_of, keys)), keys)
-
-
-_fields = attrgetter(*State.__dataclass_fields__)

@@ -73,19 +73,30 @@ class Tree(Generic[V]):
 
     def put(self, key: Key, value: V) -> "Tree[V]":
         """This map with `key` set to `value`."""
-        path, (keys, values) = _descend(self._root, self._height, key)
-        at = bisect_left(keys, key)
+        # The path is copied on the way down, in one pass. Only a full leaf needs the way back up.
+        (keys, values), height = self._root, self._height
         values = values.copy()
+        top = parent = [(keys, values)]
+        place = 0
+        while height > 0:
+            parent, place = values, bisect_right(keys, key)
+            keys, values = parent[place]
+            values = values.copy()
+            parent[place] = keys, values
+            height -= 1
+        at = bisect_left(keys, key)
         if at < len(keys) and keys[at] == key:
             values[at] = value
-            return Tree(_climb(path, (keys, values)), self._height, self._size)
+            return Tree(top[0], self._height, self._size)
         keys = keys.copy()
         keys.insert(at, key)
         values.insert(at, value)
         if len(keys) <= WIDTH:
-            return Tree(_climb(path, (keys, values)), self._height, self._size + 1)
+            parent[place] = keys, values
+            return Tree(top[0], self._height, self._size + 1)
         half = len(keys) // 2
         halves = (keys[:half], values[:half]), (keys[half:], values[half:])
+        path, _ = _descend(self._root, self._height, key)
         return _split(path, keys[half], halves, self._height, self._size + 1)
 
     def without(self, key: Key) -> "Tree[V]":

@@ -94,7 +94,7 @@ def _state(found: Recovered) -> State:
     state = decode(found.rows) if found.snapshot and found.snapshot.index else State()
     for entry in found.entries:
         if entry.kind is not EntryKind.NORMAL:
-            state = replace(state, index=entry.index)
+            state = state.replace(index=entry.index)
             continue
         try:
             command = Command.FromString(entry.data)

@@ -7,7 +7,6 @@ import asyncio
 import heapq
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
-from dataclasses import replace
 
 from google.protobuf.message import DecodeError
 
@@ -79,7 +78,7 @@ class StateMachine:
         invariant(entry.index == self.state.index + 1, f"entry {entry.index} after {self.state.index}")
         if entry.kind is not EntryKind.NORMAL:
             self._queue.popleft()
-            self._show(replace(self.state, index=entry.index), entry.term)
+            self._show(self.state.replace(index=entry.index), entry.term)
             self._proposals.resolve(entry, CommandResult(0, entry.index, 0, "", ""))
             return
         if self._begun is None:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from weft.pb.catalog.v1 import state_pb2
 
+from ...errors import InvalidCommand
 from .. import limits, rules, sharing
 from ..columns import Layout
 from ..command import WIDE_LEVEL
@@ -45,16 +46,15 @@ def read_nodes(state: State) -> Read[tuple[Node, ...]]:
 
 def put_node(draft: Draft, row: Node) -> None:
     """What is registered already was looked at when it came; most registrations repeat their node."""
-    if not same_content(row, draft.state[NODES].get((row.name,))):
+    old, cluster = draft.state[NODES].get((row.name,)), draft.state.cluster
+    has_changed = not same_content(row, old)
+    if has_changed:
         validate_node(row, is_wide=draft.has_level(WIDE_LEVEL))
-        is_new = (row.name,) not in draft.state[NODES]
-        refuse_unless(row.address or is_new, "Address: missing; give the node's address")
-    cluster = draft.state.cluster
-    refuse_unless(
-        cluster is None or row.datacenter == cluster.datacenter,
-        f"Datacenter {row.datacenter!r}: this cluster is {cluster.datacenter if cluster else ''!r}",
-    )
-    draft.put(NODES, row)
+        refuse_unless(row.address or old is None, "Address: missing; give the node's address")
+    if cluster and row.datacenter != cluster.datacenter:
+        raise InvalidCommand(f"Datacenter {row.datacenter!r}: this cluster is {cluster.datacenter!r}")
+    if has_changed:
+        draft.put(NODES, row)
 
 
 # Validation

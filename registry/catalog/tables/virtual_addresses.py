@@ -10,7 +10,7 @@ their own switch addresses and their rest on.
 """
 
 from collections.abc import Generator, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from ipaddress import IPv4Address
 from itertools import chain
 from typing import NamedTuple
@@ -126,7 +126,7 @@ def with_unlisted_numbers(state: State, last: int) -> State:
     if len(used) < last_number(state) or last > NUMBER_MAX or not used <= set(range(1, last + 1)):
         raise LogCorrupt("the snapshot holds virtual addresses that cannot be; restore a backup")
     free = (((0, number), FreedAddress(0, number, "")) for number in range(1, last + 1) if number not in used)
-    return replace(state, slots=state.slots | {FREED_ADDRESSES: Tree.load(chain(free, resting.items()))})
+    return state.replace(slots=state.slots | {FREED_ADDRESSES: Tree.load(chain(free, resting.items()))})
 
 
 # Changes

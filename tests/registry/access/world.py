@@ -8,7 +8,7 @@ import base64
 import json
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -117,7 +117,7 @@ class World:
         """The rows of `state`, as if a command had written them just now."""
         machine, now = self.client.registry.log._machine, self.state
         bookkeeping = {"index": now.index, "floor": now.index, "time_ms": now.time_ms, "answers": now.answers}
-        machine.state = replace(state, **bookkeeping, moved=Tree(), tombstones=Tree())
+        machine.state = state.replace(**bookkeeping, moved=Tree(), tombstones=Tree())
         machine.watchers.notify_all()
 
 

@@ -240,7 +240,7 @@ _commands = st.one_of(
 
 def _content(state: State) -> dict[str, object]:
     """Every field, trees as the lists of what they hold."""
-    fields = {name: getattr(state, name) for name in State.__dataclass_fields__}
+    fields = {name: getattr(state, name) for name in State.__struct_fields__}
     del fields["slots"]
     for table in TABLES:
         for number, slot in enumerate((table, *getattr(table, "secondary", ()))):

@@ -5,7 +5,6 @@ import errno
 import fcntl
 import os
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -70,7 +69,7 @@ def _recovered(sim: SimDisk) -> State:
         if entry.kind is EntryKind.NORMAL:
             state = apply(state, Command.FromString(entry.data), entry.index).state
         else:
-            state = replace(state, index=entry.index)
+            state = state.replace(index=entry.index)
     return state
 
 
