@@ -263,6 +263,27 @@ def test_two_clusters_peer_by_their_pages(server, tab):
         shows(other, "terminated")
 
 
+def poisoned(value):
+    """Every text, and every list that was empty, becomes hostile. Times stay."""
+    if isinstance(value, dict):
+        return {key: poisoned(it) for key, it in value.items()}
+    if isinstance(value, list):
+        return [poisoned(it) for it in value] or [HOSTILE]
+    return HOSTILE if isinstance(value, str) and not value.endswith("Z") else value
+
+
+@pytest.mark.parametrize(("page", "path"), [("ca", "connect/ca/roots"), ("peers", "peerings")])
+def test_text_from_a_peer_or_a_certificate_stays_text(server, tab, page, path):
+    """The API takes no markup for these pages, so the test puts it into a real response."""
+    server.ok("POST", "/v1/peering/token", {"PeerName": "south"})
+    answer = poisoned(server.ok("GET", f"/v1/{path}"))
+    server.ok("DELETE", "/v1/peering/south")
+    tab.route(f"**/v1/{path}*", lambda route: route.fulfill(json=answer))
+    visit(tab, page)
+    shows(tab, HOSTILE)
+    assert tab.locator("img[src=x], main script").count() == 0
+
+
 def test_a_read_only_token_is_offered_no_change(browser, server):
     token = server.ok("PUT", "/v1/acl/token", {"Policies": [{"Name": "builtin/global-read-only"}]})
     server.ok("PUT", "/v1/kv/docs/one", HOSTILE.encode())
