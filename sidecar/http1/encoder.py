@@ -5,7 +5,7 @@ The encoders have the face of `h2.encoder.Encoder`. What they make is not quite 
 is known only when the block is written, so that is left to `finish_*`, told by the first octet.
 """
 
-from ..h2.block import NO_EXTRA, Extra, Field
+from ..h2.block import NO_EXTRA, TRACE_BYTES, TRACE_ON_WIRE, Extra, Field
 from . import declined_upgrade, websocket
 from .statuses import REASONS
 
@@ -25,6 +25,9 @@ MEMO_BYTES_MAX = 64 * 1024
 _BODY_IS_USUAL = frozenset((b"POST", b"PUT", b"PATCH"))
 _DROPPED = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b"host")
+)
+_INTERPRETED = _DROPPED.union(
+    (b"content-length", b"cookie", b"date", b"expect", b"te", declined_upgrade.STATUS, websocket.ACCEPT)
 )
 
 CLOSE = b"connection: close\r\n"
@@ -48,8 +51,9 @@ class Encoder:
         """There is no table."""
 
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
-        """The head but for its framing; memoised by the identity of `fields` where there is no `extra`."""
-        if extra.wire:
+        """The head but for its framing. The lines of `fields` are memoised by the tuple's identity."""
+        varying = _plain_lines(extra) if extra.wire else b""
+        if varying is None:
             varied = self._encode((*fields, *((literal.name, literal.value()) for literal in extra)))
             self.marks = varied[0]
             return varied
@@ -64,10 +68,23 @@ class Encoder:
             self._kept.append(fields)
             self._bytes += len(made)
         self.marks = made[0]
-        return made
+        return made + varying
 
     def _encode(self, fields: tuple[Field, ...]) -> bytes:
         raise NotImplementedError
+
+
+def _plain_lines(extra: Extra) -> bytes | None:
+    """None if an encoder has to look at one of the fields."""
+    wire = extra.wire
+    if wire[1:-TRACE_BYTES] == TRACE_ON_WIRE and wire[0] == 0:  # a trace context alone, as in most requests
+        return b"traceparent: %b\r\n" % wire[-TRACE_BYTES:]
+    lines = []
+    for literal in extra:
+        if literal.name in _INTERPRETED:
+            return None
+        lines.append(b"%b: %b\r\n" % (literal.name, literal.value()))
+    return b"".join(lines)
 
 
 class ResponseEncoder(Encoder):

@@ -75,6 +75,8 @@ class Reader:
     def head(self) -> Message | None:
         """The next head once it is whole. Raises BadMessage, which leaves the reader of no use."""
         buffer, at = self.buffer, self.at
+        if at == len(buffer):
+            return None
         if buffer[at : at + 2] == b"\r\n":  # forgiven once (RFC 9112 section 2.2)
             at = self.at = at + 2
         end = buffer.find(b"\r\n\r\n", max(at, self._scanned - 3))

@@ -1,8 +1,10 @@
 """What is written, from what the switch knows."""
 
+import pytest
+
 from sidecar.h2.block import Extra, Literal
 from sidecar.h2.primitives import encode_raw
-from sidecar.http1 import websocket
+from sidecar.http1 import declined_upgrade, websocket
 from sidecar.http1.encoder import (
     HAS_DATE,
     HAS_LENGTH,
@@ -95,3 +97,22 @@ def test_chunks() -> None:
     assert chunk(b"hello world") == b"b\r\nhello world\r\n"
     assert last_chunk() == b"0\r\n\r\n"
     assert last_chunk(ResponseEncoder().encode(((b"x-sum", b"5"),))) == b"0\r\nx-sum: 5\r\n\r\n"
+
+
+@pytest.mark.parametrize("size", [1, 54, 55, 56, 200])
+@pytest.mark.parametrize(
+    "name",
+    [
+        *(b"traceparent", b"x-request-id", b"content-length", b"cookie", b"date", b"expect", b"te", b"host"),
+        *(b"transfer-encoding", websocket.ACCEPT, declined_upgrade.STATUS),
+    ],
+)
+def test_a_varying_field_is_written_as_if_it_stood_in_the_head(name: bytes, size: int) -> None:
+    request = ((b":method", b"POST"), (b":path", b"/"), (b":authority", b"a"), (b"cookie", b"a=1"))
+    for kind, fields in (RequestEncoder, request), (ResponseEncoder, ((b":status", b"200"),)):
+        encoder = kind()
+        for value in b"1" * size, b"2" * size:
+            made = encoder.encode(fields, Extra.of([Literal(name, encode_raw(value), False)]))
+            whole = kind().encode((*fields, (name, value)))
+            assert sorted(made.split(b"\r\n")) == sorted(whole.split(b"\r\n"))
+            assert encoder.marks == whole[0]
