@@ -73,7 +73,6 @@ def headline(parts: Mapping[str, Json]) -> str:
     cells = [
         (WORKLOADS[name].shape, *(f"{found[it]['ratio']['cpu_us_per_request']:.2f}×" for it in peers))
         for name, found in sorted(parts.items())
-        if not WORKLOADS[name].http1
     ]
     return table(("Connections × calls", *(SIDES[it] for it in peers)), cells)
 
