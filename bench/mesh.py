@@ -101,8 +101,14 @@ def start_transparent(stack: ExitStack, directory: Path, backend_port: int) -> t
     http = _registry(stack, directory)
     allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": CALLER, "Action": "allow"}]}
     pair = _pair(stack, directory, http, backend_port, True, [allowed], "transparent")
+    # A new cluster gives out its first virtual addresses after a second.
+    pair.first.wait_until(lambda: bool(_virtual_address(http)), "the callee had a virtual address")
+    return pair, _virtual_address(http)
+
+
+def _virtual_address(http: str) -> str:
     (callee,) = json.loads(_ask(urllib.request.Request(f"{http}/v1/catalog/connect/{CALLEE}")))
-    return pair, callee["ServiceTaggedAddresses"]["consul-virtual"]["Address"]
+    return str(callee["ServiceTaggedAddresses"].get("consul-virtual", {}).get("Address", ""))
 
 
 def start_with_shadow(stack: ExitStack, directory: Path, backend_port: int, shadow_port: int) -> Pair:
