@@ -35,7 +35,7 @@ class Site:
         self.name, self.world = name, World.set_up()
         self.domain = CLUSTER.trust_domain if name == "east" else f"{name}.consul"
         self.world.do(set_roots(stamp(), [root(certificate_der=ROOT)], 0))
-        self.world.state = replace(self.world.state, cluster=replace(CLUSTER, trust_domain=self.domain))
+        self.world.state = self.world.state.replace(cluster=replace(CLUSTER, trust_domain=self.domain))
         self.world.register(service("web-1", "web"), proxy("web-1", "web", upstreams=UPSTREAMS))
         for number in (1, 2):
             _instance(self.world, "orders", number, meta={"version": f"v{number}"})
