@@ -103,6 +103,9 @@ def test_envoy_restarts_while_the_servers_are_away(machine, pair):
     finally:
         machine.server.start()
         eventually(lambda: machine.agent.call("GET", "/v1/catalog/nodes")[0] == 200, "the server is back")
+        # After a failed look-up, the agent waits a second before it asks about a token again.
+        token = machine.server.ok("PUT", "/v1/acl/token", {})["SecretID"]
+        eventually(lambda: machine.agent.call("GET", "/v1/agent/services", token=token)[0] == 200, "it asks")
 
 
 def test_trap_04_envoy_refuses_a_revoked_leaf_on_an_open_connection(machine, pair):
