@@ -127,18 +127,20 @@ def test_a_machine_that_is_switched_off_costs_only_the_calls_that_it_held(people
     for host in (one, other):
         host.write("/root/stock.py", STOCK)
         host.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
+    proxies = f"{AS_OPERATOR}; weft catalog instances stock-sidecar-proxy"
+    eventually(lambda: first.run(proxies, check=False).count("passing") == 2, "both are in service", 60)
     caller.start(f"{RUN} --service web --upstream stock=9006 -- python3 call.py")
     eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer", 60)
-    before = len(caller.said())  # the caller may have started before any instance of stock
     one.power_off()
     eventually(lambda: _last(caller) == {"vm2"}, "the other one answers alone", 60)
     one.power_on()
     one.start(next(it for name, it in typed("cluster.md") if name == "vm1" and "agent" in it.split()))
     one.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
     eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer again", RETURN_S)
-    said = caller.said()[before:]
-    failed = [line for line in said.splitlines() if line.startswith("failed")]
-    print(f"{len(failed)} of {said.count('answered ') + len(failed)} calls failed", *failed, sep="\n")
+    failed = [line for line in caller.said().splitlines() if line.startswith("failed")]
+    print(
+        f"{len(failed)} of {caller.said().count('answered ') + len(failed)} calls failed", *failed, sep="\n"
+    )
     assert len(failed) <= CALLERS, failed
 
 
