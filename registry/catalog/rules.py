@@ -86,8 +86,7 @@ def text(field: str, value: str, most: int) -> None:
 
 
 def meta(field: str, pairs: Mapping[str, str]) -> None:
-    if len(pairs) > limits.META_PAIRS_MAX:
-        raise InvalidCommand(f"{field}: more than {limits.META_PAIRS_MAX} pairs")
+    refuse_unless(len(pairs) <= limits.META_PAIRS_MAX, f"{field}: more than {limits.META_PAIRS_MAX} pairs")
     for key, value in pairs.items():
         refuse_unless(_META_KEY.fullmatch(key), f"{field} key {key[:64]!r}: use letters, digits, '-', '_'")
         text(f"{field}.{key}", value, limits.META_VALUE_CHARS_MAX)

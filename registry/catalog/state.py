@@ -3,7 +3,7 @@
 A read answers a `Read`: rows in a stable order, the index of what it read, and its watch keys. A blocking
 query waits until the index of one of those keys is above the index that the client has.
 
-The values that every command makes are structs: a frozen dataclass takes ten times as long to build.
+The values that every command makes are structs: a frozen dataclass is slower to build.
 """
 
 from collections.abc import Iterable

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...errors import InvalidCommand, NotFound
+from ...errors import NotFound
 from .. import limits
 from ..command import WIDE_LEVEL, Stamp, handles, new_command
 from ..draft import Draft
@@ -121,18 +121,20 @@ def needs_wide(row: Node | Service | Check) -> bool:
 def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
     """All of it or nothing. Equal rows move no index, so a periodic re-registration wakes nobody."""
     refuse_unless(command.HasField("node"), "Node: missing")
-    services, given = command.services[:], command.checks[:]  # protobuf ends an iteration by an exception
-    if len(services) > limits.SERVICES_PER_COMMAND_MAX:
-        raise InvalidCommand(f"Services: more than {limits.SERVICES_PER_COMMAND_MAX} at once")
-    if len(given) > limits.CHECKS_PER_COMMAND_MAX:
-        raise InvalidCommand(f"Checks: more than {limits.CHECKS_PER_COMMAND_MAX} at once")
+    refuse_unless(
+        len(command.services) <= limits.SERVICES_PER_COMMAND_MAX,
+        f"Services: more than {limits.SERVICES_PER_COMMAND_MAX} at once",
+    )
+    refuse_unless(
+        len(command.checks) <= limits.CHECKS_PER_COMMAND_MAX,
+        f"Checks: more than {limits.CHECKS_PER_COMMAND_MAX} at once",
+    )
     node = node_from_pb(command.node)
     put_node(draft, node)
-    for service in map(service_from_pb, services):
+    for service in map(service_from_pb, command.services):
         put_service(draft, node, service)
-    checks = [check_from_pb(row) for row in given]
-    if command.replace_checks_of:
-        _drop_replaced(draft, node.name, set(command.replace_checks_of), {row.id for row in checks})
+    checks = [check_from_pb(row) for row in command.checks]
+    _drop_replaced(draft, node.name, set(command.replace_checks_of), {row.id for row in checks})
     for check in checks:
         put_check(draft, node, check)
     return ""

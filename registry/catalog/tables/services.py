@@ -451,7 +451,7 @@ def service_from_pb(row: state_pb2.Service) -> Service:
         name=text(row.name),
         datacenter=text(row.datacenter),
         kind=text(row.kind),
-        tags=sharing.texts(tuple(row.tags[:])),
+        tags=sharing.texts(tuple(row.tags)),
         address=text(row.address),
         port=row.port,
         socket_path=row.socket_path,
