@@ -112,7 +112,7 @@ def test_a_varying_field_is_written_as_if_it_stood_in_the_head(name: bytes, size
     for kind, fields in (RequestEncoder, request), (ResponseEncoder, ((b":status", b"200"),)):
         encoder = kind()
         for value in b"1" * size, b"2" * size:
-            made = encoder.encode(fields, Extra.of([Literal(name, encode_raw(value), False)]))
+            made = encoder.encode(fields, _extra((name, value)))
             whole = kind().encode((*fields, (name, value)))
             assert sorted(made.split(b"\r\n")) == sorted(whole.split(b"\r\n"))
             assert encoder.marks == whole[0]
