@@ -119,16 +119,19 @@ class _Token(NamedTuple):
 
 
 _BLANK = r"[\ \t\r\n]+|\#[^\n]*|//[^\n]*|/\*.*?\*/"
+# Python before 3.11.5 loses its place in a possessive group whose last round fails. The alternative (?!)
+# never matches, and puts the place back. So servers read stored text alike, whatever their Python.
 _JSON_BEGIN = re.compile(rf"(?>{_BLANK})*+[{{\[]", re.DOTALL)
 _JSON_STRING = re.compile(r'"(?:[^"\\]|\\.)*+"?')
-_GAP = r"\$\{(?:[^{}]|\{(?:[^{}]|\{[^{}]*+\})*+\})*+\}"  # ${...}: text as it stands, quotes included
+# ${...}: text as it stands, quotes included
+_GAP = r"\$\{(?:[^{}]|\{(?:[^{}]|\{[^{}]*+\}|(?!))*+\}|(?!))*+\}"
 _FLAT_GAP = r"\$\{[^}\n]*\}"
 
 
 def _tokens(gap: str, letter: str) -> re.Pattern[str]:
     return re.compile(
         rf"""(?P<blank>{_BLANK})
-          | (?P<string>"(?:[^"\\\n$]|\\.|\$(?!\{{)|{gap})*+")
+          | (?P<string>"(?:[^"\\\n$]|\\.|\$(?!\{{)|{gap}|(?!))*+")
           | (?P<heredoc><<(?P<indented>-?)(?P<mark>\w+)\r?\n
                 (?P<body>.*?)^(?P<margin>[\ \t]*)(?P=mark)[\ \t]*$)
           | (?P<number>[-+]?(?:0[xX][0-9a-fA-F]+|(?:[0-9]++\.?[0-9]*|\.[0-9]+)(?:[eE][-+]?[0-9]+)?)(?![\w.]))

@@ -106,6 +106,14 @@ def test_what_cannot_be_read_is_refused_with_its_place(text: str, says: str) -> 
     assert says in str(refused.value)
 
 
+@pytest.mark.parametrize("text", ['a = "${"', 'a = "$${"', 'a = "${{{"'])
+@pytest.mark.parametrize("as_stored", [False, True])
+def test_an_open_gap_is_refused_by_every_python(text: str, as_stored: bool) -> None:
+    """Python before 3.11.5 loses its place in a possessive group whose last round fails."""
+    with pytest.raises(InvalidText):
+        loads(text, "rules", as_stored=as_stored)
+
+
 def test_a_document_is_bounded() -> None:
     with pytest.raises(InvalidText, match="over 10 bytes"):
         loads("a = 123456789", bytes_max=10)
