@@ -111,6 +111,8 @@ class Node:
         self._number = 0
         self._hard = self._hard_on_disk = (self._server.term, self._server.vote)
         self._hard_writes: dict[int, tuple[int, str]] = {}
+        self._stored_commit = self._server.log.commit
+        self._must_store_commit = False
         self._soft = self._soft_now()
         self._config = self._server.log.config
 
@@ -215,6 +217,10 @@ class Node:
         if self._server.leading:
             self._server.leading.tell_commit()
 
+    def store_commit(self) -> None:
+        """Plans a write of the commit index, if no entries have carried it to the disk."""
+        self._must_store_commit = self._durable_commit > self._stored_commit
+
     def learn_commit(self, index: int, term: int) -> None:
         """Somebody who applied the entry of this index and term says so: it is committed."""
         self._server.log.learn_commit(index, term)
@@ -295,6 +301,7 @@ class Node:
             or server.reads_lost
             or server.chunks
             or self._hard != (server.term, server.vote)
+            or self._must_store_commit
             or self._soft != self._soft_now()
             or self._config is not server.log.config
         )
@@ -308,13 +315,16 @@ class Node:
         return first, tuple(message for message in outbox if not isinstance(message, _NEED_NO_ENTRIES))
 
     def _take_hard(self, writes_anyway: bool) -> HardState | None:
-        """The commit index alone is worth no write."""
-        server = self._server
-        now = (server.term, server.vote)
-        if now == self._hard and not writes_anyway:
+        """The commit index alone is written only on request."""
+        now = (self._server.term, self._server.vote)
+        if now == self._hard and not writes_anyway and not self._must_store_commit:
             return None
-        self._hard = now
-        return HardState(server.term, server.vote, min(server.log.commit, server.log.durable))
+        self._hard, self._stored_commit, self._must_store_commit = now, self._durable_commit, False
+        return HardState(*now, self._stored_commit)
+
+    @property
+    def _durable_commit(self) -> int:
+        return min(self._server.log.commit, self._server.log.durable)
 
     def _take_soft(self) -> SoftState | None:
         now = self._soft_now()

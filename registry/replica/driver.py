@@ -93,6 +93,7 @@ class Driver:
         self._writing = False
         self._alone: deque[tuple[Callable[[], Any], asyncio.Future[Any]]] = deque()
         self._installs = 0
+        self._commit_at_tick = 0
         self._loop = asyncio.get_running_loop()
         self._tell_alarm: asyncio.TimerHandle | None = None
         self._wake = asyncio.Event()  # for what `run` has to do
@@ -109,6 +110,13 @@ class Driver:
 
     def tick(self, count: int) -> None:
         self._put_in(self.node.tick, count)
+        if self.node.commit == self._commit_at_tick:  # while writes go on, their entries carry it
+            self.store_commit()
+        self._commit_at_tick = self.node.commit
+
+    def store_commit(self) -> None:
+        """Starts to write the commit index, so that a restart does not go back to older rights."""
+        self._turn.run(lambda: self._put_in(Node.store_commit, self.node))
 
     def step(self, message: Message) -> None:
         """A message of an authenticated peer. A server with a full disk is as good as away."""

@@ -7,14 +7,14 @@ which the state machine answers without applying twice.
 
 import asyncio
 import random
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Self
 
 import structlog
 
 from weft.kernel.aio import Tasks
-from weft.kernel.errors import DataDirProblem, EnvironmentProblem, WeftError
+from weft.kernel.errors import DataDirProblem, WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.raft.v1 import raft_pb2 as pb
 
@@ -44,7 +44,6 @@ from .port import Result, Status
 from .proposals import Proposals
 from .reconcile import keep_members
 from .server_file import cluster_id_of
-from .snapshots import write_meta
 from .snapshotting import Snapshotter
 from .state_machine import StateMachine
 from .store import ServerStore
@@ -161,7 +160,8 @@ class Replica:
     async def start(cls, options: Options) -> Self:
         """A member of a cluster, or one that waits for `bootstrap` or `join`.
 
-        Raises DataDirProblem, PortTaken, or ConfigError on unusable TLS material.
+        It has applied all entries up to its stored commit index.
+        Raises DataDirProblem, UnknownCommand, PortTaken, or ConfigError on unusable TLS material.
         """
         home = ServerStore.open(options.data_dir) if options.data_dir else ServerStore.in_memory()
         replica = cls(
@@ -176,6 +176,7 @@ class Replica:
             replica._transport.update(replica._driver.node.config)
             replica._transport.start()
             replica._keep_members(replica._transport.address)
+            await replica._unless_stopped(replica._machine.reached(replica._driver.node.commit))
         except BaseException:
             await replica.close()
             raise
@@ -188,11 +189,15 @@ class Replica:
         self._tasks.spawn(work, "membership")
 
     async def _lead(self) -> None:
-        """Elects the only voter without waiting for a clock. Raises what stopped the log."""
+        """Elects the only voter without waiting for a clock."""
         self._driver.node.campaign()
+        await self._unless_stopped(self.read_index(consistent=True))
+
+    async def _unless_stopped(self, progress: Awaitable[object]) -> None:
+        """Waits for a step of the start. Raises what stopped the log."""
         self._driver.poke()
         try:
-            await self.read_index(consistent=True)
+            await progress
         except NotReady:
             if self._failure.done():
                 raise self._failure.result() from None
@@ -235,19 +240,9 @@ class Replica:
         if self.server_id not in config.voters:
             raise ChangeRefused(f"this server ({self.server_id}) is not among those who begin the cluster")
         beginning = SnapshotMeta(0, 0, config)
-        await self._disk.run(lambda: self._write_beginning(beginning))
+        await self._disk.run(lambda: self._home.write_beginning(beginning))
         self._home.enter(cluster_id_of(config.voters))
         self._driver.begin(beginning)
-
-    def _write_beginning(self, beginning: SnapshotMeta) -> None:
-        writer = self._home.wal.snapshot_writer(0)
-        try:
-            writer.write([write_meta(beginning)])
-            writer.finish()
-        except OSError as error:
-            raise EnvironmentProblem(
-                f"the cluster cannot begin: {error.strerror or error}; mend the disk, then retry"
-            ) from error
 
     async def join(self, address: str) -> None:
         """Asks the server at `address` to take this one in; it is promoted once it has caught up.
@@ -291,10 +286,13 @@ class Replica:
         return Result(answer.index, answer.value)
 
     async def read_index(self, *, consistent: bool = False) -> int:
-        answer = await self._asking.ask(
-            lambda: self._leading.read(consistent),
-            lambda: pb.Call(read=pb.ReadIndex(consistent=consistent)),
-        )
+        try:
+            answer = await self._asking.ask(
+                lambda: self._leading.read(consistent),
+                lambda: pb.Call(read=pb.ReadIndex(consistent=consistent)),
+            )
+        except OutcomeUnknown as error:  # a read has changed nothing
+            raise NotReady(str(error)) from None
         if self._machine.state.index < answer.index:
             await self._reach(answer.index, NotReady("this server is behind the others; ask another one"))
         return answer.index
@@ -381,6 +379,7 @@ class Replica:
         self._ticker.close()
         self._machine.close(self._not_ready())
         self._proposals.fail(OutcomeUnknown("the server was shut down; the write may hold"))
+        self._driver.store_commit()
         self._driver.close()
         await asyncio.wait((self._writer,))
         if self._transport:

@@ -5,13 +5,15 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from weft.kernel.errors import DataDirProblem
+from weft.kernel.errors import DataDirProblem, EnvironmentProblem
 
 from ..errors import LogCorrupt
+from ..raft.messages import SnapshotMeta
 from .data_dir import DataDir
 from .disk import DirectoryDisk, MemoryDisk
 from .disk_writer import KernelWriter, ThreadWriter, disk_writer
 from .server_file import ServerFile, load, new_server_id
+from .snapshots import write_meta
 from .wal import Recovered, Wal
 
 T = TypeVar("T")
@@ -83,6 +85,17 @@ class ServerStore:
         """From now on the log is written while the event loop, in which this is called, goes on."""
         if isinstance(self.wal.disk, DirectoryDisk):
             self.wal.disk.writer = self._writer = disk_writer()
+
+    def write_beginning(self, beginning: SnapshotMeta) -> None:
+        """Stores the first members of a cluster. Raises EnvironmentProblem."""
+        writer = self.wal.snapshot_writer(0)
+        try:
+            writer.write([write_meta(beginning)])
+            writer.finish()
+        except OSError as error:
+            raise EnvironmentProblem(
+                f"the cluster cannot begin: {error.strerror or error}; mend the disk, then retry"
+            ) from error
 
     def enter(self, cluster_id: str) -> None:
         """Remembers the cluster for good. Raises EnvironmentProblem."""

@@ -279,6 +279,7 @@ class Server:
     def _tell_commit(self) -> None:
         self._telling = False
         self.current.tell_commit()
+        self.current.store_commit()
         self._pump()
 
     def _take(self, ready: Ready) -> None:

@@ -92,6 +92,23 @@ async def test_the_death_of_the_leader_loses_no_answered_write(tmp_path: Path) -
         assert answered <= _names(again)
 
 
+@pytest.mark.parametrize("is_killed", [False, True], ids=["stopped", "killed"])
+async def test_a_server_that_restarts_without_a_leader_has_the_last_write(
+    tmp_path: Path, is_killed: bool
+) -> None:
+    async with running_cluster(3, tmp_path) as cluster:
+        leader = await cluster.leader()
+        follower = next(it for it in cluster.servers if it is not leader)
+        index = (await follower.propose(_write("last"))).index
+        if is_killed:
+            await until(lambda: follower._driver.entries.hard_state().commit == index, "the index is stored")
+        await (cluster.kill(follower) if is_killed else follower.close())
+        for server in cluster.servers:
+            await server.close()
+        again = await cluster.start(cluster.servers.index(follower), follower.address)
+        assert (_names(again), again.status().leader) == ({"last"}, "")
+
+
 async def test_a_closing_leader_hands_over() -> None:
     async with running_cluster(3, election_ticks=500) as cluster:
         await cluster.leader()

@@ -83,22 +83,26 @@ def test_what_a_crash_leaves_of_setting_up_is_no_stranger(tmp_path: Path) -> Non
         assert (tmp_path / "FORMAT").exists()
 
 
-async def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
-    log = await Replica.open(tmp_path)
-    before = _content(tmp_path)
+def _assert_another_process_is_refused(path: Path) -> None:
     script = (
         "import sys; from pathlib import Path; from registry.replica.data_dir import DataDir\n"
         "try: DataDir.open(Path(sys.argv[1]))\n"
         "except Exception as error: print(type(error).__name__, error)"
     )
-    told = await asyncio.to_thread(_run, script, tmp_path)
+    told = _run(script, path)
     assert told.stdout.startswith("DataDirProblem data directory")
     assert "another Weft process" in told.stdout
     assert told.stdout.count("\n") == 1
-    assert _content(tmp_path) == before
+
+
+async def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
+    log = await Replica.open(tmp_path)
+    await asyncio.to_thread(_assert_another_process_is_refused, tmp_path)
     await log.close()
-    with DataDir.open(tmp_path):
-        pass
+    with DataDir.open(tmp_path):  # this owner writes nothing; an idle replica stores its commit index
+        before = _content(tmp_path)
+        await asyncio.to_thread(_assert_another_process_is_refused, tmp_path)
+        assert _content(tmp_path) == before
 
 
 def test_a_file_is_not_a_directory(tmp_path: Path) -> None:

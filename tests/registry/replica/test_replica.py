@@ -192,6 +192,7 @@ async def test_an_answer_comes_only_after_a_synchronous_write(tmp_path: Path) ->
     """While the disk has not said that it is durable, neither an answer nor a view of it may be had."""
     log = await Replica.open(tmp_path)
     await log.propose(_write("first"))
+    await until(lambda: log._driver.entries.hard_state().commit == 2, "the disk is at rest")
     disk, held = log._home.wal.disk, list[Callable[[], None]]()
     assert isinstance(disk, DirectoryDisk) and disk.writer
     real = disk.writer
@@ -206,6 +207,7 @@ async def test_an_answer_comes_only_after_a_synchronous_write(tmp_path: Path) ->
     await until(lambda: held, "the write is with the disk")
     assert not write.done()
     assert log.view().index == 2
+    disk.writer = real
     held[0]()
     assert (await _soon(write)).index == 3
     assert b"web-1" in next((tmp_path / "log").glob("log-*")).read_bytes()
