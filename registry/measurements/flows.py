@@ -31,12 +31,16 @@ class Figures(NamedTuple):
 
 
 class Flow(NamedTuple):
-    """Calls from one service to another. `rerouted` is empty if all of them went to `destination`."""
+    """Calls from one service to another. `rerouted` is empty if all of them went to `destination`.
+
+    `by_caller` is False if only the called side reported them.
+    """
 
     source: str
     destination: str
     figures: Figures
     rerouted: Sequence[Arrival] = ()
+    by_caller: bool = True
 
     @property
     def arrivals(self) -> Sequence[Arrival]:
@@ -93,7 +97,8 @@ def add_up(
     flows, by_pair = [], {}
     for source in sorted(by_source):
         for link in links({edge: Tally.of_rows(rows) for edge, rows in by_source.pop(source).items()}):
-            flows.append(Flow(source, link.destination, figures_of(link.calls), _rerouted(link)))
+            figures = figures_of(link.calls)
+            flows.append(Flow(source, link.destination, figures, _rerouted(link), bool(link.targets)))
             if with_links:
                 by_pair[source, link.destination] = link
         yield

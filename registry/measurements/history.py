@@ -1,8 +1,12 @@
-"""The last hour, in compressed steps of 10 s. A step keeps counters and quantiles, but no histogram."""
+"""The last hour, in compressed steps of 10 s. A step keeps counters and quantiles, but no histogram.
+
+Both sidecars report a call, and their reports can fall into neighbouring steps. The history counts the
+call once: it drops the called side's flow if the caller reported that pair one step earlier or later.
+"""
 
 import zlib
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 import orjson
@@ -24,6 +28,10 @@ class _Step(NamedTuple):
     until_s: float
     left_out: LeftOut
     chunks: list[bytes]
+    repeated: set[Pair]  # flows in the chunks that the next step counts
+
+    def flows(self, chunk: bytes) -> list[Flow]:
+        return _without(_unpack(chunk), self.repeated)
 
 
 class History:
@@ -33,21 +41,41 @@ class History:
         self.steps: deque[_Step] = deque()  # oldest first
         self.totals: Totals = {}
         self.bytes = 0
+        self._by_callers: set[Pair] = set()  # what callers reported in the newest step
+        self._by_called: list[Flow] = []  # what only the called side reported in it
 
     def record(self, step: Traffic) -> Steps[None]:
-        chunks = []
+        chunks, by_callers, by_called = [], set[Pair](), list[Flow]()
         for start in range(0, len(step.flows), _CHUNK_FLOWS):
-            flows = step.flows[start : start + _CHUNK_FLOWS]
-            chunks.append(_pack(flows))
-            count(self.totals, flows)
+            if flows := _without(step.flows[start : start + _CHUNK_FLOWS], self._by_callers):
+                chunks.append(_pack(flows))
+                _count(self.totals, flows)
+                by_callers |= _reported_by_callers(flows)
+                by_called += (it for it in flows if not it.by_caller)
             yield
-        self.steps.append(_Step(step.since_s, step.until_s, step.left_out, chunks))
+        if repeated := self._repeated(by_callers):
+            _count(self.totals, repeated, -1)
+            self.steps[-1].repeated.update((it.source, it.destination) for it in repeated)
+        self._by_callers, self._by_called = by_callers, by_called
+        self.steps.append(_Step(step.since_s, step.until_s, step.left_out, chunks, set()))
         self.bytes += sum(map(len, chunks))
         while self.steps and self._is_too_long(step.until_s):
-            for chunk in self.steps.popleft().chunks:
+            oldest = self.steps.popleft()
+            for chunk in oldest.chunks:
                 self.bytes -= len(chunk)
-                count(self.totals, _unpack(chunk), -1)
+                _count(self.totals, oldest.flows(chunk), -1)
                 yield
+
+    def totals_with(self, later: Sequence[Flow]) -> Totals:
+        """The totals, with the flows of the seconds after the newest step."""
+        totals = dict(self.totals)
+        _count(totals, self._repeated(_reported_by_callers(later)), -1)
+        _count(totals, _without(later, self._by_callers))
+        return totals
+
+    def _repeated(self, by_callers: set[Pair]) -> list[Flow]:
+        """The flows of the newest step that callers reported after it."""
+        return [it for it in self._by_called if (it.source, it.destination) in by_callers and self.steps]
 
     def _is_too_long(self, now_s: float) -> bool:
         is_old = round(now_s - self.steps[0].until_s) >= HOUR_S
@@ -60,12 +88,21 @@ class History:
             return None
         flows: list[Flow] = []
         for chunk in step.chunks:
-            flows += _unpack(chunk)
+            flows += step.flows(chunk)
             yield
         return Traffic(step.since_s, step.until_s, STEP_S, step.left_out, flows)
 
 
-def count(totals: Totals, flows: Iterable[Flow], sign: int = 1) -> None:
+def _reported_by_callers(flows: Iterable[Flow]) -> set[Pair]:
+    return {(it.source, service) for it in flows if it.by_caller for service, _, _ in it.arrivals}
+
+
+def _without(flows: Iterable[Flow], by_callers: set[Pair]) -> list[Flow]:
+    """Leaves out what the called side reported of these pairs."""
+    return [it for it in flows if it.by_caller or (it.source, it.destination) not in by_callers]
+
+
+def _count(totals: Totals, flows: Iterable[Flow], sign: int = 1) -> None:
     """Adds the flows, or takes them away."""
     for flow in flows:
         for service, requests, denied in flow.arrivals:
@@ -79,10 +116,11 @@ def count(totals: Totals, flows: Iterable[Flow], sign: int = 1) -> None:
 
 def _pack(flows: Iterable[Flow]) -> bytes:
     """Column by column, which compresses better than rows."""
-    sources, destinations, figures, rerouted = zip(*flows, strict=True)
-    return zlib.compress(orjson.dumps([sources, destinations, rerouted, *zip(*figures, strict=True)]), 1)
+    sources, destinations, figures, rerouted, by_caller = zip(*flows, strict=True)
+    columns = [sources, destinations, rerouted, by_caller, *zip(*figures, strict=True)]
+    return zlib.compress(orjson.dumps(columns), 1)
 
 
 def _unpack(chunk: bytes) -> Iterable[Flow]:
-    sources, destinations, rerouted, *figures = orjson.loads(zlib.decompress(chunk))
-    return map(Flow, sources, destinations, map(Figures, *figures), rerouted)
+    sources, destinations, rerouted, by_caller, *figures = orjson.loads(zlib.decompress(chunk))
+    return map(Flow, sources, destinations, map(Figures, *figures), rerouted, by_caller)

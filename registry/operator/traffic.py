@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from ..measurements.flows import LeftOut, Steps, Traffic, add_up
-from ..measurements.history import STEP_S, History, Totals, count
+from ..measurements.history import STEP_S, History, Totals
 from ..measurements.window import SPAN_S, Window
 from ..replica.slicing import in_slices
 
@@ -81,8 +81,7 @@ class TrafficStore:
         """Of the history and the seconds after it, with the span that they cover."""
         async with self._lock:
             rest = await self._traffic(self._recorded_s, now_s, STEP_S)
-            totals, steps = dict(self.history.totals), self.history.steps
-            count(totals, rest.flows)
+            totals, steps = self.history.totals_with(rest.flows), self.history.steps
             since_s = steps[0].since_s if steps else rest.since_s
             left_out = _sum([rest.left_out, *(it.left_out for it in steps)])
             return totals, Traffic(since_s, now_s, now_s - since_s, left_out)

@@ -130,3 +130,35 @@ def test_a_full_history_gets_shorter(monkeypatch, bound, value):
         finished(hour.record(step(number, f"web{number}")))
     assert 1 < len(hour.steps) == len(hour.totals) < 10
     assert hour.steps[-1].until_s == 300
+
+
+def reported(*edges):
+    """The flows of a step in which each edge reports five calls."""
+    return finished(add_up([window.Batch(0, edges, [tally({200: 5}).row] * len(edges))]))[0]
+
+
+CALLED = Edge(True, "web", "orders")
+ROUTED = Edge(False, "web", "shop", target="orders.default.default.dc1")
+
+
+@pytest.mark.parametrize(
+    ("steps", "counted"),
+    [
+        ([[CALLED], [WEB], []], [0, 5, 0]),
+        ([[WEB], [CALLED], []], [5, 0, 0]),
+        ([[CALLED], [ROUTED], []], [0, 5, 0]),
+        ([[ROUTED], [CALLED], []], [5, 0, 0]),
+        ([[CALLED], [CALLED], []], [5, 5, 0]),  # the caller has no sidecar of Weft
+        ([[WEB], [], [CALLED]], [5, 0, 5]),
+    ],
+)
+def test_a_call_counts_once_if_its_reports_fall_into_two_steps(steps, counted):
+    hour = history.History()
+    for number, edges in enumerate(steps):
+        before = hour.totals_with(reported(*edges))
+        finished(hour.record(Traffic(number * 10, number * 10 + 10, 10, LeftOut(), reported(*edges))))
+        assert before == hour.totals
+    assert [sum(it.figures.requests for it in finished(hour.at(at)).flows) for at in (0, 10, 20)] == counted
+    assert hour.totals == {("web", "orders"): (sum(counted), 0)}
+    finished(hour.record(Traffic(7200, 7210, 10, LeftOut())))
+    assert hour.totals == {}
