@@ -78,8 +78,8 @@ async def _told(
             tap_hub.follow(reader, tasks)
             sidecars, spoke_at = -1, clock()
             counted_at = spoke_at + COUNTED_S
-            while limit > 0 and (left_s := ends - clock()) > 0:
-                batch = await reader.next(min(WAIT_S, left_s))
+            while limit > 0 and (clock() < ends or sidecars < 0):  # the shortest tap tells its count too
+                batch = await reader.next(min(WAIT_S, max(0.0, ends - clock())))
                 if not await may_still(call, may):  # now, and not when the wait began
                     return
                 if reader.silent and not batch.requests and clock() < min(counted_at, ends):

@@ -129,8 +129,9 @@ async def test_a_sidecar_that_connects_again_is_still_counted(client: Client) ->
 
 async def test_it_ends_when_its_time_is_over_or_the_reader_has_gone(client: Client) -> None:
     tap_hub = client.registry.mesh._tap_hub
-    async with tap(client, "seconds=0.2") as lines:
-        assert await lines.rest() == [{"tap": {"sidecars": 0}}]
+    for seconds in ("0.2", "0.000000001"):  # the second is over before the server looks
+        async with tap(client, f"seconds={seconds}") as lines:
+            assert await lines.rest() == [{"tap": {"sidecars": 0}}]
     async with tap(client) as lines:
         await lines.next()
         assert tap_hub._readers
