@@ -13,6 +13,7 @@ from weft import __version__
 from weft.kernel.errors import WeftError
 from weft.kernel.files import read_text
 from weft.kernel.hcl import Value, loads
+from weft.kernel.import_path import python, without_working_directory
 
 from .. import CONSUL_VERSION
 from ..local_services.consul_keys import flatten, sorted_out
@@ -67,7 +68,7 @@ def _become(plan: Launch, definitions: Sequence[str]) -> None:
     if plan.pid_file:
         Path(plan.pid_file).parent.mkdir(parents=True, exist_ok=True)
         Path(plan.pid_file).write_text(str(os.getpid()))
-    os.execv(sys.executable, [sys.executable, "-m", "weft", *arguments])
+    os.execve(sys.executable, [*python(), "-m", "weft", *arguments], without_working_directory(os.environ))
 
 
 def _in_memory(secret: str) -> str:

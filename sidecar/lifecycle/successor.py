@@ -10,7 +10,8 @@ from collections.abc import Mapping
 
 import structlog
 
-from weft.kernel.programs import ended
+from weft.kernel.import_path import without_working_directory
+from weft.kernel.programs import ended, ourselves
 
 FLAG = "--takeover"
 PID_BYTES_MAX = 20
@@ -41,7 +42,7 @@ log = structlog.get_logger(__name__)
 
 def command() -> list[str]:
     """This process's own command line, with the flag that makes it take over."""
-    words = [sys.executable, *sys.orig_argv[1:]]
+    words = [*ourselves(), *sys.argv[1:]]
     return words if FLAG in words else [*words, FLAG]
 
 
@@ -86,6 +87,7 @@ def merged(given: Mapping[str, str] | None, ours: Mapping[str, str]) -> dict[str
 
 def _start(environment: Mapping[str, str]) -> int:
     """In a thread. Its process id. Raises OSError, ValueError."""
+    environment = without_working_directory(environment)
     read, told = os.pipe()
     try:
         words = [sys.executable, "-ISc", _DETACH, str(told), *command()]

@@ -8,9 +8,9 @@ worker that dies is replaced: its sockets stay open meanwhile, and what waits in
 import asyncio
 import contextlib
 import json
+import os
 import socket
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -20,6 +20,7 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import EnvironmentProblem, PortTaken, WeftError
+from weft.kernel.import_path import python, without_working_directory
 from weft.kernel.programs import ended, started
 from weft.kernel.tap_query import parse_tap
 from weft.mesh_client.identity import Svid
@@ -208,8 +209,9 @@ class WorkerPool:
         ours, theirs = socket.socketpair()
         with theirs:
             words = [theirs.fileno(), worker.number, len(self._workers), *self._log_style]
-            command = [sys.executable, "-c", PROGRAM, *map(str, words)]
-            process = worker.process = await started(command, pass_fds=[theirs.fileno()])
+            command = [*python(), "-c", PROGRAM, *map(str, words)]
+            environment = without_working_directory(os.environ)
+            process = worker.process = await started(command, pass_fds=[theirs.fileno()], env=environment)
         if self._draining:
             ours.close()
             raise WorkerLost("it was started while all of them end")

@@ -19,6 +19,7 @@ import click
 from .. import __version__
 from ..kernel.errors import InvariantBroken, UsageError, WeftError
 from ..kernel.escape import printable
+from ..kernel.import_path import leave_working_directory
 from ..kernel.text import trimmed
 
 if TYPE_CHECKING:
@@ -148,6 +149,7 @@ def _take_in(arguments: Sequence[str]) -> None:
 
 def main() -> None:
     """The `weft` program."""
+    leave_working_directory()
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _end)
     gc.set_threshold(_YOUNG_OBJECTS)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.decorators import FC
 
+from .api_client import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
 from .options import host_option, pair
 from .redirect_options import caught_addresses, listener_options
 
@@ -21,6 +22,8 @@ INSTANCE_OPTIONS = ("port", "upstream", "id", "address", "sidecar_port", "tag", 
 """Those that go with `--service`."""
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
 _PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
+# Variables that hold a secret or name its file. A pattern also covers those of Consul's own tools.
+_SECRET = re.compile(r"(WEFT|CONSUL)_.*(TOKEN|KEY|CREDENTIAL|AUTH|LOGIN|JOIN_FILE).*|CREDENTIALS_DIRECTORY")
 
 
 def instance_options(function: FC) -> FC:
@@ -80,6 +83,7 @@ def supervise(
     import asyncio
 
     from ..kernel import logs
+    from ..kernel.import_path import without_working_directory
     from ..kernel.systemd import below
     from .instance import Registration
     from .instance_supervisor import InstanceSupervisor, SupervisorSettings
@@ -87,17 +91,25 @@ def supervise(
 
     logs.configure(given["log_level"], style=given["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", *INSTANCE_OPTIONS)}
+    inherited = without_working_directory(below(os.environ))
+    for_application = _without_secrets(below(os.environ), given["pass_token"]) if user else below(os.environ)
     plan = SupervisorSettings(
         sidecar=tuple(sidecar_flags(given)),
         application=tuple(application),
-        environment={name: value for name, value in below(os.environ).items() if name not in ours},
+        environment={name: value for name, value in inherited.items() if name not in ours},
         registry=api.environment(),
         drain_s=given["drain_timeout"],
         ready_file=given["ready_file"],
         state_dir=given["state_dir"],
+        application_environment=for_application,
         user=user,
     )
     return asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
+
+
+def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict[str, str]:
+    passed = (*TOKEN_VARIABLES, *TOKEN_FILE_VARIABLES) if passes_token else ()
+    return {name: it for name, it in environment.items() if name in passed or not _SECRET.fullmatch(name)}
 
 
 def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "Instance":

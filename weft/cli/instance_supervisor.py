@@ -59,6 +59,7 @@ class SupervisorSettings:
     drain_s: float
     ready_file: Path | None
     state_dir: Path | None
+    application_environment: Mapping[str, str]
     user: pwd.struct_passwd | None = None  # of the application
 
 
@@ -127,7 +128,8 @@ class InstanceSupervisor:
             self._spawn(self._holder.follow(), "redirect")
         if self._plan.application:
             await self._await_upstreams()
-            self._application = Child(self._plan.application, systemd.below(os.environ), user=self._plan.user)
+            plan = self._plan
+            self._application = Child(plan.application, plan.application_environment, user=plan.user)
             self._application.tether(LATE_S)
             self._spawn(self._watch_application(self._application), "application")
         else:

@@ -15,6 +15,7 @@ import orjson
 from ..kernel.aio import Tasks
 from ..kernel.credential import Credential
 from ..kernel.errors import EnvironmentProblem, Unavailable, UsageError, WeftError
+from ..kernel.import_path import without_working_directory
 from ..kernel.programs import ourselves
 from .api_client import ApiError
 from .child_process import Child
@@ -183,7 +184,7 @@ class BridgeProcess:
         ready.unlink(missing_ok=True)
         admin = f"127.0.0.1:{self._reconciler.port(f'{name} sidecar admin')}"
         flags = ("--credential", str(credential), "--ready-file", str(ready), "--admin-address", admin)
-        environment = self._environment | {SUPERVISOR_VARIABLE: str(os.getpid())}
+        environment = without_working_directory(self._environment) | {SUPERVISOR_VARIABLE: str(os.getpid())}
         self._watch(weft, name, Child((*ourselves(), "sidecar", *flags), environment))
         await _comes_true(lambda: ready.exists() or (weft, name) not in self._children, SIDECAR_START_S)
         if not ready.exists():

@@ -31,7 +31,17 @@ WEFT_UPSTREAM, and so on.
     epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False}
 )
 @instance_options
-@click.option("--user", metavar="USER", help="Run the application as this user. Needs root.")
+@click.option(
+    "--user",
+    metavar="USER",
+    help="Run the application as this user, without the variables that hold or name secrets of Weft or "
+    "Consul. Needs root.",
+)
+@click.option(
+    "--pass-token",
+    is_flag=True,
+    help="Let the application of --user inherit WEFT_HTTP_TOKEN, CONSUL_HTTP_TOKEN and their _FILE forms.",
+)
 @click.option(
     "--redirect",
     is_flag=True,

@@ -11,10 +11,14 @@ import sys
 from collections.abc import Sequence
 from typing import Any
 
+from .import_path import python
+
 
 def ourselves() -> list[str]:
     """How this program was started, without its arguments: by another path the same may not be found."""
-    return [sys.executable, *sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1]]
+    words = [it for it in sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1] if it != "-P"]
+    is_script = words[-1:] == sys.argv[:1]  # Python then adds the script's folder, not the working directory
+    return [sys.executable, *words] if is_script else [*python(), *words]
 
 
 async def started(command: Sequence[str], **how: Any) -> "subprocess.Popen[bytes]":

@@ -45,8 +45,12 @@ async def test_the_exit_code_is_the_verdict(code: int, status: str) -> None:
     )
 
 
-def test_programs_start_without_the_fork_handlers_of_others() -> None:
+def test_programs_start_without_the_fork_handlers_of_others(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Those of gRPC, which runs in the same process, end or hang the child now and then."""
+    (tmp_path / "systemctl").symlink_to("/bin/false")
+    monkeypatch.setenv("PATH", str(tmp_path))
     forks: list[int] = []
     os.register_at_fork(before=lambda: forks.append(1))
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -1,0 +1,61 @@
+"""`weft run --user`: the application gets no secret of the supervisor's."""
+
+import os
+import pwd
+import subprocess
+
+import pytest
+
+from tests.support.dev import WEFT, running_dev
+from tests.support.processes import sidecar_port_flag
+from weft.cli import run
+
+TOKENS = {
+    "WEFT_HTTP_TOKEN": "secret",
+    "CONSUL_HTTP_TOKEN": "secret",
+    "WEFT_HTTP_TOKEN_FILE": "/token",
+    "CONSUL_HTTP_TOKEN_FILE": "/token",
+}
+OTHERS = dict.fromkeys(
+    (
+        *("WEFT_TOKEN", "WEFT_MANAGEMENT_TOKEN", "WEFT_JOIN_TOKEN", "WEFT_DNS_TOKEN_FILE", "WEFT_JOIN_FILE"),
+        *("WEFT_CA_KEY", "WEFT_CA_KEY_FILE", "WEFT_TLS_KEY", "WEFT_CREDENTIAL", "WEFT_LOGIN_FILE"),
+        *("CONSUL_TOKEN", "CONSUL_HTTP_AUTH", "CONSUL_CLIENT_KEY", "CREDENTIALS_DIRECTORY"),
+    ),
+    "secret",
+)
+HARMLESS = {"DATABASE_TOKEN": "its own", "WEFT_CACERT": "/ca.pem", "CONSUL_HTTP_ADDR": "127.0.0.1:1"}
+ALL = TOKENS | OTHERS | HARMLESS
+ME = pwd.getpwuid(os.geteuid()).pw_name
+
+
+@pytest.mark.parametrize(
+    ("flags", "inherited"),
+    [
+        ((), ALL),
+        (("--user", ME), HARMLESS),
+        (("--user", ME, "--pass-token"), HARMLESS | TOKENS),
+    ],
+)
+def test_what_the_application_inherits(monkeypatch, flags, inherited):
+    for name, value in ALL.items():
+        monkeypatch.setenv(name, value)
+    plans = []
+
+    async def no_instance(supervisor):
+        plans.append(supervisor._plan)
+
+    monkeypatch.setattr("weft.kernel.logs.configure", lambda *_, **__: None)
+    monkeypatch.setattr("weft.cli.instance_supervisor.InstanceSupervisor.run", no_instance)
+    assert run(["run", "--service", "job", *flags, "--", "env"]) == 0
+    assert {name: it for name, it in plans[0].application_environment.items() if name in ALL} == inherited
+
+
+@pytest.mark.long
+@pytest.mark.skipif(os.geteuid() != 0, reason="another user needs root")
+def test_an_application_of_another_user_sees_no_secret():
+    with running_dev() as dev:
+        flags = ("--http-addr", dev.http, "--service", "job", "--user", "nobody", sidecar_port_flag())
+        command = [*WEFT, "run", *flags, "--", "env"]
+        said = subprocess.check_output(command, env=os.environ | ALL, text=True, timeout=60)
+    assert {it.partition("=")[0] for it in said.splitlines()} & ALL.keys() == HARMLESS.keys()

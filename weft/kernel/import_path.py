@@ -1,0 +1,53 @@
+"""Keeps the working directory off the import path of Weft's processes.
+
+The directory may belong to the application, whose user has fewer rights than Weft. Python puts it on the path
+for `-m`, for `-c`, and for an empty or relative entry of PYTHONPATH. The folder that Weft itself was loaded
+from stays, because its owner decides Weft's code anyway.
+
+This module runs before the path is safe. So it imports only what Python has loaded already.
+"""
+
+import os
+import sys
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+
+def _real(path: str) -> str:
+    try:
+        return os.path.realpath(path)
+    except OSError:  # the working directory was deleted
+        return path
+
+
+_WEFT_FOLDER = _real(__file__.rsplit(os.sep, 3)[0])
+
+
+def leave_working_directory() -> None:
+    """Takes it off the path of this process. PYTHONPATH stays as it is, for the application."""
+    if not sys.flags.safe_path and _is_local(sys.path[0]):
+        del sys.path[0]
+    if named := os.environ.get("PYTHONPATH"):
+        local = {_real(it) for it in named.split(os.pathsep) if _is_local(it)}
+        sys.path[:] = [it for it in sys.path if _real(it) not in local]
+
+
+def python() -> list[str]:
+    """The interpreter for another process of Weft. `without_working_directory` gives its environment."""
+    return [sys.executable, "-P"] if _is_local("") else [sys.executable]
+
+
+def without_working_directory(environment: "Mapping[str, str]") -> dict[str, str]:
+    """The environment for another process of Weft."""
+    found = dict(environment)
+    named = found.pop("PYTHONPATH", "")
+    if named and (kept := [it or "." for it in named.split(os.pathsep) if not _is_local(it)]):
+        found["PYTHONPATH"] = os.pathsep.join(kept)
+    return found
+
+
+def _is_local(entry: str) -> bool:
+    real = _real(entry)
+    return real != _WEFT_FOLDER and (not entry.startswith(os.sep) or real == _real("."))
