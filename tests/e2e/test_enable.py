@@ -80,6 +80,18 @@ def test_a_service_is_enabled_restarted_and_disabled(joined: Booted) -> None:
     eventually(lambda: "orders" not in operator(joined, "catalog services"), "the agent tells the server")
 
 
+def test_systemd_reads_an_upstream_as_it_was_given(joined: Booted) -> None:
+    upstream = "billing=/run/weft-service/odd/\"$HOME'`%n#;\\"
+    made = operator(joined, "acl token create --service-identity odd --format json")
+    token = joined.run("python3", "-c", TOKEN, stdin=made)
+    joined.run("/opt/weft/bin/weft", "enable", "odd", "--upstream", upstream, "--token", token)
+    try:
+        variables = joined.run("cat", f"/proc/{joined.shows('weft-service@odd', 'MainPID')}/environ")
+        assert f"WEFT_UPSTREAM={upstream}\0WEFT_HTTP_ADDR=" in variables
+    finally:
+        weft(joined, "disable odd")
+
+
 def test_names_resolve_beside_another_server_of_systemd_resolved(joined: Booted) -> None:
     (drop_in,) = re.findall(r"```ini\n(.*?)```", (PROJECT / "docs/reference/dns.md").read_text(), re.S)
     made = operator(joined, "acl token create --service-identity names --format json")

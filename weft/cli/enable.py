@@ -8,7 +8,9 @@ import click
 from . import systemd_units
 from .api_client import may_take_address
 from .instance_options import instance_of
+from .options import one_word
 from .output import say
+from .redirect_options import service_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,17 +51,19 @@ def command(
     """
     from ..kernel.text import token_text
 
+    service_name(service, "NAME")
+    upstream = tuple(one_word(it, "--upstream") for it in upstream)  # spaces divide WEFT_UPSTREAM
     api = connect()
     given = {"port": port, "upstream": upstream, "id": "", "address": "", "tag": ()}
     instance = instance_of(api, service, given)
+    for name in (part for it in instance.upstreams for part in it.service.split("@")):
+        service_name(name, "--upstream")
     systemd_units.require()
+    systemd_units.install(SERVICE)
     said = {"WEFT_PORT": str(port or ""), "WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
     environment, token = files_of(service)
-    systemd_units.write(
-        environment, "".join(f"{key}={value}\n" for key, value in said.items() if value), 0o644
-    )
+    systemd_units.write(environment, systemd_units.environment_file(said), 0o644)
     systemd_units.write(token, f"{token_text(api.token, 'token') or 'anonymous'}\n")
-    systemd_units.install(SERVICE)
     systemd_units.start(unit_of(service))
     say(f"Enabled: {service}, as {instance.id}")
 

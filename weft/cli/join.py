@@ -6,6 +6,7 @@ import click
 
 from . import systemd_units
 from .name_options import datacenter_name
+from .options import one_word
 from .output import say
 
 EPILOG = """
@@ -41,6 +42,7 @@ def command(servers: tuple[str, ...], token_file: Path, node_name: str) -> None:
 
     from ..kernel.files import read_token
 
+    servers = tuple(one_word(it, "SERVER") for it in servers)
     text = read_token(token_file)
     JoinText.parse(text)
     systemd_units.require()
@@ -58,7 +60,7 @@ def _listed(values: tuple[str, ...]) -> str:
 
 
 def _quoted(text: str) -> str:
-    """A string of TOML."""
+    """A string of TOML, which has no surrogate pairs."""
     import json
 
-    return json.dumps(text)
+    return json.dumps(text, ensure_ascii=False)

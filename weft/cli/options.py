@@ -53,6 +53,16 @@ def pair(text: str, option: str, form: str = "NAME=VALUE") -> tuple[str, str]:
     return name.strip(), value
 
 
+def one_word(text: str, option: str) -> str:
+    """Text for a file of settings, without the blanks around it. Raises BadParameter."""
+    word = text.strip()
+    if " " in word or not word.isprintable():
+        raise click.BadParameter(
+            f"{text[:80]!r}: write it without spaces, line breaks and control characters", param_hint=option
+        )
+    return word
+
+
 def seconds(text: str, option: str | None = None) -> float:
     """A duration as 1m30s. Raises BadParameter."""
     try:

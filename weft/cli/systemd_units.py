@@ -2,9 +2,11 @@
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
 
 from ..kernel.errors import EnvironmentProblem
@@ -36,13 +38,28 @@ def install(name: str) -> None:
     source = next((folder / name for folder in _BROUGHT if (folder / name).exists()), None)
     if source is None:
         raise EnvironmentProblem(f"{name} has not been installed with Weft; copy it to {UNITS}")
-    write(target, source.read_text().replace(_PROGRAM, str(_program())), 0o644)
+    write(target, source.read_text().replace(_PROGRAM, _program()), 0o644)
     reload()
 
 
-def _program() -> Path:
+def _program() -> str:
+    """As the first word of a command line of systemd.service(5). Raises EnvironmentProblem."""
     beside = Path(sys.executable).parent / "weft"
-    return beside if beside.exists() else Path(_PROGRAM)
+    path = str(beside) if beside.exists() else _PROGRAM
+    if re.search(r"""["'\\]""", path) or not path.isprintable():
+        raise EnvironmentProblem(f"systemd cannot start {path!r}: install Weft in a folder such as /opt/weft")
+    return (f'"{path}"' if " " in path else path).replace("%", "%%")
+
+
+def environment_file(variables: Mapping[str, str]) -> str:
+    """The variables that have a value, quoted as systemd.exec(5) says for `EnvironmentFile=`."""
+
+    def quoted(value: str) -> str:
+        if re.fullmatch(r"[\w =@:/.\[\]-]+", value):
+            return value
+        return '"' + re.sub(r'["\\`$]', r"\\\g<0>", value) + '"'
+
+    return "".join(f"{name}={quoted(value)}\n" for name, value in variables.items() if value)
 
 
 def write(path: Path, text: str, mode: int = 0o600) -> None:

@@ -1,0 +1,92 @@
+"""The files that `weft enable` and `weft join` write: names are checked, and text stays text."""
+
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from registry.identity.join_text import JoinText
+from weft.cli import join, run, systemd_units
+
+
+@pytest.fixture
+def machine(tmp_path, monkeypatch):
+    """A folder in place of /etc, and no systemd."""
+    monkeypatch.setattr(systemd_units, "SETTINGS", tmp_path / "etc/weft")
+    monkeypatch.setattr(systemd_units, "UNITS", tmp_path / "etc/units")
+    monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "etc/weft/join-token")
+    monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/weft/agent.toml")
+    for name in ("require", "start", "reload"):
+        monkeypatch.setattr(systemd_units, name, lambda *_: None)
+    monkeypatch.setattr("weft.kernel.files.read_token", lambda _: "token")
+    monkeypatch.setattr(JoinText, "parse", lambda _: None)
+    return tmp_path / "etc"
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        *(("enable", it) for it in ("../../default/foo", "..", "a/b", "a b", "a\nb", "a%n", "a@b", "*", "")),
+        *(
+            ("enable", "web", "--upstream", it)
+            for it in (
+                "a=/x\nLD_PRELOAD=/y",
+                "a\nPYTHONPATH=/y",
+                "a=/x\rB=/y",
+                "a=/x b=9002",
+                "a=/x\u2028b=9002",
+                "a=/x\x1b",
+                "a=/x\udcff",
+                "../a=9002",
+                "a@'b=9002",
+            )
+        ),
+        *(("join", it, "--token-file", "f") for it in ("s1\nb = 1", "s1 s2", "s1\x7f")),
+    ],
+    ids=ascii,
+)
+def test_a_refusal_is_one_line_and_writes_nothing(machine, capsys, words):
+    assert run(words) == 2
+    assert len(capsys.readouterr().err.splitlines()) == 1
+    assert not machine.exists()
+
+
+@pytest.mark.parametrize(
+    ("upstreams", "written"),
+    [
+        (["a=9002", "b@west=/run/b.sock", " c@west:9003"], "a=9002 b@west=/run/b.sock c@west:9003"),
+        (["a=/x\\"], '"a=/x\\\\"'),
+        (["a=/\"$x'`%n#"], '"a=/\\"\\$x\'\\`%n#"'),
+    ],
+)
+def test_upstreams_are_quoted_where_systemd_needs_it(machine, upstreams, written):
+    assert run(["enable", "web", *(f"--upstream={it}" for it in upstreams)]) == 0
+    assert (machine / "weft/services/web.env").read_text().splitlines()[0] == f"WEFT_UPSTREAM={written}"
+
+
+@pytest.mark.parametrize("server", ['a"]', "a\\", "\U0001f600", "[::1]:8501"], ids=ascii)
+def test_the_agent_reads_the_servers_that_were_given(machine, server):
+    assert run(["join", server, "--token-file", "f"]) == 0
+    assert tomllib.loads((machine / "weft/agent.toml").read_text()) == {"server": [server]}
+
+
+def installed_in(folder: Path, monkeypatch) -> None:
+    folder.mkdir()
+    (folder / "weft").touch()
+    monkeypatch.setattr(sys, "executable", str(folder / "python"))
+
+
+def test_the_path_of_the_program_is_one_word_of_a_unit(machine, tmp_path, monkeypatch):
+    installed_in(tmp_path / "my 100%n", monkeypatch)
+    assert run(["enable", "web"]) == 0
+    unit = (machine / "units/weft-service@.service").read_text()
+    assert f'ExecStart="{tmp_path}/my 100%%n/weft" sidecar ' in unit
+
+
+@pytest.mark.parametrize("folder", ["a\nUser=root", 'a"b', "a\\b"], ids=ascii)
+def test_a_path_that_systemd_cannot_start_is_refused(machine, tmp_path, monkeypatch, capsys, folder):
+    installed_in(tmp_path / folder, monkeypatch)
+    assert run(["enable", "web"]) == 1
+    assert "install Weft in" in capsys.readouterr().err
+    assert not machine.exists()
