@@ -24,7 +24,7 @@ from weft.kernel.programs import ended
 from weft.mesh_client.errors import CredentialRejected, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
-from weft.mesh_client.session import Resources, Session
+from weft.mesh_client.session import Session
 
 from .admin.agent_socket import serve_agent
 from .admin.pages import Pages
@@ -234,12 +234,13 @@ class Sidecar:
     # --- start ---
 
     async def _serve(self, admin_address: str) -> None:
-        cached = self._state.load_config() if self._state else None
+        stored = self._state.load_config() if self._state else None
+        cached = compile_snapshot(*stored) if stored else None
         svid, fresh = await self._first_svid(cached is not None)
         self._take_svid(svid, save=fresh)
-        self._follow(svid, cached[0] if cached else None)
+        self._follow(svid, cached)
         if cached:
-            await self._wait_then_serve(*cached, patience_s=CACHE_PATIENCE_S if fresh else 0.0)
+            await self._wait_then_serve(cached, patience_s=CACHE_PATIENCE_S if fresh else 0.0)
         await self._serving.started.wait()
         self._exporters.start()
         reporter = LoadReporter(self._session, self._telemetry, self._tapped, self._rng, self._pages.scrape)
@@ -252,8 +253,8 @@ class Sidecar:
         self._announce(address)
         self._spawn(systemd.feed_watchdog(), "watchdog")
 
-    def _follow(self, svid: Svid, resources: Resources | None) -> None:
-        subscription = Subscription(self._session, self._take_snapshot, self._rng, self._telemetry, resources)
+    def _follow(self, svid: Svid, cached: Snapshot | None) -> None:
+        subscription = Subscription(self._session, self._take_snapshot, self._rng, self._telemetry, cached)
         self._spawn(subscription.run(), "subscription")
         self._spawn(self._identity.keep_fresh(svid, self._take_svid), "certificate")
         if self._writer:
@@ -275,18 +276,17 @@ class Sidecar:
             await self._session.next_address()
             await asyncio.sleep(backoff_s(failures, self._rng.random()))
 
-    async def _wait_then_serve(self, resources: Resources, index: int, patience_s: float) -> None:
+    async def _wait_then_serve(self, snapshot: Snapshot, patience_s: float) -> None:
         try:
             async with asyncio.timeout(patience_s):
                 await self._serving.started.wait()
         except TimeoutError:
-            log.warning("serving the cached configuration", index=index)
-            snapshot = compile_snapshot(resources, index)
+            log.warning("serving the cached configuration", index=snapshot.index)
             await self._serving.use_cached(snapshot)
             await self._report(self._serving.snapshot or snapshot)
             if not self._telemetry.deltas_applied:
-                self._telemetry.config_index = index
-                self._telemetry.config_version = version_of(resources)
+                self._telemetry.config_index = snapshot.index
+                self._telemetry.config_version = version_of(snapshot.source)
 
     def _announce(self, admin_address: str) -> None:
         memory.settle()
@@ -300,13 +300,13 @@ class Sidecar:
 
     # --- changes ---
 
-    async def _take_snapshot(self, snapshot: Snapshot, resources: Resources) -> None:
+    async def _take_snapshot(self, snapshot: Snapshot) -> None:
         await self._serving.use_snapshot(snapshot)
         await self._report(snapshot)
         self._compare_signer()
         self._drain_reports.use(snapshot.draining)
         if self._writer:
-            self._writer.config(resources, snapshot.index)
+            self._writer.config(snapshot.source, snapshot.index)
 
     async def _report(self, snapshot: Snapshot) -> None:
         if self._config.workers == 1:  # or workers do

@@ -1,7 +1,6 @@
 """What can go wrong in a sidecar.
 
 WeftError
-├── InvalidResource         expected: the registry sent what we cannot obey; the delta is refused
 ├── WorkerLost              expected: a worker process is gone, or its supervisor; another is started
 ├── FetchFailed             expected: a document was not fetched; what is known of it stays in use
 ├── TapsFull                expected: as many taps are open as may be
@@ -28,14 +27,6 @@ WeftError
 """
 
 from weft.kernel.errors import Unavailable, WeftError
-
-
-class InvalidResource(WeftError):
-    """Expected. `resource` of a delta cannot be obeyed, and why."""
-
-    def __init__(self, resource: str, why: str) -> None:
-        super().__init__(f"resource {resource!r} {why}")
-        self.resource = resource
 
 
 class WorkerLost(Unavailable):

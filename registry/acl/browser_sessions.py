@@ -2,10 +2,12 @@
 
 A browser sends cookies to every port of a host, so a session has two halves. The cookie holds the ciphertext.
 The page holds a random key, which is the associated data of AES-GCM. Joined, the halves work as a token until
-the session ends. Agents and followers forward that token like any other, and no server stores it.
+the session ends. Agents and followers forward that token like any other. Servers store only the id of a
+session that was signed out.
 """
 
 import base64
+import hashlib
 import struct
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -30,6 +32,7 @@ class BrowserSession:
     secret: str = field(repr=False)
     ends_ms: int
     owns_token: bool = False  # the sign-in created the token, so the sign-out revokes it
+    id: str = field(default="", compare=False)  # set when the session is opened
 
 
 class Halves(NamedTuple):
@@ -67,6 +70,8 @@ class SessionBox:
             with suppress(InvalidTag, ValueError):
                 sealed = base64.urlsafe_b64decode(halves.cookie + "==")
                 plain = cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], halves.key.encode())
-                session = BrowserSession(plain[_HEAD.size :].decode(), *_HEAD.unpack_from(plain))
-                return session if now_ms < session.ends_ms else None
+                ends_ms, owns_token = _HEAD.unpack_from(plain)
+                session_id = hashlib.sha256(halves.key.encode()).hexdigest()[:32]
+                session = BrowserSession(plain[_HEAD.size :].decode(), ends_ms, owns_token, session_id)
+                return session if now_ms < ends_ms else None
         return None

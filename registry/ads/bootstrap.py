@@ -1,5 +1,6 @@
 """Sans-IO. The bootstrap documents of Envoy and of gRPC."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Any
@@ -140,3 +141,14 @@ def _extension(name: str, kind: str, **fields: object) -> Json:
 
 def _typed(kind: str, **fields: object) -> Json:
     return {"@type": f"type.googleapis.com/envoy.extensions.{kind}", **fields}
+
+
+def grpc_variables(bootstrap: PurePath, inherited: Mapping[str, str]) -> dict[str, str]:
+    """The environment variables of a gRPC application. Its own GRPC_EXPERIMENTS come last, and so win."""
+    # With this experiment, a server of gRPC's C core 1.85.1 aborts on a call of an unknown method.
+    experiments = "-xds_server_filter_chain_per_route", inherited.get("GRPC_EXPERIMENTS")
+    return {
+        "GRPC_XDS_BOOTSTRAP": str(bootstrap),
+        "GRPC_XDS_EXPERIMENTAL_RBAC": "true",  # without it, a server in Node refuses its listener
+        "GRPC_EXPERIMENTS": ",".join(filter(None, experiments)),
+    }

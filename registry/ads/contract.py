@@ -6,9 +6,11 @@ from weft.kernel.errors import UsageError
 
 DEFAULT_PORT = 15010  # customary for plaintext xDS; Consul's 8502 is our servers' gRPC over TLS
 STREAMS_MAX = 8192  # an Envoy has two, and a gRPC client one for each target
+MESSAGE_BYTES_MAX = 2 * 1024 * 1024  # 10,000 names with their versions, from an Envoy that connects again
 SERVER_OPTIONS = (
     ("grpc.so_reuseport", 0),  # two agents must not share a port
-    ("grpc.max_receive_message_length", 4 * 1024 * 1024),
+    ("grpc.max_receive_message_length", MESSAGE_BYTES_MAX),
+    ("grpc.http2.bdp_probe", 0),  # or gRPC would buffer megabytes for a stream that nobody reads
     ("grpc.max_allowed_incoming_connections", STREAMS_MAX),
     ("grpc.http2.min_ping_interval_without_data_ms", 5_000),
 )

@@ -29,6 +29,7 @@ class CredentialStore:
         self._minter = minter
         self._folder = data_dir / FOLDER if data_dir else None
         self._known: dict[str, Credential] = {}
+        self.accessor_ids: dict[str, str] = {}  # by instance key: the token of its proxy's latest stream
 
     async def get(self, instance_key: str) -> Credential:
         """Raises what the minter raises."""
@@ -39,7 +40,8 @@ class CredentialStore:
 
     async def replace(self, instance_key: str) -> Credential:
         """Raises what the minter raises."""
-        credential = self._known[instance_key] = await self._minter.mint(instance_key)
+        credential = await self._minter.mint(instance_key, self.accessor_ids.get(instance_key, ""))
+        self._known[instance_key] = credential
         if self._folder:
             try:
                 self._folder.mkdir(mode=0o700, exist_ok=True)
@@ -51,6 +53,7 @@ class CredentialStore:
     def keep_only(self, instance_keys: Iterable[str]) -> None:
         names = set(map(_file_name, instance_keys))
         self._known = {key: it for key, it in self._known.items() if _file_name(key) in names}
+        self.accessor_ids = {key: it for key, it in self.accessor_ids.items() if _file_name(key) in names}
         with suppress(OSError):  # a file that stays holds a revoked credential
             for file in self._folder.glob("*.json") if self._folder else ():
                 if file.name not in names:

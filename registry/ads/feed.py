@@ -17,8 +17,9 @@ from weft.kernel.peers import PEERING
 from weft.mesh_client.errors import CallBroken, CredentialRejected, RegistryUnreachable
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.renewal import backoff_s
-from weft.mesh_client.session import Resources, Session, merged
+from weft.mesh_client.session import Resources, Session, applied, merged
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.usable import NOTHING, InvalidResource, Usable, usable
 
 from ..errors import Conflict
 from .credentials import CredentialStore
@@ -79,7 +80,8 @@ class Feed:
         self._generation = ""
         self._failures = 0
         # These outlast the clients, so that Envoy can restart while the servers are away.
-        self._view: Resources = {}
+        self._view: Resources = {}  # as the server sent it
+        self._usable = Usable(NOTHING, ())
         self._svid: Svid | None = None
         self._is_view_usable = False  # a server has confirmed it, or could not be reached
 
@@ -166,13 +168,19 @@ class Feed:
             self._publish()
 
     async def _take(self, delta: pb.Delta) -> pb.Ack:
-        self._view, self._is_view_usable, self._failures = merged(self._view, delta), True, 0
+        view = merged(self._view, delta)
+        try:
+            self._usable = usable(view, self._usable.resources)
+        except InvalidResource as error:
+            self.problem = str(error)
+            return pb.Ack(nonce=delta.nonce, error=self.problem)
+        self._view, self._is_view_usable, self._failures = view, True, 0
         self._publish()
         with suppress(TimeoutError):
             async with asyncio.timeout(SETTLE_S):
                 await self._settled.wait()
         await self._report()
-        return pb.Ack(nonce=delta.nonce)
+        return applied(delta, self._usable.problems)
 
     async def _renew(self, identity: Identity) -> None:
         failures = count(1)
@@ -190,12 +198,12 @@ class Feed:
 
     def _publish(self) -> None:
         """Raises Conflict where the proxy has become another service's: the clients' tokens are for ours."""
-        view, svid, identity = self._view, self._svid, self._identity
+        view, svid, identity = self._usable.resources, self._svid, self._identity
         if not (view and self._is_view_usable and svid and identity) or svid.not_after <= self._clock.wall():
             return
         proxy = view["proxy"].proxy
         if {proxy.service, svid.identity.service} != {self.service}:
-            self._view, self._svid = {}, None
+            self._view, self._usable, self._svid = {}, Usable(NOTHING, ()), None
             raise Conflict(f"the proxy no longer belongs to {self.service}: start it again")
         bundles = {it.bundle.trust_domain: it.bundle for it in view.values() if it.HasField("bundle")}
         identity.signed_by(svid, bundles.get(proxy.trust_domain, pb.TrustBundle()).signing_key_id)

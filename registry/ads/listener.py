@@ -1,6 +1,6 @@
 """The xDS port: plaintext gRPC on loopback. The service behind it is loaded for the first client."""
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -100,11 +100,11 @@ class XdsListener:
             self._service = Service(self._parts, self._data_dir, self._servers)
         return self._service
 
-    async def _discover(self, requests: AsyncIterator[bytes], context: "Context", *, is_delta: bool) -> None:
-        await self._loaded().discover(requests, context, is_delta=is_delta)
+    async def _discover(self, _requests: object, context: "Context", *, is_delta: bool) -> None:
+        await self._loaded().discover(context, is_delta=is_delta)
 
-    async def _load_stats(self, requests: AsyncIterator[bytes], context: "Context") -> None:
-        await self._loaded().load_stats(requests, context)
+    async def _load_stats(self, _requests: object, context: "Context") -> None:
+        await self._loaded().load_stats(context)
 
 
 def _bind(server: grpc.aio.Server, port: int) -> int:

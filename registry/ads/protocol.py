@@ -4,8 +4,10 @@ Each type has at most one unanswered response. Later changes are folded into the
 """
 
 import hashlib
-from collections.abc import Collection, Iterator, Mapping
+import sys
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import NamedTuple
 
 from weft.kernel.errors import UsageError
@@ -13,6 +15,9 @@ from weft.kernel.errors import UsageError
 from ..xds.names import CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET
 
 NAMES_MAX = 10_000  # of one type on one stream; a proxy has a few for each upstream
+LISTENERS_MAX = 1024  # by name, on one stream: gRPC has one for each target, and each is compiled
+NAME_CHARS_MAX = 1024  # also of a version; the longest names are those of clusters, with some 400
+LISTENER_WEIGHT = 10  # a compiled listener and its gap take ten times the memory of its name
 REASON_CHARS_MAX = 500  # of a client's NACK
 WILDCARD = "*"
 KINDS = {CLUSTER: "cluster", ENDPOINTS: "endpoints", SECRET: "secret", LISTENER: "listener", ROUTE: "route"}
@@ -24,7 +29,7 @@ Snapshot = Mapping[str, Mapping[str, bytes]]
 
 
 class TooManyNames(UsageError):
-    """Expected. A client has subscribed to more than NAMES_MAX resources."""
+    """Expected. A client has named more resources, or longer names, than a stream may have."""
 
 
 class Request(NamedTuple):
@@ -60,6 +65,7 @@ class _Watch:
     suspects: set[str] = field(default_factory=set)  # refused together; each is sent again alone
     refused: dict[str, str] = field(default_factory=dict)  # name, or WILDCARD for all -> the client's words
     held: dict[str, str] = field(default_factory=dict)  # of the first request
+    held_bytes: int = 0  # of those, whose names stay in `sent`
 
     def wants(self, name: str) -> bool:
         return name in self.names or WILDCARD in self.names
@@ -85,6 +91,16 @@ class Discovery:
     def is_waiting(self) -> bool:
         return any(watch.unanswered for watch in self._watches.values())
 
+    @property
+    def held_bytes(self) -> int:
+        """The memory that the client's names and words take."""
+        return sum(
+            _bytes(it.names) * (LISTENER_WEIGHT if type_url == LISTENER else 1)
+            + _bytes(it.refused.values())
+            + it.held_bytes
+            for type_url, it in self._watches.items()
+        )
+
     def names(self, type_url: str) -> frozenset[str]:
         watch = self._watches.get(type_url)
         return frozenset(watch.names - {WILDCARD} if watch else ())
@@ -96,6 +112,18 @@ class Discovery:
                 subject = f"a {KINDS[type_url]}" if name == WILDCARD else f"{KINDS[type_url]} {name}"
                 yield f"{subject}: {words}"
 
+    def refusal_of(self, type_url: str, name: str) -> str | None:
+        """The client's words, if it has refused the newest version of this resource."""
+        watch = self._watches.get(type_url)
+        if (
+            watch is None
+            or watch.unanswered
+            or name in watch.suspects
+            or name in self._changed(type_url, watch)
+        ):
+            return None
+        return watch.refused.get(name)
+
     def use(self, snapshot: Snapshot) -> None:
         """An unanswered response may name resources that `snapshot` lacks, so those stay available."""
         old = self._snapshot if self.is_waiting else {}
@@ -106,11 +134,14 @@ class Discovery:
         """Ignores unknown types. Raises TooManyNames."""
         if request.type_url not in KINDS:
             return
+        _check_names(request)
         watch = self._watches.get(request.type_url)
         if watch is None:
             # A cluster may have changed between two streams, so endpoints never count as held.
             held = {} if request.type_url == ENDPOINTS else dict(request.held)
-            watch = self._watches[request.type_url] = _Watch(held=held)
+            watch = self._watches[request.type_url] = _Watch(
+                held=held, held_bytes=_bytes(chain(*held.items()))
+            )
         if watch.unanswered and watch.unanswered.nonce == request.nonce:
             self._answered(watch, watch.unanswered, request.error)
         self._subscribe(watch, request)
@@ -134,8 +165,7 @@ class Discovery:
         watch.has_named |= bool(request.subscribe or request.unsubscribe)
         if not watch.has_named and request.type_url in _ROOT_TYPES:
             watch.names.add(WILDCARD)
-        if len(watch.names) > NAMES_MAX:
-            raise TooManyNames(f"more than {NAMES_MAX} resources of one type: subscribe to fewer")
+        _check_count(watch.names, LISTENERS_MAX if request.type_url == LISTENER else NAMES_MAX)
         watch.forget([name for name in watch.sent if not watch.wants(name)])
 
     def _answered(self, watch: _Watch, response: Response, error: str | None) -> None:
@@ -204,3 +234,20 @@ class Discovery:
         if watch is None:
             return not self._snapshot.get(type_url)
         return not (watch.unanswered or watch.suspects or watch.refused or self._changed(type_url, watch))
+
+
+def _check_names(request: Request) -> None:
+    for names in (request.subscribe, request.unsubscribe, request.held):
+        _check_count(names, NAMES_MAX)
+    texts = chain(request.subscribe, request.unsubscribe, *request.held.items())
+    if any(len(it) > NAME_CHARS_MAX for it in texts):
+        raise TooManyNames(f"a name or a version has more than {NAME_CHARS_MAX} characters: shorten it")
+
+
+def _check_count(names: Collection[str], most: int) -> None:
+    if len(names) > most:
+        raise TooManyNames(f"more than {most} resources of one type: subscribe to fewer")
+
+
+def _bytes(texts: Iterable[str]) -> int:
+    return sum(map(sys.getsizeof, texts))

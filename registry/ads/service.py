@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -11,12 +11,12 @@ import grpc
 import structlog
 from google.protobuf.message import DecodeError
 
-from weft.kernel.aio import Tasks
+from weft.kernel.aio import Tasks, first_of
 from weft.pb.mesh.v1.mesh_pb2 import Open
 from weft.pb.vendor.envoy.v3.load_stats_pb2 import LoadStatsRequest, LoadStatsResponse
 
 from ..acl.access import Access
-from ..acl.caller import PermissionDenied
+from ..acl.caller import Caller, PermissionDenied
 from ..api.current_caller import caller_by
 from ..api.handling import Parts
 from ..catalog.tables.services import CONNECT_PROXY, SERVICES
@@ -28,18 +28,25 @@ from ..rpc.respond import status_of
 from ..rpc.session import ProtocolViolation
 from ..xds.names import APP_CLUSTERS
 from . import wire
+from .allowance import Allowance
 from .contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
 from .credentials import CredentialStore
 from .feed import Feed
-from .stream import Stream
+from .stream import Stream, rechecks
 
 log = structlog.get_logger(__name__)
 
 FIRST_REQUEST_S = 10.0
 SWEEP_S = 60.0  # between two looks for proxies that are gone
 LOAD_REPORT_S = 1  # `weft drain` expects a report each second
+REPORT_PAUSE_S = LOAD_REPORT_S / 10  # between two load reports of one stream; each may ask a server
+SERVICE_STREAMS_MAX = 1024  # on this node: 32 processes of gRPC with 32 targets each
+STRANGERS_STREAMS_MAX = 16  # whose token may write no sidecar here; each is read once, and told so
+UINT64_MAX = 2**64 - 1
 LOG_PER_S, LOG_BURST = 1 / 60, 1  # of one reason, since clients try again without end
+REASONS_MAX = 1024  # that are remembered for the log; a client chooses a part of each
 Context = grpc.aio.ServicerContext[Any, Any]
+Authorize = Callable[[], Awaitable[None]]
 
 
 class Service:
@@ -50,59 +57,103 @@ class Service:
         self._servers = servers
         self._credentials = CredentialStore(parts.credentials, data_dir)
         self._feeds: dict[tuple[str, str], Feed] = {}  # by instance key and service
-        self._logged = RateLimit(LOG_PER_S, LOG_BURST)
+        self._allowances: dict[str, Allowance] = {}  # by service
+        self._strangers = Allowance("clients without service:write", STRANGERS_STREAMS_MAX, parts.clock)
+        self._logged = RateLimit(LOG_PER_S, LOG_BURST, REASONS_MAX)
         self._tasks = Tasks()
         self._tasks.spawn(self._sweep(), "xDS proxies that are gone")
 
     async def close(self) -> None:
         await self._tasks.close()
 
-    async def discover(self, requests: AsyncIterator[bytes], context: Context, *, is_delta: bool) -> None:
+    async def discover(self, context: Context, *, is_delta: bool) -> None:
+        decode = partial(wire.decode, is_delta=is_delta)
         async with self._with_status(context):
-            first = wire.decode(await _first(requests), is_delta=is_delta)
-            feed, authorize = await self._admit(first.node.id, context)
-            stream = Stream(feed, first, authorize, self._parts.clock, is_delta=is_delta)
-            await stream.run(requests, context.write)
+            first, feed, authorize = await self._admit(context, lambda data: decode(data).node.id)
+            allowance = self._allowance(feed.service)
+            with allowance.stream():
+                async with allowance.turn():
+                    clock = self._parts.clock
+                    stream = Stream(feed, decode(first), authorize, allowance, clock, is_delta=is_delta)
+                del first
+                await stream.run(partial(_next, context), context.write)
 
-    async def load_stats(self, requests: AsyncIterator[bytes], context: Context) -> None:
+    async def load_stats(self, context: Context) -> None:
         """While the instance drains, passes Envoy's counts of requests to the application on to a server."""
         async with self._with_status(context):
-            proxy_id = LoadStatsRequest.FromString(await _first(requests)).node.id
+            first, feed, authorize = await self._admit(
+                context, lambda it: LoadStatsRequest.FromString(it).node.id
+            )
+            del first
             wanted = LoadStatsResponse(clusters=APP_CLUSTERS)
             wanted.load_reporting_interval.seconds = LOAD_REPORT_S
-            feed, authorize = await self._admit(proxy_id, context)
-            await context.write(wanted.SerializeToString())
-            begun = 0
-            async for data in requests:
-                if self._feeds.get((feed.instance_key, feed.service)) is not feed:
-                    return  # the proxy was deregistered
-                if not feed.is_draining:
-                    begun = 0
-                    continue
-                await authorize()
-                clusters = LoadStatsRequest.FromString(data).cluster_stats
-                stats = [it for cluster in clusters for it in cluster.upstream_locality_stats]
-                begun += sum(it.total_issued_requests for it in stats)
-                feed.tell(Open(requests=sum(it.total_requests_in_progress for it in stats), begun=begun))
+            with self._allowance(feed.service).stream():
+                await context.write(wanted.SerializeToString())
+                await first_of(self._pass_reports(context, feed, authorize), rechecks(authorize))
 
-    async def _admit(self, node_id: str, context: Context) -> tuple[Feed, Callable[[], Awaitable[None]]]:
-        """The client's feed, and the check to repeat while its stream lives."""
+    async def _pass_reports(self, context: Context, feed: Feed, authorize: Authorize) -> None:
+        begun = 0
+        while (data := await _next(context)) is not None:
+            if self._feeds.get((feed.instance_key, feed.service)) is not feed:
+                return  # the proxy was deregistered
+            if feed.is_draining:
+                await authorize()
+                async with self._allowance(feed.service).turn():
+                    under_way, issued = _requests_in(data)
+                begun += issued
+                feed.tell(Open(requests=min(under_way, UINT64_MAX), begun=min(begun, UINT64_MAX)))
+            else:
+                begun = 0
+            del data  # a quiet stream keeps no message
+            await asyncio.sleep(REPORT_PAUSE_S)
+
+    async def _admit(
+        self, context: Context, node_id: Callable[[bytes], str]
+    ) -> tuple[bytes, Feed, Authorize]:
+        """The first request, the client's feed, and the check to repeat while its stream lives."""
         metadata = {key: str(value) for key, value in context.invocation_metadata() or ()}
-        feed_now = partial(self._feed, metadata.get(PROXY_KEY, node_id), metadata.get(TOKEN_KEY, ""))
-        feed = await feed_now()
+        token = metadata.get(TOKEN_KEY, "")
+        allowance = await self._allowance_of_token(token)
+        with allowance.stream():
+            first = await _first(context)
+            async with allowance.turn():
+                feed_now = partial(self._feed, metadata.get(PROXY_KEY, node_id(first)), token)
+            feed = await feed_now()
 
         async def authorize() -> None:
             if await feed_now() is not feed:
                 raise Conflict("the proxy was registered anew: connect again")
 
-        return feed, authorize
+        return first, feed, authorize
+
+    async def _allowance_of_token(self, token: str) -> Allowance:
+        """Until its first request names the proxy, a stream counts for a service that its token may write."""
+        try:
+            caller = await self._caller(token)
+        except (PermissionDenied, TokenUnknown):
+            return self._strangers
+        names = {row.connects_to for row in self._parts.agent.services() if row.kind == CONNECT_PROXY}
+        own = (self._allowance(it) for it in names if caller.may.allows("service", it, Access.WRITE))
+        return min(own, key=lambda it: it.streams, default=self._strangers)
+
+    def _allowance(self, service: str) -> Allowance:
+        if service not in self._allowances:
+            self._allowances[service] = Allowance(
+                f"service {service}", SERVICE_STREAMS_MAX, self._parts.clock
+            )
+        return self._allowances[service]
+
+    async def _caller(self, token: str) -> Caller:
+        if self._parts.is_server:  # if it is cut off, it goes by the last rights, as an agent does
+            await self._parts.server.admission.catch_up()
+        return await caller_by(self._parts, token_of(token, {}) or self._parts.tokens.of("default"))
 
     async def _feed(self, proxy_id: str, token: str) -> Feed:
         """Raises NotFound, PermissionDenied, NoServers."""
         parts, subject = self._parts, f"proxy {proxy_id[:128]!r}"
         node = parts.agent.node.name
         try:
-            caller = await caller_by(parts, token_of(token, {}) or parts.tokens.of("default"))
+            caller = await self._caller(token)
             row = parts.log.view()[SERVICES].get((node, proxy_id))
             if row is None or row.kind != CONNECT_PROXY:
                 raise NotFound(
@@ -112,6 +163,7 @@ class Service:
             caller.require_found("service", row.connects_to, Access.WRITE)
         except (PermissionDenied, TokenUnknown) as error:
             raise PermissionDenied(f"{subject}: {str(error).rstrip('.')}; {DENIAL_REMEDY}") from None
+        self._credentials.accessor_ids[row.instance_key] = caller.accessor_id
         key = row.instance_key, row.connects_to
         if key not in self._feeds:
             self._feeds[key] = Feed(*key, self._credentials, self._servers, parts.clock)
@@ -128,7 +180,7 @@ class Service:
             pass  # the client hung up during a write
         except Exception as error:
             code, reason = status_of(error)
-            if self._logged.take(reason, self._parts.clock.monotonic()):
+            if self._logged.take(reason, self._parts.clock.monotonic()) and self._strangers.may_log():
                 log.warning("xDS stream ended", reason=reason)
             await context.abort(code, reason)
 
@@ -137,12 +189,26 @@ class Service:
             await asyncio.sleep(SWEEP_S)
             registered = {(row.instance_key, row.connects_to) for row in self._parts.agent.services()}
             self._feeds = {key: feed for key, feed in self._feeds.items() if key in registered}
+            self._allowances = {name: it for name, it in self._allowances.items() if it.streams}
             self._credentials.keep_only(key for key, _ in registered)
 
 
-async def _first(requests: AsyncIterator[bytes]) -> bytes:
-    try:
+async def _next(context: Context) -> bytes | None:
+    """None once the client has hung up. gRPC's iterator of requests would keep the last one."""
+    data = await context.read()
+    return data if isinstance(data, bytes) else None
+
+
+async def _first(context: Context) -> bytes:
+    with suppress(TimeoutError):
         async with asyncio.timeout(FIRST_REQUEST_S):
-            return await anext(requests)
-    except (TimeoutError, StopAsyncIteration):
-        raise ProtocolViolation(f"no xDS request within {FIRST_REQUEST_S:g} s") from None
+            if (data := await _next(context)) is not None:
+                return data
+    raise ProtocolViolation(f"no xDS request within {FIRST_REQUEST_S:g} s")
+
+
+def _requests_in(report: bytes) -> tuple[int, int]:
+    """Those under way, and those issued since the last report."""
+    clusters = LoadStatsRequest.FromString(report).cluster_stats
+    stats = [it for cluster in clusters for it in cluster.upstream_locality_stats]
+    return sum(it.total_requests_in_progress for it in stats), sum(it.total_issued_requests for it in stats)

@@ -11,6 +11,7 @@ from ..xds.planes import Plane, plane_of
 from .contract import CERTIFICATE_WRITER, UnsupportedClient, check_envoy
 from .protocol import Request, Response, version_of
 
+VERSION_CHARS_MAX = 64  # of a client's software, which the servers are told
 RequestMessage = pb.DiscoveryRequest | pb.DeltaDiscoveryRequest
 
 
@@ -30,7 +31,10 @@ def software_of(node: Node) -> Software:
             "Java or Node"
         )
     build = node.user_agent_build_version.version
-    version = node.user_agent_version or f"{build.major_number}.{build.minor_number}.{build.patch}"
+    version = (
+        node.user_agent_version[:VERSION_CHARS_MAX]
+        or f"{build.major_number}.{build.minor_number}.{build.patch}"
+    )
     if plane is Plane.ENVOY:
         check_envoy(version)
     return Software(plane, version)

@@ -4,7 +4,7 @@ A server that does not answer is left for the next one at once: silence counts a
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -198,9 +198,15 @@ class KeepAlive:
         return found if isinstance(found, pb.LeaseReply) else None
 
     async def _look_at(self, reply: pb.LeaseReply) -> None:
-        told = tuple(reply.agent_addresses)
-        if told and set(told) != set(self.membership.agent_addresses):
-            self.membership = replace(self.membership, agent_addresses=told)
+        known = self.membership
+        told = replace(
+            known,
+            agent_addresses=_newer(known.agent_addresses, reply.agent_addresses),
+            grpc_addresses=_newer(known.grpc_addresses, reply.grpc_addresses),
+            https_addresses=_newer(known.https_addresses, reply.https_addresses),
+        )
+        if told != known:
+            self.membership = told
             await asyncio.to_thread(self._files.save, self.membership)
         if reply.signing_key_id and reply.signing_key_id.hex() != self.membership.signing_key_id:
             self._other_root.set()
@@ -212,3 +218,8 @@ class KeepAlive:
         except TimeoutError:
             return False
         return True
+
+
+def _newer(known: tuple[str, ...], told: Sequence[str]) -> tuple[str, ...]:
+    """Most replies name no addresses. The same ones in another order are no news."""
+    return tuple(told) if told and set(told) != set(known) else known

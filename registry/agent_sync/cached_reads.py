@@ -75,7 +75,10 @@ class CachedReads:
 
         Raises TokenUnknown, NoServers, OutcomeUnknown.
         """
-        key = await self._key(asked, secret)
+        try:
+            key = await self._key(asked, secret)
+        except NoServers:  # a server without a leader tells no rights, but it answers a stale read
+            return await self._servers.begin(asked)
         kept = self._cache.get(key)
         if kept and wish.cached and not wish.parked_s and kept.age_s(self._now()) <= wish.fresh_s:
             return self._from_memory(kept)

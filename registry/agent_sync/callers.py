@@ -1,7 +1,8 @@
 """Who may do what here, as the servers say: the rules that a token leads to, asked for and remembered.
 
-While servers answer, they are asked anew once what is known is older than `FRESH_S`: a changed policy is in
-force here as soon as there. While none does, the down policy decides (Consul's `acl.down_policy`).
+While servers answer, they are asked anew once what is known is older than `FRESH_S`, and for each write: a
+changed policy is in force here as soon as there. While none does, the down policy decides
+(Consul's `acl.down_policy`).
 """
 
 import asyncio
@@ -50,6 +51,7 @@ class CachedToken:
     fingerprint: str
     ends_at: float  # seconds since the Unix epoch
     asked_at: float  # on the monotonic clock
+    told_at: float
 
 
 class ServerRequests(Protocol):
@@ -83,36 +85,44 @@ class RemoteCallers:
     async def close(self) -> None:
         await self._tasks.close()
 
-    async def ask(self, secret: str) -> None:
-        """Brings what is known of the token up to date, as far as servers can be reached."""
-        known = self._known.get(secret)
-        if self._is_fresh(known) or self._has_just_failed():
+    async def ask(self, secret: str, since: float = 0.0) -> None:
+        """Brings what is known of the token up to date, as far as servers can be reached.
+
+        An answer counts only if its question was sent at `since` or later, on the monotonic clock.
+        """
+        if not self._must_ask(secret, since):
             return
-        if known and self._down_policy is DownPolicy.ASYNC_CACHE:
+        if secret in self._known and self._down_policy is DownPolicy.ASYNC_CACHE:
             if secret not in self._asking:
-                self._tasks.spawn(self._ask(secret), "token")
+                self._tasks.spawn(self._ask(secret, since), "token")
         else:
-            await self._ask(secret)
+            await self._ask(secret, since)
+
+    def _must_ask(self, secret: str, since: float) -> bool:
+        known = self._known.get(secret)
+        is_current = known is not None and self._is_fresh(known) and known.asked_at >= since
+        return not is_current and not self._has_just_failed()
 
     def _is_fresh(self, known: CachedToken | None) -> bool:
-        return known is not None and self._clock.monotonic() - known.asked_at < FRESH_S
+        return known is not None and self._clock.monotonic() - known.told_at < FRESH_S
 
     def _has_just_failed(self) -> bool:
         return self._is_cut_off and self._clock.monotonic() - self._failed_at < RETRY_S
 
-    async def _ask(self, secret: str) -> None:
+    async def _ask(self, secret: str, since: float) -> None:
         lock = self._asking.setdefault(secret, asyncio.Lock())
         try:
             async with lock:  # many requests with one token ask once
-                if not self._is_fresh(self._known.get(secret)) and not self._has_just_failed():
+                if self._must_ask(secret, since):
                     await self._refresh(secret)
         finally:
             if not lock.locked():
                 self._asking.pop(secret, None)
 
     async def _refresh(self, secret: str) -> None:
+        asked_at = self._clock.monotonic()
         try:
-            found = self._read(await self._servers.ask("GET", SELF, secret))
+            found = self._read(await self._servers.ask("GET", SELF, secret), asked_at)
         except WeftError:
             found = None
         self._is_cut_off = found is None
@@ -123,14 +133,14 @@ class RemoteCallers:
             self._known.clear()
         self._known[secret] = found
 
-    def _read(self, told: ServerResponse) -> CachedToken | None:
+    def _read(self, told: ServerResponse, asked_at: float) -> CachedToken | None:
         """None where the server itself did not know."""
-        now = self._clock.monotonic()
+        times = asked_at, self._clock.monotonic()
         self.default_allow = told.headers.get("X-Consul-Default-ACL-Policy") == "allow"
         if told.status == 401:
-            return CachedToken(EVERYBODY, "", NEVER, now)
+            return CachedToken(EVERYBODY, "", NEVER, *times)
         if told.status == 403:
-            return CachedToken(None, "", NEVER, now)
+            return CachedToken(None, "", NEVER, *times)
         if told.status != 200:
             return None
         shown = told.json()
@@ -138,7 +148,7 @@ class RemoteCallers:
         accessor = str(shown["AccessorID"])
         fingerprint = hashlib.sha256(told.body + b"%d" % self.default_allow).hexdigest()
         return CachedToken(
-            Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR), fingerprint, _ends_at(shown), now
+            Caller(may, accessor, accessor == ANONYMOUS_ACCESSOR), fingerprint, _ends_at(shown), *times
         )
 
     def known(self, secret: str) -> CachedToken:
@@ -155,7 +165,7 @@ class RemoteCallers:
     def _by_policy(self, known: CachedToken | None) -> CachedToken | None:
         """Raises PermissionDenied."""
         if self._down_policy is DownPolicy.ALLOW:
-            return CachedToken(Caller(DEFAULT_ALLOW), "down", NEVER, self._clock.monotonic())
+            return CachedToken(Caller(DEFAULT_ALLOW), "down", NEVER, 0.0, 0.0)
         if self._down_policy is DownPolicy.DENY:
             raise PermissionDenied("Permission denied: no server can be asked (down policy: deny)")
         return known

@@ -18,6 +18,7 @@ log = structlog.get_logger(__name__)
 
 LOOK_S = 60.0  # and up to as much again by chance
 RETRY_S = 5.0
+FOLLOW_S = 1.0
 TARGET = f"/v1/health/service/{SERVER_SERVICE}?passing&stale"
 
 
@@ -31,12 +32,22 @@ class Discovery:
         self._token = token
         self._clock = clock
         self._draw = draw
+        self._found: tuple[str, ...] = ()  # in the catalog
+        self._told: tuple[str, ...] = ()  # on the lease
 
     async def run(self) -> None:
         """For ever."""
         while True:
             found = await self._look()
             await asyncio.sleep(LOOK_S * (1 + self._draw()) if found else RETRY_S)
+
+    async def follow(self, told: Callable[[], tuple[str, ...]]) -> None:
+        """For ever: takes the addresses of a member's lease. Its token may not read them in the catalog."""
+        while True:
+            if told() != self._told:
+                self._told = told()
+                self._learn()
+            await asyncio.sleep(FOLLOW_S)
 
     async def _look(self) -> bool:
         try:
@@ -48,11 +59,16 @@ class Discovery:
         if rows is None:
             return False
         if found := tuple(https_addresses(rows)):  # none: the token may not read them, or they have no HTTPS
-            before = self._servers.server_list.addresses
-            self._servers.server_list.learn(found, self._clock.monotonic())
-            if set(before) != set(self._servers.server_list.addresses):
-                log.info("servers", known=self._servers.server_list.addresses)
+            self._found = found
+            self._learn()
         return True
+
+    def _learn(self) -> None:
+        known = self._servers.server_list
+        before = known.addresses
+        known.learn((*self._told, *self._found), self._clock.monotonic())
+        if set(before) != set(known.addresses):
+            log.info("servers", known=known.addresses)
 
 
 def https_addresses(rows: Iterable[dict[str, Any]]) -> Iterator[str]:

@@ -30,7 +30,7 @@ class RemoteMinter:
         self._tokens = tokens
         self._sync = sync
 
-    async def mint(self, instance_key: str) -> Credential:
+    async def mint(self, instance_key: str, accessor_id: str = "") -> Credential:
         """Raises NotFound where it was deregistered meanwhile, NoServers, OutcomeUnknown, ServerRefused."""
         try:
             async with asyncio.timeout(KNOWN_WITHIN_S):

@@ -59,6 +59,11 @@ class TokenStore(AgentTokens):
         """Raises EnvironmentProblem."""
         await self._remember({service_id: secret})
 
+    async def forget_gone(self) -> None:
+        """Raises EnvironmentProblem."""
+        if not self._services.keys() <= set(self._alive()):
+            await self._keep()
+
     async def remember_defined(self, defined: Sequence[FileService]) -> None:
         """Those of definition files, else the one for all that files define. Raises EnvironmentProblem."""
         others = self.of("config_file_service_registration")

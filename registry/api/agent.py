@@ -88,6 +88,7 @@ async def register_service(call: Call) -> Reply:
     be read again.
     """
     replace = call.query.boolean("replace-existing-checks")
+    await call.parts.tokens.forget_gone()  # a critical check may have removed an instance
     key = await call.parts.agent.register(
         call.body, call.caller, replace_checks=replace, is_from_here=call.is_from_here
     )
@@ -96,12 +97,13 @@ async def register_service(call: Call) -> Reply:
     call.parts.runner.sync()
     if not call.query.flag("credential"):
         return Reply()
-    credential = await call.parts.credentials.mint(key)
+    credential = await call.parts.credentials.mint(key, call.caller.accessor_id)
     return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"})
 
 
 async def deregister_service(call: Call) -> Reply:
     await call.parts.agent.deregister(call.needed("Missing service ID"), call.caller)
+    await call.parts.tokens.forget_gone()
     call.parts.runner.sync()
     return Reply()
 

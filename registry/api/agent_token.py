@@ -2,7 +2,7 @@
 
 from ..acl.access import Access
 from ..acl.secrets import refuse_stand_in
-from ..errors import NoServers
+from ..errors import NoServers, NotReady
 from ..identity.agent_tokens import KINDS
 from ..identity.errors import TokenUnknown
 from ..local_services.fields import Fields, decode_object, read_whole
@@ -41,7 +41,7 @@ async def _check_default(call: Call, secret: str) -> None:
     access control list is set only by who may do so himself, and not by mistake. Raises PermissionDenied."""
     try:
         meant = await caller_by(call.parts, secret)
-    except (TokenUnknown, NoServers):
+    except (TokenUnknown, NoServers, NotReady):
         return  # allows nothing now; Consul takes it too
     if meant.may.allows("acl", "", Access.WRITE):
         call.caller.require("acl", "", Access.WRITE)

@@ -9,10 +9,8 @@ from ..catalog.tables.peerings import established
 from ..intentions import match as matching
 from ..local_services.fields import Fields, decode_object, read_whole
 from ..mesh.exports import is_exported
-from .blocking import gate
 from .errors import BadRequest
 from .handling import Call
-from .query import Consistency
 from .respond import Reply
 
 
@@ -28,7 +26,6 @@ async def authorize(call: Call) -> Reply:
         caller = SpiffeId.parse(uri)
     except InvalidSpiffeId:
         raise BadRequest("ClientCertURI not a valid Connect identifier") from None
-    await gate(call.parts.log, Consistency.DEFAULT)
     allowed, reason = decide(call.parts.log.view(), caller, target, default_allow=call.parts.default_allow)
     return call.json({"Authorized": allowed, "Reason": reason})
 

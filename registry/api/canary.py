@@ -64,7 +64,6 @@ def _live(state: State, canary: ServiceCanary, canaries: Canaries) -> Json:
 def _decided(decide: Decide, done: str) -> CallHandler:
     async def handler(call: Call) -> Reply:
         service, reason = call.needed("Missing service name"), _reason(call)
-        await call.parts.log.read_index()
         row = _row(call.parts.log.view(), service)
         canary = row.entry
         assert isinstance(canary, ServiceCanary)

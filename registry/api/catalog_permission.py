@@ -7,6 +7,7 @@ from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import SERVICES
+from ..local_services.entrance import is_of_server
 from ..local_services.permission import may_change_service, may_write_check
 
 
@@ -18,7 +19,11 @@ def write_node(caller: Caller, state: State, row: Node) -> None:
 
 def delete(caller: Caller, state: State, node: str, service_id: str, check_id: str) -> None:
     """The most specific of the three; what is not there is its node's matter. Whoever may write the node may
-    take anything off it: its agent has no right to services that it must take away (Consul's rule)."""
+    take anything off it: its agent has no right to services that it must take away (Consul's rule).
+
+    An operator may delete the rows of a server that is gone. A server that runs writes them again."""
+    if is_of_server(state, node, "" if check_id else service_id, check_id):
+        caller.require("operator", "", Access.WRITE)
     if caller.may.allows("node", node, Access.WRITE):
         return
     if check := state[CHECKS].get((node, check_id)) if check_id else None:

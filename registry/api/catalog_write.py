@@ -8,11 +8,14 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ..catalog.command import Stamp
 from ..catalog.cross_table import registrations
 from ..catalog.cross_table.registrations import deregister_check, deregister_node, deregister_services
+from ..catalog.feature_level import is_server_node
+from ..catalog.limits import CHECKS_PER_COMMAND_MAX
 from ..catalog.state import State
 from ..catalog.tables.checks import Check
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import Service
 from ..errors import NotFound as RowNotFound
+from ..local_services.entrance import check_node, check_rows
 from ..local_services.fields import Fields, decode_object, read_whole
 from ..local_services.registrar import Registrar
 from ..local_services.rights import may_register
@@ -39,16 +42,19 @@ async def register(call: Call) -> Reply:
     wants_credential = call.query.flag("credential")
     if wants_credential and not services:
         raise BadRequest("Missing service: a credential is of one instance")
-    await call.parts.log.read_index()
     state = call.parts.log.view()
     row = _completed(row, state, skip=skip)
     catalog_permission.write_node(call.caller, state, row)
     may_register(call.caller, state, services, checks)
+    if (services or checks) and is_server_node(state, row.name):
+        row = state[NODES].get((row.name,)) or row  # clients repeat the node in their own words
+    check_node(state, row)
+    check_rows(state, row.address, services, checks)
     bound = Registrar(call.caller, call.is_from_here).bound(checks, services, state)
     await call.parts.writer.propose(lambda stamp: registrations.register(stamp, row, services, bound))
     if not wants_credential:
         return call.json(True)
-    credential = await call.parts.credentials.mint(services[0].instance_key)
+    credential = await call.parts.credentials.mint(services[0].instance_key, call.caller.accessor_id)
     return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"})
 
 
@@ -58,7 +64,9 @@ def _registration(fields: Fields, datacenter: str) -> Registration:
     home = NodeRef(row.name, datacenter)
     service = fields.child("Service", lambda given: catalog_bodies.service(given, home))
     single = fields.child("Check", lambda given: catalog_bodies.check(given, row.name))
-    checks = fields.children("Checks", lambda given: catalog_bodies.check(given, row.name))
+    checks = fields.children(
+        "Checks", lambda given: catalog_bodies.check(given, row.name), CHECKS_PER_COMMAND_MAX
+    )
     found = [*([single] if single else []), *checks]
     return row, [service] if service else [], found, fields.boolean("SkipNodeUpdate")
 
@@ -86,7 +94,6 @@ async def deregister(call: Call) -> Reply:
         raise NoSuchDatacenter
     if not node:
         raise BadRequest("Must provide node")
-    await call.parts.log.read_index()
     catalog_permission.delete(call.caller, call.parts.log.view(), node, service_id, check_id)
 
     def build(stamp: Stamp) -> Command:

@@ -7,9 +7,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import partial
-from typing import Any
 
-import orjson
+from weft.kernel.regex import pattern_budget
 
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
@@ -21,7 +20,9 @@ from ..config_entries import checks
 from ..config_entries.fields import duration, nested, texts
 from ..config_entries.fields import text as text_field
 from ..config_entries.inbound import FaultRule
-from ..config_entries.schema import read, show
+from ..config_entries.schema import canonical, read, show
+from ..local_services.fields import Fields, decode_object
+from ..mesh.entrance import check_parts
 from ..operator.experiments import findings
 from . import read_rights
 from .errors import BadRequest, NotFound
@@ -45,8 +46,7 @@ class ExperimentRequest:
 
 async def start(call: Call) -> Reply:
     """Starts an experiment: `{"Name", "Service", "Duration", "StopIf", "Fault"}`."""
-    asked = _asked(call.body)
-    call.caller.require("service", asked.service, Access.WRITE)
+    asked = _asked(call)
     for condition in _conditions(asked.stop_if):
         call.caller.require("service", condition.about(asked.service), Access.READ)
     row = _row(asked, call.parts.writer.now_ms(), call.caller.accessor_id)
@@ -54,20 +54,22 @@ async def start(call: Call) -> Reply:
     return call.json(_shown(row, []))
 
 
-def _asked(body: bytes) -> ExperimentRequest:
-    """Raises BadRequest, InvalidEntry."""
-    try:
-        raw: Any = orjson.loads(body)
-    except orjson.JSONDecodeError as error:
-        raise BadRequest(f"Request decode failed: {error}") from None
-    fault = raw.get("Fault") if isinstance(raw, dict) else None
+def _asked(call: Call) -> ExperimentRequest:
+    """Raises BadRequest, InvalidEntry, PermissionDenied. Rights come before the fault's patterns."""
+    raw = decode_object(call.body)
+    call.caller.require("service", Fields(raw).text("Service"), Access.WRITE)
+    fault = raw.get("Fault")
     if not isinstance(fault, dict):
         raise BadRequest("Fault: is missing: say what is done, as one of service-faults' Faults")
-    if any(key.replace("_", "").lower() in ("name", "endsat") for key in fault):
+    if any(canonical(key) in ("name", "endsat") for key in fault):
         raise BadRequest("Fault: its Name and EndsAt follow from the experiment: leave them out")
     # Checked whole once the end is known; until then an end stands for it.
     stand_ins = {"Name": "experiment", "EndsAt": "2026-01-01T00:00:00Z"}
-    return read(ExperimentRequest, {**raw, "Fault": {**fault, **stand_ins}}, "")
+    with pattern_budget():
+        asked = read(ExperimentRequest, {**raw, "Fault": {**fault, **stand_ins}}, "")
+    call.caller.require("service", asked.service, Access.WRITE)  # a key may come in two spellings
+    check_parts(asked)
+    return asked
 
 
 def _row(asked: ExperimentRequest, now_ms: int, owner: str) -> Experiment:
@@ -94,7 +96,6 @@ async def list_all(call: Call) -> Reply:
     may = call.caller.may
     if not may.allows_any("service", Access.READ):
         raise call.caller.denied("service:read")
-    await call.parts.log.read_index()
     state, now_ms = call.parts.log.view(), call.parts.writer.now_ms()
     rows = call.read_filter.keep(state[EXPERIMENTS].values(), _readable)
     aggregator = call.parts.server.aggregator
@@ -124,7 +125,6 @@ def _is_on(row: Experiment, now_ms: int) -> bool:
 async def stop(call: Call) -> Reply:
     """Stops one experiment. An experiment that the token may not read counts as missing."""
     name = call.needed("Missing experiment name")
-    await call.parts.log.read_index()
     row = call.parts.log.view()[EXPERIMENTS].get((name,))
     if row is None or not row.runs or not _readable(call.caller.may, row):
         _refuse_strangers(call)
@@ -136,7 +136,6 @@ async def stop(call: Call) -> Reply:
 async def stop_all(call: Call) -> Reply:
     """Stops every experiment that the token may stop. `Denied` names the others that it may read."""
     _refuse_strangers(call)
-    await call.parts.log.read_index()
     may = call.caller.may
     running = [row for row in call.parts.log.view()[EXPERIMENTS].values() if row.runs]
     rows = call.read_filter.keep(running, _readable)

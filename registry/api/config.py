@@ -1,5 +1,7 @@
 """`/v1/config*`: config entries."""
 
+from weft.pb.catalog.v1.command_pb2 import Command
+
 from ..acl.access import Access
 from ..catalog.apply import dry_run
 from ..catalog.command import Builder
@@ -19,6 +21,8 @@ from ..config_entries.schema import show
 from ..errors import Conflict
 from ..intentions.entry import IntentionsEntry, entries_of, entry_of
 from ..intentions.precedence import precedence
+from ..mesh import entrance
+from ..operator.traffic import sliced
 from . import gateways
 from .config_permission import may, may_create, require, require_write
 from .errors import BadRequest, EntryUnreadable, NotFound
@@ -31,27 +35,28 @@ KIND_OR_BOTH = "Must provide either a kind or both kind and name"
 
 async def put(call: Call) -> Reply:
     """Writes a config entry. Returns `true`, or `false` if the `?cas=` index does not match."""
-    _, build = await _write_of(call)
-    return call.json(await _propose(call, build))
+    entry, build = await _write_of(call)
+    return call.json(await _propose(call, build, entry))
 
 
 async def validate(call: Call) -> Reply:
     """Checks a config entry as a write would, also against the other entries. It stores nothing."""
     entry, build = await _write_of(call)
-    await call.parts.log.read_index()
-    dry_run(call.parts.log.view(), call.parts.writer.stamped(build))
+    await _tried(call, build, entry)
     return call.json({"Kind": entry.kind, "Name": entry.name})
 
 
 async def _write_of(call: Call) -> tuple[Entry, Builder]:
     try:
-        entry = taken(call.body)
+        entry = taken(call.body, lambda kind, name: require(call.caller, kind, name, Access.WRITE))
     except UnreadableEntry as error:
         raise EntryUnreadable(str(error)) from None
     require_write(call.caller, entry)
     _check_redirect(entry, call.parts.datacenter)
     _check_exports(entry)
-    body, expected = encoded(await gateways.for_log(call, entry)), call.query.unsigned("cas")
+    entrance.check_parts(entry)
+    entrance.check_vouched(call.parts.log.view(), entry)
+    body, expected = encoded(gateways.for_log(call, entry)), call.query.unsigned("cas")
     return entry, lambda stamp: set_config_entry(stamp, body, expected)
 
 
@@ -84,14 +89,19 @@ async def delete(call: Call) -> Reply:
     return call.json({} if expected is None else done)
 
 
-async def _propose(call: Call, build: Builder) -> bool:
-    """Looked at before it goes into the log, after all that was written before: most of what is impossible
-    is refused here, and what races into impossibility when it is applied. False where `cas` lost."""
-    await call.parts.log.read_index()
-    command = call.parts.writer.stamped(build)
+async def _tried(call: Call, build: Builder, entry: Entry | None) -> Command:
+    """Most of what is impossible is refused here. What races into impossibility is refused when applied."""
+    command, before = call.parts.writer.stamped(build), call.parts.log.view()
+    after = dry_run(before, command)
+    if entry:
+        await sliced(entrance.check_routes(before, after, entry))
+    return command
+
+
+async def _propose(call: Call, build: Builder, entry: Entry | None = None) -> bool:
+    """False where `cas` lost."""
     try:
-        dry_run(call.parts.log.view(), command)
-        await call.parts.writer.propose_stamped(command)
+        await call.parts.writer.propose_stamped(await _tried(call, build, entry))
     except Conflict:
         return False
     return True

@@ -63,6 +63,7 @@ async def leaf(call: Call) -> Reply:
         held = await leaves.current(service)
         left_s = deadline - parts.clock.monotonic()
         if not after or held.index > after or left_s <= 0:
+            await leaves.record_holder(held, call.caller.accessor_id)
             headers = {"X-Consul-Index": str(held.index), "X-Cache": "MISS", "Cache-Control": "no-store"}
             return call.json(_leaf(held), headers)
         wait_s = min(left_s, leaves.renews_in_s(held))

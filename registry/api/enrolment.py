@@ -13,7 +13,7 @@ from ..catalog.tables.leaves import leaves_of
 from ..catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, remove_agent
 from ..local_services.errors import Undecodable
 from ..local_services.fields import Fields, decode_object, read_whole
-from .errors import BadRequest
+from .errors import BadRequest, BodyTooLarge
 from .handling import Answer, Call, ReadRequest
 from .permission import ACL_READ, ACL_WRITE, OPEN, OPERATOR_READ, OPERATOR_WRITE
 from .respond import JSON_TYPE, Reply
@@ -23,6 +23,7 @@ from .views import Json, rfc3339
 log = structlog.get_logger(__name__)
 
 TTL_S_DEFAULT = 3600.0
+JOIN_BYTES_MAX = 16 * 1024  # a request with an RSA key of 8,192 bits takes 3 KiB
 
 
 async def create(call: Call) -> Reply:
@@ -114,6 +115,8 @@ async def remove_member(call: Call) -> Reply:
 
 async def join(call: Call) -> Reply:
     """Redeems a join token, which authenticates the call. The body is weft.agent.v1.JoinRequest as JSON."""
+    if len(call.body) > JOIN_BYTES_MAX:
+        raise BodyTooLarge(JOIN_BYTES_MAX, len(call.body))
     request = JoinRequest()
     try:
         json_format.Parse(call.body, request)

@@ -71,11 +71,10 @@ def _row(kind: str, gateway: str, service: str, optional: Json) -> Json:
     }
 
 
-async def for_log(call: Call, entry: Entry) -> Entry:
+def for_log(call: Call, entry: Entry) -> Entry:
     """A client's entry as it is proposed. Raises InvalidEntry."""
     if not isinstance(entry, InlineCertificate | Route):
         return entry
-    await call.parts.log.read_index()
     state = call.parts.log.view()
     if isinstance(entry, InlineCertificate):
         return call.parts.server.certificate_keys.sealed(state, entry)

@@ -50,7 +50,7 @@ from .respond import Reply, json_reply
 class Minter(Protocol):
     """Makes credentials of instances (`identity.credentials`)."""
 
-    async def mint(self, instance_key: str) -> Credential: ...
+    async def mint(self, instance_key: str, accessor_id: str) -> Credential: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +112,10 @@ class Parts:
         callers = self.callers
         return "deny" if callers and not callers.default_allow else "allow"
 
-    async def admit(self, secret: str, judge: Judge, *, writes: bool = False) -> Caller:
+    async def admit(self, secret: str, judge: Judge) -> Caller:
         """An agent first asks the servers what the token may do. Raises NoServers, NotReady, as `judge`."""
         if isinstance(self.role, ServerParts):
-            return await self.role.admission.admit(judge, writes=writes)
+            return await self.role.admission.admit(judge)
         await self.role.ask(secret)
         return judge(self.log.view())
 
@@ -192,6 +192,7 @@ class Call:
     keeps: Callable[[Row], bool] = keeps_all  # as in Reading
     source: str = ""  # whom limits count it to
     is_from_here: bool = False  # asked by a program of this machine (`origin`)
+    is_current: bool = False  # the server has caught up with the leader for this request
 
     def needed(self, message: str) -> str:
         """The name. Raises BadRequest with Consul's text for an empty one."""

@@ -4,6 +4,7 @@ import uuid
 from dataclasses import replace
 
 from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.regex import pattern_budget
 
 from ..acl.access import Access
 from ..catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
@@ -157,7 +158,8 @@ def read_body(fields: Fields, source: str, destination: str) -> Intention:
                 f"SourcePeer {peer[:64]!r} contradicts the source {source[:100]!r}: name one peer"
             )
         source = source_key(qualified(name, peer))
-    permissions = permissions_of(fields.raw("Permissions") or [])
+    with pattern_budget():
+        permissions = permissions_of(fields.raw("Permissions") or [])
     action = fields.text("Action")
     if permissions and action:
         raise BadRequest("Action must be omitted if Permissions are specified")

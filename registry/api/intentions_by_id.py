@@ -9,11 +9,10 @@ from ..catalog.state import State
 from ..catalog.tables.intentions import INTENTIONS, Intention, delete_intention, read_intention, set_intention
 from ..intentions import match as matching
 from ..local_services.fields import Fields, decode_object, read_whole
-from .blocking import gate
 from .errors import BadRequest, NotFound
 from .handling import Answer, Call, ReadRequest, answer
 from .intentions import NOT_FOUND, read_body, service_name
-from .query import Consistency, checked_id
+from .query import checked_id
 from .respond import Reply
 from .views import intention
 
@@ -30,11 +29,12 @@ def get(reading: ReadRequest) -> Answer:
 
 async def create(call: Call) -> Reply:
     """Creates the intention in the body and returns its `{"ID"}`. It never replaces an existing one."""
-    source, destination, row = read_whole(decode_object(call.body), "", _whole)
+    body = decode_object(call.body)
+    source, destination = (_name(Fields(body), side) for side in ("Source", "Destination"))
     if not source or not destination:
         raise BadRequest("SourceName and DestinationName must be set")
     call.caller.require_intention(destination, Access.WRITE)
-    await gate(call.parts.log, Consistency.DEFAULT)
+    source, _, row = read_whole(body, "", _whole)
     if read_intention(call.parts.log.view(), source, destination).rows:
         raise BadRequest(f"duplicate intention found: {source} => {destination}")
     fresh = replace(row, id=str(uuid.UUID(bytes=call.parts.entropy(16), version=4)))
@@ -68,7 +68,6 @@ async def delete(call: Call) -> Reply:
 
 
 async def _old(call: Call) -> Intention:
-    await gate(call.parts.log, Consistency.DEFAULT)
     row = _find(call.parts.log.view(), call.name)
     if row is None:
         raise NotFound(NOT_FOUND)

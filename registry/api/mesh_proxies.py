@@ -7,7 +7,8 @@ from ..acl.authorizer import Authorizer
 from ..acl.secrets import HIDDEN
 from ..catalog.state import State
 from ..catalog.tables.leaves import LEAVES
-from ..catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND, instance_key
+from ..catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND
+from ..mesh.endpoints import application_of
 from ..operator.proxies import ConnectedProxy, ProxyStatus
 from . import read_rights
 from .handling import Call
@@ -63,7 +64,7 @@ def _absent(state: State, known: set[str]) -> list[Json]:
     for row in state[SERVICES].values():
         if row.kind != CONNECT_PROXY or row.proxy is None:
             continue
-        key = instance_key(row.datacenter, row.node, row.proxy.destination_service_id or row.id)
+        key = (application_of(state, row) or row).instance_key
         if known.isdisjoint((key, row.instance_key)):
             status = ProxyStatus(key, row.proxy.destination_service, "", 0)
             found.append(_shown(ConnectedProxy("", status)) | {"State": ABSENT, "Since": "", "DataPlane": ""})
@@ -72,7 +73,7 @@ def _absent(state: State, known: set[str]) -> list[Json]:
 
 def _shown(found: ConnectedProxy) -> Json:
     proxy = found.proxy
-    plane = proxy.data_plane or DataPlane(name="weft", refused=proxy.refused)
+    plane = proxy.data_plane or DataPlane(name="weft")
     return {
         "Instance": proxy.instance_key,
         "Service": proxy.service,
@@ -85,6 +86,6 @@ def _shown(found: ConnectedProxy) -> Json:
         "State": proxy.state,
         "Index": proxy.index,
         "SentIndex": proxy.sent_index,
-        "Refused": plane.refused,
+        "Refused": proxy.reason,
         "Since": rfc3339(proxy.since_ms),
     }

@@ -29,7 +29,7 @@ from .permission import (
     SERVICE_WRITE,
     SIEVED,
 )
-from .route import Requires, Route, ask, at_leader, by, read, secret, write
+from .route import Requires, Route, ask, at_leader, by, diagnostic, read, secret, write
 
 _KEYRING = "/v1/operator/keyring"
 
@@ -57,9 +57,9 @@ ROUTES: tuple[Route, ...] = (
     at_leader(ask("/v1/mesh/graph", mesh_graph.graph, INSIDE)),
     at_leader(ask("/v1/mesh/intention-preview", intention_preview.preview, INSIDE)),
     at_leader(ask("/v1/mesh/picture", mesh_picture.picture, INSIDE)),
-    ask("/v1/mesh/proxies", mesh_proxies.list_all, INSIDE),
+    diagnostic(ask("/v1/mesh/proxies", mesh_proxies.list_all, INSIDE)),
     read("/v1/mesh/proxy/:service", mesh_view.proxy, INSIDE),
-    ask("/v1/mesh/scrape-targets", scrape.targets, INSIDE),
+    diagnostic(ask("/v1/mesh/scrape-targets", scrape.targets, INSIDE)),
     secret(ask("/v1/mesh/tap/:service", tap.tap, INSIDE)),
     ask(_KEYRING, usage.keyring, KEYRING_READ),
     write("POST", _KEYRING, usage.keyring, KEYRING_WRITE),

@@ -76,7 +76,6 @@ async def generate_token(call: Call) -> Reply:
     parts, asked = _enabled(call.parts), read_whole(decode_object(call.body), "", _request)
     if not asked.name:
         raise BadRequest("PeerName is required in the payload when generating a new peering token.")
-    await parts.log.read_index()
     token = await joining.invite(parts, asked.name, asked.meta, asked.addresses, asked.ttl_s)
     body = {"PeeringToken": token.encode(), **_warn(call, asked.name)}
     return call.json(body, {"Cache-Control": "no-store"})
@@ -89,7 +88,6 @@ async def establish(call: Call) -> Reply:
         if not value:
             raise BadRequest(f"{field} is required in the payload when establishing a peering.")
     token = parse_token(asked.token)
-    await parts.log.read_index()
     command = joining.prepare(parts, asked.name, asked.meta, asked.addresses, token)
     warned = _warn(call, asked.name)
     if not call.query.boolean("dry-run"):

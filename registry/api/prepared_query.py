@@ -92,7 +92,6 @@ async def create(call: Call) -> Reply:
 
 async def update(call: Call) -> Reply:
     query_id = call.needed("Missing query ID")
-    await call.parts.log.read_index()
     old = call.parts.log.view()[QUERIES].get((query_id,))
     if old is not None:
         _require_found(call.caller, old, Access.WRITE)
@@ -104,7 +103,6 @@ async def update(call: Call) -> Reply:
 
 async def delete(call: Call) -> Reply:
     query_id = call.needed("Missing query ID")
-    await call.parts.log.read_index()
     old = call.parts.log.view()[QUERIES].get((query_id,))
     if old is not None:
         _require_found(call.caller, old, Access.WRITE)

@@ -28,7 +28,7 @@ from ..errors import (
 )
 from ..errors import NotFound as RowNotFound
 from ..filter.errors import InvalidFilter
-from ..identity.errors import SignTooOften, TokenUnknown, Unauthenticated
+from ..identity.errors import CutOff, SignTooOften, TokenUnknown, Unauthenticated
 from ..limits.errors import OverRate, TooManyWatches, TooSlow
 from ..local_services.errors import (
     InvalidDefinition,
@@ -152,6 +152,7 @@ _ANSWERS: tuple[tuple[type[WeftError], int, str], ...] = (
     (InvalidSpiffeId, 400, "{}"),
     (CsrRefused, 400, "{}"),
     (IssueRefused, 500, "{}"),
+    (CutOff, 500, "No cluster leader: {}"),
     (NotReady, 500, "No cluster leader"),
     (NoServers, 500, "{}"),
     (OutcomeUnknown, 500, "{}"),

@@ -6,7 +6,7 @@ from enum import Enum, auto
 from ..filter.fields import Struct
 from .errors import BodyTooLarge
 from .handling import CallHandler, ReadHandler
-from .permission import Guard
+from .permission import OPEN, Guard
 
 
 class Requires(Enum):
@@ -18,6 +18,16 @@ class Requires(Enum):
     UPLOAD = auto()  # the same with a body that is taken in blocks
 
 
+class Outage(Enum):
+    """Whom a server serves while it is cut off. Otherwise it catches up before it judges a token."""
+
+    NOBODY = auto()
+    OPERATOR = auto()  # the management token of its own file, which no write can delete
+    STALE = auto()  # clients that say ?stale
+    EVERYBODY = auto()
+    UNGATED = auto()  # the server never catches up: the answer is public, or may be old as in DNS
+
+
 @dataclass(frozen=True, slots=True)
 class Route:
     method: str
@@ -25,6 +35,7 @@ class Route:
     handler: ReadHandler | CallHandler
     needs: Requires
     guard: Guard
+    outage: Outage = Outage.NOBODY  # reads of the STATE have the gate of `blocking` instead
     at_leader: bool = False  # other servers ask the leader, unless the client says ?stale
     filters: Struct | None = None  # fields that `?filter=` may ask for; None: there is no such parameter
     too_large: type[BodyTooLarge] = BodyTooLarge  # what is said to a body over its bound
@@ -47,7 +58,9 @@ def read(path: str, handler: ReadHandler, guard: Guard) -> Route:
 
 
 def ask(path: str, handler: CallHandler, guard: Guard) -> Route:
-    return Route("GET", path, handler, Requires.NOTHING, guard)
+    return Route(
+        "GET", path, handler, Requires.NOTHING, guard, Outage.UNGATED if guard is OPEN else Outage.STALE
+    )
 
 
 def write(method: str, path: str, handler: CallHandler, guard: Guard) -> Route:
@@ -64,7 +77,17 @@ def by(fields: Struct, route: Route) -> Route:
 
 
 def secret(route: Route) -> Route:
-    return replace(route, gives_secrets=True)
+    return replace(route, gives_secrets=True, outage=Outage.OPERATOR)
+
+
+def of_process(route: Route) -> Route:
+    """It changes this process only, so an operator can use it in an outage."""
+    return replace(route, outage=Outage.OPERATOR)
+
+
+def diagnostic(route: Route) -> Route:
+    """It shows no secret and changes nothing, and people need it most in an outage."""
+    return replace(route, outage=Outage.EVERYBODY)
 
 
 def kept(route: Route) -> Route:

@@ -48,10 +48,11 @@ from .permission import (
     SERVICE_WRITE,
     SIEVED,
 )
-from .route import Requires, Route
+from .route import Outage, Requires, Route
 from .route import ask as _ask
 from .route import at_leader as _at_leader
 from .route import by as _by
+from .route import diagnostic as _diagnostic
 from .route import kept as _kept
 from .route import read as _read
 from .route import secret as _secret
@@ -70,7 +71,7 @@ ROUTES: tuple[Route, ...] = (
     *enrolment.ROUTES,
     *peering.ROUTES,
     *ui.ROUTES,
-    _by(rows.CHECK, _ask("/v1/agent/checks", agent.checks, SIEVED)),
+    _diagnostic(_by(rows.CHECK, _ask("/v1/agent/checks", agent.checks, SIEVED))),
     _write("PUT", "/v1/agent/check/deregister/:id", agent.deregister_check, INSIDE),
     _write("PUT", "/v1/agent/check/fail/:id", agent.mark("fail"), INSIDE),
     _write("PUT", "/v1/agent/check/pass/:id", agent.mark("pass"), INSIDE),
@@ -79,11 +80,11 @@ ROUTES: tuple[Route, ...] = (
     _write("PUT", "/v1/agent/check/warn/:id", agent.mark("warn"), INSIDE),
     _secret(_at_leader(_ask("/v1/agent/connect/ca/leaf/:service", connect_ca.leaf, SERVICE_WRITE))),
     _read("/v1/agent/connect/ca/roots", connect_ca.roots, OPEN),
-    _by(rows.MEMBER, _ask("/v1/agent/members", operator.members, SIEVED)),
-    _ask("/v1/agent/self", agent.self_, AGENT_READ),
+    _diagnostic(_by(rows.MEMBER, _ask("/v1/agent/members", operator.members, SIEVED))),
+    _diagnostic(_ask("/v1/agent/self", agent.self_, AGENT_READ)),
     _write("PUT", "/v1/agent/service/deregister/:id", agent.deregister_service, INSIDE),
     _write("PUT", "/v1/agent/service/register", agent.register_service, INSIDE),
-    _by(rows.SERVICE, _ask("/v1/agent/services", agent.services, SIEVED)),
+    _diagnostic(_by(rows.SERVICE, _ask("/v1/agent/services", agent.services, SIEVED))),
     _kept(_by(rows.CATALOG_SERVICE, _read("/v1/catalog/connect/:service", catalog.connect, SIEVED))),
     _write("PUT", "/v1/catalog/deregister", catalog_write.deregister, INSIDE),
     _write("PUT", "/v1/catalog/register", catalog_write.register, INSIDE),
@@ -117,7 +118,7 @@ ROUTES: tuple[Route, ...] = (
     _kept(_by(rows.CHECK, _read("/v1/health/node/:node", health.node_checks, SIEVED))),
     _kept(_by(rows.HEALTH_ENTRY, _read("/v1/health/service/:service", health.service, SIEVED))),
     _kept(_by(rows.CHECK, _read("/v1/health/state/:state", health.state_checks, SIEVED))),
-    _ask("/v1/internal/dns", dns.answer, SIEVED),
+    Route("GET", "/v1/internal/dns", dns.answer, Requires.NOTHING, SIEVED, Outage.UNGATED),
     _read("/v1/kv/:key", kv.get, INSIDE),
     Route("PUT", "/v1/kv/:key", kv.put, Requires.BODY, INSIDE, too_large=ValueTooLarge),
     _write("DELETE", "/v1/kv/:key", kv.delete, INSIDE),
@@ -145,7 +146,7 @@ ROUTES: tuple[Route, ...] = (
     Route("PUT", "/v1/snapshot", snapshot.put, Requires.UPLOAD, ACL_WRITE),
     _ask("/v1/status/leader", status.leader, OPEN),
     _ask("/v1/status/peers", status.peers, OPEN),
-    _write("PUT", "/v1/txn", txn.put, INSIDE),
+    Route("PUT", "/v1/txn", txn.put, Requires.BODY, INSIDE, Outage.STALE),
 )
 
 

@@ -16,6 +16,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from weft.kernel.errors import PortTaken
+from weft.kernel.regex import READ_BYTES_MAX, pattern_budget
 
 from ..acl.caller import Caller, PermissionDenied, ReadFilter
 from ..audit.errors import AuditUnavailable
@@ -35,6 +36,7 @@ from . import blocking, origin, reads
 from .audit import AuditContext
 from .body import blocks_of, read_body
 from .catalog_imports import ImportReads, takes_peer
+from .catching_up import catch_up
 from .connection import Connections
 from .errors import BadRequest, BodyTooLarge
 from .handling import Call, CallHandler, Parts, keeps_all
@@ -58,11 +60,7 @@ SHUTDOWN_S = 2.0  # parked queries are ended, and nothing else takes long
 _WITH_QUERY_META = ("/v1/acl/", "/v1/snapshot", "/v1/operator/", "/v1/connect/", "/v1/query")
 """Reads that do not block, and whose headers Consul's clients look at all the same."""
 
-_WITHOUT_LEADER = (
-    *("/v1/agent/join/", "/v1/agent/leave", "/v1/agent/reload", "/v1/agent/token/", "/v1/ui-session"),
-    *("/v1/acl/templated-policy/", "/v1/agent/connect/authorize", "/v1/internal/"),
-)
-"""Routes with a body that concern only this process, or change nothing. They must work in an outage."""
+_HEARTBEATS = tuple(f"/v1/agent/check/{it}/" for it in ("pass", "warn", "fail", "update"))
 
 Elsewhere = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 """Who answers for what this process does not know: an agent asks a server."""
@@ -172,6 +170,11 @@ class Api:
             if noted.is_write:
                 audit.record(noted.event(request, None))
             raise
+        if not self._parts.is_server and noted.is_write and not request.path.startswith(_HEARTBEATS):
+            who = noted.trail.accessor_id
+            log.info(
+                "write", path=request.path[:256], accessor=who, status=reply.status
+            )  # an agent has no audit log
         if not noted.has_line(reply):
             return reply
         audit.record(noted.event(request, reply.status))
@@ -220,8 +223,10 @@ class Api:
         self._parts.limits.request(Kind.WRITE if route.changes else Kind.READ, source)
         query = Query(request.rel_url.query)
         secret = token_of(query.text("token"), request.headers) or self._parts.tokens.of("default")
-        admit = partial(self._admit_now, route, name, secret, noted)
-        caller = await admit()
+        update = partial(catch_up, self._parts, route, query, secret, self._parts.clock.monotonic())
+        judge = partial(reads.admit, self._parts, route, name, secret, noted=noted)
+        admit = partial(self._parts.admit, secret, judge)
+        caller = await admit()  # rights come before work
         query.check_scope(self._parts.datacenter, takes_peer=takes_peer(route))
         if peer := query.peer():
             route = await self._imports.route(route, peer, caller)
@@ -237,18 +242,26 @@ class Api:
             if not self._gate.concerns(request):
                 self._repeated.remember(request, asked)
             return await self._reads.read(asked, source, noted)
-        body = b""
-        if route.needs is Requires.BODY:
-            body = await read_body(request, route.too_large)
-            caller = await admit()  # a body may take its time
-        upload = _taken(blocks_of(request), admit) if route.needs is Requires.UPLOAD else None
-        is_from_here = origin.is_from_here(request.remote or "", request.headers)
-        who = (caller, ReadFilter(caller), upload, keeps, source, is_from_here)
-        call = Call(query, name, request.headers, body, self._parts, *who)
-        return await self._act(route, call, admit, noted)
+        body = await read_body(request, route.too_large) if route.needs is Requires.BODY else b""
+        is_current = await update()  # a body may take its time
+        caller = await admit()
 
-    async def _act(self, route: Route, call: Call, admit: Admit, noted: AuditContext) -> Reply:
-        """What the handler answers, for as long as its caller may have it."""
+        async def admit_again() -> Caller:
+            await update()
+            return await admit()
+
+        upload = _taken(blocks_of(request), admit_again) if route.needs is Requires.UPLOAD else None
+        is_from_here = origin.is_from_here(request.remote or "", request.headers)
+        who = (caller, ReadFilter(caller), upload, keeps, source, is_from_here, is_current)
+        call = Call(query, name, request.headers, body, self._parts, *who)
+        reply = await self._act(route, call, noted)
+        if reply.stream or reply.file:  # trap 26
+            return replace(reply, stream=_while_admitted(reply, admit_again))
+        if not route.changes:  # an answer may have taken its time; what is done is told
+            await (admit_again if route.gives_secrets else admit)()
+        return sifted(reply, caller, call.read_filter)
+
+    async def _act(self, route: Route, call: Call, noted: AuditContext) -> Reply:
         handler = cast(CallHandler, route.handler)
         if not route.is_audited:
             reply = await handler(call)
@@ -259,18 +272,7 @@ class Api:
         if route.method == "GET" and route.path.startswith(_WITH_QUERY_META):
             meta = query_meta(self._parts.log.status(), self._parts.log.view().index)
             reply = replace(reply, headers={**meta, **reply.headers})
-        if reply.stream or reply.file:
-            return replace(reply, stream=_while_admitted(reply, admit))
-        if not route.changes:  # what is done is told
-            await admit()
-        return sifted(reply, call.caller, call.read_filter)
-
-    async def _admit_now(self, route: Route, name: str, secret: str, noted: AuditContext) -> Caller:
-        """Who asks, as of this moment: looked up before the work, and again before an answer that may have
-        taken its time (trap 26). Raises as `reads.admit` and `Parts.admit`."""
-        judge = partial(reads.admit, self._parts, route, name, secret, noted=noted)
-        writes = route.changes and not route.path.startswith(_WITHOUT_LEADER)
-        return await self._parts.admit(secret, judge, writes=writes)
+        return reply
 
     def _is_for_leader(self, route: Route, query: Query) -> bool:
         leader = self._parts.server.to_leader if route.at_leader else None
@@ -295,7 +297,8 @@ def _filter(route: Route, query: Query) -> Callable[[Row], bool]:
         return keeps_all
     if route.filters is None:
         raise BadRequest("Filter expressions are not supported by this endpoint: leave out ?filter=")
-    return filter_of(text, route.filters)
+    with pattern_budget(READ_BYTES_MAX):
+        return filter_of(text, route.filters)
 
 
 async def _send_stream(

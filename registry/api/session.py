@@ -87,7 +87,6 @@ def _lock_delay_s(fields: Fields) -> float:
 async def destroy(call: Call) -> Reply:
     """Destroys a session. Returns `true` even for an unknown session."""
     session_id = call.needed(MISSING)
-    await call.parts.log.read_index()
     row = call.parts.log.view()[SESSIONS].get((session_id,))
     if row is None:
         return call.json(True)
@@ -99,7 +98,6 @@ async def destroy(call: Call) -> Reply:
 async def renew(call: Call) -> Reply:
     """Restarts a session's TTL. Only the leader tracks that time."""
     session_id = call.needed(MISSING)
-    await call.parts.log.read_index()
     known = call.parts.log.view()[SESSIONS].get((session_id,))
     if known is not None:
         call.caller.require_found("session", known.node, Access.WRITE)

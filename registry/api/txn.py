@@ -6,7 +6,7 @@ from typing import Any, NoReturn
 import orjson
 
 from weft.kernel.errors import ConfigError
-from weft.kernel.text import body_as_utf8, decode_base64
+from weft.kernel.text import decode_base64
 from weft.pb.catalog.v1 import kv_pb2
 from weft.pb.catalog.v1 import txn_pb2 as pb
 
@@ -20,11 +20,12 @@ from ..catalog.schema import begin
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, check_from_pb, check_to_pb
 from ..catalog.tables.kv import KV_VALUE_BYTES_MAX, KeyValue
-from ..catalog.tables.nodes import node_from_pb, node_to_pb
+from ..catalog.tables.nodes import NODES, node_from_pb, node_to_pb
 from ..catalog.tables.services import SERVICES, service_from_pb, service_to_pb
-from ..errors import TransactionRefused
+from ..errors import NotReady, TransactionRefused
+from ..local_services.entrance import check_node, check_rows
 from ..local_services.errors import InvalidDefinition, Undecodable
-from ..local_services.fields import Fields, read_whole
+from ..local_services.fields import Fields, decode_json, read_whole
 from ..local_services.registrar import Registrar
 from ..local_services.rights import may_register
 from ..local_services.service_definition import NodeRef
@@ -49,7 +50,8 @@ async def put(call: Call) -> Reply:
     transaction = _parsed(call.body, call.parts.datacenter)
     if all(map(txn.is_read, transaction.ops)):
         return await _read(call, transaction)
-    await call.parts.log.read_index()
+    if not call.is_current:
+        raise NotReady("there is no leader now; retry later")
     state = call.parts.log.view()
     _permit_all(call, state, transaction)
     try:
@@ -151,10 +153,13 @@ def _permit(call: Call, state: State, op: pb.TxnOp) -> None:
         catalog_permission.delete(caller, state, *_named(op))
     elif op.HasField("node"):
         caller.require("node", op.node.name, Access.WRITE)
-    elif op.HasField("service"):
-        may_register(caller, state, [service_from_pb(op.service)], ())
+        check_node(state, node_from_pb(op.node))
     else:
-        may_register(caller, state, (), [check_from_pb(op.check)])
+        services = [service_from_pb(op.service)] if op.HasField("service") else []
+        checks = [] if services else [check_from_pb(op.check)]
+        may_register(caller, state, services, checks)
+        node = state[NODES].get((_named(op)[0],))
+        check_rows(state, node.address if node else "", services, checks)
 
 
 def _permit_read(call: Call, state: State, op: pb.TxnOp) -> None:
@@ -183,7 +188,7 @@ def _named(op: pb.TxnOp) -> tuple[str, str, str]:
 def _parsed(body: bytes, datacenter: str) -> pb.Txn:
     """Raises BadRequest, TooMuch."""
     try:
-        items = orjson.loads(body_as_utf8(body))
+        items = decode_json(body)
         if not isinstance(items, list):
             raise Undecodable("the body must be a list of operations")
         if len(items) > TXN_OPS_MAX:
@@ -192,7 +197,7 @@ def _parsed(body: bytes, datacenter: str) -> pb.Txn:
             read_whole(item, f"[{number}]", lambda fields: _op(fields, datacenter))
             for number, item in enumerate(items)
         ]
-    except (orjson.JSONDecodeError, ConfigError, Undecodable, InvalidDefinition) as error:
+    except (ConfigError, Undecodable, InvalidDefinition) as error:
         raise BadRequest(f"Failed to parse body: {error}") from None
     return pb.Txn(ops=ops)
 

@@ -23,7 +23,7 @@ NO_KEYRING = (
 
 async def usage(call: Call) -> Reply:
     """Returns counts of nodes, services and instances per datacenter."""
-    await gate(call.parts.log, call.query.consistency(call.headers))
+    await gate(call.parts.log, call.query.consistency(call.headers))  # for ?consistent
     state = call.parts.log.view()
     meta = {"Index": state.index, "KnownLeader": bool(call.parts.log.status().leader)}
     return call.json({"Usage": {call.parts.datacenter: count(state)}, **meta})

@@ -67,9 +67,11 @@ def _run(draft: Draft, command: Command) -> Generator[None, None, str]:
     return done if isinstance(done, str) else (yield from done)
 
 
-def dry_run(state: State, command: Command) -> None:
-    """Raises the refusal that the command would have as the next one; nothing changes."""
-    run_steps(_run(begin(state, state.index + 1, max(state.time_ms, command.time_ms)), command))
+def dry_run(state: State, command: Command) -> State:
+    """The tables as the command would leave them, if it were the next one. Raises its refusal."""
+    draft = begin(state, state.index + 1, max(state.time_ms, command.time_ms))
+    run_steps(_run(draft, command))
+    return draft.state
 
 
 def raise_refusal(answer: CommandResult) -> None:

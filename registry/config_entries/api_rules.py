@@ -1,13 +1,15 @@
 """Entries at the edge of the API. The log knows nothing of this, so old commands keep their result."""
 
+from collections.abc import Callable
 from typing import Any
 
 from weft.kernel.durations import InvalidDuration, check_bare, parse_duration_ns
+from weft.kernel.regex import pattern_budget
 from weft.kernel.text import as_number, body_as_utf8
 
 from .entry import Entry
 from .errors import InvalidEntry
-from .kinds import entry_of, kind_of, read_json
+from .kinds import entry_of, kind_and_name, read_json
 from .schema import canonical, fields_of
 
 _NUMBERS = {
@@ -20,13 +22,17 @@ _NUMBERS = {
 """Durations that Consul's Go client decodes as nanoseconds, by the object that has them."""
 
 
-def taken(body: bytes) -> Entry:
-    """The entry that a client sends. Raises InvalidEntry."""
+def taken(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: None) -> Entry:
+    """The entry that a client sends. Raises InvalidEntry.
+
+    `admit` gets the kind and the name before the rest is read, and raises to refuse the client.
+    """
     raw = read_json(body_as_utf8(body))
-    for key, kind in raw.items() if isinstance(raw, dict) else ():
-        if canonical(key) == "kind" and kind and isinstance(kind, str):
-            _prepare(kind_of(kind), raw, "")
-    return entry_of(raw)
+    kind, name = kind_and_name(raw)
+    admit(kind.KIND, name)
+    _prepare(kind, raw, "")
+    with pattern_budget():
+        return entry_of(raw)
 
 
 def _prepare(kind: Any, raw: Any, path: str) -> None:

@@ -1,4 +1,7 @@
-"""Judges of single values that several kinds share. Each raises InvalidEntry."""
+"""The grammar of single values that several kinds share. Each function raises InvalidEntry.
+
+The log is read by this grammar, so it cannot change. `weft.proxy_rules` says what a proxy can obey.
+"""
 
 import ipaddress
 import re

@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from weft.kernel.regex import InvalidPattern, compile_pattern
+from weft.proxy_rules.routes import RETRY_ON
 
 from . import checks
 from .entry import Entry
@@ -23,7 +24,7 @@ from .fields import (
 )
 from .ingress_parts import API_GATEWAY, GATEWAYS_LEVEL, Backend, check_edits, host
 from .matching import HeaderEdits, JwtRequirement
-from .routing import RETRIES_MAX, RETRY_ON, ROUTES_MAX
+from .routing import RETRIES_MAX, ROUTES_MAX
 from .schema import refuse_unless
 from .service_intentions import providers_of
 

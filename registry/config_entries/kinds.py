@@ -75,16 +75,21 @@ def read_json(body: bytes) -> object:
         raise UnreadableEntry("", str(error)) from None
 
 
-def entry_of(raw: object) -> Entry:
-    """An entry from a JSON value. Raises InvalidEntry."""
+def kind_and_name(raw: object) -> tuple[type[Entry], str]:
+    """Of a JSON value, without a look at its other fields. Raises UnreadableEntry."""
     if not isinstance(raw, dict):
         raise UnreadableEntry("", "the body must be a JSON object")
     found = {canonical(str(key)): value for key, value in raw.items()}
     kind, name = found.get("kind"), found.get("name")
     if not isinstance(kind, str) or not kind:
         raise UnreadableEntry("", "Payload does not contain a kind/Kind key at the top level")
-    made = kind_of(kind)
-    if not name and made.ONLY_NAME:
+    return kind_of(kind), str(name or "")
+
+
+def entry_of(raw: object) -> Entry:
+    """An entry from a JSON value. Raises InvalidEntry."""
+    made, name = kind_and_name(raw)
+    if not name and made.ONLY_NAME and isinstance(raw, dict):
         raw = {
             **{key: value for key, value in raw.items() if canonical(str(key)) != "name"},
             "Name": made.ONLY_NAME,

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from weft.pb.mesh.v1.mesh_pb2 import Target
+from weft.proxy_rules.routes import BODY_BYTES_MAX, RETRY_ON
+from weft.proxy_rules.targets import CONNECT_TIMEOUT_MS_MAX
 
 from ..filter.errors import InvalidFilter
 from ..filter.expression import filter_of
@@ -33,12 +35,6 @@ from .schema import refuse_unless
 
 ROUTES_MAX = 256  # each is looked at for every new kind of request
 RETRIES_MAX = 20
-CONNECT_TIMEOUT_MS_MAX = 60_000  # longer than any SYN retry that still makes sense
-BODY_BYTES_MAX = 1024 * 1024  # of one request that is kept for a retry
-RETRY_ON = (
-    *("connect-failure", "refused-stream", "reset", "5xx", "gateway-error", "retriable-4xx"),
-    *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"),
-)
 SEQUENTIAL, NEAREST_FIRST = "sequential", "order-by-locality"
 
 

@@ -7,7 +7,7 @@ names of the class and without what is at its default, so equal settings are equ
 
 import dataclasses
 import json
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple, TypeVar, cast
@@ -105,6 +105,18 @@ def show(value: object) -> dict[str, object]:
     told: dict[str, object] = {spec.name: spec.show(found) for spec, found in _told(value)}
     empty = (it.spec.name for it in fields_of(cast(Any, type(value))).values() if it.spec.is_shown_empty)
     return {name: {} for name in empty} | told
+
+
+def parts_of(value: object, path: str = "") -> Iterator[tuple[str, object]]:
+    """All objects within one that `read` made, each with its path, inner ones first."""
+    for spec, found in _told(value):
+        at = _join(path, spec.name)
+        if spec.inner and isinstance(found, tuple | Mapping):
+            for key, item in found.items() if isinstance(found, Mapping) else enumerate(found):
+                yield from parts_of(item, f"{at}[{json.dumps(key)}]")
+        elif spec.inner:
+            yield from parts_of(found, at)
+    yield path, value
 
 
 def canonical_json(value: object) -> bytes:

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from weft.kernel.peers import qualified
+from weft.proxy_rules.targets import CONNECT_TIMEOUT_MS_MAX
 
 from . import checks
 from .entry import Entry
@@ -25,7 +26,7 @@ from .fields import (
     unsupported,
 )
 from .peer_name import check_peer_name
-from .routing import CONNECT_TIMEOUT_MS_MAX, POLICIES, FailoverPolicy, PrioritizeByLocality
+from .routing import POLICIES, FailoverPolicy, PrioritizeByLocality
 from .schema import refuse_unless
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")

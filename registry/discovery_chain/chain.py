@@ -8,7 +8,6 @@ from ..config_entries.matching import HashPolicy
 from ..config_entries.routing import ServiceResolver, ServiceRoute, ServiceSplit
 
 CONNECT_TIMEOUT_MS = 5_000  # Consul's default
-ALL = 10_000  # weights are hundredths of a percent
 EntryKey = tuple[str, str]  # kind and name
 
 

@@ -15,14 +15,16 @@ KINDS = (*ROUTING, ServiceDefaults.KIND, ProxyDefaults.KIND)
 def check_chains(kind: str, name: str, datacenter: str, lookup: Lookup, routing: Iterable[Entry]) -> None:
     """Raises ImpossibleChain when, with `lookup` and `routing` as they are after the change of one entry, a
     chain that it has part in contradicts itself."""
-    if kind not in KINDS:
-        return
-    entries = list(routing)
-    services = (
-        {entry.name for entry in entries} if kind == ProxyDefaults.KIND else _upstream_of(name, entries)
-    )
-    for service in sorted(services):
+    for service in affected_services(kind, name, routing):
         compile_chain(service, datacenter, lookup)
+
+
+def affected_services(kind: str, name: str, routing: Iterable[Entry]) -> list[str]:
+    """Those in whose chains an entry can have a part."""
+    if kind not in KINDS:
+        return []
+    entries = list(routing)
+    return sorted({it.name for it in entries} if kind == ProxyDefaults.KIND else _upstream_of(name, entries))
 
 
 def _upstream_of(name: str, entries: list[Entry]) -> set[str]:

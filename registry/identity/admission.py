@@ -1,40 +1,74 @@
-"""Decides when a server must catch up with the leader before it judges a token.
+"""Keeps a server from judging tokens by old state.
 
-A server judges tokens by its own state. After a restart, that state is its last snapshot until a leader
-confirms the rest of its log. It then lacks newer tokens, and still holds deleted ones.
+A server judges tokens by its own state. That state may lack new tokens, and may still hold deleted ones.
 """
 
+import asyncio
 from collections.abc import Callable
+
+from weft.kernel.errors import WeftError
 
 from ..acl.caller import Caller, PermissionDenied
 from ..catalog.state import State
+from ..errors import NotReady
 from ..replica.port import Log
 from .errors import TokenUnknown
+
+CUT_OFF_S = 3.0
+"""A server that cannot catch up with a leader for this long is cut off. An election takes up to 2 s."""
+
+WATCH_EVERY_S = 1.0
 
 Judge = Callable[[State], Caller]
 """Returns the caller of a request by this state. Raises TokenUnknown, PermissionDenied."""
 
 
 class Admission:
-    """Of one server. Make it before the server listens."""
+    """Of one server. `monotonic` is a clock in seconds."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, log: Log, monotonic: Callable[[], float]) -> None:
         self._log = log
-        self._stored_index = log.status().last_index
+        self._monotonic = monotonic
+        self._failed_at = float("-inf")
+        self._cut_off = asyncio.Event()
 
-    async def admit(self, judge: Judge, *, writes: bool = False) -> Caller:
-        """Reads go on without a leader, so stale reads work in an outage. Raises NotReady, and as `judge`."""
-        state = self._log.view()
-        is_replaying = state.index < self._stored_index
-        if not (is_replaying and writes):
-            try:
-                return judge(state)
-            except PermissionDenied:
-                if not is_replaying:
-                    raise
-            except TokenUnknown:  # the leader may have created it a moment ago
-                if not is_replaying and not self._log.status().leader:
-                    raise
-        await self._log.read_index()
-        self._stored_index = 0  # a new leader may have dropped the end of the stored log
+    async def admit(self, judge: Judge) -> Caller:
+        """Judges by this server's state, and catches up before it refuses. Raises as `judge`.
+
+        A server that is cut off cannot know that a token does not exist. It raises NotReady instead.
+        """
+        try:
+            return judge(self._log.view())
+        except (TokenUnknown, PermissionDenied) as error:
+            if not await self.catch_up() and isinstance(error, TokenUnknown):
+                raise NotReady("this server cannot look up the token") from None
         return judge(self._log.view())
+
+    async def catch_up(self) -> bool:
+        """Returns True when the state is as new as this call, and False if this server is cut off.
+
+        After one failure, it answers at once until a leader is heard again.
+        """
+        if self._log.status().last_contact_s > self._monotonic() - self._failed_at:
+            return False
+        try:
+            async with asyncio.timeout(CUT_OFF_S):
+                await self._log.read_index()
+        except (WeftError, TimeoutError):
+            self._failed_at = self._monotonic()
+            return False
+        self._failed_at = float("-inf")
+        return True
+
+    async def until_cut_off(self) -> None:
+        """For streams, whose clients must then try another server. Raises NotReady when `watch` says so."""
+        await self._cut_off.wait()
+        raise NotReady("this server has lost the leader; ask another one")
+
+    async def watch(self) -> None:
+        """Runs until it is cancelled."""
+        while True:
+            await asyncio.sleep(WATCH_EVERY_S)
+            if self._log.status().last_contact_s > WATCH_EVERY_S and not await self.catch_up():
+                self._cut_off.set()
+                self._cut_off.clear()

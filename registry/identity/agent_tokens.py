@@ -41,5 +41,8 @@ class AgentTokens:
     async def remember(self, service_id: str, secret: str) -> None:
         """What a service was registered with. A server writes in its own name and need not know."""
 
+    async def forget_gone(self) -> None:
+        """Drops the tokens of what is deregistered, so that the next owner of an id inherits none."""
+
     def of(self, kind: str) -> str:
         return self._secrets.get(kind, "")

@@ -20,6 +20,7 @@ from ..catalog.tables.acl_auth_methods import AuthMethod
 from ..catalog.tables.acl_binding_rules import BindingRule
 from ..catalog.tables.acl_roles import Grants
 from ..catalog.tables.acl_tokens import TOKENS, Token, get_token
+from ..catalog.tables.ui_sessions import SignOut, is_signed_out
 from .errors import TokenUnknown
 from .management import ManagementToken, accessor_of
 
@@ -37,8 +38,8 @@ class Callers(Protocol):
 class RemoteTokenLookup(Callers, Protocol):
     """The same where others have to be asked first."""
 
-    async def ask(self, secret: str) -> None:
-        """Returns when `caller` can tell who has this token, as things are now."""
+    async def ask(self, secret: str, since: float = 0.0) -> None:
+        """Returns when `caller` can tell who has this token. Its rights are no older than `since`."""
 
 
 class Authenticator:
@@ -67,8 +68,13 @@ class Authenticator:
 
     def caller(self, state: State, secret: str) -> Caller:
         """Who has this token; "" is anonymous. Raises TokenUnknown."""
-        if session := self.session(secret):
-            secret = session.secret
+        session = self.session(secret)
+        caller = self._by_secret(state, session.secret if session else secret)
+        if session and is_signed_out(state, SignOut(caller.accessor_id, session.ends_ms, session.id)):
+            raise TokenUnknown("ACL not found")
+        return caller
+
+    def _by_secret(self, state: State, secret: str) -> Caller:
         if self.management and self.management.is_it(secret):
             return Caller(_MANAGEMENT, self.management.accessor_id)
         if secret and state.cluster is None:
@@ -84,7 +90,7 @@ class Authenticator:
         return Caller(found.may, found.token.accessor_id, found.is_anonymous)
 
     def session(self, token: str) -> BrowserSession | None:
-        """Returns the browser's session that this token stands for, unless that has ended."""
+        """Returns the browser's session that this token stands for, unless that has expired."""
         halves = halves_of(token)
         return self.sessions.open(halves, self._now_ms()) if halves else None
 

@@ -13,17 +13,27 @@ from weft.kernel.credential import (
 )
 from weft.kernel.errors import ConfigError
 
+from ..catalog.feature_level import all_servers_know
 from ..catalog.state import State
-from ..catalog.tables.credentials import CredentialRecord, mint_credential, read_credential, revoke_credential
+from ..catalog.tables.credentials import (
+    HOLDERS_LEVEL,
+    CredentialRecord,
+    mint_credential,
+    read_credential,
+    revoke_credential,
+)
 from ..catalog.tables.services import get_instance
 from ..replica.writer import Entropy, Writer
-from .errors import Unauthenticated
+from .errors import TokenUnknown, Unauthenticated
 
 REFUSED = "credential is not (or no longer) valid: register the service again"
 
 
 class Credentials:
-    """Mints. `registry_ca_pem` and `addresses` are what a sidecar needs to come back with its credential."""
+    """Mints. `registry_ca_pem` and `addresses` are what a sidecar needs to come back with its credential.
+
+    `has_token` tells whether the token with an accessor id still exists.
+    """
 
     def __init__(
         self,
@@ -31,17 +41,26 @@ class Credentials:
         entropy: Entropy,
         registry_ca_pem: Callable[[], str],
         addresses: Callable[[State], tuple[str, ...]],
+        has_token: Callable[[State, str], object],
     ) -> None:
+        self._has_token = has_token
         self._writer = writer
         self._entropy = entropy
         self._registry_ca_pem = registry_ca_pem
         self._addresses = addresses
 
-    async def mint(self, instance_key: str) -> Credential:
-        """A new credential of a registered instance; an earlier one ends. Raises what propose raises."""
+    async def mint(self, instance_key: str, accessor_id: str) -> Credential:
+        """A new credential of a registered instance, for this token. An earlier one ends.
+
+        Raises TokenUnknown, and what propose raises.
+        """
         secret = new_secret(self._entropy(SECRET_ENTROPY_BYTES))
-        await self._writer.propose(lambda stamp: mint_credential(stamp, instance_key, secret_digest(secret)))
+        digest = secret_digest(secret)
+        holder = accessor_id if all_servers_know(self._writer.view(), HOLDERS_LEVEL) else ""
+        await self._writer.propose(lambda stamp: mint_credential(stamp, instance_key, digest, holder))
         state = self._writer.view()
+        if not self._has_token(state, accessor_id):  # its revocation came first, and missed this one
+            raise TokenUnknown("ACL not found")
         addresses = self._addresses(state)[:ADDRESSES_MAX]
         trust_domain = state.cluster.trust_domain if state.cluster else ""
         return Credential(instance_key, secret, self._registry_ca_pem(), addresses, trust_domain)

@@ -19,12 +19,14 @@ from weft.kernel.spiffe import AgentId
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
 from ..acl.secrets import derive
+from ..catalog.feature_level import is_server_node
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity
 from ..catalog.tables.acl_tokens import Token, get_token
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
 from ..catalog.tables.leaves import serial_bytes
 from ..catalog.tables.members import MEMBERS, NAME_TAKEN, REFUSED, record_agent_leaf, redeem_join_token
+from ..catalog.tables.nodes import NODES
 from ..errors import Conflict, CredentialRefused, NotReady
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
@@ -101,6 +103,7 @@ class Enroller:
         state = self._log.view()
         code = self._proven(state, token_id, secret)
         identity = _identity(state, node)
+        _check_name(state, token_id, node)
         self._issuer.spend(f"agent/{node}")
         key = csr_public_key(csr_der)
         acl_token = self._acl_token(state, node)
@@ -190,6 +193,19 @@ class Enroller:
             else:
                 return leaf
         raise AssertionError("the last attempt returns or raises")
+
+
+def _check_name(state: State, token_id: str, node: str) -> None:
+    """Raises Conflict. An agent takes over its node's rows, so a token for many names takes new ones."""
+    row = state[JOIN_TOKENS].get((token_id,))
+    is_external = (
+        (node,) in state[NODES] and (node,) not in state[MEMBERS] and not is_server_node(state, node)
+    )
+    if is_external and row and row.prefix and row.covers(node):
+        raise Conflict(
+            f"the catalog has a node of the name {node} already: use another name, "
+            f"or a token from weft join-token create --node {node}"
+        )
 
 
 def _identity(state: State, node: str) -> AgentId:

@@ -3,6 +3,7 @@
 IdentityError
 ├── Unauthenticated   expected: no credential, or not one in force
 ├── TokenUnknown      expected: a token that is not known
+├── CutOff            expected: only the operator's token counts without a leader (NotReady)
 ├── KeysUnreachable   expected: the keys of an auth method cannot be fetched
 ├── SignTooOften      expected: certificate requests over the rate
 ├── ServerCertificateUnusable  expected: the server's own certificate, key or root (ConfigError)
@@ -10,6 +11,8 @@ IdentityError
 """
 
 from weft.kernel.errors import ConfigError, DataDirProblem, UsageError, WeftError
+
+from ..errors import NotReady
 
 
 class IdentityError(WeftError):
@@ -22,6 +25,13 @@ class Unauthenticated(IdentityError, UsageError):
 
 class TokenUnknown(IdentityError, UsageError):
     """Expected. The text is Consul's, which clients compare."""
+
+
+class CutOff(IdentityError, NotReady):
+    """Expected. The server cannot tell whether the token was deleted."""
+
+    def __init__(self) -> None:
+        super().__init__("until one is elected, this call needs the token of --management-token-file")
 
 
 class KeysUnreachable(IdentityError):

@@ -11,10 +11,14 @@ from dataclasses import dataclass
 
 from weft.kernel.clock import Clock
 
+from ..catalog.feature_level import all_servers_know
 from ..catalog.state import State
+from ..catalog.tables.credentials import HOLDERS_LEVEL
+from ..catalog.tables.holders import LEAF_HOLDERS, record_leaf_holder
 from ..catalog.tables.leaves import LEAVES, service_leaf_key
 from ..catalog.tables.roots import active_root
 from ..replica.port import Log
+from ..replica.writer import Writer
 from .issuer import Issuer, Leaf
 
 SERVICES_MAX = 1024  # leaves kept; asking for a dropped one only makes a new one
@@ -34,8 +38,9 @@ class CachedLeaf:
 class ServiceLeaves:
     """Issues and keeps. Errors are those of `Issuer.issue_with_key`."""
 
-    def __init__(self, log: Log, issuer: Issuer, clock: Clock) -> None:
+    def __init__(self, log: Log, writer: Writer, issuer: Issuer, clock: Clock) -> None:
         self._log = log
+        self._writer = writer
         self._issuer = issuer
         self._clock = clock
         self._held: dict[str, CachedLeaf] = {}
@@ -51,6 +56,15 @@ class ServiceLeaves:
                 if held is None or not self._in_force(held, self._log.view()):
                     held = await self._renew(service)
         return held
+
+    async def record_holder(self, held: CachedLeaf, accessor_id: str) -> None:
+        """Call it before a token gets the key. Raises what propose raises."""
+        state, serial = self._log.view(), held.leaf.issued.serial
+        is_new = accessor_id and (accessor_id, serial) not in state[LEAF_HOLDERS]
+        if is_new and all_servers_know(state, HOLDERS_LEVEL):
+            await self._writer.propose(
+                lambda stamp: record_leaf_holder(stamp, accessor_id, held.service, serial)
+            )
 
     def _in_force(self, held: CachedLeaf, state: State) -> bool:
         root = active_root(state)

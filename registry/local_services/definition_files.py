@@ -14,13 +14,13 @@ from weft.kernel.errors import UsageError
 from weft.kernel.hcl import loads
 from weft.kernel.limits import SIDECAR_PORTS
 
-from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.tables.checks import Check, validate_check
 from ..catalog.tables.services import validate_service
 from ..errors import InvalidCommand
 from .check_definition import CheckSpec, read_check
 from .consul_keys import flatten, sorted_out
 from .definition_shapes import FILE_BYTES_MAX, Body, bodies, field_of, place_of, split
+from .entrance import check_service
 from .errors import InvalidDefinition
 from .fields import read_whole
 from .service_definition import NodeRef, ServiceSpec, parse_service
@@ -92,10 +92,9 @@ def _service(file: str, body: Body, home: NodeRef, permit: Permit) -> FileServic
         if not isinstance(token, str):
             raise InvalidDefinition("token must be a string")
         spec = parse_service(orjson.dumps(body), home)
-        if spec.service.id == SERVER_SERVICE:
-            raise InvalidDefinition("the id is the registry's own; give another")
         for each in (spec, expand(spec, SIDECAR_PORTS[0], LOOPBACK)) if spec.sidecar else (spec,):
             validate_service(each.service, is_wide=True)
+            check_service(each.service, LOOPBACK)
             for row in each.checks:
                 validate_check(row)
                 permit(row)

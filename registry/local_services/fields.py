@@ -5,6 +5,7 @@ taken is unknown, and refused: a misspelt security setting must not pass for the
 """
 
 from collections.abc import Callable
+from itertools import chain
 from typing import TypeVar
 
 import orjson
@@ -19,27 +20,46 @@ T = TypeVar("T")
 DEPTH_MAX = 16  # of nested objects and lists; definitions need 5
 LIST_ITEMS_MAX = 1024  # tags, checks, upstreams of one definition
 TEXT_CHARS_MAX = 8192  # a URL or a header value; names are bounded tighter by the catalog
+VALUES_MAX = 32_768  # of one body; a transaction of 128 large services has 20,000
+_PARENTS = (dict, list)
 INTEGER_MAX = 2**63 - 1
 
 
 def decode_object(body: bytes) -> dict[str, object]:
     """The JSON object of a body. Raises Undecodable."""
-    try:
-        value = orjson.loads(body_as_utf8(body))
-    except (orjson.JSONDecodeError, ConfigError) as error:
-        raise Undecodable(str(error)) from None
+    value = decode_json(body)
     if not isinstance(value, dict):
         raise Undecodable("the body must be a JSON object")
-    _check_depth(value, DEPTH_MAX)
     return value
 
 
-def _check_depth(value: object, left: int) -> None:
-    children = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    if children and not left:
-        raise Undecodable(f"objects nest deeper than {DEPTH_MAX}")
-    for child in children:
-        _check_depth(child, left - 1)
+def decode_json(body: bytes) -> object:
+    """Raises Undecodable. Callers without rights get this far, so it must stay cheap."""
+    try:
+        text = body_as_utf8(body)
+        if len(text) > VALUES_MAX and _count_values(text) > VALUES_MAX:
+            raise Undecodable(f"the body has more than {VALUES_MAX} JSON values")
+        value = orjson.loads(text)
+    except (orjson.JSONDecodeError, ConfigError) as error:
+        raise Undecodable(str(error)) from None
+    _check_depth(value)
+    return value
+
+
+def _count_values(text: bytes) -> int:
+    """Counts commas and opening brackets outside of strings, without parsing. It may stop above the limit."""
+    unescaped = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+    outside = b"".join(unescaped.split(b'"', 4 * VALUES_MAX)[::2])  # a value has at most two strings
+    return sum(map(outside.count, (b",", b"[", b"{")))
+
+
+def _check_depth(value: object) -> None:
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        parents = (it.values() if isinstance(it, dict) else it for it in level if isinstance(it, _PARENTS))
+        if not (level := list(chain.from_iterable(parents))):
+            return
+    raise Undecodable(f"objects nest deeper than {DEPTH_MAX}")
 
 
 def canonical(key: str) -> str:
@@ -52,6 +72,8 @@ class Fields:
     def __init__(self, raw: object, where: str = "") -> None:
         if not isinstance(raw, dict):
             raise Undecodable(f"{where or 'the body'} must be an object")
+        if len(raw) > LIST_ITEMS_MAX:
+            raise Undecodable(f"{where or 'the body'} has more than {LIST_ITEMS_MAX} fields")
         self._where = where
         self._raw: dict[str, object] = {}
         self._spelling: dict[str, str] = {}
@@ -115,10 +137,10 @@ class Fields:
             _bounded(item, self.path(name))
         return tuple(item for item in items if isinstance(item, str))
 
-    def _list(self, name: str) -> list[object]:
+    def _list(self, name: str, most: int = LIST_ITEMS_MAX) -> list[object]:
         items: list[object] = self._take(name, list, [], "a list")
-        if len(items) > LIST_ITEMS_MAX:
-            raise Undecodable(f"{self.path(name)} has more than {LIST_ITEMS_MAX} items")
+        if len(items) > most:
+            raise Undecodable(f"{self.path(name)} has more than {most} items")
         return items
 
     def mapping(self, name: str) -> dict[str, object]:
@@ -142,9 +164,9 @@ class Fields:
         value = self.raw(name)
         return None if value is None else read_whole(value, self.path(name), read)
 
-    def children(self, name: str, read: "Callable[[Fields], T]") -> tuple[T, ...]:
+    def children(self, name: str, read: "Callable[[Fields], T]", most: int = LIST_ITEMS_MAX) -> tuple[T, ...]:
         """A list of objects."""
-        items = self._list(name)
+        items = self._list(name, most)
         return tuple(read_whole(item, f"{self.path(name)}[{n}]", read) for n, item in enumerate(items))
 
     def done(self) -> None:

@@ -24,6 +24,7 @@ from ..catalog.tables.services import SERVICES, Service, instance_key
 from ..replica.writer import Writer
 from . import maintenance
 from .check_definition import CheckSpec, with_floor
+from .entrance import check_rows
 from .errors import InvalidDefinition, NoPortLeft, NotTtl, UnknownCheck, UnknownService
 from .permission import may_change_service, may_write_check
 from .registrar import Registrar
@@ -90,9 +91,7 @@ class LocalServices:
         Answers the key of the instance, which its sidecar's credential is bound to.
         Raises Undecodable, InvalidDefinition, NoPortLeft, PermissionDenied, and what Log.propose raises.
         """
-        spec, who = parse_service(definition, self.home), Registrar(caller, is_from_here)
-        if spec.service.id == SERVER_SERVICE:
-            raise InvalidDefinition(f'Invalid service ID "{SERVER_SERVICE}": it is the registry\'s own')
+        spec, who = parse_service(definition, self.home, caller), Registrar(caller, is_from_here)
         if spec.sidecar is None:
             await self._propose([spec], who, replace_checks)
         else:
@@ -108,6 +107,7 @@ class LocalServices:
         rows = [spec.service for spec in specs]
         given = [check for spec in specs for check in spec.checks]
         may_register(who.caller, view, rows, given)
+        check_rows(view, self.node.address, rows, given)
         self._permit_scripts(given)
         checks = [self._continued(view, check) for check in who.bound(given, rows, view)]
         replaced = [row.id for row in rows] if replace_checks else []
@@ -137,6 +137,7 @@ class LocalServices:
 
     def permit_local(self, row: Check) -> None:
         """Raises InvalidDefinition for a check that files of this machine may not define."""
+        check_rows(self._view(), self.node.address, (), [row])
         self._permit_scripts([row], local=True)
 
     async def withdraw(self, service_ids: Iterable[str], check_ids: Iterable[str]) -> None:
@@ -192,6 +193,7 @@ class LocalServices:
         row = check_row(spec, self.node.name)
         view = self._view()
         may_register(caller, view, (), [row])
+        check_rows(view, self.node.address, (), [row])
         self._permit_scripts([row])
         (row,) = Registrar(caller, is_from_here).bound([row], (), view)
         row = self._continued(view, row)
@@ -226,11 +228,10 @@ class LocalServices:
 
     async def _maintain(self, row: Check, enable: bool) -> None:
         """Enabling twice keeps the first reason, as in Consul."""
-        if enable == ((row.node, row.id) in self._view()[CHECKS]):
-            return
-        if enable:
+        old = self._view()[CHECKS].get((row.node, row.id))
+        if enable and not (old and (old.type, old.service_id) == (row.type, row.service_id)):
             await self._writer.propose(lambda stamp: register(stamp, self.node, (), [row]))
-        else:
+        elif old and not enable:
             await self._writer.propose(lambda stamp: deregister_check(stamp, row.node, row.id))
 
     def ttl_check(self, check_id: str) -> Check:

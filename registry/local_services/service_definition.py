@@ -8,6 +8,8 @@ import orjson
 
 from weft.kernel.transparent import TRANSPARENT
 
+from ..acl.access import Access
+from ..acl.caller import EVERYBODY, Caller
 from ..catalog.tables.checks import Check
 from ..catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, Proxy, Service, TaggedAddress, Upstream
 from ..config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
@@ -42,17 +44,22 @@ class NodeRef:
     datacenter: str
 
 
-def parse_service(body: bytes, home: NodeRef) -> ServiceSpec:
-    """Reads a registration. Raises Undecodable (not the right JSON) or InvalidDefinition."""
-    spec = read_whole(decode_object(body), "", lambda fields: read_service(fields, home))
-    if not spec.service.name:
+def parse_service(body: bytes, home: NodeRef, caller: Caller = EVERYBODY) -> ServiceSpec:
+    """Reads a registration. Raises Undecodable (not the right JSON), InvalidDefinition, PermissionDenied."""
+    raw = decode_object(body)
+    if not (name := _name(Fields(raw))):
         raise InvalidDefinition("Missing service name")
-    return spec
+    caller.require("service", name, Access.WRITE)  # rights come before work
+    return read_whole(raw, "", lambda fields: read_service(fields, home))
+
+
+def _name(fields: Fields) -> str:
+    return fields.text("Name") or fields.text("Service")
 
 
 def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
     """A service, with what is registered along with it. Raises Undecodable, InvalidDefinition."""
-    name = fields.text("Name") or fields.text("Service")
+    name = _name(fields)
     service_id = fields.text("ID") or name
     _default_tenant(fields)
     fields.raw("Token")  # an ACL token is the caller's, and no part of the service

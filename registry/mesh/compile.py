@@ -91,6 +91,8 @@ class ProxyCompiler:
                 f"instance {instance_key[:128]!r} has no sidecar; register it with Connect.SidecarService"
             )
         proxy, peers = self.effective(state, instance_key, row.proxy, features), self.peers(state, features)
+        caller = Caller(state, cluster, instance_key, proxy, peers, PEERING in features)
+        outbound, left_out = self.outbound.resources(caller)
         made = [
             self._proxy(state, cluster, instance_key, row, proxy),
             self._intentions(state, cluster, proxy.destination_service, peers),
@@ -98,12 +100,15 @@ class ProxyCompiler:
             *self._bundles(state, peers),
             *self._providers(state, proxy.destination_service),
             *self._egress(state, instance_key, proxy),
-            *self.outbound.resources(Caller(state, cluster, instance_key, proxy, peers, PEERING in features)),
+            *outbound,
         ]
         if row.is_gateway:
             of_service = partial(self._intentions, state, cluster, peers=peers)
             plan = self._gateways.plan(state, row, lambda name: of_service(name).intentions)
             made += (it if it.version else named(name, it) for name, it in plan.resources.items())
+            left_out += plan.left_out
+        if left_out:
+            made[0] = _naming(made[0].proxy, left_out)
         return {resource.name: resource for resource in made}
 
     def depends(self, state: State, instance_key: str) -> frozenset[WatchKey]:
@@ -174,7 +179,7 @@ class ProxyCompiler:
         entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
         if isinstance(entry, Egress):
             made = self._get("egress", instance_key, (entry, proxy), lambda: _egress(entry, proxy))
-            # A sidecar would refuse its whole configuration for two listeners on one port.
+            # Two listeners cannot have one port.
             if proxy.mode != TRANSPARENT or made.egress.bind_port != read_transparent(proxy.rest_json).port:
                 yield made
 
@@ -271,6 +276,12 @@ def _proxy(
     )
     settle(made.proxy, state, proxy.destination_service)
     return made
+
+
+def _naming(proxy: pb.Proxy, left_out: list[str]) -> pb.Resource:
+    made = pb.Resource(proxy=proxy)
+    made.proxy.left_out.extend(left_out)
+    return named("proxy", made)
 
 
 def _application_at(proxy: Proxy, application: Service | None) -> tuple[int, str]:

@@ -3,13 +3,14 @@
 from typing import NamedTuple
 
 from weft.kernel.peers import qualified
+from weft.proxy_rules.budget import IMPORTS_BUDGET
 
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.peerings import PEERINGS
 from ..discovery_chain.chain import ResolverNode, TargetRef
 from .imports import Way, way_to
 from .linking import LinkedChain
-from .outbound import PEER_TARGETS_MAX, Caller
+from .outbound import Caller
 from .settings import UpstreamSettings, gateway_mode
 
 
@@ -55,5 +56,5 @@ def _of_service(caller: Caller, linked: LinkedChain, leg: TargetRef) -> str:
             f"list it and this cluster in sameness-group/{min(unsaid)} there"
         )
     if leg.id in linked.abroad and linked.abroad[leg.id].said is None:
-        return f"this proxy has over {PEER_TARGETS_MAX} targets in peers; give it fewer upstreams"
+        return f"the imports of this proxy do not fit {IMPORTS_BUDGET}; give it fewer upstreams"
     return ""

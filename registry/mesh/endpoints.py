@@ -18,6 +18,7 @@ from ..filter.rows import HEALTH_ENTRY
 from .rows import row_of
 
 ALL_INSTANCES = Subset()
+LOCALITY_CHARS_MAX = 128  # of a region or a zone; every caller gets them with each endpoint
 
 
 def subset_of(target: Target) -> Subset:
@@ -131,7 +132,8 @@ def locality_of(row: Service) -> pb.Locality | None:
         return None
     region, zone = (said.get(key) for key in ("Region", "Zone"))
     return pb.Locality(
-        region=region if isinstance(region, str) else "", zone=zone if isinstance(zone, str) else ""
+        region=region[:LOCALITY_CHARS_MAX] if isinstance(region, str) else "",
+        zone=zone[:LOCALITY_CHARS_MAX] if isinstance(zone, str) else "",
     )
 
 

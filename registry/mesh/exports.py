@@ -12,6 +12,7 @@ from typing import cast
 from weft.pb.catalog.v1 import state_pb2
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedGateways, ExportedService, Instance
+from weft.proxy_rules.values import Unusable
 
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
@@ -31,7 +32,7 @@ from .gateway_addresses import outside_listeners
 from .gateways.links import link_keys, through_gateway
 from .import_rules import NOT_EXPORTED
 from .matching import PROTOCOLS
-from .routes import default_target, routes_of, set_splits
+from .routes import DEFAULT, default_target, routes_of, set_splits
 from .targets import target_of
 
 ANY = "*"
@@ -164,7 +165,11 @@ def _target(cluster: Cluster, target: Target, chain: Chain) -> pb.Target:
 def _add_routes(made: ExportedService, cluster: Cluster, chain: Chain, kept: Mapping[str, Target]) -> None:
     """A route that loses all its targets fails. Without the route, another service would get its requests."""
     nowhere = Target(TargetRef(chain.service, NOT_EXPORTED, cluster.datacenter), None)
-    for route in routes_of(chain):
+    try:
+        routes = routes_of(chain)
+    except Unusable:  # no proxy has room for them
+        routes = [pb.Route(name=DEFAULT)]
+    for route in routes:
         for split in route.splits:
             split.target = _own_member(chain, split.target, kept)
         shares = [(float(it.weight), it) for it in route.splits if it.target in kept]

@@ -66,10 +66,10 @@ def settle(proxy: pb.Proxy, state: State, service: str) -> None:
         get_config(state, ServiceFaults.KIND, service),
     )
     if isinstance(limits, ServiceRateLimits):
-        proxy.rate_limits.extend(map(_limit, limits.limits))
+        proxy.rate_limits.extend(map(limit_of, limits.limits))
     if isinstance(faults, ServiceFaults):
-        proxy.faults.extend(map(_fault, faults.faults))
-    proxy.faults.extend(_fault(rule_of(row.fault)) for row in running(state, service))
+        proxy.faults.extend(map(fault_of, faults.faults))
+    proxy.faults.extend(fault_of(rule_of(row.fault)) for row in running(state, service))
     _settle_mesh(proxy, state)
 
 
@@ -89,10 +89,10 @@ def _settle_mesh(proxy: pb.Proxy, state: State) -> None:
             )
         )
     if isinstance(shared, ProxyDefaults) and (shared.access_logs or shared.tracing):
-        proxy.telemetry.CopyFrom(_telemetry(shared))
+        proxy.telemetry.CopyFrom(telemetry_of(shared))
 
 
-def _telemetry(shared: ProxyDefaults) -> pb.Telemetry:
+def telemetry_of(shared: ProxyDefaults) -> pb.Telemetry:
     logs, tracing = shared.access_logs, shared.tracing
     made = pb.Telemetry()
     if tracing:
@@ -103,7 +103,7 @@ def _telemetry(shared: ProxyDefaults) -> pb.Telemetry:
     return made
 
 
-def _limit(rule: RateLimitRule) -> pb.RateLimit:
+def limit_of(rule: RateLimitRule) -> pb.RateLimit:
     return pb.RateLimit(
         name=rule.name,
         match=match_of(rule.match),
@@ -145,7 +145,7 @@ def _instance_level(said: RateLimits | None) -> list[pb.RateLimit]:
     return made
 
 
-def _fault(rule: FaultRule) -> pb.Fault:
+def fault_of(rule: FaultRule) -> pb.Fault:
     made = pb.Fault(
         name=rule.name,
         match=match_of(rule.match),

@@ -11,13 +11,17 @@ from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedTarget
+from weft.proxy_rules.budget import PROXY_BUDGET, Cost, check_cost, cost_of
+from weft.proxy_rules.routes import ALL, SPLITS_MAX
+from weft.proxy_rules.values import Unusable
 
-from ..discovery_chain.chain import ALL, Chain, ResolverNode, Target, TargetRef
-from .import_rules import FAILOVER_MAX, SPLITS_MAX, TERMS_MAX
+from ..discovery_chain.chain import Chain, ResolverNode, Target, TargetRef
 from .imports import Import
 from .matching import PROTOCOLS
 from .peer_trust import Peers
 from .routes import DEFAULT, default_target, routes_of, set_splits
+
+JOINED_FAILOVER_MAX, JOINED_EDITS_MAX = 32, 64  # a peer never adds more than a sidecar of 0.1.0 takes
 
 
 class PeerTarget(NamedTuple):
@@ -34,11 +38,18 @@ class LinkedChain:
     routes: Sequence[pb.Route]
     failover: Mapping[str, Sequence[str]]  # of our own targets, by id
     abroad: Mapping[str, PeerTarget]  # by id
+    cost: Cost  # of the routes
 
 
 def link(chain: Chain, imports: Mapping[str, Import], peers: Peers) -> LinkedChain:
-    """`imports` has what is there of the chain's targets in peers, by target id."""
-    return _Linker(chain, imports, peers).linked()
+    """`imports` has what is there of the chain's targets in peers, by target id.
+
+    A chain that no proxy has room for gets no routes, and a cost above every budget.
+    """
+    try:
+        return _Linker(chain, imports, peers).linked()
+    except Unusable:
+        return LinkedChain(chain, PROTOCOLS[chain.protocol], (), {}, {}, PROXY_BUDGET.plus(PROXY_BUDGET))
 
 
 class _Linker:
@@ -59,12 +70,17 @@ class _Linker:
                     self._known[leg.id] = PeerTarget(Target(leg, via.entry), said)
 
     def linked(self) -> LinkedChain:
-        chain, routes = self._chain, list(self._routes())
+        chain, routes, spent = self._chain, [], Cost()
+        for route in self._routes():
+            routes.append(route)
+            check_cost(spent := spent.plus(Cost(route.ByteSize())), PROXY_BUDGET)
         nodes = (it for it in chain.nodes.values() if isinstance(it, ResolverNode))
         failover = {it.leg.id: self._failover(it) for it in nodes if it.failover}
         whole = self._imports.get(chain.start.removeprefix("resolver:"))
         protocol = whole.protocol if whole and not chain.protocol else PROTOCOLS[chain.protocol]
-        return LinkedChain(chain, protocol, routes, failover, self._reached(routes, failover))
+        return LinkedChain(
+            chain, protocol, routes, failover, self._reached(routes, failover), cost_of(routes)
+        )
 
     def _routes(self) -> Iterator[pb.Route]:
         for route in routes_of(self._chain):
@@ -106,9 +122,9 @@ class _Linker:
             elif not node.group or node.group in found.groups:
                 first = [it.target for it in _heaviest_first(_catch_all(found).splits) if it.weight]
                 spare = [other for it in first for other in found.targets[it].target.failover]
-                ids += [*first, *spare][: max(1, FAILOVER_MAX // len(node.failover))]
+                ids += [*first, *spare][: max(1, JOINED_FAILOVER_MAX // len(node.failover))]
         unique = list(dict.fromkeys(ids))
-        return unique[:FAILOVER_MAX] if self._imports else unique
+        return unique[:JOINED_FAILOVER_MAX] if self._imports else unique
 
     def _distance(self, key: str) -> int:
         peer = self._peers.get(self._chain.targets[key].leg.peer)
@@ -176,5 +192,5 @@ def _add_edits(made: pb.Route | pb.Split, ours: pb.Route | pb.Split) -> None:
             edits.set.pop(name, None)
             edits.add.pop(name, None)
         edits.MergeFrom(own)
-        if len(edits.set) + len(edits.add) + len(edits.remove) > TERMS_MAX:
+        if len(edits.set) + len(edits.add) + len(edits.remove) > JOINED_EDITS_MAX:
             edits.CopyFrom(own)

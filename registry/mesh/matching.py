@@ -1,12 +1,14 @@
 """Matches, edits, hashes and token rules of config entries in the words of the contract."""
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.paths import sendable_path
 
 from ..config_entries import matching as said
 from ..config_entries.service_defaults import ActiveHealthCheck
 from ..config_entries.service_intentions import Permission
 
 PPM = 10_000  # of a percent
+_BLANKS = " \t"  # around a header's value, they are no part of it (RFC 9110 section 5.5)
 PROTOCOLS = {
     "": pb.PROTOCOL_UNSPECIFIED,
     "tcp": pb.PROTOCOL_TCP,
@@ -70,8 +72,8 @@ def edits_of(*edits: said.HeaderEdits | None) -> pb.HeaderEdits | None:
     """All of them as one, the later over the earlier; None where there is nothing to edit."""
     made = pb.HeaderEdits()
     for it in filter(None, edits):
-        made.set.update({name.lower(): value for name, value in it.set.items()})
-        made.add.update({name.lower(): value for name, value in it.add.items()})
+        made.set.update({name.lower(): value.strip(_BLANKS) for name, value in it.set.items()})
+        made.add.update({name.lower(): value.strip(_BLANKS) for name, value in it.add.items()})
         made.remove.extend(name.lower() for name in it.remove)
     return made if made.ByteSize() else None
 
@@ -90,7 +92,7 @@ def _input(it: said.HashPolicy) -> pb.HashPolicy.Input:
     if it.cookie:
         made.cookie_generate = True
         made.cookie_ttl_s = -(-it.cookie.ttl_ms // 1000)
-        made.cookie_path = it.cookie.path
+        made.cookie_path = sendable_path(it.cookie.path)
     return made
 
 
@@ -120,7 +122,7 @@ def health_check(it: ActiveHealthCheck | None) -> pb.HealthCheck | None:
     if it.grpc:
         made.grpc_service = it.grpc.service
     elif it.http:
-        made.http_path = it.http.path
+        made.http_path = sendable_path(it.http.path)
     else:
         made.tcp = True
     return made

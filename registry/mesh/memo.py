@@ -42,6 +42,10 @@ class Memo:
         """As `get`, and gives the resource its name and version."""
         return self.get(name, of, inputs, lambda: named(name, make()))
 
+    def size(self, resource: pb.Resource) -> int:
+        """In bytes. Protobuf encodes a message to find them."""
+        return self.get("size", resource.name, (resource,), resource.ByteSize)
+
 
 def named(name: str, body: pb.Resource) -> pb.Resource:
     body.name = name

@@ -3,9 +3,11 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
+from typing import NamedTuple
 
 from weft.kernel.peers import qualified
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.budget import IMPORTS_BUDGET, PROXY_BUDGET
 
 from ..catalog.state import Cluster, State, WatchKey
 from ..catalog.tables.checks import CHECKS_BY_SERVICE
@@ -28,6 +30,7 @@ from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
 from .endpoints import endpoints, subset_of
 from .exports import WATCH_GROUPS, sameness_groups
+from .fitting import Demand, misfits
 from .gateway_addresses import WATCH_MESH_GATEWAYS
 from .gateways.links import link_keys, through_gateway
 from .imports import import_of, imported_endpoints, way_to
@@ -39,7 +42,8 @@ from .settings import UpstreamSettings, gateway_mode
 from .targets import imported_target, target_of
 from .transparent import original_destinations
 
-PEER_TARGETS_MAX = 2048  # of one proxy: half of a sidecar's bound, so that peers cannot crowd out our own
+_TARGET_BYTES = 256  # of a target without its fail-over list
+_SNI_BYTES = 128  # that an imported endpoint gains here
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,16 +58,28 @@ class Caller:
     knows_peering: bool
 
 
+class Fitted(NamedTuple):
+    """The upstreams within a proxy's budget, and one line for each that is not."""
+
+    upstreams: list[tuple[Upstream, LinkedChain]]
+    left_out: list[str]
+
+
 class OutboundCompiler:
     def __init__(self, memo: Memo) -> None:
         self._memo = memo
 
-    def resources(self, caller: Caller) -> Iterator[pb.Resource]:
-        """Each target comes once, as its first upstream uses it."""
+    def resources(self, caller: Caller) -> tuple[list[pb.Resource], list[str]]:
+        """The resources, and what was left out."""
         told = UpstreamSettings(caller.state, caller.proxy)
+        fitted = self.fitted(caller, told)
+        return list(self._resources(caller, told, fitted)), fitted.left_out
+
+    def _resources(self, caller: Caller, told: UpstreamSettings, fitted: Fitted) -> Iterator[pb.Resource]:
+        """Each target comes once, as its first upstream uses it."""
         here: dict[str, tuple[Target, LinkedChain, str]] = {}
         abroad: dict[str, tuple[PeerTarget, LinkedChain, str]] = {}
-        for upstream, linked in self.linked(caller, told):
+        for upstream, linked in fitted.upstreams:
             name = upstream.destination
             address = caller.state[ADDRESSES].get((name,)) if caller.proxy.mode else None
             inputs = (
@@ -110,16 +126,36 @@ class OutboundCompiler:
             for leg in chain.peer_legs:
                 yield from (watch_imported(leg.peer, leg.service), WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS)
 
-    def linked(self, caller: Caller, told: UpstreamSettings) -> Iterator[tuple[Upstream, LinkedChain]]:
-        """An upstream whose imported targets no longer fit the sidecar gets none of them."""
-        room = PEER_TARGETS_MAX
-        for upstream in caller.proxy.upstreams:
-            chain = self._chain(caller.state, caller.cluster, upstream, told)
-            linked = self._link(caller.state, upstream.destination, chain, caller.peers)
-            if len(linked.abroad) > room:
-                linked = self._link(caller.state, upstream.destination, chain, NO_PEERS)
-            room -= len(linked.abroad)
-            yield upstream, linked
+    def fitted(self, caller: Caller, told: UpstreamSettings) -> Fitted:
+        """An upstream whose imports do not fit loses them. One that still does not fit is left out."""
+        state, rows = caller.state, {it.destination: it for it in caller.proxy.upstreams}
+        chains = {name: self._chain(state, caller.cluster, it, told) for name, it in rows.items()}
+        linked = {name: self._link(state, name, it, caller.peers) for name, it in chains.items()}
+        demands = {name: self._demand(caller, name, it) for name, it in linked.items()}
+        importing = {name: it for name, it in demands.items() if caller.peers and chains[name].peer_legs}
+        left_out = []
+        for name in sorted(misfits(importing, IMPORTS_BUDGET)):
+            linked[name] = self._link(state, name, chains[name], NO_PEERS)
+            demands[name] = self._demand(caller, name, linked[name])
+            left_out.append(f"upstream/{name}: imports do not fit {IMPORTS_BUDGET} (its peers are left out)")
+        for name in sorted(misfits(demands, PROXY_BUDGET)):
+            del linked[name]
+            left_out.append(f"upstream/{name}: upstreams do not fit {PROXY_BUDGET} (left out)")
+        return Fitted([(rows[name], it) for name, it in linked.items()], left_out)
+
+    def _demand(self, caller: Caller, name: str, linked: LinkedChain) -> Demand:
+        state = caller.state
+
+        def make() -> Demand:
+            sizes = {key: _imported_bytes(it) for key, it in linked.abroad.items()}
+            for key, it in linked.chain.targets.items():
+                if not it.leg.peer:
+                    endpoints_bytes = self._memo.size(self._endpoints(state, caller.cluster, it))
+                    sizes[key] = _TARGET_BYTES + sum(map(len, linked.failover.get(key, ()))) + endpoints_bytes
+            return Demand(linked.cost, sizes)
+
+        inputs = (linked, state[SERVICES], state[NODES], state[CHECKS_BY_SERVICE])
+        return self._memo.get(f"demand/{name}", f"{linked.protocol}/{bool(linked.abroad)}", inputs, make)
 
     def _chain(self, state: State, cluster: Cluster, row: Upstream, told: UpstreamSettings) -> Chain:
         name = row.destination
@@ -199,6 +235,11 @@ class OutboundCompiler:
             (said, way),
             lambda: pb.Resource(endpoints=imported_endpoints(said, leg.peer, way)),
         )
+
+
+def _imported_bytes(found: PeerTarget) -> int:
+    said = found.said
+    return _TARGET_BYTES + (said.ByteSize() + _SNI_BYTES * len(said.endpoints.endpoints) if said else 0)
 
 
 def _completeness(found: PeerTarget) -> int:

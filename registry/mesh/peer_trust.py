@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
+from weft.proxy_rules.trust import BUNDLES_MAX
 
 from ..catalog.state import State
 from ..catalog.tables.config_entries import get_config
@@ -14,7 +15,7 @@ from ..catalog.tables.revocations import REVOCATIONS
 from ..catalog.tables.roots import ROOTS
 from ..config_entries.mesh_wide import Mesh
 
-BUNDLES_MAX, REVOCATIONS_MAX = 64, 100_000  # a sidecar's bounds, for all clusters together
+REVOCATIONS_MAX = 100_000  # of all clusters together, as far as peers add to them
 LEAF_AGE_MAX_S = 72 * 3600  # the default life of a leaf: a cut link hides a revocation no longer (trap 34)
 
 

@@ -4,10 +4,13 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.budget import PROXY_BUDGET, Cost, check_cost
+from weft.proxy_rules.paths import sendable_path
+from weft.proxy_rules.routes import ALL, SPLITS_MAX
 
 from ..config_entries.matching import HashPolicy, HeaderEdits
-from ..config_entries.routing import RetryBackoff, RetryBudget, RouteDestination
-from ..discovery_chain.chain import ALL, Chain, ChainRoute, ResolverNode, RouterNode
+from ..config_entries.routing import RetryBackoff, RetryBudget, RouteDestination, ServiceSplit
+from ..discovery_chain.chain import Chain, ChainRoute, ResolverNode, RouterNode
 from .matching import edits_of, hash_policy, match_of, ppm
 
 DEFAULT = "default"
@@ -15,6 +18,7 @@ RETRY_ON_DEFAULT = ("connect-failure", "refused-stream", "unavailable")
 """Where a route says how often and not what: requests that surely or probably were not processed."""
 
 BUDGET, BACKOFF = RetryBudget(), RetryBackoff()
+_LEAF_BYTES = 64  # the work on one leaf counts like a small split
 
 
 class WeightedLeaf(NamedTuple):
@@ -27,13 +31,13 @@ class WeightedLeaf(NamedTuple):
     request_timeout_ms: int
 
 
-def routes_of(chain: Chain) -> list[pb.Route]:
-    """The last one matches everything."""
-    node = chain.nodes[chain.start]
+def routes_of(chain: Chain, budget: Cost = PROXY_BUDGET) -> list[pb.Route]:
+    """The last one matches everything. Raises Unusable as soon as they outgrow the budget."""
+    node, builder = chain.nodes[chain.start], _Builder(chain, budget)
     if not isinstance(node, RouterNode):
-        return [_route(chain, DEFAULT, ChainRoute(None, chain.start))]
+        return [builder.route(DEFAULT, ChainRoute(None, chain.start))]
     return [
-        _route(chain, DEFAULT if choice.route is None else f"{chain.service}/{at}", choice)
+        builder.route(DEFAULT if choice.route is None else f"{chain.service}/{at}", choice)
         for at, choice in enumerate(node.choices)
     ]
 
@@ -54,44 +58,76 @@ def set_splits(route: pb.Route, shares: Sequence[tuple[float, pb.Split]]) -> Non
             route.splits[-1].weight = weight
 
 
-def _route(chain: Chain, name: str, choice: ChainRoute) -> pb.Route:
-    leaves = _leaves(chain, choice.next)
-    to = choice.route.destination if choice.route and choice.route.destination else RouteDestination()
-    timeout_ms = to.request_timeout_ms or max(leaf.request_timeout_ms for leaf in leaves)
-    mirrors = zip(to.mirrors, choice.mirrors, strict=True)
-    return pb.Route(
-        name=name,
-        match=match_of(choice.route.match) if choice.route else None,
-        splits=_splits(leaves),
-        sticky=hash_policy(to.sticky or _sticky(chain, choice.next)),
-        prefix_rewrite=to.prefix_rewrite,
-        request_headers=edits_of(to.request_headers),
-        response_headers=edits_of(to.response_headers),
-        request_timeout_ms=timeout_ms,
-        idle_timeout_ms=to.idle_timeout_ms,
-        retry=retry_of(to),
-        mirrors=[pb.Mirror(target=target, ppm=ppm(it.percent)) for it, target in mirrors],
+class _Builder:
+    """Routes multiply splits, and nested splitters multiply each other. So the work itself has a bound."""
+
+    def __init__(self, chain: Chain, budget: Cost) -> None:
+        self._chain = chain
+        self._budget = budget
+        self._spent = Cost()
+        self._leaves: dict[str, list[WeightedLeaf]] = {}  # by node
+
+    def route(self, name: str, choice: ChainRoute) -> pb.Route:
+        leaves = self._leaves_of(choice.next)
+        to = choice.route.destination if choice.route and choice.route.destination else RouteDestination()
+        timeout_ms = to.request_timeout_ms or max(leaf.request_timeout_ms for leaf in leaves)
+        mirrors = zip(to.mirrors, choice.mirrors, strict=True)
+        weights = _weights([leaf.share for leaf in leaves])
+        return pb.Route(
+            name=name,
+            match=match_of(choice.route.match) if choice.route else None,
+            splits=[self._split(*it) for it in zip(weights, leaves, strict=True) if it[0]],
+            sticky=hash_policy(to.sticky or _sticky(self._chain, choice.next)),
+            prefix_rewrite=sendable_path(to.prefix_rewrite),
+            request_headers=edits_of(to.request_headers),
+            response_headers=edits_of(to.response_headers),
+            request_timeout_ms=timeout_ms,
+            idle_timeout_ms=to.idle_timeout_ms,
+            retry=retry_of(to),
+            mirrors=[pb.Mirror(target=target, ppm=ppm(it.percent)) for it, target in mirrors],
+        )
+
+    def _split(self, weight: int, leaf: WeightedLeaf) -> pb.Split:
+        made = pb.Split(
+            weight=weight,
+            target=leaf.target,
+            request_headers=edits_of(*leaf.request),
+            response_headers=edits_of(*leaf.response),
+        )
+        self._spend(Cost(made.ByteSize(), 1))
+        return made
+
+    def _spend(self, cost: Cost) -> None:
+        self._spent = self._spent.plus(cost)
+        check_cost(self._spent, self._budget)
+
+    def _leaves_of(self, start: str) -> list[WeightedLeaf]:
+        """Splitters within each other, as one. Of too many leaves, the heaviest stay: still one too many."""
+        node = self._chain.nodes[start]
+        if isinstance(node, ResolverNode):
+            timeout_ms = node.entry.request_timeout_ms if node.entry else 0
+            return [WeightedLeaf(1.0, node.leg.id, (), (), timeout_ms)]
+        if isinstance(node, RouterNode):
+            raise TypeError("a router is only where a chain starts")
+        if start not in self._leaves:
+            leaves = [_behind(it.split, leaf) for it in node.shares for leaf in self._leaves_of(it.next)]
+            self._spend(Cost(len(leaves) * _LEAF_BYTES))
+            self._leaves[start] = _heaviest(leaves) if len(leaves) > SPLITS_MAX + 1 else leaves
+        return self._leaves[start]
+
+
+def _behind(split: ServiceSplit, leaf: WeightedLeaf) -> WeightedLeaf:
+    return leaf._replace(
+        share=split.hundredths / ALL * leaf.share,
+        request=(split.request_headers, *leaf.request),
+        response=(split.response_headers, *leaf.response),
     )
 
 
-def _leaves(chain: Chain, start: str) -> list[WeightedLeaf]:
-    """Splitters within each other, as one."""
-    node = chain.nodes[start]
-    if isinstance(node, ResolverNode):
-        return [WeightedLeaf(1.0, node.leg.id, (), (), node.entry.request_timeout_ms if node.entry else 0)]
-    if isinstance(node, RouterNode):
-        raise TypeError("a router is only where a chain starts")
-    return [
-        WeightedLeaf(
-            share.split.hundredths / ALL * leaf.share,
-            leaf.target,
-            (share.split.request_headers, *leaf.request),
-            (share.split.response_headers, *leaf.response),
-            leaf.request_timeout_ms,
-        )
-        for share in node.shares
-        for leaf in _leaves(chain, share.next)
-    ]
+def _heaviest(leaves: list[WeightedLeaf]) -> list[WeightedLeaf]:
+    kept = sorted(leaves, key=lambda it: -it.share)[: SPLITS_MAX + 1]
+    total = sum(it.share for it in kept)
+    return [it._replace(share=it.share / total) for it in kept]
 
 
 def _sticky(chain: Chain, start: str) -> tuple[HashPolicy, ...]:
@@ -107,20 +143,6 @@ def _weights(shares: list[float]) -> list[int]:
     for at in by_loss[: ALL - sum(weights)]:
         weights[at] += 1
     return weights
-
-
-def _splits(leaves: list[WeightedLeaf]) -> list[pb.Split]:
-    weights = _weights([leaf.share for leaf in leaves])
-    return [
-        pb.Split(
-            weight=weight,
-            target=leaf.target,
-            request_headers=edits_of(*leaf.request),
-            response_headers=edits_of(*leaf.response),
-        )
-        for weight, leaf in zip(weights, leaves, strict=True)
-        if weight
-    ]
 
 
 def retry_of(to: RouteDestination) -> pb.RetryPolicy | None:

@@ -29,7 +29,7 @@ class UpstreamSettings:
         shared = get_config(state, ProxyDefaults.KIND, ProxyDefaults.ONLY_NAME)
         own = get_config(state, ServiceDefaults.KIND, proxy.destination_service)
         said = own.upstreams if isinstance(own, ServiceDefaults) else None
-        wide = _of_config(shared.config) if isinstance(shared, ProxyDefaults) else NOTHING
+        wide = of_config(shared.config) if isinstance(shared, ProxyDefaults) else NOTHING
         for entry in (shared, own):
             if isinstance(entry, ProxyDefaults | ServiceDefaults) and entry.mesh_gateway:
                 wide = merged(wide, UpstreamConfig(mesh_gateway=entry.mesh_gateway))
@@ -57,7 +57,7 @@ def gateway_mode(told: UpstreamConfig) -> str:
 def _of_rest(rest_json: bytes) -> UpstreamConfig:
     """The MeshGateway of a registration. It is stored unchecked."""
     said = parse_object(rest_json, "Proxy").get("MeshGateway")
-    return _of_config({"MeshGateway": said}) if said else NOTHING
+    return of_config({"MeshGateway": said}) if said else NOTHING
 
 
 def merged(wide: T, narrow: T) -> T:
@@ -74,7 +74,7 @@ def merged(wide: T, narrow: T) -> T:
     return dataclasses.replace(wide, **changes)  # type: ignore[type-var]
 
 
-def _of_config(config: object) -> UpstreamConfig:
+def of_config(config: object) -> UpstreamConfig:
     """Of proxy-defaults: written for proxies of other makes too, so what cannot be read says nothing."""
     try:
         return dataclasses.replace(read(UpstreamConfig, config, "Config", is_lenient=True), protocol="")

@@ -2,6 +2,7 @@
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.targets import RING_SIZE_DEFAULT
 
 from ..catalog.state import Cluster
 from ..config_entries.routing import (
@@ -20,7 +21,6 @@ _BALANCE = {
     **{name: pb.Target.Balance.Value(f"BALANCE_{name.upper()}") for name in POLICIES},
 }
 NEVER = 10_000  # failures in a row that nothing reaches: what a check that is switched off waits for
-RING_SIZE_MIN = 1024  # the default of every data plane
 EJECTION_FAILURES = 5
 EJECTION_BASE_MS, EJECTION_MAX_MS = 30_000, 300_000
 
@@ -83,7 +83,7 @@ def imported_target(
 
 def _ring_minimum(ring: RingHashConfig) -> int:
     """The maximum wins, because every data plane refuses a minimum above it."""
-    return ring.maximum if 0 < ring.maximum < (ring.minimum or RING_SIZE_MIN) else ring.minimum
+    return ring.maximum if 0 < ring.maximum < (ring.minimum or RING_SIZE_DEFAULT) else ring.minimum
 
 
 def _connect_timeout_ms(entry: ServiceResolver | None) -> int:

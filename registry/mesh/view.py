@@ -69,7 +69,7 @@ def view(
 def _trace(made: View, compiler: ProxyCompiler, caller: Caller) -> None:
     """Fills in what there is to say of each upstream."""
     state, told = caller.state, UpstreamSettings(caller.state, caller.proxy)
-    for upstream, linked in compiler.outbound.linked(caller, told):
+    for upstream, linked in compiler.outbound.fitted(caller, told).upstreams:
         name = upstream.destination
         if not upstream.destination_peer:
             made.origins.update(outbound_origins(state, caller.proxy, linked.chain))

@@ -15,8 +15,9 @@ from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.command import Stamp
-from ..catalog.cross_table.registrations import deregister_node
+from ..catalog.cross_table.registrations import deregister_node, deregister_services
 from ..catalog.expiry import expire, expiry_due
+from ..catalog.feature_level import ID_META, is_on_own_node, server_rows
 from ..catalog.tables.autopilot import AUTOPILOT
 from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, NODE_ALIVE_OUTPUT, PASSING, update_check
 from ..catalog.tables.sessions import end_session
@@ -27,7 +28,7 @@ from ..replica.writer import Writer
 from .autopilot import FAILED_AFTER_S, removable
 from .experiments import Experiments
 from .operator_token import OperatorToken
-from .servers import Members, Server, registered, servers
+from .servers import Members, Server, servers
 from .session_timers import SessionTimers
 from .token_resealer import TokenResealer
 from .upgrade import tell_of_changed_rules
@@ -141,10 +142,16 @@ class LeaderLoop:
         """Nodes of servers that are members no more: nobody keeps their checks any longer."""
         assert self._members is not None  # for the type checker
         ids = {member.id for member in self._members.members()}
-        for row in registered(self._log.view()):
-            if row.server_id and row.server_id not in ids:
-                log.warning("the node of a removed server is dropped", node=row.node.name)
-                await self._refusable(partial(deregister_node, node=row.node.name))
+        state = self._log.view()
+        for row in server_rows(state):
+            if row.meta[ID_META] in ids:
+                continue
+            if is_on_own_node(state, row):
+                log.warning("the node of a removed server is dropped", node=row.node)
+                await self._refusable(partial(deregister_node, node=row.node))
+            else:
+                log.warning("the entry of an unknown server is dropped", node=row.node)
+                await self._refusable(partial(deregister_services, node=row.node, service_ids=[row.id]))
 
     async def _refusable(self, build: Callable[[Stamp], Command]) -> None:
         """A command about rows that may have gone meanwhile."""

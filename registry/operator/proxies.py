@@ -13,6 +13,7 @@ import grpc
 import structlog
 
 from weft.kernel.errors import WeftError
+from weft.kernel.logs import without_secrets
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 from weft.pb.server.v1.server_pb2 import ProxiesResponse
 from weft.pb.server.v1.server_pb2 import ProxyStatus as ProxyMessage
@@ -39,14 +40,19 @@ class ProxyStatus:
     index: int = 0  # catalog index of the newest configuration that it has taken
     sent_index: int = 0
     waiting: bool = False  # for its answer
-    refused: str = ""  # why it did not take the newest one
+    refused: str = ""  # what it cannot obey of the newest one
     features: frozenset[str] = frozenset()  # of its Hello
     data_plane: DataPlane | None = None  # None: Weft's sidecar
 
     @property
     def state(self) -> str:
         plane = self.data_plane or self
-        return REFUSED if plane.refused else WAITING if self.waiting or plane.waiting else SYNCED
+        return REFUSED if self.reason else WAITING if self.waiting or plane.waiting else SYNCED
+
+    @property
+    def reason(self) -> str:
+        """What the sidecar cannot obey, or what the agent and its xDS clients cannot."""
+        return "; ".join(filter(None, (self.refused, self.data_plane and self.data_plane.refused)))
 
     def reported(self, plane: DataPlane) -> None:
         gaps = [line[:LINE_CHARS_MAX] for line in plane.gaps[:GAPS_MAX]]
@@ -56,17 +62,17 @@ class ProxyStatus:
             name=plane.name[:NAME_CHARS_MAX],
             version=plane.version[:NAME_CHARS_MAX],
             gaps=gaps,
-            refused=plane.refused[:LINE_CHARS_MAX],
+            refused=without_secrets(plane.refused[:LINE_CHARS_MAX]),
             waiting=plane.waiting,
         )
 
     def sent(self, index: int) -> None:
         self.sent_index, self.waiting = index, True
 
-    def answered(self, refused: str) -> None:
-        """`refused` is "" where it was taken."""
+    def answered(self, refused: str, *, is_taken: bool) -> None:
+        """A configuration may be taken although parts of it are refused."""
         self.waiting, self.refused = False, refused
-        if not refused:
+        if is_taken:
             self.index = self.sent_index
 
 

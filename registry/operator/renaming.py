@@ -9,22 +9,18 @@ from functools import partial
 
 from ..catalog.command import Builder
 from ..catalog.cross_table.registrations import deregister_node, register
-from ..catalog.feature_level import ID_META, SERVER_SERVICE
+from ..catalog.feature_level import ID_META, SERVER_SERVICE, server_rows
 from ..catalog.limits import CHECKS_PER_COMMAND_MAX
 from ..catalog.rows import NO_INDEXES
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CHECKS_BY_SERVICE, NODE_ALIVE_ID, Check
 from ..catalog.tables.nodes import Node
-from ..catalog.tables.services import SERVICES, SERVICES_BY_NAME
+from ..catalog.tables.services import SERVICES
 
 
 def nodes_of(state: State, server_id: str) -> list[str]:
     """Nodes under which the server has registered itself, the newest first."""
-    rows = [
-        row
-        for row in state[SERVICES_BY_NAME].prefix((SERVER_SERVICE,))
-        if server_id and row.meta.get(ID_META) == server_id
-    ]
+    rows = [row for row in server_rows(state) if server_id and row.meta[ID_META] == server_id]
     return [row.node for row in sorted(rows, key=lambda row: row.indexes.modify, reverse=True)]
 
 

@@ -10,11 +10,11 @@ from typing import Protocol
 
 from weft import __version__
 
-from ..catalog.feature_level import ID_META, SERVER_SERVICE
+from ..catalog.feature_level import ID_META, server_rows
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID
 from ..catalog.tables.nodes import NODES, Node
-from ..catalog.tables.services import SERVICES_BY_NAME, Service
+from ..catalog.tables.services import Service
 from ..replica.membership import MemberStatus
 
 GRPC_META, HTTPS_META, AGENT_META = "grpc_tls_port", "https_port", "agent_port"
@@ -83,7 +83,7 @@ class Server:
 def registered(state: State) -> tuple[ServerEntry, ...]:
     """Servers that the catalog knows, members or not, by node."""
     found = []
-    for service in state[SERVICES_BY_NAME].prefix((SERVER_SERVICE,)):
+    for service in server_rows(state):
         node = state[NODES].get((service.node,))
         if node is not None:
             check = state[CHECKS].get((service.node, NODE_ALIVE_ID))

@@ -182,6 +182,10 @@ class AgentProcess:
         if all("://" not in it for it in settings.servers):  # a server on this machine alone has no others
             discovery = Discovery(servers, lambda: tokens.own, self._clock, self._draw)
             self.tasks.spawn(discovery.run(), "discovery of servers")
+            if keeper := self._keep_alive:
+                self.tasks.spawn(
+                    discovery.follow(lambda: keeper.membership.https_addresses), "servers of the lease"
+                )
         if self._keep_alive:
             self._keep_alive.start()
 

@@ -54,7 +54,10 @@ def _known_as(replica: Replica | EtcdLog) -> str:
     for written in replica.newest_commands() if isinstance(replica, Replica) else ():
         if server_id.encode() in written:  # a thousand times faster than to decode all
             said = Command.FromString(written).register
-            if any(it.id == SERVER_SERVICE and it.meta.get(ID_META) == server_id for it in said.services):
+            is_entry = any(
+                it.id == SERVER_SERVICE and it.meta.get(ID_META) == server_id for it in said.services
+            )
+            if is_entry and said.node.id == server_id:  # 0.1.0 let users copy the entry to their nodes
                 return said.node.name
     return next(iter(nodes_of(replica.view(), server_id)), "")
 

@@ -220,16 +220,18 @@ class Registry:
         tap_hub = TapHub(to_leader, proof, self._other_servers)
         self.proxies = Proxies(self.log, to_leader, proof, node.name, self._writer.now_ms)
         told = (self.aggregator, drains, tap_hub, self.proxies)
-        self.mesh = Mesh(self.log, self.issuer, compiled, *told, to_leader)
+        admission = Admission(self.log, monotonic)
+        self.tasks.spawn(admission.watch(), "contact with the leader")
+        self.mesh = Mesh(self.log, admission, self.issuer, compiled, *told, to_leader)
         credentials = Credentials(
             self._writer,
             os.urandom,
             lambda: self.identity.root_pem,
             lambda state: grpc_addresses(state, self.grpc),
+            self._owner,
         )
         self.authenticator = authenticator_of(self.settings, keys.operator, self._clock)
-        admission = Admission(self.log)
-        registration = Registration(agent, runner, credentials, admission, self.authenticator)
+        registration = Registration(agent, runner, credentials, self.log, self.authenticator)
         gate = Interceptor(self.audit, self.limits)
         self._port = port = AgentsPort(self._needs(keys, to_leader, proof, gate))
         self._closers.append(port.close)
@@ -239,7 +241,7 @@ class Registry:
         self._bind(server)
         self._bind_agents(port)
         self.session_timers = SessionTimers(self.log, self._clock.monotonic)
-        self.leaves = ServiceLeaves(self.log, self.issuer, self._clock)
+        self.leaves = ServiceLeaves(self.log, self._writer, self.issuer, self._clock)
         role = ServerParts(
             tls=self.identity,
             admission=admission,

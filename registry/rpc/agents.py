@@ -93,10 +93,13 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             self._lease_table.end(lease)
 
     def _reply(self, addresses: tuple[str, ...]) -> pb.LeaseReply:
+        cluster = self._cluster_info.cluster() if addresses else pb.Cluster()
         return pb.LeaseReply(
             keepalive_ms=round(self._lease_table.keepalive_s * 1000),
             signing_key_id=self._cluster_info.signing_key_id(),
             agent_addresses=addresses,
+            grpc_addresses=cluster.grpc_addresses,
+            https_addresses=cluster.https_addresses,
         )
 
     async def _heard(self, lease: Held, context: Context) -> bool:

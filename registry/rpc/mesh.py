@@ -12,6 +12,7 @@ import structlog
 
 from weft.kernel.aio import Tasks, first_of
 from weft.kernel.credential import METADATA_KEY
+from weft.kernel.logs import without_secrets
 from weft.kernel.scraping import METRICS
 from weft.mesh_client import DATA_PLANE_KEY
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -20,6 +21,8 @@ from weft.pb.mesh.v1 import mesh_pb2_grpc
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
 from ..catalog.tables.services import MESH_GATEWAY, get_instance, watch_instance
+from ..errors import NotReady
+from ..identity.admission import Admission
 from ..identity.credentials import REFUSED, authenticate, still_valid
 from ..identity.errors import Unauthenticated
 from ..identity.issuer import Issuer, identity_of
@@ -57,6 +60,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
     def __init__(
         self,
         replica: Log,
+        admission: Admission,
         issuer: Issuer,
         compiler: Compiler,
         aggregator: Aggregator,
@@ -67,6 +71,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
     ) -> None:
         self._aggregator = aggregator
         self._log = replica
+        self._admission = admission
         self._to_leader = to_leader
         self._issuer = issuer
         self._compiler = compiler
@@ -115,8 +120,9 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
                 status.features = (ALL_FEATURES | {METRICS}).intersection(hello.features)
                 if hello.HasField("data_plane"):
                     status.reported(hello.data_plane)
-                    await context.send_initial_metadata(((DATA_PLANE_KEY, "1"),))
-                await _Stream(self, record, Session(hello.versions), context, status).run()
+                await _open(context, *([(DATA_PLANE_KEY, "1")] if hello.HasField("data_plane") else ()))
+                stream = _Stream(self, record, Session(hello.versions), context, status)
+                await first_of(stream.run(), self._admission.until_cut_off())
         except Exception as error:
             await abort(context, error)
 
@@ -124,20 +130,17 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         try:
             record = await self._authenticate(context)
             with self._counted("observations", record):
+                await _open(context)
                 measured = self._aggregator.rules, self._aggregator.take
                 await ObserveStream(self._log, self._tasks, record, context, *measured, self._tap_hub).run()
         except Exception as error:
             await abort(context, error)
 
     async def _authenticate(self, context: Context) -> CredentialRecord:
-        """Raises Unauthenticated only after a look at all that was ever written: a credential that another
-        server has just minted must not be refused here, since a sidecar then gives up."""
-        proof = next((value for _, value in _proof(context)), None)
-        try:
-            return authenticate(self._log.view(), proof)
-        except Unauthenticated:
-            await self._log.read_index()
-            return authenticate(self._log.view(), proof)
+        """Raises Unauthenticated, NotReady. Another server may have just minted or revoked the credential."""
+        if not await self._admission.catch_up():
+            raise NotReady("this server has lost the leader; ask another one")
+        return authenticate(self._log.view(), next((value for _, value in _proof(context)), None))
 
     @contextmanager
     def _counted(self, kind: str, record: CredentialRecord) -> Iterator[None]:
@@ -169,6 +172,11 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         return self._log
 
 
+async def _open(context: Context, *metadata: tuple[str, str]) -> None:
+    """grpc.aio sends the headers with the first write. If that is cancelled, no status can follow."""
+    await context.send_initial_metadata(metadata)
+
+
 def _proof(context: Context) -> list[tuple[str, str]]:
     """The credential among the metadata of a call."""
     found = context.invocation_metadata() or ()
@@ -192,6 +200,7 @@ class _Stream:
         self._resources: dict[str, pb.Resource] = {}
         self._compiled_at = -1
         self._ack_came = asyncio.Event()
+        self._writing = asyncio.Lock()
 
     async def run(self) -> None:
         """Until the sidecar hangs up. Raises Unauthenticated when the credential is withdrawn."""
@@ -219,9 +228,10 @@ class _Stream:
         delta = self._session.next(self._resources, state.index)
         if delta is not None:
             self._status.sent(state.index)
-            await self._context.write(delta)
+            async with self._writing:
+                await self._context.write(delta)
         elif self._status.refused and self._session.holds(self._resources):
-            self._status.answered("")  # what it refused is not wanted of it any more
+            self._status.refused = self._session.problems  # what it refused is wanted no more
 
     def _compile(self, state: State) -> None:
         """Only when something that the last result depends on has moved."""
@@ -239,15 +249,18 @@ class _Stream:
                 self._status.reported(request.data_plane)
             else:
                 self._acked(request)
+                state = self._mesh.replica.view()
+                if self._session.is_behind and still_valid(state, self._record):
+                    await self._send(state)  # the urgent part must not wait for the next change
 
     def _acked(self, request: pb.SubscribeRequest) -> None:
         if request.WhichOneof("kind") != "ack":
             raise ProtocolViolation("after Hello, a sidecar sends Ack and Open only")
-        reason = self._session.acked(request.ack)
-        self._status.answered(reason)
-        self._ack_came.set()
-        if reason:
+        reason = without_secrets(self._session.acked(request.ack))
+        if reason and reason != self._status.refused:
             log.warning("configuration refused", instance=self._key, reason=reason)
+        self._status.answered(reason, is_taken=not self._session.is_behind)
+        self._ack_came.set()
 
 
 async def _receive(context: Context) -> pb.SubscribeRequest | None:

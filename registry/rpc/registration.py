@@ -1,6 +1,5 @@
 """weft.registration.v1: registration over gRPC, with the model and the checks of the HTTP API."""
 
-from functools import partial
 from typing import Any
 
 import grpc
@@ -12,7 +11,6 @@ from weft.pb.registration.v1 import registration_pb2_grpc
 from ..acl.caller import Caller
 from ..api.origin import is_from_here
 from ..audit.trail import TRAIL
-from ..identity.admission import Admission
 from ..identity.authenticator import Authenticator, caller_of
 from ..identity.credentials import Credentials
 from ..identity.management import METADATA_KEY
@@ -20,6 +18,7 @@ from ..limits.source import host_of
 from ..local_services.permission import may_change_service
 from ..local_services.registrations import LocalServices
 from ..local_services.runner import CheckRunner
+from ..replica.port import Log
 from .interceptor import address_of
 from .respond import abort
 
@@ -34,10 +33,10 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         agent: LocalServices,
         runner: CheckRunner,
         credentials: Credentials,
-        admission: Admission,
+        replica: Log,
         authenticator: Authenticator | None = None,
     ) -> None:
-        self._admission = admission
+        self._log = replica
         self._authenticator = authenticator
         self._agent = agent
         self._runner = runner
@@ -46,8 +45,8 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
     async def _caller(self, context: Context) -> Caller:
         """Raises TokenUnknown, NotReady."""
         token = dict(context.invocation_metadata() or ()).get(METADATA_KEY, "")
-        judge = partial(caller_of, self._authenticator, secret=token if isinstance(token, str) else "")
-        caller = await self._admission.admit(judge, writes=True)
+        await self._log.read_index()
+        caller = caller_of(self._authenticator, self._log.view(), token if isinstance(token, str) else "")
         if trail := TRAIL.get():
             trail.accessor_id = caller.accessor_id
         return caller
@@ -57,7 +56,7 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
             caller, is_here = await self._caller(context), _is_from_here(context)
             key = await self._agent.register(request.definition_json, caller, is_from_here=is_here)
             self._runner.sync()
-            credential = await self._credentials.mint(key)
+            credential = await self._credentials.mint(key, caller.accessor_id)
         except Exception as error:
             await abort(context, error)
         return pb.RegisterResponse(

@@ -1,18 +1,22 @@
 """Sans-IO. One subscription's deltas: what the sidecar holds, what it was sent, what it still needs.
 
 At most one delta is unacknowledged; whatever changes meanwhile is folded into the next one. A refused
-delta is not sent again until the configuration has changed.
+delta is not sent again until the configuration has changed. Its intentions, roots and revocations follow in
+a delta of their own, because a sidecar of 0.1.0 refuses a whole delta for one bad route (trap 43).
 """
 
 from collections.abc import Mapping
 
 from weft.kernel.errors import UsageError, WeftError
+from weft.mesh_client import PROBLEMS_MAX
 from weft.pb.mesh.v1.mesh_pb2 import Ack, Resource
 
 from .deltas import Outgoing
 
 ERROR_CHARS_MAX = 500  # of a sidecar's reason, for the log
 HELD_MAX = 100_000  # resources in a Hello; a proxy has two per upstream and a few more
+_TRUST = ("bundle/", "revocations")
+_URGENT = ((*_TRUST, "intentions", "jwt-provider/"), _TRUST)  # names of resources, in the order of trying
 
 
 class ProtocolViolation(UsageError):
@@ -31,8 +35,10 @@ class Session:
             raise ProtocolViolation(f"Hello.versions has more than {HELD_MAX} entries")
         self._held = dict(held)
         self._target: dict[str, str] = {}
-        self._refused: dict[str, str] | None = None
+        self._refused: list[dict[str, str]] = []  # of the newest configuration: all of it, then its parts
         self._nonce = 0
+        self._error = ""  # of the last refused delta
+        self.problems = ""  # of what the sidecar holds
         self.waiting = False  # for the Ack of the last delta
 
     def next(self, resources: Mapping[str, Resource], index: int) -> Outgoing | None:
@@ -41,21 +47,33 @@ class Session:
         The first delta is sent even when it is empty: it tells a sidecar that its cached snapshot holds.
         """
         target = {name: resource.version for name, resource in resources.items()}
-        settled = target == self._held and self._nonce
-        if self.waiting or settled or target == self._refused:
+        if self.waiting or (target == self._held and self._nonce):
             return None
-        changed = (it for name, it in resources.items() if self._held.get(name) != it.version)
+        if target not in self._refused[:1]:
+            self._refused = []
+        elif not (target := self._urgent_part(target)):
+            return None
+        changed = (resources[name] for name, it in target.items() if self._held.get(name) != it)
         removed = sorted(self._held.keys() - target.keys())
         self._nonce += 1
         self._target, self.waiting = target, True
         return Outgoing(self._nonce, index, tuple(changed), tuple(removed))
+
+    def _urgent_part(self, target: dict[str, str]) -> dict[str, str]:
+        """What the sidecar holds, with the newest of what guards it. Empty where nothing is left to try."""
+        for kinds in _URGENT if self._held else ():
+            part = {name: it for name, it in self._held.items() if not name.startswith(kinds)}
+            part |= {name: it for name, it in target.items() if name.startswith(kinds)}
+            if part not in self._refused:
+                return part if part != self._held else {}
+        return {}
 
     def holds(self, resources: Mapping[str, Resource]) -> bool:
         """Whether the sidecar has these, and no others."""
         return {name: resource.version for name, resource in resources.items()} == self._held
 
     def acked(self, ack: Ack) -> str:
-        """Takes the answer to the last delta in; the reason when it was refused, else "".
+        """Takes the answer to the last delta in; returns what the sidecar cannot obey, or "".
 
         Raises ProtocolViolation.
         """
@@ -63,7 +81,14 @@ class Session:
             raise ProtocolViolation(f"Ack.nonce {ack.nonce} is not that of the last delta")
         self.waiting = False
         if ack.error:
-            self._refused = self._target
-            return ack.error[:ERROR_CHARS_MAX]
-        self._held, self._refused = self._target, None
-        return ""
+            self._refused.append(self._target)
+            self._error = ack.error[:ERROR_CHARS_MAX]
+            return self._error
+        self._held = self._target
+        self.problems = "; ".join(it[:ERROR_CHARS_MAX] for it in ack.problems[: PROBLEMS_MAX + 1])
+        return self._error if self._refused else self.problems
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the sidecar has refused the newest configuration as a whole."""
+        return bool(self._refused)

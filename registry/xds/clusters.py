@@ -14,6 +14,7 @@ from weft.pb.vendor.envoy.v3.cluster_pb2 import (
     OutlierDetection,
 )
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment, Endpoint
+from weft.proxy_rules.targets import RING_POINTS_MAX
 
 from ..catalog.rules import is_ip
 from ..mesh.targets import EJECTION_FAILURES, NEVER
@@ -212,7 +213,8 @@ def _first_known(*policies: Any) -> LoadBalancingPolicy:
 
 def _ring(target: pb.Target) -> Cluster.RingHashLbConfig:
     least, most = (
-        UInt64Value(value=it) if it else None for it in (target.ring_size_min, target.ring_size_max)
+        UInt64Value(value=it) if it else None
+        for it in (min(target.ring_size_min, RING_POINTS_MAX), target.ring_size_max)
     )
     return Cluster.RingHashLbConfig(minimum_ring_size=least, maximum_ring_size=most)
 

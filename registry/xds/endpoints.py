@@ -52,6 +52,9 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
     ]
     unique: dict[tuple[str, int], Host] = {}
     for host in sorted(hosts, key=lambda it: not it.endpoint.healthy):
+        if "%" in host.endpoint.address:  # Envoy would refuse the whole list
+            context.note(f"target {host.target.id}", "leaves out instances whose IPv6 address has a zone")
+            continue
         unique.setdefault((host.endpoint.address, host.endpoint.port), host)
     return list(unique.values())
 

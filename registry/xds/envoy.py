@@ -11,15 +11,16 @@ from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager, HttpFilter
 from weft.pb.vendor.envoy.v3.listener_pb2 import FilterChain, Listener
 from weft.pb.vendor.envoy.v3.route_pb2 import Route, RouteConfiguration, RouteMatch
 from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
+from weft.proxy_rules.headers import CALLER, REBASING, spellings
 
 from . import tls
 from .callers import revocation_rules
 from .clusters import CONNECTION_MS_MAX, HEADERS_MAX, application_clusters
 from .context import Context
-from .header_copies import COPIER, copier_config, copies
+from .header_copies import BARE_PATH, COPIER, PATH_STRIPPER, PATH_STRIPPING, copier_config, copies
 from .inbound_filters import IDLE_FILTERS, filter_configs
 from .intentions import DENY_ALL, INTENTIONS, intention_rules, per_route, reads_requests
-from .matching import header
+from .matching import header, path_matcher
 from .messages import (
     EVERY_REQUEST,
     FALSE,
@@ -109,6 +110,7 @@ def _public_manager(context: Context) -> HttpConnectionManager:
     made = _manager(
         context.proxy,
         PUBLIC_LISTENER,
+        PATH_STRIPPER,
         COPIER,
         http_filter(_REVOCATIONS, rbac_filter_pb2.RBAC()),
         *token_filters(context),
@@ -151,8 +153,17 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         to(APP_HTTP2_CLUSTER, RouteMatch(prefix="", grpc=RouteMatch.GrpcRouteMatchOptions())),
         to(APP_HTTP2_CLUSTER if speaks_http2 else APP_CLUSTER, EVERY_REQUEST),
     ]
-    filters, copied = filter_configs(context, faults), copies(context.intentions)
-    filters[COPIER.name] = copier_config(copied)
+    filters, copied = filter_configs(context, faults), copies(context.intentions, proxy.rate_limits)
+    payloads = (it.forward_header.encode() for it in context.providers.values() if it.forward_header)
+    vouched = sorted(it.decode() for it in spellings((CALLER, *payloads)))
+    if any(
+        path_matcher(context.plane, it.match) for rule in context.intentions.rules for it in rule.permissions
+    ):
+        vouched += sorted(it.decode() for it in REBASING)
+    # Envoy has written the caller's header before any filter runs.
+    filters[COPIER.name] = copier_config(copied, (it for it in vouched if it != CALLER.decode()), vouched)
+    if BARE_PATH in copied:
+        filters[PATH_STRIPPER.name] = PATH_STRIPPING
     filters[INTENTIONS] = per_route(intention_rules(context))
     filters[_REVOCATIONS] = per_route(revocation_rules(context))
     made = route_configuration(PUBLIC_LISTENER, routes, filters)

@@ -5,18 +5,32 @@ rules read the URI of the verified certificate from a header.
 
 Recent versions of Envoy match a header if any one of its lines matches, but the application may read another
 line. So the rules read a copy with all lines joined.
+
+A servlet container drops path parameters. So the rules also read a copy of the path without them.
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import mutation_rules_pb2
 from weft.pb.vendor.envoy.v3.header_mutation_pb2 import HeaderMutation, HeaderMutationPerRoute, Mutations
+from weft.pb.vendor.envoy.v3.header_to_metadata_pb2 import Config
+from weft.pb.vendor.envoy.v3.matcher_pb2 import RegexMatchAndSubstitute, RegexMatcher
+from weft.proxy_rules.paths import PARAMETERS
 
+from .matching import path_matcher
 from .messages import header_option, http_filter
+from .planes import Plane
 
 CALLER, SERIAL = "x-weft-peer-uri", "x-weft-peer-serial"
 COPIER = http_filter("envoy.filters.http.header_mutation", HeaderMutation())
+
+BARE_PATH = "x-weft-bare-path"
+"""The path without parameters and query. Envoy leaves it empty above 8 KiB."""
+_TO_BARE = RegexMatchAndSubstitute(pattern=RegexMatcher(regex=PARAMETERS), substitution=r"\1")
+_AS_METADATA = Config.KeyValuePair(metadata_namespace="weft", key="path", regex_value_rewrite=_TO_BARE)
+PATH_STRIPPING = Config(request_rules=[Config.Rule(header=":path", on_header_present=_AS_METADATA)])
+PATH_STRIPPER = http_filter("envoy.filters.http.header_to_metadata", PATH_STRIPPING, disabled=True)
 
 
 def joined(name: str) -> str:
@@ -24,10 +38,13 @@ def joined(name: str) -> str:
     return name if name == "host" else f"x-weft-joined-{name}"
 
 
-def copies(intentions: pb.Intentions) -> dict[str, str]:
+def copies(intentions: pb.Intentions, limits: Iterable[pb.RateLimit]) -> dict[str, str]:
     """Each header's name and format string."""
-    read = {it.name for rule in intentions.rules for said in rule.permissions for it in said.match.headers}
+    matches = [said.match for rule in intentions.rules for said in rule.permissions]
+    read = {it.name for match in matches for it in match.headers}
+    reads_path = any(path_matcher(Plane.ENVOY, it) for it in (*matches, *(it.match for it in limits)))
     return {
+        **({BARE_PATH: "%DYNAMIC_METADATA(weft:path)%"} if reads_path else {}),
         CALLER: "%DOWNSTREAM_PEER_URI_SAN%",
         SERIAL: "%DOWNSTREAM_PEER_SERIAL%",
         # A name is a token, so it has no double quote, backslash or parenthesis.
@@ -35,8 +52,15 @@ def copies(intentions: pb.Intentions) -> dict[str, str]:
     }
 
 
-def copier_config(formats: Mapping[str, str]) -> HeaderMutationPerRoute:
-    """Each copy replaces what the caller has sent under its name."""
+def copier_config(
+    formats: Mapping[str, str], dropped: Iterable[str], trailers: Iterable[str]
+) -> HeaderMutationPerRoute:
+    """Each copy replaces what the caller has sent under its name. The filter removes the `dropped` headers,
+    and the `trailers`."""
     options = (header_option(name, value, replaces=True) for name, value in formats.items())
-    mutations = [mutation_rules_pb2.HeaderMutation(append=it) for it in options]
-    return HeaderMutationPerRoute(mutations=Mutations(request_mutations=mutations))
+    edit = mutation_rules_pb2.HeaderMutation
+    mutations = Mutations(
+        request_mutations=[*(edit(remove=it) for it in dropped), *(edit(append=it) for it in options)],
+        request_trailers_mutations=[edit(remove=it) for it in trailers],
+    )
+    return HeaderMutationPerRoute(mutations=mutations)

@@ -12,7 +12,7 @@ from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher, RateLimit
 
 from .callers import source_matcher
 from .context import Context
-from .header_copies import CALLER
+from .header_copies import BARE_PATH, CALLER
 from .matching import header, header_matchers, literal, method_matcher, path_matcher, regex
 from .messages import MILLION, UINT32_MAX, duration, http_filter, share, uint
 
@@ -40,7 +40,7 @@ def filter_configs(context: Context, faults: Sequence[pb.Fault]) -> dict[str, Me
 
 
 def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[HeaderMatcher] | None:
-    """These filters match only headers. None: headers cannot express the match."""
+    """These filters match only headers. The path comes last. None: headers cannot express the match."""
     if match.query:
         context.note(subject, "ignores it, because it matches query parameters")
         return None
@@ -78,25 +78,30 @@ def _limits(context: Context) -> LocalRateLimit | None:
     for at, said in enumerate(context.proxy.rate_limits):
         if (matchers := _matchers(context, f"rate limit {said.name}", said.match)) is None:
             continue
-        matched = RateLimit.Action.HeaderValueMatch(
-            descriptor_value=str(at), headers=matchers or [header(CALLER)]
-        )
-        actions, entries = (
-            [RateLimit.Action(header_value_match=matched)],
-            [_Entry(key="header_match", value=str(at))],
-        )
+        entries = [_Entry(key="header_match", value=str(at))]
         if said.per_caller:  # an entry without a value has a bucket for each value
-            caller = RateLimit.Action.RequestHeaders(header_name=CALLER, descriptor_key="caller")
-            actions.append(RateLimit.Action(request_headers=caller))
             entries.append(_Entry(key="caller"))
+        made.rate_limits.append(_counted(str(at), matchers or [header(CALLER)], said.per_caller))
+        if path := path_matcher(context.plane, said.match):  # also where only the bare path matches
+            *others, as_sent = matchers
+            bare = [*others, header(":path", as_sent.string_match, invert=True), header(BARE_PATH, path)]
+            made.rate_limits.append(_counted(str(at), bare, said.per_caller))
         bucket = type_pb2.TokenBucket(
             max_tokens=said.burst,
             tokens_per_fill=uint(round(said.requests_per_second * FILL_S)),
             fill_interval=duration(FILL_S * 1000),
         )
-        made.rate_limits.add(actions=actions)
         made.descriptors.add(entries=entries, token_bucket=bucket)
     return made if made.descriptors else None
+
+
+def _counted(value: str, matchers: list[HeaderMatcher], per_caller: bool) -> RateLimit:
+    matched = RateLimit.Action.HeaderValueMatch(descriptor_value=value, headers=matchers)
+    made = RateLimit(actions=[RateLimit.Action(header_value_match=matched)])
+    if per_caller:
+        caller = RateLimit.Action.RequestHeaders(header_name=CALLER, descriptor_key="caller")
+        made.actions.add(request_headers=caller)
+    return made
 
 
 def _fault(context: Context, said: pb.Fault) -> fault_filter_pb2.HTTPFault | None:

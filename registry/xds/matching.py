@@ -5,17 +5,22 @@ Plain matchers go before patterns where both would do, because Node never frees 
 
 import re
 from collections.abc import Iterator
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.matcher_pb2 import RegexMatcher, StringMatcher
 from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher
+from weft.proxy_rules.paths import sendable_path
 
 from .planes import Plane
 
-_ASCII = "".join(map(chr, range(0x80)))
 _SPECIAL = re.compile(r"[\\.+*?()|\[\]{}^$]")
 _NOT_PORTABLE = re.compile(r"\\[CQ]")  # Go and Java lack \C, and Node escapes the text after \Q
+_TOKEN = re.compile(
+    r"\\Q.*?\\E|\\[pPx]\{.*?\}|\[\^?\]?(?:\[:\^?\w+:\]|\\.|[^\]])*\]|\(\?.*?[:)>]|\{[\d,]+\}"  # these stay
+    r"|\\(?P<special>[^\w./~-])|\\.|(?P<plain>[^\w./~+*?()|^$-]|[^\0-\x7f])",
+    re.DOTALL,
+)
 _TRANSPORT_HEADERS = ("host", "te", "content-type")
 
 
@@ -64,10 +69,26 @@ def path_matcher(plane: Plane, match: pb.HttpMatch) -> StringMatcher | None:
     if service or method:
         return regex(f"/{literal(service) or '.*'}/{literal(method) or '[^/]*'}")
     if match.path_exact:
-        return StringMatcher(exact=quote(match.path_exact, _ASCII), ignore_case=match.case_insensitive)
+        return StringMatcher(exact=sendable_path(match.path_exact), ignore_case=match.case_insensitive)
     if match.path_prefix:
-        return StringMatcher(prefix=quote(match.path_prefix, _ASCII), ignore_case=match.case_insensitive)
+        return StringMatcher(prefix=sendable_path(match.path_prefix), ignore_case=match.case_insensitive)
     return regex(closed(match.path_regex)) if match.path_regex else None
+
+
+def decoded_path_matcher(match: pb.HttpMatch) -> StringMatcher | None:
+    """Tests the path as an application reads it, with all escapes undone. None: `path_matcher` does as well.
+
+    Envoy cannot undo the escapes, so the pattern takes both spellings of each literal character.
+    """
+
+    def both(token: re.Match[str]) -> str:
+        char = token["special"] or token["plain"]
+        return f"(?:{token[0]}|(?i:{quote(char, safe='')}))" if char else token[0]
+
+    text = match.path_exact or match.path_prefix
+    pattern = closed(match.path_regex) or literal(unquote(text), ignore_case=match.case_insensitive)
+    spelt = _TOKEN.sub(both, pattern)
+    return regex(spelt + (".*" if match.path_prefix else "")) if spelt != pattern or "%" in text else None
 
 
 def value_matcher(said: pb.HeaderMatch) -> StringMatcher:

@@ -5,7 +5,8 @@ allows, and true in one that denies. Either way, the doubt ends in a denial.
 """
 
 import re
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
 from itertools import groupby
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -14,10 +15,11 @@ from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission
 
 from .conditions import Condition, all_of, any_of, negated
 from .context import Context
-from .header_copies import joined
+from .header_copies import BARE_PATH, joined
 from .matching import (
     can_read,
     can_run,
+    decoded_path_matcher,
     fits_grpc,
     header,
     literal,
@@ -37,6 +39,9 @@ _AMBIGUOUS = (
 )
 _ESCAPED_SLASH = "(?i:%2F|%5C)"
 _LOWER_CASE_ESCAPE = "%.?[a-f]"
+_BLANK_AT_AN_END = [
+    it for blank in " \t" for it in (StringMatcher(prefix=blank), StringMatcher(suffix=blank))
+]
 
 
 def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -> Condition:
@@ -45,15 +50,22 @@ def allowed_requests(context: Context, subject: str, rule: pb.Intentions.Rule) -
         return False
     translate = _Translator(context, subject)
     tokens = [translate.token(it, in_doubt=False) for it in (context.intentions.jwt, rule.jwt)]
-    allowed: list[Condition] = []
-    denied: list[Condition] = []
-    for allows, group in groupby(rule.permissions, lambda it: it.allow):
-        matches = any_of(*map(translate.permission, group))
-        if allows:
-            allowed.append(all_of(matches, negated(any_of(*denied))))
-        else:
-            denied.append(matches)
-    return all_of(*tokens, _has_plain_path(context, rule), any_of(*allowed) if rule.permissions else True)
+    if not rule.permissions:
+        return all_of(*tokens)
+    allowed = translate.permissions(rule.permissions)
+    if context.is_envoy and any(path_matcher(context.plane, it.match) for it in rule.permissions):
+        bare = replace(translate, path=_bare_path)
+        also_bare = all_of(_bare_path(StringMatcher(prefix="/")), bare.permissions(rule.permissions))
+        allowed = all_of(allowed, any_of(negated(_path(StringMatcher(contains=";"))), also_bare))
+    return all_of(*tokens, _has_plain_path(context, rule), translate.has_plain_values(rule), allowed)
+
+
+def _path(path: StringMatcher) -> Permission:
+    return Permission(url_path=PathMatcher(path=path))
+
+
+def _bare_path(path: StringMatcher) -> Permission:
+    return Permission(header=header(BARE_PATH, path))
 
 
 def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
@@ -74,6 +86,25 @@ def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
 class _Translator:
     context: Context
     subject: str
+    path: Callable[[StringMatcher], Permission] = _path
+
+    def permissions(self, said: Iterable[pb.Permission]) -> Condition:
+        """The first one that matches decides."""
+        allowed: list[Condition] = []
+        denied: list[Condition] = []
+        for allows, group in groupby(said, lambda it: it.allow):
+            matches = any_of(*map(self.permission, group))
+            if allows:
+                allowed.append(all_of(matches, negated(any_of(*denied))))
+            else:
+                denied.append(matches)
+        return any_of(*allowed)
+
+    def has_plain_values(self, rule: pb.Intentions.Rule) -> Condition:
+        """An application trims the blanks around a value. The sidecar refuses them, as HTTP/2 demands."""
+        names = {it.name for said in rule.permissions for it in said.match.headers if not it.present}
+        read = sorted(it for it in names if can_read(self.context.plane, it))
+        return negated(any_of(*(self._value(name, it) for name in read for it in _BLANK_AT_AN_END)))
 
     def permission(self, said: pb.Permission) -> Condition:
         match, in_doubt = said.match, not said.allow
@@ -83,7 +114,8 @@ class _Translator:
         if not can_run(self.context.plane, match.path_regex):
             terms.append(self._undecided(f"run the pattern {match.path_regex!r}", in_doubt))
         elif path := path_matcher(self.context.plane, match):
-            terms.append(_path(path))
+            decoded = decoded_path_matcher(match) if in_doubt and self.context.is_envoy else None
+            terms.append(any_of(*map(self.path, filter(None, (path, decoded)))))
         if match.methods and self.context.is_envoy:
             terms.append(Permission(header=method_matcher(match, ignore_case=in_doubt)))
         if match.query:
@@ -152,7 +184,3 @@ class _Translator:
 
     def _note(self, task: str) -> None:
         self.context.note(self.subject, f"cannot {task}, and denies the calls that depend on it", denies=True)
-
-
-def _path(path: StringMatcher) -> Permission:
-    return Permission(url_path=PathMatcher(path=path))

@@ -167,7 +167,7 @@ def _rewrite(made: Route, said: pb.Route) -> None:
 def _envoy_hash(said: pb.HashPolicy.Input) -> RouteAction.HashPolicy:
     made = RouteAction.HashPolicy(terminal=said.terminal)
     if said.header:
-        made.header.header_name = said.header
+        made.header.header_name = ":authority" if said.header == "host" else said.header
     elif said.query_parameter:
         made.query_parameter.name = said.query_parameter
     elif said.cookie:
@@ -217,7 +217,9 @@ def _grpc_route(context: Context, subject: str, said: pb.Route) -> Route | None:
     for target, weight in weights.items():
         made.route.weighted_clusters.clusters.add(name=target, weight=uint(weight))
     for it in _hash_inputs(context, subject, said):
-        if it.header:
+        if it.header == "host":
+            context.note(subject, "does not hash the host")
+        elif it.header:
             made.route.hash_policy.add(terminal=it.terminal).header.header_name = it.header
         elif it.source_address:
             made.route.hash_policy.add(terminal=it.terminal).filter_state.key = "io.grpc.channel_id"

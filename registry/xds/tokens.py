@@ -30,14 +30,10 @@ def token_filters(context: Context) -> Iterator[http_pb2.HttpFilter]:
 
 
 def withheld_headers(context: Context) -> list[str]:
-    """The headers that the route removes, once all rules have read them.
-
-    These are tokens that the application must not see, and payloads that only a caller could have written.
-    """
+    """The tokens that the route removes once all rules have read them."""
     local = [it for it in context.providers.values() if it.jwks]
     tokens = {at.header.name for it in local for at in _locations(it) if not at.header.forward}
-    payloads = {it.forward_header for it in context.providers.values()} - {it.forward_header for it in local}
-    return sorted((tokens | payloads) - {""})
+    return sorted(tokens - {""})
 
 
 def _locations(said: pb.JwtProvider) -> list[pb.JwtProvider.Location]:

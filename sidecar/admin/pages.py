@@ -2,15 +2,18 @@
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import asdict, fields, is_dataclass
+from dataclasses import fields, is_dataclass
 from enum import Enum
 from http import HTTPStatus
 from typing import Any
 
 from weft.kernel.exposition import negotiate
+from weft.kernel.logs import REDACTED
 
 from ..config.snapshot import Snapshot, Target, Upstream
+from ..config.traffic import HeaderEdits, HttpMatch
 from ..lifecycle.serving import Serving, status_of
+from ..policy.match import without_values
 from ..telemetry.prometheus import Exposition
 from ..telemetry.stats import Telemetry
 from .server import Headers, Page, json_page
@@ -82,7 +85,7 @@ def _snapshot(snapshot: Snapshot) -> dict[str, Any]:
             "listen": str(inbound.listen),
             "app": str(inbound.app),
             "default_allow": inbound.default_allow,
-            "rules": [asdict(rule) for rule in inbound.rules],
+            "rules": [_shown(rule) for rule in inbound.rules],
         },
         "upstreams": {name: _upstream(upstream) for name, upstream in snapshot.upstreams.items()},
         "targets": {name: _target(target) for name, target in snapshot.targets.items()},
@@ -114,6 +117,11 @@ def _target(target: Target) -> dict[str, Any]:
 
 def _shown(value: Any) -> Any:
     """Frozen configuration as JSON has it."""
+    if isinstance(value, HeaderEdits):  # a value may be a password
+        hidden = {kind: [(name, REDACTED) for name, _ in getattr(value, kind)] for kind in ("set", "add")}
+        return {**hidden, "remove": value.remove}
+    if isinstance(value, HttpMatch):
+        value = without_values(value, REDACTED)
     if is_dataclass(value):
         return {field.name: _shown(getattr(value, field.name)) for field in fields(value)}
     if isinstance(value, Enum):

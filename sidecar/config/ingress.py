@@ -30,7 +30,7 @@ class IngressRule:
     hosts: tuple[str, ...]
     route: Route  # its splits name upstreams
     jwt: tuple[Requirement, ...] = ()  # all must hold
-    missing_provider: str = ""  # no token can satisfy the rule without it
+    refusal: str = ""  # why no token can satisfy the rule
 
 
 @dataclass(frozen=True, slots=True)

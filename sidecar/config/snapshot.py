@@ -149,6 +149,7 @@ class Snapshot:
     egress: Egress | None = None  # None: there is no forward proxy
     transparent: Address | None = None  # the listener for redirected connections
     role: Role | None = None  # None: the sidecar of an application
-    # What it was compiled from, by name: for those who compile it once more.
+    problems: tuple[str, ...] = field(default=(), compare=False)  # the parts that failed alone
+    # The usable resources that it was compiled from, by name.
     source: Mapping[str, mesh_pb2.Resource] = field(default_factory=dict, compare=False, repr=False)
     draining: bool = False  # the registry takes this instance out, and wants to hear what is open

@@ -11,13 +11,14 @@ from weft import __version__
 from weft.kernel.peers import GATEWAYS, PEERING
 from weft.kernel.scraping import METRICS
 from weft.kernel.transparent import TRANSPARENT
+from weft.mesh_client import PROBLEMS_MAX
 from weft.mesh_client.errors import RegistryUnreachable
 from weft.mesh_client.renewal import backoff_s
-from weft.mesh_client.session import Resources, Session, merged
+from weft.mesh_client.session import Resources, Session, applied, merged
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.usable import InvalidResource
 
 from ..config.snapshot import Snapshot
-from ..errors import InvalidResource
 from ..policy.compile import compile_snapshot
 from ..telemetry.stats import Telemetry
 
@@ -31,24 +32,25 @@ log = structlog.get_logger(__name__)
 class Subscription:
     """Keeps a proxy's configuration current.
 
-    `take` is awaited with each new snapshot and what it was compiled from; when it raises InvalidResource
-    the delta is refused and what was served before stays. `resources` is what a cache held.
+    `take` is awaited with each new snapshot. When it raises InvalidResource, the delta is refused and the
+    last snapshot stays. `cached` is the snapshot of the state directory.
     """
 
     def __init__(
         self,
         session: Session,
-        take: Callable[[Snapshot, Resources], Awaitable[None]],
+        take: Callable[[Snapshot], Awaitable[None]],
         rng: random.Random,
         telemetry: Telemetry,
-        resources: Resources | None = None,
+        cached: Snapshot | None = None,
     ) -> None:
         self._session = session
         self._take = take
         self._rng = rng
         self._telemetry = telemetry
-        # What is served. The registry counts a refused delta as not held, so the next one starts from here.
-        self._held: Resources = dict(resources or {})
+        self._last = cached
+        # As the registry sent it. The registry counts a refused delta as not held.
+        self._held: Resources = cached.source if cached else {}
         self._failures = 0
 
     async def run(self) -> None:
@@ -80,14 +82,22 @@ class Subscription:
         self._telemetry.registry_connected = True
         resources = merged(self._held, delta)
         try:
-            await self._take(compile_snapshot(resources, delta.index), resources)
+            snapshot = compile_snapshot(resources, delta.index, self._last)
+            await self._take(snapshot)
         except InvalidResource as error:
             self._telemetry.deltas_refused += 1
             log.error("configuration refused", error=str(error), index=delta.index)
             return mesh_pb2.Ack(nonce=delta.nonce, error=str(error)[:REASON_CHARS_MAX])
-        self._held = resources
+        self._note_problems(snapshot)
+        self._held, self._last = resources, snapshot
         self._note(delta.index)
-        return mesh_pb2.Ack(nonce=delta.nonce)
+        return applied(delta, snapshot.problems)
+
+    def _note_problems(self, snapshot: Snapshot) -> None:
+        known = set(self._last.problems if self._last else ())
+        if new := [it for it in snapshot.problems if it not in known]:
+            self._telemetry.deltas_refused += 1
+            log.error("configuration partly refused", problems=new[:PROBLEMS_MAX], index=snapshot.index)
 
     def _note(self, index: int) -> None:
         self._telemetry.deltas_applied += 1

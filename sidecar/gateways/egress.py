@@ -11,6 +11,8 @@ from dataclasses import replace
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
+from weft.proxy_rules.headers import CALLER
+
 from ..config.gateways import EgressGateway, LinkedService
 from ..config.snapshot import Protocol, Snapshot
 from ..errors import ConnectFailed, EgressDenied
@@ -23,7 +25,7 @@ from ..proxy.downstream import Downstream
 from ..proxy.endpoint import Endpoint
 from ..proxy.engine import Engine
 from ..proxy.exchange import Plan
-from ..proxy.inbound import CALLER_FIELD, InboundManager
+from ..proxy.inbound import InboundManager
 from ..proxy.listener_set import INBOUND, Wanted
 from ..proxy.pool import Pool
 from .outside_dialer import TlsDialer
@@ -79,7 +81,7 @@ def _outside(fields: Iterable[Field], linked: LinkedService) -> Iterator[Field]:
             yield name, linked.authority or value
         elif name == b":scheme":
             yield name, b"https" if linked.tls else b"http"
-        elif name != CALLER_FIELD:
+        elif name != CALLER:
             yield name, value
 
 

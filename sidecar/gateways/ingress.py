@@ -5,11 +5,14 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Any
 
+from weft.kernel.logs import REDACTED
+
 from ..config.admission import Admission
 from ..config.ingress import Certificate, Ingress, IngressPort
 from ..config.snapshot import Snapshot
 from ..control_plane.identity import TlsContexts
-from ..policy.match import Matcher, reads_of
+from ..policy.detours import Detours, detours_of
+from ..policy.match import Matcher, reads_of, without_values
 from ..policy.multi_value import OnAmbiguity
 from ..policy.rate_limit import Limiter
 from ..policy.tokens import Verifier
@@ -27,6 +30,7 @@ class IngressEngine(Engine):
         self.limiters: list[tuple[Limiter, Matcher]] = []
         self.verifiers: dict[str, Verifier] = {}
         self.reads: frozenset[bytes] = frozenset()  # header names that limits and services' routes read
+        self.detours: dict[str, Detours] = {}
         self.ports: dict[int, IngressManager] = {}
         self._admission: Admission | None = None
 
@@ -39,6 +43,7 @@ class IngressEngine(Engine):
         routed = (it.reads for it in self.outbound.values())
         self.reads = reads_of(matcher for _, matcher in self.limiters).union(*routed)
         ports = snapshot.role.ports if isinstance(snapshot.role, Ingress) else ()
+        self.detours = detours_of(ports, snapshot.upstreams, snapshot.targets)
         kinds = set(map(_kind, ports))
         for number, manager in list(self.ports.items()):
             if _kind(manager.port) not in kinds:
@@ -107,7 +112,7 @@ def _status(manager: IngressManager) -> dict[str, object]:
             {
                 "name": rule.route.name,
                 "hosts": rule.hosts,
-                "match": Matcher(rule.route.match).asks,
+                "match": Matcher(without_values(rule.route.match, REDACTED)).asks,
                 "services": [it.target for it in rule.route.splits],
             }
             for listener in port.listeners

@@ -11,8 +11,7 @@ from typing import TYPE_CHECKING
 
 from ..config.ingress import Certificate, IngressPort
 from ..errors import RateLimited
-from ..h2.block import Field, Head
-from ..h2.fields import request_head
+from ..h2.block import Head
 from ..policy.admit import those_for
 from ..policy.forwarded import client_of
 from ..policy.ingress_routing import IngressRouter, Routed, Rule, as_used_by
@@ -83,9 +82,10 @@ class IngressManager(ConnectionManager):
         """Called for every snapshot."""
         engine, inbound = self.engine, self.engine.snapshot.inbound
         self.port = port
-        if self._router_of != (port, inbound.admission):
-            self._router_of = port, inbound.admission
-            self._router = IngressRouter(port, inbound.admission, engine.verifiers)
+        if self._router_of != (port, inbound.admission, engine.detours):
+            self._router_of = port, inbound.admission, engine.detours
+            self._router = IngressRouter(port, inbound.admission, engine.verifiers, engine.detours)
+            self.vouched = self._router.vouched
             self._backends.clear()
             self.forget_plans()
         for (rule, at), backend in self._backends.items():
@@ -145,7 +145,8 @@ class IngressManager(ConnectionManager):
         return self.decide_at(conn, head, self.engine.wall())
 
     def decide_at(self, conn: Downstream, head: Head, wall: float) -> Plan:
-        routed = self._router.route(head, wall)
+        client = client_of(head, source_of(conn), self.port.tls is not None, self.port.trusted_proxies)
+        routed = self._router.route(head, wall, client.fields)
         refused = Plan(head.fields, self.pool, self._refused, is_grpc(head), head.method == b"HEAD")
         lasts = routed.verdict is None or routed.verdict.lasts
         if routed.refusal is not None or routed.rule is None:
@@ -154,16 +155,14 @@ class IngressManager(ConnectionManager):
             else:
                 refused.begin = _Gate(self, head, routed, (), (), "").begin
             return refused
-        client = client_of(head, source_of(conn), self.port.tls is not None, self.port.trusted_proxies)
-        fields = routed.fields + client.fields
-        plans = [self._plan(conn, routed.rule, at, fields) for at in range(len(routed.rule.splits))]
+        plans = [self._plan(conn, routed.rule, at, it) for at, it in enumerate(routed.onward)]
         limiters = those_for(self.engine.limiters, routed.head, "")
         if lasts and len(plans) == 1 and not limiters:
             return plans[0]
         refused.begin = _Gate(self, head, routed, plans, limiters, client.key).begin
         return refused
 
-    def _plan(self, conn: Downstream, rule: Rule, at: int, fields: tuple[Field, ...]) -> Plan:
+    def _plan(self, conn: Downstream, rule: Rule, at: int, head: Head) -> Plan:
         backend = self._backends.get((rule, at))
         if backend is None:
             pool = self.engine.outbound[rule.splits[at].target].pool
@@ -172,13 +171,12 @@ class IngressManager(ConnectionManager):
             self._backends[rule, at] = backend
         if self.port.is_tcp:
             return backend.decide(conn, connect_message(backend.authority).head)
-        editor = rule.editors[at]
-        return backend.decide(conn, request_head(editor.fields(fields) if editor else fields))
+        return backend.decide(conn, head)
 
     def _configure_backend(self, backend: OutboundManager, rule: Rule, at: int) -> None:
         split = rule.splits[at]
         upstream = self.engine.snapshot.upstreams[split.target]
-        backend.configure(as_used_by(upstream, rule.route, split), self.engine.pools)
+        backend.configure(as_used_by(upstream, rule.route, split, self.vouched), self.engine.pools)
 
 
 @dataclass(frozen=True, slots=True)

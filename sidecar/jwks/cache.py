@@ -13,10 +13,11 @@ import structlog
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
+from weft.proxy_rules.key_sets import JWKS_BYTES_MAX, Key, keys_of
 
 from ..config.admission import JwtProvider, RemoteKeys
 from ..policy.jwks_refresh import RefreshSchedule
-from ..policy.tokens import JWKS_BYTES_MAX, Key, KeySet, given_keys, keys_of
+from ..policy.tokens import KeySet, given_keys
 from ..telemetry.counters import KEY_FETCHES
 from ..telemetry.stats import Telemetry
 from .fetch import get
@@ -80,7 +81,6 @@ class KeySets:
             known.remote = remote
 
     def of(self, provider: JwtProvider) -> KeySet:
-        """Raises InvalidResource where a set that is given cannot be read."""
         if provider.remote is not None:
             return self._fetched[provider.remote.uri].keys
         return given_keys(provider)
@@ -112,7 +112,7 @@ class KeySets:
         remote = one.remote
         try:
             body = await self._fetch(remote.uri, remote.timeout_s, JWKS_BYTES_MAX)
-            keys = keys_of(remote.uri, body.decode())
+            keys = keys_of(body.decode())
         except (WeftError, UnicodeDecodeError) as error:
             self._failed(one, f"{error}")
             return

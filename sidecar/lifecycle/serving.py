@@ -8,10 +8,10 @@ from typing import Any, Protocol
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import ConfigError, invariant
 from weft.mesh_client.identity import Svid
+from weft.proxy_rules.usable import InvalidResource
 
 from ..config.snapshot import Snapshot
 from ..control_plane.identity import TlsContexts, tls_contexts
-from ..errors import InvalidResource
 from ..h2.outbox import HELD_BYTES_MAX
 from ..telemetry.sinks import Sinks
 from ..telemetry.stats import Telemetry

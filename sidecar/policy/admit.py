@@ -11,7 +11,7 @@ from ..config.admission import Admission, PathPolicy, UnderscoreAction
 from ..h2.block import Head
 from .authorize import Verdict
 from .match import Matcher
-from .normalize import has_underscore, read_once
+from .normalize import has_underscore, read_once, readings
 from .paths import AmbiguousPath
 from .permissions import RequestVerdict, reads_path
 
@@ -76,4 +76,5 @@ def is_strict(admission: Admission) -> bool:
 
 def those_for(rules: Iterable[tuple[T, Matcher]], head: Head, source: str) -> Sequence[T]:
     """Those of the limits or faults that are about the request."""
-    return [it for it, matcher in rules if matcher.matches(head, source)]
+    heads = readings(head)
+    return [it for it, matcher in rules if any(matcher.matches(each, source) for each in heads)]

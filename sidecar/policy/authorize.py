@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from weft.kernel.spiffe import SpiffeId
+from weft.proxy_rules.inbound import ANY_SERVICE
 
 from ..config.admission import Admission, JwtProvider
 from ..config.snapshot import Rule
-from .fields import ANY_SERVICE
 from .permissions import RequestAuthorizer
 from .tokens import KeySet, Verifier, given_keys
 
@@ -41,7 +41,7 @@ class Authorizer:
         admission: Admission = _ASKS_NOTHING,
         keys: Callable[[JwtProvider], KeySet] = given_keys,
     ) -> None:
-        """`keys` of a provider. Raises InvalidResource where a key set cannot be read."""
+        """`keys` of a provider."""
         self.verifiers = {name: Verifier(it, keys(it)) for name, it in admission.providers.items()}
         self._rules = [(rule, self._verdict(rule, admission)) for rule in rules]
         self._default = Verdict(default_allow, "default allow" if default_allow else "default deny")

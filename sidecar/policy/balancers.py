@@ -9,11 +9,12 @@ from collections.abc import Callable, Sequence
 from itertools import accumulate
 from typing import NamedTuple, Protocol, TypeVar
 
+from weft.proxy_rules.targets import RING_POINTS_MAX
+
 from ..config.traffic import Target
 from .balance import RoundRobin
 from .hashing import hash64
 
-POINTS_MAX = 65536  # of a ring in all: each costs a hash when it is first built
 # Sizes of Maglev's table: the smallest with a hundred places per instance (Eisenbud et al. 2016, 5.3).
 MAGLEV_SIZES = (1009, 4099, 16411, 65537)
 _PLACES = 100
@@ -48,7 +49,7 @@ def _least_request(target: Target, draw: Callable[[], float]) -> Balancer | None
 
 
 def _ring_hash(target: Target, draw: Callable[[], float]) -> Balancer:
-    return RingHashBalancer(draw, target.ring_size_min, min(target.ring_size_max, POINTS_MAX))
+    return RingHashBalancer(draw, target.ring_size_min, min(target.ring_size_max, RING_POINTS_MAX))
 
 
 POLICIES = {

@@ -5,34 +5,25 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_network
 
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.values import PORT_MAX
 
 from ..config.snapshot import Address, Egress, EgressRule
-from ..errors import InvalidResource
-from .fields import check_count, listen_address
 
-RULES_MAX = 65_536  # hosts of all rules; read through once per connection and destination
-PORTS_MAX = 65_535
 DEFAULT_RULE = "default"  # the name of what no rule names, where that is allowed
 
 IpAddress = IPv4Address | IPv6Address
 
 
-def egress_of(egress: mesh_pb2.Egress) -> Egress | None:
-    """None where there is no forward proxy. Raises InvalidResource."""
-    if not egress.bind_port:
+def egress_of(said: mesh_pb2.Egress) -> Egress | None:
+    """None where there is no forward proxy."""
+    if not said.bind_port:
         return None
-    check_count("egress", "rules", len(egress.rules), RULES_MAX)
-    return Egress(
-        listen=listen_address("egress", egress.bind_address, egress.bind_port),
-        default_allow=egress.default_allow,
-        rules=tuple(_rule(rule) for rule in egress.rules),
-    )
+    rules = tuple(map(rule_of, said.rules))
+    return Egress(Address(said.bind_address, said.bind_port), rules, said.default_allow)
 
 
-def _rule(rule: mesh_pb2.Egress.Rule) -> EgressRule:
-    if not rule.host or any(not 0 < port <= PORTS_MAX for port in rule.ports):
-        raise InvalidResource("egress", f"rule {rule.name[:80]!r} names no host, or a port out of range")
-    return EgressRule(rule.name, rule.host.lower(), frozenset(rule.ports))
+def rule_of(said: mesh_pb2.Egress.Rule) -> EgressRule:
+    return EgressRule(said.name, said.host.lower(), frozenset(said.ports))
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,7 +73,7 @@ def destination(authority: bytes, default_port: int = 0) -> Address | None:
     host, colon, port = authority.decode("latin-1").rpartition(":")
     if not colon or port.endswith("]"):
         host, port = authority.decode("latin-1"), str(default_port)
-    if not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) <= PORTS_MAX):
+    if not (port.isascii() and port.isdigit() and len(port) <= 5 and 0 < int(port) <= PORT_MAX):
         return None
     host = host.lower().removesuffix(".")
     if host[:1] == "[":

@@ -1,23 +1,15 @@
 """Sans-IO. Who a client from outside is, and the headers that say so to a service."""
 
-from collections.abc import Iterable
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
 from typing import NamedTuple
 
+from weft.proxy_rules.headers import FOR, FORWARDED, PROTO
+
 from ..config.ingress import Networks
 from ..h2.block import Field, Head
 
-FOR, PROTO = b"x-forwarded-for", b"x-forwarded-proto"
-FORWARDED = frozenset(
-    (FOR, PROTO, b"forwarded", b"x-forwarded-host", b"x-forwarded-port", b"x-forwarded-prefix", b"x-real-ip")
-)
-"""Only a trusted proxy may send these."""
-FORBIDDEN = frozenset((b"x-forwarded-client-cert", b"x-original-url", b"x-rewrite-url"))
-"""No client may send these. Some frameworks prefer the last two to the path that rules have read."""
-
 HOPS_MAX = 16  # of x-forwarded-for, read from its end
-DASHES_MAX = 8  # of a name: each doubles its spellings
 SUBNET_BITS = 64  # an IPv6 client chooses freely among the addresses of its subnet
 
 
@@ -43,18 +35,6 @@ def client_of(head: Head, source: str, is_tls: bool, trusted: Networks) -> Clien
         address = earlier
     kept = [field for field in head.fields if field[0] in FORWARDED and field[0] != FOR]
     return Client(_key(address), ((FOR, chain), *kept, *([] if head.value(PROTO) else [proto])))
-
-
-def spellings(names: Iterable[bytes]) -> frozenset[bytes]:
-    """The names with any mix of `-` and `_`, which CGI and its heirs do not tell apart."""
-    found = set(names)
-    for name in tuple(found):
-        first, *rest = name.replace(b"_", b"-").split(b"-", DASHES_MAX)
-        spelt = [first]
-        for word in rest:
-            spelt = [it + mark + word for it in spelt for mark in (b"-", b"_")]
-        found.update(spelt)
-    return frozenset(found)
 
 
 @lru_cache(4096)

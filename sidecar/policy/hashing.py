@@ -79,6 +79,8 @@ def _value(asked: HashInput, block: Block, source: str) -> bytes | None:
         return next((value.encode() for name, value in pairs if name == asked.name), None)
     if asked.kind is HashKind.COOKIE:
         return _cookie(field(block, b"cookie", b"; "), asked.name.encode())
+    if asked.name == "host":
+        return block.head.authority or field(block, b"host", b", ")
     return field(block, asked.name.encode(), b", ")
 
 

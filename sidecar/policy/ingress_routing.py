@@ -1,22 +1,25 @@
 """Sans-IO. Which rule of an ingress gateway takes a request, whether it may pass, and as what it goes on."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Generic, NamedTuple, TypeVar
+
+from weft.proxy_rules.headers import REBASING, vouched_for
 
 from ..config.admission import Admission, TokenSource
 from ..config.ingress import IngressPort, IngressRule
 from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, TextKind, Upstream
 from ..errors import AmbiguousRequest, NoRoute, RequestRefused, TokenRefused
 from ..h2.block import Field, Head
+from ..h2.fields import request_head
 from .admit import is_strict
-from .forwarded import FORBIDDEN, FORWARDED, spellings
+from .detours import NO_GUARDS, DetourFinder, Detours, Guard, Guards
 from .header_edits import editor_of
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher
 from .multi_value import OnAmbiguity
-from .normalize import read_once
+from .normalize import read_once, readings
 from .paths import AmbiguousPath
 from .permissions import RequestAuthorizer, RequestVerdict, Verifiers, reads_path
 from .routing import RouteRule
@@ -50,22 +53,20 @@ def host_of(head: Head) -> str | None:
 
 
 class Rule(RouteRule):
-    """A rule with its token check, and the request editor of each split."""
+    """A rule with its guard, and the request editor of each split."""
 
-    __slots__ = ("authorizer", "editors", "missing_provider", "reads")
+    __slots__ = ("editors", "guards", "reads")
 
-    def __init__(self, said: IngressRule, verifiers: Verifiers) -> None:
+    def __init__(self, said: IngressRule) -> None:
         route = said.route
         super().__init__(route)
-        self.missing_provider = said.missing_provider
         self.editors = [editor_of(route.request_headers, it.request_headers) for it in self.splits]
         self.reads = self.matcher.reads.union(*(it.names for it in self.editors if it))
-        self.authorizer: RequestAuthorizer | None = None
-        if said.jwt or said.missing_provider:
+        self.guards = NO_GUARDS
+        if said.jwt or said.refusal:
             # A header that is sent twice must not lead past this rule to an open one.
             self.matcher = Matcher(route.match, OnAmbiguity.HOLDS)
-            self.authorizer = RequestAuthorizer(f"route {route.name}", True, (), said.jwt, verifiers)
-            self.reads |= self.authorizer.reads
+            self.guards = frozenset((Guard(route.name, said.jwt, said.refusal),))
 
 
 class Routed(NamedTuple):
@@ -73,7 +74,7 @@ class Routed(NamedTuple):
     rule: Rule | None = None
     refusal: LocalReply | None = None
     verdict: RequestVerdict | None = None  # on its tokens, for a while
-    fields: tuple[Field, ...] = ()  # as they go on, before the rule's header edits
+    onward: Sequence[Head] = ()  # for each split, as the service's routes get it
 
 
 class _VirtualHost(NamedTuple):
@@ -84,19 +85,21 @@ class _VirtualHost(NamedTuple):
 class IngressRouter:
     """The rules of one port. `reads` are the header names that it reads or drops."""
 
-    def __init__(self, port: IngressPort, admission: Admission, verifiers: Verifiers) -> None:
+    def __init__(
+        self, port: IngressPort, admission: Admission, verifiers: Verifiers, detours: Mapping[str, Detours]
+    ) -> None:
         self._paths = admission.paths
         self._verifiers = verifiers
-        claims = (it.forward_header.encode() for it in admission.providers.values() if it.forward_header)
-        self._dropped = spellings((*FORWARDED, *FORBIDDEN, *claims))
-        self.reads = self._dropped
+        self._detours = {name: DetourFinder(it) for name, it in detours.items()}
+        self.vouched = vouched_for(it.forward_header for it in admission.providers.values())
+        self.reads = self.vouched.union(REBASING, *(it.reads for it in verifiers.values()))
         listeners = {it.host: self._hosts(it.rules, is_strict(admission)) for it in port.listeners}
         self._listeners = HostTable(listeners)
 
     def _hosts(self, rules: tuple[IngressRule, ...], strict: bool) -> HostTable[_VirtualHost]:
         by_host: dict[str, list[Rule]] = {}
         for said in rules:
-            rule = Rule(said, self._verifiers)
+            rule = Rule(said)
             self.reads |= rule.reads
             for host in said.hosts:
                 by_host.setdefault(host, []).append(rule)
@@ -104,8 +107,9 @@ class IngressRouter:
             {host: _VirtualHost(own, strict or any(map(_limits_paths, own))) for host, own in by_host.items()}
         )
 
-    def route(self, head: Head, wall: float) -> Routed:
-        """`wall` is Unix seconds. A request never falls through to a less specific listener or host."""
+    def route(self, head: Head, wall: float, client: tuple[Field, ...]) -> Routed:
+        """`wall` is Unix seconds, and `client` the fields that name the client. A request never falls through
+        to a less specific listener or host."""
         host = host_of(head)
         if host is None:
             return Routed(head, refusal=_because(AmbiguousRequest, "the host is malformed"))
@@ -117,29 +121,61 @@ class IngressRouter:
             return Routed(head, refusal=_because(NoRoute, "the gateway does not serve this host"))
         try:
             head = read_once(head, self._paths, strict=found.strict)
-            rule = next((it for it in found.rules if it.matcher.matches(head)), None)
-            return self._admit(rule, head, wall) if rule else Routed(head, refusal=LOCAL_REPLIES[NoRoute])
+            taking = [
+                next((it for it in found.rules if it.matcher.matches(each)), None) for each in readings(head)
+            ]
+            rules = list(filter(None, taking))
+            if len(rules) < len(taking):
+                return Routed(head, refusal=LOCAL_REPLIES[NoRoute])
+            return self._admit(rules[0], rules[0].guards | rules[-1].guards, head, wall, client)
         except AmbiguousPath as error:
             return Routed(head, refusal=_because(AmbiguousRequest, str(error)))
 
-    def _admit(self, rule: Rule, head: Head, wall: float) -> Routed:
-        if rule.missing_provider:
-            return Routed(head, rule, _because(TokenRefused, f"provider {rule.missing_provider} is missing"))
-        verdict = rule.authorizer.judge(head, "", wall) if rule.authorizer else None
-        if verdict and not verdict.allowed:
-            return Routed(head, rule, _because(TokenRefused, verdict.reason), verdict)
-        dropped, claims = self._dropped, list[Field]()
+    def _admit(
+        self, rule: Rule, guards: Guards, head: Head, wall: float, client: tuple[Field, ...]
+    ) -> Routed:
+        """A detour adds guards. Those change the request's token headers, and so perhaps its route."""
+        verdict, refusal = self._judge(guards, head, wall)
+        if refusal:
+            return Routed(head, rule, _because(TokenRefused, refusal), verdict)
+        dropped, claims = self.vouched | REBASING, list[Field]()
         for proof in verdict.proofs if verdict else ():
             if (at := proof.location) and at.place is TokenSource.HEADER and not at.forward:
                 dropped |= {at.name.encode()}
             claims += self._verifiers[proof.provider].forwarded(proof)
-        kept = (field for field in self._rewritten(rule, head) if field[0] not in dropped)
-        return Routed(head, rule, None, verdict, (*kept, *claims))
+        fields = (*(it for it in self._rewritten(rule, head) if it[0] not in dropped), *claims, *client)
+        onward = [request_head(it.fields(fields) if it else fields) for it in rule.editors]
+        more = guards
+        for split, it in zip(rule.splits, onward, strict=True):
+            if finder := self._detours.get(split.target):
+                more |= finder.guards_of(it)
+        return (
+            Routed(head, rule, None, verdict, onward)
+            if more == guards
+            else self._admit(rule, more, head, wall, client)
+        )
+
+    def _judge(self, guards: Guards, head: Head, wall: float) -> tuple[RequestVerdict | None, str]:
+        """The verdict on the request's tokens, and why it is refused."""
+        if not guards:
+            return None, ""
+        if refusals := sorted(it.refusal for it in guards if it.refusal):
+            return None, refusals[0]
+        ordered = sorted(guards, key=lambda it: it.route)
+        name = f"route {' and '.join(it.route for it in ordered)}"
+        asked = [requirement for it in ordered for requirement in it.jwt]
+        verdict = RequestAuthorizer(name, True, (), asked, self._verifiers).judge(head, "", wall)
+        return verdict, "" if verdict.allowed else verdict.reason
 
     def _rewritten(self, rule: Rule, head: Head) -> tuple[Field, ...]:
         """Raises AmbiguousPath: with `/a` rewritten to `/b/`, the path `/a../c` would leave `/b/`."""
         fields = rule.fields(head)
         if rule.route.prefix_rewrite:
+            match = rule.route.match or HttpMatch()
+            if match.path_kind is TextKind.PREFIX and not head.path.lower().startswith(
+                match.path.lower().encode()
+            ):
+                raise AmbiguousPath("the prefix to rewrite is spelt with other escapes")
             path = dict(fields)[b":path"]
             if b".." in (it.partition(b";")[0] for it in re.split(rb"/|%3B", path.partition(b"?")[0])):
                 raise AmbiguousPath("the rewritten path has a dot segment")
@@ -157,8 +193,9 @@ def _because(error: type[RequestRefused], reason: str) -> LocalReply:
     return reply._replace(grpc_message=f"{reply.grpc_message} ({reason})")
 
 
-def as_used_by(upstream: Upstream, rule: Route, split: Split) -> Upstream:
-    """A service's own routes, with the name, time limits, retries and response edits of a gateway's rule."""
+def as_used_by(upstream: Upstream, rule: Route, split: Split, vouched: frozenset[bytes]) -> Upstream:
+    """A service's own routes, with the name, time limits, retries and response edits of a gateway's rule.
+    They edit none of the headers that the gateway has `vouched` for."""
     edits = _then(split.response_headers, rule.response_headers)
     routes = (
         replace(
@@ -167,13 +204,27 @@ def as_used_by(upstream: Upstream, rule: Route, split: Split) -> Upstream:
             timeout_s=rule.timeout_s or own.timeout_s,
             idle_s=rule.idle_s or own.idle_s,
             retry=rule.retry or own.retry,
+            request_headers=_sparing(own.request_headers, vouched),
             splits=tuple(
-                replace(it, response_headers=_then(it.response_headers, edits)) for it in own.splits
+                replace(
+                    it,
+                    request_headers=_sparing(it.request_headers, vouched),
+                    response_headers=_then(it.response_headers, edits),
+                )
+                for it in own.splits
             ),
         )
         for own in upstream.routes
     )
     return replace(upstream, routes=tuple(routes))
+
+
+def _sparing(edits: HeaderEdits, names: frozenset[bytes]) -> HeaderEdits:
+    return HeaderEdits(
+        set=tuple(it for it in edits.set if it[0].encode() not in names),
+        add=tuple(it for it in edits.add if it[0].encode() not in names),
+        remove=tuple(it for it in edits.remove if it.encode() not in names),
+    )
 
 
 def _then(first: HeaderEdits, second: HeaderEdits) -> HeaderEdits:

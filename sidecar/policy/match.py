@@ -1,121 +1,53 @@
-"""Sans-IO. What a request must be like: rules checked when they come, compiled, asked once per head.
+"""Sans-IO. What a request must be like: a rule is compiled, and then asked once per head.
 
 A compiled rule reads the head's method and path and the header fields that `reads` names, and nothing
 else: whoever remembers its answer must have these in the key (`Decoder.promote` keeps them in the head).
 """
 
-import re
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 from typing import NamedTuple
-from urllib.parse import quote
+from urllib.parse import unquote
 
-from weft.kernel.regex import InvalidPattern, compile_pattern
+from weft.kernel.regex import compile_pattern
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.paths import sendable_path
 
 from ..config.traffic import HeaderMatch, HttpMatch, QueryMatch, TextKind
-from ..errors import InvalidResource
 from ..h2.block import Head
-from .fields import check_count
 from .multi_value import NOT, OnAmbiguity, Test, header_fits, lines, parameter_fits
-
-TERMS_MAX = 64  # header or query conditions, methods, sources of one rule
-TEXT_BYTES_MAX = 4096
-NAME_BYTES_MAX = 256
-_NAME = re.compile(r"[!#$%&'*+\-.^_`|~0-9a-z]+").fullmatch
-_METHOD = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch
-
-_ASCII = "".join(map(chr, range(0x80)))
-
-# What the switch itself depends on, or that speaks of one connection: no rule may change these.
-FIXED_NAMES = frozenset(
-    ("connection", "content-length", "grpc-status", "grpc-timeout", "host", "keep-alive", "proxy-connection",
-     "te", "transfer-encoding", "upgrade", "x-forwarded-client-cert")
-)  # fmt: skip
-
 
 # --- from the wire -----------------------------------------------------------------------------------
 
 
-def http_match(where: str, said: mesh_pb2.HttpMatch) -> HttpMatch:
-    """Raises InvalidResource."""
+def http_match(said: mesh_pb2.HttpMatch) -> HttpMatch:
     kind = said.WhichOneof("path")
-    path = _text(where, "path", str(getattr(said, kind))) if kind else ""
-    path_kind = TextKind(kind.removeprefix("path_")) if kind else None
-    if path_kind is TextKind.REGEX:
-        _check_pattern(where, path)
-    else:  # as it stands in a request: RFC 3986 section 2.1, what is not ASCII is escaped
-        path = quote(path, safe=_ASCII)
-    for what in ("headers", "query", "methods", "sources"):
-        check_count(where, what, len(getattr(said, what)), TERMS_MAX)
-    if any(not _METHOD(method) for method in said.methods):
-        raise InvalidResource(where, "has a method that is no token")
     is_grpc = bool(said.grpc_service or said.grpc_method)
     return HttpMatch(
-        path_kind=path_kind,
-        path=path,
+        path_kind=TextKind(kind.removeprefix("path_")) if kind else None,
+        path=said.path_regex or sendable_path(said.path_exact or said.path_prefix),
         case_insensitive=said.case_insensitive,
-        headers=tuple(_header(where, it) for it in said.headers),
-        query=tuple(_query(where, it) for it in said.query),
+        headers=tuple(HeaderMatch(it.name, *_term(it), it.invert, it.ignore_case) for it in said.headers),
+        query=tuple(QueryMatch(it.name, *_term(it)) for it in said.query),
         methods=tuple(said.methods),
-        grpc_service=_text(where, "grpc_service", said.grpc_service) if is_grpc else None,
-        grpc_method=_text(where, "grpc_method", said.grpc_method) if is_grpc else None,
+        grpc_service=said.grpc_service if is_grpc else None,
+        grpc_method=said.grpc_method if is_grpc else None,
         sources=tuple(said.sources),
     )
 
 
-def _header(where: str, said: mesh_pb2.HeaderMatch) -> HeaderMatch:
-    name = said.name
-    if not _NAME(name) or len(name) > NAME_BYTES_MAX:
-        raise InvalidResource(where, f"{name[:80]!r} is not the lower-case name of a header")
-    kind, text = _term(where, f"header {name!r}", said)
-    return HeaderMatch(name, kind, text, said.invert, said.ignore_case)
+def _term(said: mesh_pb2.HeaderMatch | mesh_pb2.QueryMatch) -> tuple[TextKind, str]:
+    kind = TextKind(said.WhichOneof("kind"))
+    return kind, "" if kind is TextKind.PRESENT else getattr(said, kind.value)
 
 
-def _query(where: str, said: mesh_pb2.QueryMatch) -> QueryMatch:
-    if not said.name or len(said.name.encode()) > NAME_BYTES_MAX:
-        raise InvalidResource(where, f"a query parameter has a name of 0 or over {NAME_BYTES_MAX} bytes")
-    return QueryMatch(said.name, *_term(where, f"query parameter {said.name[:80]!r}", said))
-
-
-def _term(where: str, what: str, said: mesh_pb2.HeaderMatch | mesh_pb2.QueryMatch) -> tuple[TextKind, str]:
-    kind = said.WhichOneof("kind")
-    if kind is None:
-        raise InvalidResource(where, f"{what} does not say what it must be like")
-    if kind == "present":
-        if not said.present:
-            raise InvalidResource(where, f"{what} says present: false; use invert")
-        return TextKind.PRESENT, ""
-    text = _text(where, what, str(getattr(said, kind)))
-    if kind == "regex":
-        _check_pattern(where, text)
-    return TextKind(kind), text
-
-
-def _text(where: str, what: str, text: str) -> str:
-    if len(text.encode()) > TEXT_BYTES_MAX:
-        raise InvalidResource(where, f"{what} is over {TEXT_BYTES_MAX} bytes")
-    return text
-
-
-def _check_pattern(where: str, text: str) -> None:
-    try:
-        compile_pattern(text)
-    except InvalidPattern as error:
-        raise InvalidResource(where, str(error)) from error
-
-
-def header_name(where: str, name: str) -> str:
-    """A header that a rule may read for a hash, set or remove. Raises InvalidResource."""
-    if not _NAME(name) or len(name) > NAME_BYTES_MAX:
-        raise InvalidResource(where, f"{name[:80]!r} is not the lower-case name of a header")
-    if name in FIXED_NAMES:
-        raise InvalidResource(where, f"the header {name!r} is not for rules to change")
-    return name
-
-
-def is_text(text: str) -> bool:
-    """Whether it may stand in a header or a path as it is (RFC 9110 section 5.5, ASCII only)."""
-    return all(0x20 <= ord(char) < 0x7F for char in text)
+def without_values(match: HttpMatch | None, stand_in: str) -> HttpMatch | None:
+    """For the admin port, which needs no token. A rule may compare a header with a password."""
+    return match and replace(
+        match,
+        headers=tuple(replace(it, text=it.text and stand_in) for it in match.headers),
+        query=tuple(replace(it, text=it.text and stand_in) for it in match.query),
+    )
 
 
 # --- compiled ----------------------------------------------------------------------------------------
@@ -155,7 +87,7 @@ def _terms(match: HttpMatch, on_ambiguity: OnAmbiguity) -> Iterator[Term]:
         yield Term(f"caller is {_any_of(match.sources)}", lambda head, source: source in sources)
     if match.methods:
         yield Term(f"method is {_any_of(sorted(match.methods))}", _method_test(match.methods, on_ambiguity))
-    if (path := _path_test(match)) is not None:
+    if (path := _path_test(match, on_ambiguity)) is not None:
         told, test = path
         yield Term(told, lambda head, _: test(head.path.partition(b"?")[0].decode("latin-1")))
     for header in match.headers:
@@ -220,15 +152,20 @@ def reads_of(matchers: Iterable[Matcher]) -> frozenset[bytes]:
     return frozenset().union(*(matcher.reads for matcher in matchers))
 
 
-def _path_test(match: HttpMatch) -> tuple[str, Test] | None:
+def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] | None:
     """What it says, and the test."""
     if match.grpc_service is not None or match.grpc_method is not None:
         service, method = match.grpc_service or "", match.grpc_method or ""
         return f"gRPC call is {service or '*'}/{method or '*'}", _grpc_test(service, method)
     if match.path_kind is None:
         return None
-    test = _test(match.path_kind, match.path, match.case_insensitive)
-    return f"path {_told(match.path_kind, match.path, match.case_insensitive)}", test
+    kind, text, any_case = match.path_kind, match.path, match.case_insensitive
+    told, test = f"path {_told(kind, text, any_case)}", _test(kind, text, any_case)
+    if on_ambiguity is not OnAmbiguity.HOLDS:
+        return told, test
+    # Applications undo all escapes, so `/a%3Ab` is `/a:b` to them.
+    decoded = test if kind is TextKind.REGEX else _test(kind, unquote(text), any_case)
+    return told, lambda path: test(path) or (("%" in path or "%" in text) and decoded(unquote(path)))
 
 
 def _grpc_test(service: str, method: str) -> Test:

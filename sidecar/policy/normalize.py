@@ -1,12 +1,12 @@
 """Sans-IO. A request as rules read it: all of its fields, its path in one spelling."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from ..config.admission import PathPolicy
-from ..h2.block import Block, Field, Head
-from ..h2.fields import request_head
+from ..h2.block import Block, Extra, Field, Head
+from ..h2.fields import request_head, trailers_head
 from .header_edits import rewritten
-from .paths import normalised
+from .paths import normalised, without_parameters
 
 
 def read_once(head: Head, policy: PathPolicy, *, strict: bool) -> Head:
@@ -16,6 +16,18 @@ def read_once(head: Head, policy: PathPolicy, *, strict: bool) -> Head:
     if path == head.path:
         return head
     return request_head(rewritten(head.fields, path))
+
+
+def readings(head: Head) -> tuple[Head, ...]:
+    """The request with and without path parameters. A rule that reads the path must judge both."""
+    path = without_parameters(head.path)
+    return (head,) if path == head.path else (head, request_head(rewritten(head.fields, path)))
+
+
+def without_fields(block: Block, names: Container[bytes]) -> Block:
+    """Of trailers."""
+    fields = tuple(it for it in block.head.fields if it[0] not in names)
+    return Block(trailers_head(fields), Extra.of(it for it in block.extra if it.name not in names))
 
 
 def as_sent(block: Block) -> Head:

@@ -7,6 +7,8 @@ dots and slashes, "//", "\\", escapes that are none, octets that should have bee
 
 import re
 
+from weft.proxy_rules.paths import PARAMETERS
+
 from ..config.admission import EscapedSlashes, PathPolicy
 
 _ESCAPE = re.compile(rb"%([0-9A-Fa-f]{2})?")
@@ -19,6 +21,7 @@ _MARKS = re.compile(rb"%|//|/\.|\\|[\x80-\xff]").search
 _ESCAPED_DOTS = re.compile(rb"/(?:\.?%2[Ee]|%2[Ee]\.)(?:%2[Ee])?(?=/|$)").search
 # "..;" is ".." to servers that know parameters of segments.
 _DOTS_WITH_PARAMETER = re.compile(rb"/\.{1,2}(?:;|%3B)").search
+_PARAMETERS = re.compile(PARAMETERS.encode())
 
 
 class AmbiguousPath(ValueError):
@@ -43,6 +46,12 @@ def normalised(target: bytes, policy: PathPolicy, strict: bool) -> bytes:
     if policy.merge_slashes:
         path = re.sub(rb"/{2,}", b"/", path)
     return _without_dots(path) + question + query
+
+
+def without_parameters(target: bytes) -> bytes:
+    """The `:path` as a servlet container reads it."""
+    path, question, query = target.partition(b"?")
+    return _PARAMETERS.sub(rb"\1", path) + question + query if b";" in path else target
 
 
 def _refuse_ambiguous(path: bytes, policy: PathPolicy) -> None:

@@ -14,6 +14,7 @@ from ..config.traffic import HttpMatch
 from ..h2.block import Head
 from .match import Matcher, reads_of
 from .multi_value import OnAmbiguity
+from .normalize import readings
 from .tokens import TokenResult, Verifier
 
 Verifiers = Mapping[str, Verifier]
@@ -112,6 +113,12 @@ class RequestAuthorizer:
                 return check.judge(False, f"{self._name}: {trouble}", unproven=True)
         if not self._permissions:
             return check.judge(self._allow, f"{self._name} {_word(self._allow)}")
+        verdicts = [self._by_permissions(check, it, source) for it in readings(head)]
+        allowed, reason, unproven = next((it for it in verdicts if not it[0]), verdicts[0])
+        return check.judge(allowed, reason, unproven=unproven)
+
+    def _by_permissions(self, check: _RequestCheck, head: Head, source: str) -> tuple[bool, str, bool]:
+        """Whether the request is allowed, why, and whether another token might do."""
         lacking = ""
         for at, (permission, matcher) in enumerate(self._permissions):
             if not matcher.matches(head, source):
@@ -119,10 +126,10 @@ class RequestAuthorizer:
             if trouble := check.trouble(permission.jwt):
                 lacking = lacking or (trouble if permission.allow else "")
                 continue
-            return check.judge(permission.allow, f"permission {at} of {self._name} {_word(permission.allow)}")
+            return permission.allow, f"permission {at} of {self._name} {_word(permission.allow)}", False
         if lacking:
-            return check.judge(False, f"{self._name}: {lacking}", unproven=True)
-        return check.judge(False, f"no permission of {self._name} matches")
+            return False, f"{self._name}: {lacking}", True
+        return False, f"no permission of {self._name} matches", False
 
 
 def reads_path(match: HttpMatch | None) -> bool:

@@ -9,32 +9,15 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
-import orjson
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from weft.proxy_rules.key_sets import Key, keys_of
 
 from ..config.admission import Claim, JwtProvider, TokenLocation, TokenSource
-from ..errors import InvalidResource
 from ..h2.block import Field, Head
 
 TOKEN_BYTES_MAX = 16 * 1024
-JWKS_BYTES_MAX = 256 * 1024
-KEYS_MAX = 64  # of one set; a token without a key id is tried with each
-RSA_BITS_MIN = 2048  # NIST SP 800-131A
 MEMO_MAX = 256  # tokens whose proof is remembered, per provider; a signature costs 30 to 100 µs to check
-_RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
-_CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}  # RFC 7518 section 3.4
 _UNCHECKED = ("exp", "nbf", "iat", "aud", "iss", "sub", "jti")  # by the library, which asks its own clock
 _SIGNATURE_ONLY: Any = dict.fromkeys((f"verify_{claim}" for claim in _UNCHECKED), False)
-
-PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
-
-
-class Key(NamedTuple):
-    """One key of a set and what it may sign with."""
-
-    key: PublicKey
-    algorithms: tuple[str, ...]
-    key_id: str
 
 
 class TokenResult(NamedTuple):
@@ -166,56 +149,12 @@ def given_keys(provider: JwtProvider) -> KeySet:
             (), absent="are only with the sidecars that fetch them: nothing is known of a token here"
         )
     jwks = provider.jwks
-    return KeySet(keys_of(f"jwt-provider/{provider.name}", jwks) if jwks else ())
-
-
-def keys_of(where: str, jwks: str) -> tuple[Key, ...]:
-    """The public keys of a set that can check signatures (RFC 7517). Raises InvalidResource."""
-    try:
-        found = orjson.loads(jwks)["keys"]
-    except (ValueError, TypeError, KeyError) as error:
-        raise InvalidResource(where, "has a key set that cannot be read") from error
-    if not isinstance(found, list) or len(found) > KEYS_MAX:
-        raise InvalidResource(where, f"has a key set that is no list of at most {KEYS_MAX} keys")
-    keys = tuple(filter(None, map(_key, found)))
-    if not keys:
-        raise InvalidResource(where, "has a key set without a public key that may sign (RSA, EC, Ed25519)")
-    return keys
-
-
-def _key(said: object) -> Key | None:
-    """None where it is of no use here: sets may hold keys for other purposes (RFC 7517 section 5)."""
-    if not isinstance(said, dict) or said.get("use", "sig") != "sig":
-        return None
-    import jwt  # here and below: 2 MB that only sidecars with providers pay
-
-    from weft.kernel.jose import key_of, older_name
-
-    try:
-        key = key_of(said)
-    except (jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError, NotImplementedError):
-        return None
-    declared = older_name(said.get("alg"))
-    algorithms = tuple(it for it in _algorithms(key) if declared in (None, older_name(it)))
-    return Key(key, algorithms, str(said.get("kid") or "")) if algorithms else None
-
-
-def _algorithms(key: object) -> tuple[str, ...]:
-    match key:
-        case rsa.RSAPublicKey():
-            return _RSA if key.key_size >= RSA_BITS_MIN else ()
-        case ec.EllipticCurvePublicKey():
-            name = _CURVES.get(key.curve.name)
-            return (name,) if name else ()
-        case ed25519.Ed25519PublicKey():
-            return ("EdDSA", "Ed25519")
-        case _:  # a shared secret, a private key: anybody who can read the entry could sign
-            return ()
+    return KeySet(keys_of(jwks) if jwks else ())
 
 
 def _signed(token: str, keys: tuple[Key, ...]) -> dict[str, Any] | None:
     """The claims, if one of the keys has signed them."""
-    import jwt
+    import jwt  # here and below: 2 MB that only sidecars with providers pay
 
     key_id = _key_id(token)
     if key_id is None:

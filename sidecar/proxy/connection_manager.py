@@ -42,6 +42,7 @@ class ConnectionManager:
         self.telemetry = telemetry
         self.epoch: object = object()  # memos of plans are void when it changes
         self.reads = PROMOTED  # fields that plans depend on: decoded into the head, whatever a caller does
+        self.vouched: frozenset[bytes] = frozenset()  # fields that only we may set, also in trailers
         self.connections: set[Downstream] = set()
         self.connections_max = CONNECTIONS_MAX
         self.header_list_max = HEADER_LIST_BYTES_MAX

@@ -19,6 +19,7 @@ from ..h2.frames import HEADERS
 from ..h2.outbox import Outbox
 from ..h2.settings import STREAMS_MAX
 from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
+from ..policy.normalize import without_fields
 from ..policy.timeouts import TIMEOUT
 from ..policy.timeouts import read as read_timeout
 from ..telemetry.stats import OUTCOME
@@ -364,6 +365,8 @@ class Downstream(Connection, asyncio.Protocol):
         else:
             stream.state |= RECV_DONE
             release_replay(cast(Exchange, stream))
+            if decoded is not None and self.manager.vouched:
+                decoded = without_fields(decoded, self.manager.vouched)
             park(stream.peer, HEADERS, decoded, end)
             pump(stream.peer)
             if stream.state == CLOSED and sid in self.streams:

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING
 
 import structlog
 
+from weft.proxy_rules.headers import CALLER
+
 from ..config.snapshot import Address, Egress
 from ..errors import EgressDenied, MalformedRequest, RequestsFull
 from ..h2.block import Head
@@ -23,7 +25,6 @@ from .endpoint import Endpoint
 from .exchange import Exchange, Plan, answer
 from .http1_downstream import Http1Downstream
 from .http1_upstream import Http1Upstream
-from .inbound import CALLER_FIELD
 from .pool import Pool
 from .single_stream_pool import SingleStreamPool
 from .tcp import TcpUpstream
@@ -127,7 +128,7 @@ class EgressManager(ConnectionManager):
 
     def decide(self, conn: Downstream, head: Head) -> Plan:
         bytes_only = head.method == b"CONNECT"
-        fields = tuple(field for field in head.fields if field[0] != CALLER_FIELD)
+        fields = tuple(field for field in head.fields if field[0] != CALLER)
         if not bytes_only:
             fields += ((b"via", self._via),)
         address = destination(head.value(b":authority") or b"", 0 if bytes_only else _HTTP_PORT)

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from weft.kernel.clock import Clock
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
+from weft.proxy_rules.headers import CALLER, REBASING, spellings
 
 from ..config.admission import Admission, Fault, JwtProvider, PathPolicy, TokenSource, UnderscoreAction
 from ..config.snapshot import Inbound, Protocol
@@ -18,7 +19,7 @@ from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.match import Matcher, reads_of
 from ..policy.multi_value import OnAmbiguity
 from ..policy.normalize import as_sent
-from ..policy.permissions import RequestVerdict
+from ..policy.permissions import RequestVerdict, reads_path
 from ..policy.rate_limit import Limiter
 from ..policy.tokens import KeySet
 from ..telemetry.stats import Direction, Telemetry
@@ -29,7 +30,6 @@ from .exchange import Exchange, Plan, answer
 from .inbound_filters import InboundFilters, MatchedFilters, said_anew
 from .peer import prove
 
-CALLER_FIELD = b"x-forwarded-client-cert"
 _DENIED = LOCAL_REPLIES[CallerDenied]
 _NOT_PARSED = LOCAL_REPLIES[NotParsed]
 _AMBIGUOUS = LOCAL_REPLIES[AmbiguousRequest]
@@ -73,7 +73,6 @@ class InboundManager(ConnectionManager):
         self._limiters: list[tuple[Limiter, Matcher]] = []
         self._faults: list[tuple[Fault, Matcher]] = []
         self._strict = False  # limits or faults depend on how paths are spelled
-        self._ours = frozenset((CALLER_FIELD,))  # fields that nobody but us may set
         self._unhealthy = False
         self._timeout_s = 0.0  # for an answer of the application; 0: no limit
 
@@ -113,7 +112,7 @@ class InboundManager(ConnectionManager):
         if refusal is None and self._unhealthy:
             refusal = _UNHEALTHY
         forwarded = f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()
-        fields = (*self._passed_on(read, request_verdict), (CALLER_FIELD, forwarded))
+        fields = (*self._passed_on(read, request_verdict), (CALLER, forwarded))
         series = self.telemetry.series(self.direction, caller.name, self.own.service)
         grpc = is_grpc(head)
         plan = Plan(fields, self.app.pool(head, grpc), series, grpc, head.method == b"HEAD")
@@ -138,7 +137,7 @@ class InboundManager(ConnectionManager):
     def _passed_on(self, head: Head, request_verdict: RequestVerdict | None) -> tuple[Field, ...]:
         """The fields that the application gets, but for the caller's: the tokens that we have checked do not
         go on unless that is said, and what they say does, where that is."""
-        dropped: frozenset[bytes] = self._ours
+        dropped: frozenset[bytes] = self.vouched
         told: tuple[Field, ...] = ()
         for proof in request_verdict.proofs if request_verdict is not None else ():
             at = proof.location
@@ -180,7 +179,9 @@ class InboundManager(ConnectionManager):
         self._configured = inbound
         self._authorizer = Authorizer(inbound.rules, inbound.default_allow, inbound.admission, self._keys)
         told = (it.forward_header.encode() for it in inbound.admission.providers.values())
-        self._ours = frozenset((CALLER_FIELD, *filter(None, told)))
+        self.vouched = spellings((CALLER, *filter(None, told)))
+        if any(reads_path(it.match) for rule in inbound.rules for it in rule.permissions):
+            self.vouched |= REBASING
         http = inbound.app_protocol not in (Protocol.UNKNOWN, Protocol.TCP)
         self._bytes_refused = inbound.parsed_only or http
         self._impose(inbound.admission)
@@ -188,7 +189,7 @@ class InboundManager(ConnectionManager):
         self.connections_max = min(inbound.connections_max or CONNECTIONS_MAX, CONNECTIONS_MAX)
         self.epoch = object()
         matchers = [matcher for _, matcher in (*self._limiters, *self._faults)]
-        self.read(self._authorizer.reads | self._ours | reads_of(matchers))
+        self.read(self._authorizer.reads | self.vouched | reads_of(matchers))
         for conn in list(self.connections):
             self._judge(conn)
 

@@ -14,7 +14,7 @@ from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
 from tests.support.otlp import ended, http_collector, values
 from tests.support.processes import free_port
-from tests.support.released import released_weft
+from tests.support.released import released_source
 from tests.support.sources import PROJECT, ROOTS
 from tests.support.waiting import until
 
@@ -32,8 +32,7 @@ assert export.Export(None, old.Telemetry(), "web", "web-1")._send([{call}], sys.
 @pytest.fixture
 def installed(tmp_path: Path) -> Path:
     """A folder with the released packages. A process that starts in it imports from it."""
-    released_weft(tmp_path)
-    return tmp_path / "released"
+    return released_source(tmp_path)
 
 
 def upgrade(installed: Path) -> None:

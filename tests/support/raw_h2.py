@@ -77,6 +77,17 @@ class RawClient:
         self._flush()
         return stream
 
+    def send(self, headers: Sequence[Header], trailers: Sequence[Header] = ()) -> int:
+        """Any request, unchecked. With trailers, it has a body."""
+        stream = self._h2.get_next_available_stream_id()
+        self._answers[stream] = Answer()
+        self._h2.send_headers(stream, headers, end_stream=not trailers)
+        if trailers:
+            self._h2.send_data(stream, b"body")
+            self._h2.send_headers(stream, trailers, end_stream=True)
+        self._flush()
+        return stream
+
     async def answer(self, stream: int) -> Answer:
         """Waits until the stream or the connection has ended."""
         answer = self._answers[stream]
@@ -137,9 +148,9 @@ async def raw_connection(port: int, context: ssl.SSLContext | None) -> AsyncIter
         await client.greet()
         yield client
     finally:
-        writer.close()
-        with contextlib.suppress(ConnectionError, ssl.SSLError, TimeoutError):
-            await asyncio.wait_for(writer.wait_closed(), TIMEOUT_S)
+        writer.transport.abort()  # gRPC's core never answers the end of TLS
+        with contextlib.suppress(ConnectionError, ssl.SSLError):
+            await writer.wait_closed()
 
 
 def client_context(

@@ -1,28 +1,34 @@
-"""The released version of Weft, from the project's history: its source with the libraries of today."""
+"""The released versions of Weft, from the project's history: their source with the libraries of today."""
 
 import subprocess
 import sys
-import tarfile
 from pathlib import Path
 
 import pytest
 
 from tests.support.sources import PROJECT, ROOTS
 
-RELEASED = "52a86642133b3f88929e6740f65b429f7f1a3aa6"  # 0.1.0
+# Both call themselves 0.1.0.
+FIRST_RELEASE = "52a86642133b3f88929e6740f65b429f7f1a3aa6"
+SECOND_RELEASE = "9ff5510fd12b367b823861df45ffb78a7f374b06"
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE)
 
 
-def released_weft(folder: Path) -> tuple[str, ...]:
-    """What runs its `weft` command. Skips the test where the history does not reach back to it."""
-    archive = folder / "released.tar"
-    command = ["git", "-C", str(PROJECT), "archive", "-o", str(archive), RELEASED, *ROOTS]
-    done = subprocess.run(command, capture_output=True, text=True)
+def released_source(folder: Path, commit: str = FIRST_RELEASE) -> Path:
+    """Its packages, unpacked below `folder`. Skips the test where the history does not reach back to it."""
+    done = subprocess.run(["git", "-C", PROJECT, "archive", commit, *ROOTS], capture_output=True)
     if done.returncode:
-        pytest.skip(
-            f"the released version is not in this clone (git fetch --unshallow): {done.stderr.strip()}"
-        )
-    source = folder / "released"
-    with tarfile.open(archive) as packed:
-        packed.extractall(source, filter="data")
+        said = done.stderr.decode().strip()
+        pytest.skip(f"the released version is not in this clone (git fetch --unshallow): {said}")
+    source = folder / f"released-{commit[:7]}"
+    source.mkdir(exist_ok=True)
+    # Debian's Python 3.11.2 lacks tarfile's `filter`, and Python 3.12 warns without it.
+    subprocess.run(["tar", "-x", "-C", source], input=done.stdout, check=True)
+    return source
+
+
+def released_weft(folder: Path, commit: str = FIRST_RELEASE) -> tuple[str, ...]:
+    """What runs its `weft` command."""
+    source = released_source(folder, commit)
     begin = f"import sys; sys.path[0] = {str(source)!r}; from weft.cli import main; sys.exit(main())"
     return sys.executable, "-c", begin

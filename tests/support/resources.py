@@ -7,7 +7,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from sidecar.policy.compile import compile_snapshot
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.usable import InvalidResource
 
 TRUST_DOMAIN = "dc1.weft"
 WEB_KEY = "dc1/node1/web-1"
@@ -236,3 +238,11 @@ def full_resources() -> dict[str, mesh_pb2.Resource]:
     routes.insert(0, full_route())
     found[f"target/{target_id('orders')}"].target.CopyFrom(full_target())
     return found
+
+
+def problems(resources):
+    """What a new sidecar says of these resources, in one line."""
+    try:
+        return "; ".join(compile_snapshot(resources, 1).problems)
+    except InvalidResource as error:
+        return str(error)

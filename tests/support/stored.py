@@ -6,6 +6,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from tests.support.released import FIRST_RELEASE
 from tests.support.servers import Process
 
 POLICY = (
@@ -115,8 +116,10 @@ def stored(server: Process) -> dict[str, Any]:
     return {path: server.ok("GET", path) for path in READ}
 
 
-def corrected(before: dict[str, Any]) -> dict[str, Any]:
-    """The answers of 0.1.0, changed where they were unlike Consul's (docs/operating/upgrading.md)."""
+def corrected(before: dict[str, Any], release: str) -> dict[str, Any]:
+    """The answers of a release, changed where they were unlike Consul's (docs/operating/upgrading.md)."""
+    if release != FIRST_RELEASE:
+        return before
     said = copy.deepcopy(before)
     (query,) = said["/v1/query"]
     chain = said["/v1/discovery-chain/shop"]["Chain"]

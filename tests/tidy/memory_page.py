@@ -116,8 +116,13 @@ SCOPES = (
                 "count",
                 "the least recently used is evicted",
             ),
-            Row("A key set, fetched", "policy.tokens:JWKS_BYTES_MAX", "bytes", "refused; the old one stays"),
-            Row("Keys of a set", "policy.tokens:KEYS_MAX", "count", "refused; the old one stays"),
+            Row(
+                "A key set, fetched",
+                "weft.proxy_rules.key_sets:JWKS_BYTES_MAX",
+                "bytes",
+                "refused; the old one stays",
+            ),
+            Row("Keys of a set", "weft.proxy_rules.key_sets:KEYS_MAX", "count", "refused; the old one stays"),
             Row(
                 "Cached JWTs per provider",
                 "policy.tokens:MEMO_MAX",
@@ -366,8 +371,12 @@ NO_BUFFERS = frozenset(
 
 def value_of(bound: str) -> int:
     """The constant that a row names."""
-    module, name = bound.split(":")
-    return int(getattr(importlib.import_module(f"sidecar.{module}"), name))
+    module, name = _in_full(bound).split(":")
+    return int(getattr(importlib.import_module(module), name))
+
+
+def _in_full(bound: str) -> str:
+    return bound if bound.startswith("weft.") else f"sidecar.{bound}"
 
 
 def shown(value: int, unit: str) -> str:
@@ -386,7 +395,7 @@ def render() -> str:
             f"\n## {scope.title}\n\n| Resource | Limit | When exceeded | Constant |\n|---|---|---|---|\n"
         )
         for row in scope.rows:
-            at = f"`sidecar/{row.bound.replace('.', '/').replace(':', '.py`, `')}`"
+            at = f"`{_in_full(row.bound).replace('.', '/').replace(':', '.py`, `')}`"
             parts.append(f"| {row.what} | {shown(value_of(row.bound), row.unit)} | {row.then} | {at} |\n")
     return "".join(parts)
 

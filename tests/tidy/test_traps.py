@@ -50,6 +50,9 @@ RULES = {
     40: "a mesh gateway keeps inside and outside apart",
     41: "routing rules travel compiled, and only own services are exported",
     42: "load returns in proportion to the healthy instances",
+    43: "intentions, roots and revocations never wait for routing",
+    44: "rights come before work, and are judged on state as new as the request",
+    45: "no fact about the cluster comes from a row that users may write",
 }
 
 

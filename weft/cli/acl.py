@@ -4,6 +4,8 @@ from typing import Any
 
 import click
 
+from ..kernel import holders
+from ..kernel.errors import Unavailable
 from .acl_logins import GROUPS
 from .api_client import ApiClient, about, takes_address
 from .options import read_given_text
@@ -92,12 +94,35 @@ def token_read(api: ApiClient, form: str, accessor: str) -> None:
 
 @token.command("delete")
 @click.argument("accessor")
+@click.option(
+    "--revoke-credentials",
+    "revokes",
+    is_flag=True,
+    help="Also end the credentials and certificates that the token got. This works after its deletion too.",
+)
 @takes_address
 @takes_format
-def token_delete(api: ApiClient, form: str, accessor: str) -> None:
-    """Delete a token. It stops working everywhere at once."""
-    api.call("DELETE", f"/v1/acl/token/{accessor}")
-    show_result(form, {"AccessorID": accessor}, f"Deleted: {accessor}")
+def token_delete(api: ApiClient, form: str, accessor: str, revokes: bool) -> None:
+    """Delete a token, and list the instances that hold credentials by it.
+
+    The token stops working at once. The credentials keep working unless you revoke them. `weft run` needs
+    its token to report health, so give those instances a new token first.
+    """
+    api.call("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"} if revokes else None)
+    held = holders.from_headers(api.answer_headers)
+    if held is None and revokes:
+        raise Unavailable("the token is deleted, but this server cannot revoke by token: upgrade the servers")
+    total, names, unlinked = held or (0, [], 0)
+    lines = [f"Deleted: {accessor}"]
+    if total:
+        lines.append("Revoked what it got for:" if revokes else "These still hold credentials by it:")
+        lines += [f"  {name}" for name in names]
+        lines += [f"  and {total - len(names)} more"] if total > len(names) else []
+        lines += [] if revokes else [f"To end them: weft acl token delete --revoke-credentials {accessor}"]
+    if unlinked:
+        lines.append(f"Credentials from before 0.2.0, whose tokens are not recorded: {unlinked}")
+    shown = {"Credentials": total, "Holders": names, "Revoked": revokes, "UnlinkedCredentials": unlinked}
+    show_result(form, {"AccessorID": accessor, **shown}, *lines)
 
 
 @command.group()

@@ -79,7 +79,7 @@ class ApiClient:
         self._is_sifted = False  # whether rows were left out of an answer
         self.denies = False  # whether nobody may read anything by default
         self.date = ""  # of the newest answer, as HTTP has it
-        self.peer_age = ""  # of the imports in the newest answer, in milliseconds
+        self.answer_headers: dict[str, str] = {}  # of the newest answer, by names in title case
         self.certificate_ends = ""  # of an https registry, as OpenSSL tells it
 
     def as_token(self, token: str) -> "ApiClient":
@@ -179,7 +179,7 @@ class ApiClient:
         self._is_sifted |= answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
         self.denies = answer.headers.get("X-Consul-Default-ACL-Policy") == "deny"
         self.date = answer.headers.get("Date", "")
-        self.peer_age = answer.headers.get("X-Weft-Peer-Age", "")
+        self.answer_headers = {name.title(): value for name, value in answer.headers.items()}
         if answer.status != 200:
             text = answer.read(ANSWER_BYTES_MAX).decode(errors="replace").strip()[:500]
             lacks_token = answer.status == 403 and self.denies and not self.token

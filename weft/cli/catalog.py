@@ -71,7 +71,8 @@ def instances(api: ApiClient, form: str, service: str) -> None:
 
 def _get(api: ApiClient, path: str, peer: str) -> Any:
     found = api.get(path, peer=peer) if peer else api.get(path)
-    if api.peer_age.isdecimal() and (age_ms := int(api.peer_age)):
+    age = api.answer_headers.get("X-Weft-Peer-Age", "")
+    if age.isdecimal() and (age_ms := int(age)):
         age = format_duration(max(1, age_ms // 1000))
         say(f"the link to {peer} is down, and this list is {age} old; see: weft peering status", err=True)
     return found

@@ -90,13 +90,12 @@ async def _serve(target: str, token: str, sidecar: Sidecar, folder: Path, progra
 
 
 async def _application(directory: "GrpcDirectory", program: Sequence[str]) -> None:
+    from registry.ads.bootstrap import grpc_variables
+
     from ..kernel import systemd
 
     await directory.ready.wait()
-    variables = {
-        "GRPC_XDS_BOOTSTRAP": str(directory.bootstrap),
-        "GRPC_XDS_EXPERIMENTAL_RBAC": "true",  # without it, a server in Node refuses its listener
-    }
+    variables = grpc_variables(directory.bootstrap, os.environ)
     systemd.notify("READY=1")
     loop = asyncio.get_running_loop()
     if not program:

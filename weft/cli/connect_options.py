@@ -82,7 +82,10 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
 
 def _sidecar_of(api: ApiClient, service: str) -> str:
     """`service` is an instance's id, or the name of a service that has one instance here."""
-    rows = [it for it in api.get("/v1/agent/services").values() if it.get("Kind") == "connect-proxy"]
+    known = api.get("/v1/agent/services")
+    rows = [it for it in known.values() if it.get("Kind") == "connect-proxy"]
+    if service in known:  # another team's proxy may name this id too
+        rows = [it for it in rows if it["Proxy"].get("DestinationServiceName") == known[service]["Service"]]
     for key in ("DestinationServiceID", "DestinationServiceName"):
         found = sorted(str(it["ID"]) for it in rows if it["Proxy"].get(key) == service)
         if len(found) > 1:

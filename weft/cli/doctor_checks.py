@@ -88,7 +88,7 @@ def _disconnected(row: Row) -> Finding:
     if row["State"] == "refused":
         return Finding(
             "problem",
-            f"the sidecar of {row['Instance']} still uses an older configuration: {row['Refused']}; fix "
+            f"the sidecar of {row['Instance']} cannot use a part of its configuration: {row['Refused']}; fix "
             "the config entry or its registration",
         )
     return Finding(

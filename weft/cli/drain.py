@@ -102,13 +102,15 @@ def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
         known = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
         message = f'no instance "{service_id}" on this node that the token may read; found: {known or "none"}'
         raise ApiError(404, message)
-    proxies = (key for key, row in services.items() if _stands_for(row) == service_id)
+    own = services[service_id]["Service"], service_id  # another team's proxy may name this id too
+    proxies = (key for key, row in services.items() if _stands_for(row) == own)
     return [service_id, *proxies]
 
 
-def _stands_for(row: dict[str, Any]) -> str:
-    """The instance id whose proxy this is, else ""."""
-    return str(row.get("Proxy", {}).get("DestinationServiceID", ""))
+def _stands_for(row: dict[str, Any]) -> tuple[str, str]:
+    """The service and the id of the instance whose proxy this is."""
+    proxy = row.get("Proxy", {})
+    return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
 
 
 class _Progress(NamedTuple):

@@ -20,9 +20,10 @@ from .output import say, show, takes_format
 def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     """List sidecars and their connection to a server. With SERVICE, list only its sidecars.
 
-    The state "refused" means that the sidecar cannot use the newest configuration. It keeps the last good one
-    and reports the reason. The state "absent" means that the sidecar is registered but connected to no
-    server. Index is the catalog index of the newest configuration that the sidecar accepted.
+    The state "refused" means that the sidecar cannot use a part of its configuration, which Reason names.
+    That part keeps its last good version, and all else applies. The state "absent" means that the sidecar is
+    registered but connected to no server. Index is the catalog index of the newest configuration that the
+    sidecar accepted.
 
     For Envoy and proxyless gRPC, the command also lists the settings that the data plane cannot carry out.
 

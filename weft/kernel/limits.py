@@ -18,8 +18,8 @@ INSTANCE_KEY_BYTES_MAX = 512
 PRIVATE_FILE_BYTES_MAX = 1024 * 1024
 """A key, a credential or a cached bundle. What is larger is some other file given by mistake."""
 
-CONFIG_MESSAGE_BYTES_MAX = 16 * 1024 * 1024
-"""One message between registry and sidecar: 100,000 endpoints at about 120 bytes, and some."""
+CONFIG_MESSAGE_BYTES_MAX = 128 * 1024 * 1024
+"""One message between registry and sidecar: the budget for routing, and over a million revocations."""
 
 CLOCK_SKEW_S = 60
 """How far clocks of one cluster may differ: certificates are backdated by it."""

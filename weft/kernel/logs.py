@@ -21,6 +21,7 @@ _SECRET_KEY = re.compile(
 )
 _SECRET_TEXT = re.compile(
     r"((?:[?&]|\b)(?:token|secret)=)[^&\s'\"]+|(\bBearer )[^\s'\"]+|"
+    r"(\bvalue:? )(?:'(?:\\.|[^'\\])*'?|\"(?:\\.|[^\"\\])*\"?)|"  # a header's value in a proxy's refusal
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)",
     re.I | re.S,
 )
@@ -91,7 +92,7 @@ def without_secrets(text: str) -> str:
 
 
 def _hide(found: re.Match[str]) -> str:
-    return (found[1] or found[2] or "") + REDACTED
+    return (found[1] or found[2] or found[3] or "") + REDACTED
 
 
 def _renderer(out: _Lossy, style: str) -> Processor:

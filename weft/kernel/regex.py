@@ -1,5 +1,9 @@
 """Regular expressions that users write: RE2, whose time is linear in the text, with bounds on the rest."""
 
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from functools import lru_cache
 
 import re2
@@ -8,7 +12,13 @@ from .errors import UsageError
 
 PATTERN_CHARS_MAX = 1024  # the longest that a person reads
 PROGRAM_BYTES_MAX = 1024 * 1024  # of one compiled pattern, its caches included (RE2's default is 8 MiB)
+REQUEST_BYTES_MAX = 1024 * 1024  # of all patterns of one write: about 50 ms to compile
+READ_BYTES_MAX = 128 * 1024  # of all patterns of one read, which needs no token
 _REMEMBERED = 1024  # compiled patterns: a few KiB each
+_INSTRUCTION_BYTES = 8
+_PATTERN_BYTES = 256  # of the objects around a program
+_CLASS_BYTES = 4096  # RE2 expands a Unicode class even where it compiles to nothing, as in \pL{0}
+_CLASS = re.compile(r"\\[pP]|-(?:\\x\{|[^\x00-\x7f])")
 
 
 class InvalidPattern(UsageError):
@@ -18,12 +28,12 @@ class InvalidPattern(UsageError):
 class Pattern:
     """One compiled expression. The text may be anything; patterns see it as UTF-8."""
 
-    __slots__ = ("_compiled", "text")
+    __slots__ = ("_compiled", "size_bytes", "text")
 
-    def __init__(self, text: str) -> None:
+    def __init__(self, text: str, bytes_max: int = PROGRAM_BYTES_MAX) -> None:
         self.text = text
         options = re2.Options()
-        options.max_mem = PROGRAM_BYTES_MAX
+        options.max_mem = bytes_max
         options.log_errors = False
         try:
             self._compiled = re2.compile(text, options)
@@ -31,6 +41,7 @@ class Pattern:
             reason = error.args[0]
             said = reason.decode(errors="replace") if isinstance(reason, bytes) else str(reason)
             raise InvalidPattern(f"{text[:100]!r} is not a regular expression of RE2: {said[:200]}") from None
+        self.size_bytes: int = _bytes_to_parse(text) + self._compiled.programsize * _INSTRUCTION_BYTES
 
     def is_in(self, text: str) -> bool:
         """Whether a part of the text matches."""
@@ -46,9 +57,57 @@ class Pattern:
         return self._compiled.fullmatch(text) is not None
 
 
-@lru_cache(_REMEMBERED)
 def compile_pattern(text: str) -> Pattern:
     """Raises InvalidPattern."""
     if len(text) > PATTERN_CHARS_MAX:
         raise InvalidPattern(f"a regular expression may have {PATTERN_CHARS_MAX} characters, not {len(text)}")
-    return Pattern(text)
+    if budget := _BUDGET.get():
+        budget.spend(text)
+    return _remembered(text)
+
+
+_remembered = lru_cache(_REMEMBERED)(Pattern)
+
+
+def _bytes_to_parse(text: str) -> int:
+    return _PATTERN_BYTES + len(_CLASS.findall(text)) * _CLASS_BYTES
+
+
+class _Budget:
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = self._left = bytes_max
+        self._seen: set[str] = set()
+
+    def spend(self, text: str) -> None:
+        """Equal patterns count once. The result does not depend on what is remembered."""
+        if text in self._seen:
+            return
+        self._seen.add(text)
+        size = _bytes_to_parse(text)
+        if size <= self._left:
+            size = self._size(text)
+        self._left -= size
+        if self._left < 0:
+            raise InvalidPattern(
+                f"the regular expressions of this request compile to over {self._bytes_max // 1024} KiB; "
+                "use fewer, or smaller repetitions of Unicode classes"
+            )
+
+    def _size(self, text: str) -> int:
+        """RE2 gives up early on a pattern that is far above a small budget."""
+        room = self._bytes_max * 2
+        return (_remembered(text) if room >= PROGRAM_BYTES_MAX else Pattern(text, room)).size_bytes
+
+
+_BUDGET: ContextVar[_Budget | None] = ContextVar("pattern budget", default=None)
+
+
+@contextmanager
+def pattern_budget(bytes_max: int = REQUEST_BYTES_MAX) -> Iterator[None]:
+    """All patterns that the block compiles share one budget. Only entrances use it, and never around an
+    `await`: stored patterns must always compile."""
+    token = _BUDGET.set(_Budget(bytes_max))
+    try:
+        yield
+    finally:
+        _BUDGET.reset(token)

@@ -2,3 +2,6 @@
 
 DATA_PLANE_KEY = "weft-data-plane"
 """In the initial metadata of a subscription whose server takes DataPlane reports."""
+
+PROBLEMS_MAX = 16
+"""An Ack names so many parts that failed alone, and counts the rest."""

@@ -13,7 +13,7 @@ from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
 from ..kernel.aio import Tasks
 from ..kernel.credential import Credential
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
-from . import DATA_PLANE_KEY
+from . import DATA_PLANE_KEY, PROBLEMS_MAX
 from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
@@ -155,6 +155,12 @@ def merged(held: Resources, delta: mesh_pb2.Delta) -> dict[str, mesh_pb2.Resourc
     removed = frozenset(delta.removed)
     kept = {name: resource for name, resource in held.items() if name not in removed}
     return kept | {resource.name: resource for resource in delta.upserts}
+
+
+def applied(delta: mesh_pb2.Delta, problems: Sequence[str]) -> mesh_pb2.Ack:
+    """The answer to a delta that was taken, but for the parts that `problems` name."""
+    more = [f"{len(problems) - PROBLEMS_MAX} more"] if len(problems) > PROBLEMS_MAX else []
+    return mesh_pb2.Ack(nonce=delta.nonce, problems=[*problems[:PROBLEMS_MAX], *more])
 
 
 def _is_cancelled() -> bool:

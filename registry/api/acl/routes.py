@@ -1,7 +1,7 @@
 """The routes of `/v1/acl/*`."""
 
 from ..permission import ACL_READ, ACL_WRITE, INSIDE, OPEN
-from ..route import Route, ask, at_leader, write
+from ..route import Route, ask, at_leader, diagnostic, write
 from . import login, methods, policies, roles, templates, tokens
 
 ROUTES: tuple[Route, ...] = (
@@ -33,12 +33,12 @@ ROUTES: tuple[Route, ...] = (
     ask("/v1/acl/role/name/:name", roles.read_by_name, ACL_READ),
     ask("/v1/acl/templated-policies", templates.index, ACL_READ),
     ask("/v1/acl/templated-policy/name/:name", templates.read, ACL_READ),
-    write("POST", "/v1/acl/templated-policy/preview/:name", templates.preview, ACL_READ),
+    diagnostic(write("POST", "/v1/acl/templated-policy/preview/:name", templates.preview, ACL_READ)),
     ask("/v1/acl/tokens", tokens.index, ACL_READ),
     write("PUT", "/v1/acl/token", tokens.create, ACL_WRITE),
     ask("/v1/acl/token/:accessor", tokens.read, ACL_READ),
     write("PUT", "/v1/acl/token/:accessor", tokens.change, ACL_WRITE),
     write("DELETE", "/v1/acl/token/:accessor", tokens.delete, ACL_WRITE),
     ask("/v1/acl/token/self", tokens.read_self, INSIDE),
-    write("POST", "/v1/internal/acl/authorize", templates.authorize, INSIDE),
+    diagnostic(write("POST", "/v1/internal/acl/authorize", templates.authorize, INSIDE)),
 )

@@ -1,11 +1,8 @@
 """`/v1/acl/templated-polic*`, `/v1/acl/replication` and `/v1/internal/acl/authorize`."""
 
-import orjson
-
 from ...acl.access import LABELLED, PLAIN, Access
 from ...acl.templates import TEMPLATES, Template
-from ...local_services.errors import Undecodable
-from ...local_services.fields import Fields, decode_object, read_whole
+from ...local_services.fields import Fields, decode_json, decode_object, read_whole
 from ..errors import BadRequest, NotFound
 from ..handling import Call
 from ..respond import Reply
@@ -72,10 +69,7 @@ async def replication(call: Call) -> Reply:
 async def authorize(call: Call) -> Reply:
     """Checks a list of permissions against the request's token."""
     enabled(call)
-    try:
-        asked = orjson.loads(call.body)
-    except orjson.JSONDecodeError as error:
-        raise Undecodable(str(error)) from None
+    asked = decode_json(call.body)
     if not isinstance(asked, list) or len(asked) > QUESTIONS_MAX:
         raise BadRequest(f"the body must be a list of at most {QUESTIONS_MAX} questions")
     return call.json(

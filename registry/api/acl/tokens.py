@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from ca.sealing import NONCE_BYTES
+from weft.kernel import holders
 
 from ...acl.access import Access
 from ...acl.secrets import HIDDEN, SECRET_CHARS_MAX, refuse_stand_in
@@ -19,6 +20,7 @@ from ...catalog.tables.acl_tokens import (
     bootstrapped_at,
     get_token,
 )
+from ...catalog.tables.holders import count_unlinked, held_by, revoke_by_token
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
 from ...identity.management import token_of
@@ -46,7 +48,7 @@ async def bootstrap(call: Call) -> Reply:
         grants=Grants((GLOBAL_MANAGEMENT_ID,)),
     )
     row, secret = _sealed(call, row, secret)
-    reset = await _reset_index(call, authenticator)
+    reset = _reset_index(call, authenticator)
     try:
         await call.parts.writer.propose(lambda stamp: bootstrap_acl(stamp, row, reset))
     except Exception as error:
@@ -57,13 +59,12 @@ async def bootstrap(call: Call) -> Reply:
     return call.json({"ID": secret, **shown})
 
 
-async def _reset_index(call: Call, authenticator: Authenticator) -> int:
+def _reset_index(call: Call, authenticator: Authenticator) -> int:
     """The index to bootstrap at. Raises Forbidden where a management token was made, or given to any server,
     and no operator has written down when."""
-    await call.parts.log.read_index()
     state, reset = call.parts.log.view(), authenticator.reset_index()
     done_at = bootstrapped_at(state)
-    servers = (it.service.meta for it in registered(state) if it.server_id)  # strangers' entries do not last
+    servers = (it.service.meta for it in registered(state))
     is_given = authenticator.management or any(meta.get(TOKEN_META) for meta in servers)
     is_used_up = reset != done_at if done_at else is_given
     if is_used_up:
@@ -183,14 +184,28 @@ def _description(fields: Fields) -> str:
 
 
 async def delete(call: Call) -> Reply:
+    """Deletes a token. Headers name the instances that hold credentials by it.
+
+    `?credentials=revoke` ends those credentials too, also after the token is gone.
+    """
     enabled(call)
     accessor = call.needed("Missing token AccessorID")
     if accessor == ANONYMOUS_ACCESSOR:
         raise BadRequest("Delete operation not permitted on the anonymous token")
-    if get_token(newest(call), accessor) is None:
-        raise NotFound("Cannot find token to delete")
-    await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor))
-    return call.json(True)
+    revokes = call.query.flag("credentials")
+    if revokes and call.query.text("credentials") != "revoke":
+        raise BadRequest("Invalid credentials: give ?credentials=revoke, or leave it out")
+    if get_token(newest(call), accessor):
+        await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor))
+    elif not (revokes and held_by(newest(call), accessor)):
+        more = (
+            f", nor a credential by it. Credentials without a recorded token: {count_unlinked(newest(call))}"
+        )
+        raise NotFound("Cannot find token to delete" + (more if revokes else ""))
+    names = held_by(newest(call), accessor)
+    if revokes and names:
+        await call.parts.writer.propose(lambda stamp: revoke_by_token(stamp, accessor))
+    return call.json(True, holders.to_headers(names, count_unlinked(newest(call))))
 
 
 def _known(call: Call, accessor: str) -> Token:
@@ -221,8 +236,10 @@ def _opened(call: Call, row: Token) -> str:
 
 
 def _secret_for(call: Call, row: Token) -> str:
-    """Only who may write tokens is shown their secrets."""
-    return _opened(call, row) if call.caller.may.allows("acl", "", Access.WRITE) else HIDDEN
+    """Only who may write tokens sees their secrets. A server that is cut off cannot tell who still may."""
+    return (
+        _opened(call, row) if call.is_current and call.caller.may.allows("acl", "", Access.WRITE) else HIDDEN
+    )
 
 
 def _shown(call: Call, accessor: str, secret: str) -> Json:

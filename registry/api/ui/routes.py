@@ -3,7 +3,7 @@
 from ...filter import rows
 from .. import config
 from ..permission import INSIDE, OPEN, OPERATOR_READ, SIEVED
-from ..route import Route, ask, by, kept, read, write
+from ..route import Route, ask, by, diagnostic, kept, read, write
 from . import catalog, intentions, metrics, sessions
 
 ROUTES: tuple[Route, ...] = (
@@ -12,12 +12,12 @@ ROUTES: tuple[Route, ...] = (
     # A server that did not know a `?dry-run` of `/v1/config` would write the entry.
     write("POST", "/v1/internal/ui/config-validate", config.validate, INSIDE),
     kept(read("/v1/internal/ui/intention-summaries", intentions.summaries, SIEVED)),
-    ask("/v1/internal/ui/metrics-proxy/:path", metrics.proxy, INSIDE),
+    diagnostic(ask("/v1/internal/ui/metrics-proxy/:path", metrics.proxy, INSIDE)),
     kept(read("/v1/internal/ui/node/:node", catalog.node, SIEVED)),
     kept(read("/v1/internal/ui/node-summaries", catalog.node_summaries, SIEVED)),
     kept(by(rows.NODE_INFO, read("/v1/internal/ui/nodes", catalog.nodes, SIEVED))),
     kept(by(rows.HEALTH_ENTRY, read("/v1/internal/ui/services", catalog.services, SIEVED))),
-    ask(sessions.PATH, sessions.identity, INSIDE),
-    write("POST", sessions.PATH, sessions.sign_in, OPEN),
+    diagnostic(ask(sessions.PATH, sessions.identity, INSIDE)),
+    diagnostic(write("POST", sessions.PATH, sessions.sign_in, OPEN)),
     write("DELETE", sessions.PATH, sessions.sign_out, OPEN),
 )

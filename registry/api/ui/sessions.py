@@ -5,6 +5,9 @@ import hashlib
 from ...acl.browser_sessions import LIFETIME_S, BrowserSession, halves_of
 from ...audit.trail import TRAIL
 from ...catalog.cross_table.acl import delete_acl
+from ...catalog.feature_level import all_servers_know
+from ...catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
+from ...catalog.tables.ui_sessions import SIGN_OUT_LEVEL, SignOut, end_ui_session
 from ...identity.errors import TokenUnknown
 from ...identity.management import token_of
 from ...local_services.fields import Fields, decode_object, read_whole
@@ -39,6 +42,7 @@ async def sign_in(call: Call) -> Reply:
     authenticator = enabled(call)
     method, secret = read_whole(decode_object(call.body), "", _proof)
     if method:
+        await call.parts.log.read_index()  # the method's rules may have changed
         _, secret = await token_for_bearer(call, method, secret, "web UI sign-in", LIFETIME_S * 1000)
     if authenticator.session(secret) or not await _identify(call, secret):  # a session cannot prolong itself
         raise Forbidden(
@@ -51,11 +55,15 @@ async def sign_in(call: Call) -> Reply:
 
 
 async def sign_out(call: Call) -> Reply:
-    """Removes the session's cookie, and revokes the token if the sign-in created it."""
+    """Ends the session and removes its cookie. It revokes the token if the sign-in created it."""
     authenticator, token = enabled(call), token_of("", call.headers)
     session, halves = authenticator.session(token), halves_of(token)
-    if session and (accessor_id := await _identify(call, session.secret)) and session.owns_token:
-        await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor_id))
+    if session and (accessor_id := await _identify(call, token)):
+        if session.owns_token:
+            await call.parts.writer.propose(lambda stamp: delete_acl(stamp, token=accessor_id))
+        elif accessor_id != ANONYMOUS_ACCESSOR and all_servers_know(newest(call), SIGN_OUT_LEVEL):
+            ended = SignOut(accessor_id, session.ends_ms, session.id)
+            await call.parts.writer.propose(lambda stamp: end_ui_session(stamp, ended))
     return call.json(True, _set_cookie(call, halves.key, "", 0) if halves else None)
 
 

@@ -1,13 +1,11 @@
 """Rules for every change of a config entry: compare-and-set, and discovery chains that still compile."""
 
-from collections.abc import Iterator
 from functools import partial
 
-from ...config_entries.entry import Entry
-from ...discovery_chain.validate import ROUTING, check_chains
+from ...discovery_chain.validate import check_chains
 from ...errors import Conflict
 from ..state import State
-from ..tables.config_entries import CONFIG_ENTRIES, get_config
+from ..tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
 from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, watch_intention_destination
 
 
@@ -30,10 +28,4 @@ def compare(state: State, kind: str, name: str, expected: int) -> None:
 def check_routing(state: State, kind: str, name: str) -> None:
     """After the change of an entry. Raises ImpossibleChain when a chain contradicts itself now."""
     datacenter = state.cluster.datacenter if state.cluster else ""
-    check_chains(kind, name, datacenter, partial(get_config, state), _routing(state))
-
-
-def _routing(state: State) -> Iterator[Entry]:
-    for kind in ROUTING:
-        for row in state[CONFIG_ENTRIES].prefix((kind,)):
-            yield row.entry
+    check_chains(kind, name, datacenter, partial(get_config, state), routing_entries(state))

@@ -1,11 +1,13 @@
 """Config entries. `cross_table/entries.py` has their commands, because one kind is stored as intentions."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
 from ...config_entries.entry import Entry
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.kinds import decoded
+from ...discovery_chain.validate import ROUTING
 from ...errors import LogCorrupt
 from ..columns import Layout
 from ..command import Level
@@ -78,3 +80,9 @@ def get_config(state: State, kind: str, name: str) -> Entry | None:
     """What an entry says, for those that keep account of what they read themselves."""
     row = state[CONFIG_ENTRIES].get((kind, name))
     return row.entry if row else None
+
+
+def routing_entries(state: State) -> Iterator[Entry]:
+    """All routers, splitters and resolvers."""
+    for kind in ROUTING:
+        yield from (row.entry for row in state[CONFIG_ENTRIES].prefix((kind,)))

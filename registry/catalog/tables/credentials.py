@@ -7,7 +7,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...errors import CredentialRefused, NotFound
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft, on_delete, on_put
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
@@ -15,6 +15,8 @@ from ..state import Read, State
 from ..table import Table, Watch
 from .leaves import put_leaf, revoke_leaves, serial_bytes
 from .services import SERVICES, Service, get_instance
+
+HOLDERS_LEVEL = Level(23)  # which token got a credential or a key
 
 DIGEST_BYTES = 32  # SHA-256
 
@@ -26,6 +28,7 @@ class CredentialRecord:
     instance_key: str
     digest: bytes = field(repr=False)  # SHA-256 of the secret
     minted_ms: int = 0
+    accessor_id: str = ""  # of the token that got it; unknown before level 23
     indexes: Indexes = NO_INDEXES
 
 
@@ -35,6 +38,7 @@ CREDENTIALS: Table[CredentialRecord] = Table(
     key=("instance_key",),
     watches=lambda row: (watch_credential(row.instance_key),),
 )
+CREDENTIALS_BY_ACCESSOR = CREDENTIALS.index("accessor_id", "instance_key", where="accessor_id")
 watch_credential: Watch = Watch("credential", CREDENTIALS)
 
 
@@ -45,14 +49,16 @@ def read_credential(state: State, key: str) -> Read[CredentialRecord | None]:
 # Changes
 
 
-def mint_credential(stamp: Stamp, instance_key: str, digest: bytes) -> Command:
+def mint_credential(stamp: Stamp, instance_key: str, digest: bytes, accessor_id: str = "") -> Command:
     """Binds a secret (SHA-256 digest, 32 bytes) to a registered instance.
 
     An earlier credential ends here, and the leaves it got are revoked. NotFound if the instance is not
     registered.
     """
-    command = new_command(stamp)
-    command.mint_credential.CopyFrom(command_pb2.MintCredential(instance_key=instance_key, digest=digest))
+    command = new_command(stamp, HOLDERS_LEVEL if accessor_id else 1)
+    command.mint_credential.CopyFrom(
+        command_pb2.MintCredential(instance_key=instance_key, digest=digest, accessor_id=accessor_id)
+    )
     return command
 
 
@@ -88,8 +94,10 @@ def record_leaf(
 def _apply_mint_credential(draft: Draft, command: command_pb2.MintCredential) -> str:
     refuse_unless(len(command.digest) == DIGEST_BYTES, f"digest: must have {DIGEST_BYTES} bytes (SHA-256)")
     _registered(draft, command.instance_key)
-    _revoke(draft, command.instance_key)
-    draft.put(CREDENTIALS, CredentialRecord(command.instance_key, command.digest, draft.now_ms))
+    end_credential(draft, command.instance_key)
+    draft.put(
+        CREDENTIALS, CredentialRecord(command.instance_key, command.digest, draft.now_ms, command.accessor_id)
+    )
     return ""
 
 
@@ -102,7 +110,7 @@ def _registered(draft: Draft, key: str) -> None:
 def _apply_revoke_credential(draft: Draft, command: command_pb2.RevokeCredential) -> str:
     if (command.instance_key,) not in draft.state[CREDENTIALS]:
         raise NotFound(f"instance {command.instance_key[:128]!r} has no credential")
-    _revoke(draft, command.instance_key)
+    end_credential(draft, command.instance_key)
     return ""
 
 
@@ -116,7 +124,7 @@ def _apply_record_leaf(draft: Draft, command: command_pb2.RecordLeaf) -> str:
     return ""
 
 
-def _revoke(draft: Draft, key: str) -> None:
+def end_credential(draft: Draft, key: str) -> None:
     draft.delete_key(CREDENTIALS, key)
     revoke_leaves(draft, key)
 
@@ -125,9 +133,9 @@ def _revoke(draft: Draft, key: str) -> None:
 def _revoke_with_identity(draft: Draft, old: Service | None, row: Service) -> None:
     """The credential belongs to the service that the instance was before."""
     if old and (old.name, old.kind, old.connects_to) != (row.name, row.kind, row.connects_to):
-        _revoke(draft, row.instance_key)
+        end_credential(draft, row.instance_key)
 
 
 @on_delete(SERVICES)
 def _revoke_with_service(draft: Draft, row: Service) -> None:
-    _revoke(draft, row.instance_key)
+    end_credential(draft, row.instance_key)

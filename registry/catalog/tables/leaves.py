@@ -108,12 +108,16 @@ def put_leaf(
 
 
 def revoke_leaves(draft: Draft, key: str) -> None:
-    """Deletes the leaves under `key`, and revokes those that have not expired."""
-    trust_domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
     for row in leaves_of(draft.state, key):
-        draft.delete(LEAVES, row)
-        if row.not_after_ms > draft.now_ms:
-            draft.put(REVOCATIONS, Revocation(row.serial, trust_domain, row.not_after_ms), force=True)
+        revoke_leaf(draft, row)
+
+
+def revoke_leaf(draft: Draft, row: LeafRecord) -> None:
+    """Deletes the leaf, and revokes it unless it has expired."""
+    trust_domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
+    draft.delete(LEAVES, row)
+    if row.not_after_ms > draft.now_ms:
+        draft.put(REVOCATIONS, Revocation(row.serial, trust_domain, row.not_after_ms), force=True)
 
 
 @on_delete(SERVICES)

@@ -5,6 +5,7 @@ from functools import partial
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.budget import PROXY_BUDGET, Cost
 
 from ...catalog.rules import is_ip
 from ...catalog.state import State
@@ -17,6 +18,7 @@ from ...config_entries.terminating_gateway import LinkedService
 from ...discovery_chain.chain import TargetRef
 from ...discovery_chain.compile import declared_protocol
 from ...intentions.match import match_destination
+from ..fitting import Demand, misfits
 from ..inbound import egress_of, entries_of, jwt_provider, providers_named, settle
 from ..matching import PROTOCOLS
 from .links import linked_sni, linked_to, outside_endpoints
@@ -29,9 +31,9 @@ def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions])
     """`intentions` compiles those of a service."""
     linked = linked_to(state, row.name)
     made = pb.TerminatingGateway(allow_list=_allow_list(state))
-    keys, resources = set(linked.keys), {}
+    keys, resources, subsets = set(linked.keys), {}, {}
     for name, link in linked.rows.items():
-        made.services.extend(_subsets(state, row, name, link, intentions(name)))
+        subsets[name] = list(_subsets(state, row, name, link, intentions(name)))
         providers = [(JwtProvider.KIND, it) for it in providers_named(state, name)]
         for key in providers:
             if isinstance(entry := get_config(state, *key), JwtProvider):
@@ -39,8 +41,12 @@ def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions])
         keys.update(match_destination(state, name).keys, [watch_experiments_on(name)])
         entries = (*entries_of(name), (ServiceResolver.KIND, name), *providers)
         keys.update(watch_config_entry(*it) for it in entries)
+    sizes = {name: {it.sni: it.ByteSize() for it in own} for name, own in subsets.items()}
+    large = misfits({name: Demand(Cost(), it) for name, it in sizes.items()}, PROXY_BUDGET)
+    made.services.extend(it for name, own in subsets.items() if name not in large for it in own)
     resources["terminating-gateway"] = pb.Resource(terminating_gateway=made)
-    return GatewayPlan(resources, frozenset(keys))
+    left_out = (f"service {it}: linked services do not fit {PROXY_BUDGET} (left out)" for it in sorted(large))
+    return GatewayPlan(resources, frozenset(keys), left_out=tuple(left_out))
 
 
 def _allow_list(state: State) -> pb.Egress:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from weft.kernel.peers import split_qualified
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.routes import ALL
 
 from ...catalog.state import State, WatchKey
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
@@ -26,7 +27,6 @@ from ...config_entries.matching import JwtRequirement
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.schema import canonical_json, show
 from ...config_entries.service_defaults import Limits, UpstreamConfig
-from ...discovery_chain.chain import ALL
 from ..inbound import jwt_provider
 from ..matching import edits_of, jwt_of
 from ..settings import merged

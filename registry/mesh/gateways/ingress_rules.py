@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.routes import ALL
 
 from ...config_entries.ingress_routes import (
     PRESENT,
@@ -14,7 +15,6 @@ from ...config_entries.ingress_routes import (
     TimeoutFilter,
 )
 from ...config_entries.routing import RouteDestination
-from ...discovery_chain.chain import ALL
 from ..matching import edits_of
 from ..routes import retry_of
 

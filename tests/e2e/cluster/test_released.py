@@ -19,7 +19,7 @@ from tests.support.dev import WEFT
 from tests.support.load import calling
 from tests.support.mesh import HOST, in_thread
 from tests.support.processes import Child, Processes, free_port
-from tests.support.released import released_weft
+from tests.support.released import RELEASES, released_weft
 from tests.support.servers import Cluster, Process, Server, eventually, running_servers
 from tests.support.stored import corrected, kept, may_read, store, stored
 from tests.support.waiting import until
@@ -118,12 +118,13 @@ class World:
     agent: Agent
     web: Sidecar
     orders: Sidecar
+    release: str
 
 
-@pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
+@pytest.fixture(params=RELEASES, ids=lambda it: it[:7])
+def world(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[World]:
     """All of it as released."""
-    weft = released_weft(tmp_path)
+    weft = released_weft(tmp_path, request.param)
     with running_servers(tmp_path, 3, weft) as cluster, Processes(tmp_path) as processes:
         agent = joining_agent(cluster, "vm-1")
         agent.weft = weft
@@ -138,7 +139,7 @@ def world(tmp_path: Path) -> Iterator[World]:
                 it.register(agent)
             with ThreadPoolExecutor() as pool:
                 list(pool.map(lambda it: it.start(weft), (orders, web)))
-            yield World(cluster, agent, web, orders)
+            yield World(cluster, agent, web, orders, request.param)
         finally:
             if agent.running:
                 agent.kill()
@@ -189,7 +190,9 @@ async def test_from_the_released_version_to_this_one_nothing_is_lost(world: Worl
     assert writer.failed == []
     for server in cluster.servers:
         now = await in_thread(stored, server)
-        assert [path for path, said in corrected(before).items() if not kept(said, now[path])] == []
+        assert [
+            path for path, said in corrected(before, world.release).items() if not kept(said, now[path])
+        ] == []
         keys = await in_thread(server.ok, "GET", "/v1/kv/load/?keys")
         assert writer.written <= set(keys)
         assert await in_thread(may_read, server, secrets["token"])

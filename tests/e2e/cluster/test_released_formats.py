@@ -1,4 +1,4 @@
-"""A snapshot file and an etcd log that the released version wrote open whole."""
+"""A snapshot file and an etcd log that a released version wrote open whole."""
 
 from contextlib import closing
 
@@ -6,11 +6,11 @@ import pytest
 
 from tests.support.dev import WEFT
 from tests.support.etcd import running_etcd
-from tests.support.released import released_weft
+from tests.support.released import RELEASES, released_weft
 from tests.support.servers import eventually, prepare
 from tests.support.stored import corrected, kept, may_read, store, stored
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])]
 
 
 def start(server, weft):
@@ -24,14 +24,14 @@ def start(server, weft):
     return server
 
 
-def lost(before, server):
+def lost(before, server, release):
     now = stored(server)
-    return [path for path, said in corrected(before).items() if not kept(said, now[path])]
+    return [path for path, said in corrected(before, release).items() if not kept(said, now[path])]
 
 
-def test_a_released_snapshot_restores_into_a_new_cluster(tmp_path):
+def test_a_released_snapshot_restores_into_a_new_cluster(tmp_path, release):
     with closing(prepare(tmp_path)) as cluster:
-        old = start(cluster.add("--bootstrap-expect=1"), released_weft(tmp_path))
+        old = start(cluster.add("--bootstrap-expect=1"), released_weft(tmp_path, release))
         secrets, before = store(old), stored(old)
         _, _, archive = old.call("GET", "/v1/snapshot")
         old.stop()
@@ -39,16 +39,16 @@ def test_a_released_snapshot_restores_into_a_new_cluster(tmp_path):
         new.ok("PUT", "/v1/snapshot", archive)
         del before["/v1/coordinate/nodes"]  # lists the servers, which are others now
         del before["/v1/config/service-intentions/shop"]["ModifyIndex"]  # a restore moves every watch index
-        assert lost(before, new) == []
+        assert lost(before, new, release) == []
         assert may_read(new, secrets["token"])
 
 
 @pytest.mark.peer("etcd")
-def test_a_released_etcd_log_opens(tmp_path):
+def test_a_released_etcd_log_opens(tmp_path, release):
     with running_etcd(tmp_path / "etcd") as etcd, closing(prepare(tmp_path)) as cluster:
-        server = start(cluster.add("--consensus", etcd.url("weft/old")), released_weft(tmp_path))
+        server = start(cluster.add("--consensus", etcd.url("weft/old")), released_weft(tmp_path, release))
         secrets, before = store(server), stored(server)
         server.stop()
         start(server, WEFT)
-        assert lost(before, server) == []
+        assert lost(before, server, release) == []
         assert may_read(server, secrets["token"])

@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import sys
 from contextlib import contextmanager
 
 import pytest
@@ -13,6 +14,23 @@ from tests.support.servers import eventually
 from tests.support.xds_clients import LANGUAGES, client_command
 
 pytestmark = pytest.mark.long
+PYTHON_SERVER = """
+import concurrent.futures, grpc, sys
+server = grpc.server(concurrent.futures.ThreadPoolExecutor(2), xds=True)
+methods = {"Get": grpc.unary_unary_rpc_method_handler(lambda request, context: b"")}
+server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler("matrix.Echo", methods)])
+server.add_secure_port(sys.argv[1], grpc.xds_server_credentials(grpc.insecure_server_credentials()))
+server.start()
+server.wait_for_termination()
+"""
+PYTHON_CLIENT = """
+import grpc, grpc.experimental
+credentials = grpc.xds_channel_credentials(grpc.experimental.insecure_channel_credentials())
+with grpc.secure_channel("xds:///orders", credentials) as channel:
+    for number, method in enumerate(("Get", "Unknown", "Get")):
+        call = channel.unary_unary(f"/matrix.Echo/{method}")
+        print(call.future(b"", timeout=30, wait_for_ready=not number).code().name)
+"""
 
 
 def connected(instance, *command):
@@ -50,6 +68,14 @@ def test_intentions_hold_between_a_client_and_a_server(machine, language):
         assert web.row()["DataPlane"] == orders.row()["DataPlane"] == f"grpc-{language}"
     assert "billing" in machine.agent.said()
     assert "Traceback" not in web.proxy.said() + orders.proxy.said()
+
+
+def test_a_server_in_python_outlives_an_unknown_method(machine):
+    web, orders = machine.add("web-1", "orders"), machine.add("orders-1")
+    connected(orders, sys.executable, "-c", PYTHON_SERVER, f"127.0.0.1:{orders.public_port}")
+    environment = os.environ | {"GRPC_XDS_BOOTSTRAP": str(connected(web) / "bootstrap.json")}
+    said = subprocess.check_output([sys.executable, "-c", PYTHON_CLIENT], env=environment, timeout=120)
+    assert said.split() == [b"OK", b"UNIMPLEMENTED", b"OK"]
 
 
 def test_the_files_are_private_and_renewed(machine):

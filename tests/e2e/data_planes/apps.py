@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import itertools
+import socketserver
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -84,3 +86,27 @@ def http_app():
             yield port
         finally:
             ended.set()
+
+
+@contextlib.contextmanager
+def mirror_app():
+    """Yields its port. It answers with the octets of the request, up to the field `x-last`."""
+
+    class Handler(socketserver.StreamRequestHandler):
+        def handle(self):
+            got = b"".join(itertools.takewhile(lambda line: not line.startswith(b"x-last"), self.rfile))
+            with contextlib.suppress(ConnectionError):
+                head = b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: %d\r\n\r\n" % len(got)
+                self.wfile.write(head + got)
+                self.rfile.read()
+
+    with (
+        socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler) as server,
+        ThreadPoolExecutor(1) as thread,
+    ):
+        server.daemon_threads = True
+        thread.submit(server.serve_forever, 0.05)
+        try:
+            yield server.server_address[1]
+        finally:
+            server.shutdown()

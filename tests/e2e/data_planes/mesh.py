@@ -17,6 +17,7 @@ from typing import NamedTuple
 import grpc
 import pytest
 
+from registry.ads.bootstrap import grpc_variables
 from tests.e2e.data_planes.apps import GrpcApp, http_app
 from tests.support.agents import running_agents
 from tests.support.processes import Processes, free_port
@@ -188,22 +189,22 @@ class Mesh:
     def _start_all(self, http_port):
         self._processes = self._stack.enter_context(Processes(self._folder, stop_grace_s=1))
         for plane in PROXIES:
-            self._start(plane, f"site-{plane}", "a", http_port)
+            self.start(plane, f"site-{plane}", "a", http_port)
             for name in "abc":
                 app = self.apps[plane, name] = GrpcApp(name)
                 self._stack.callback(app.stop)
-                self._start(plane, f"orders-{plane}", name, app.port)
+                self.start(plane, f"orders-{plane}", name, app.port)
             orders = [f"orders-{it.callee}" for it in self.links if it.caller == plane]
             self.ports[plane] = {it: free_port() for it in (*orders, "site-weft", "site-envoy")}
-            self._start(plane, "web", plane, http_port, self.ports[plane])
+            self.start(plane, "web", plane, http_port, self.ports[plane])
             for port in self.ports[plane].values():
                 options = [("grpc.enable_retries", 0), ("grpc.max_reconnect_backoff_ms", 200)]
                 self.channels[port] = self._stack.enter_context(
                     grpc.insecure_channel(f"127.0.0.1:{port}", options)
                 )
         for language in LANGUAGES:
-            self._start(language, "web", language, 0, {"orders-weft": free_port()})
-            self._start(language, f"orders-{language}", "a", 0)
+            self.start(language, "web", language, 0, {"orders-weft": free_port()})
+            self.start(language, f"orders-{language}", "a", 0)
         for language in LANGUAGES:
             port = self.definitions[f"orders-{language}-a"]["Connect"]["SidecarService"]["Port"]
             self.programs[language] = self._program(language, f"web-{language}")
@@ -212,7 +213,7 @@ class Mesh:
         self.resolve("abc")
         self.until(lambda link: set(link.calls(20)) == set("abc"))
 
-    def _start(self, plane, service, name, app_port, upstreams=None):
+    def start(self, plane, service, name, app_port, upstreams=None):
         instance = f"{service}-{name}"
         sidecar = {
             "Port": free_port(),
@@ -252,7 +253,7 @@ class Mesh:
         with (self._folder / f"{instance}-program.log").open("w") as log:
             program = subprocess.Popen(
                 [*self._commands[language], *arguments],
-                env=os.environ | {"GRPC_XDS_BOOTSTRAP": str(bootstrap), "GRPC_XDS_EXPERIMENTAL_RBAC": "true"},
+                env=os.environ | grpc_variables(bootstrap, os.environ),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

@@ -1,16 +1,21 @@
 """Runs every scenario through every data plane. With `-s`, it prints how long each took to hold."""
 
+import asyncio
+import base64
 import itertools
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
-from tests.e2e.data_planes.mesh import CLIENTS, Column, Mesh
+from tests.e2e.data_planes.apps import mirror_app
+from tests.e2e.data_planes.mesh import CLIENTS, GET, LANGUAGES, PROXIED, PROXIES, Column, Mesh
 from tests.e2e.data_planes.scenarios import DENIED, SCENARIOS, UNAVAILABLE, allow, deny, header
+from tests.support.raw_h2 import Refused, client_context, raw_connection
 from tests.support.servers import eventually
+from tests.support.tokens import jwks
 
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+pytestmark = [pytest.mark.long, pytest.mark.heavy]
 
 SETTLE_S = 30
 
@@ -89,7 +94,16 @@ def _allowed(mesh, permissions, requests):
 
 
 def test_no_spelling_of_a_denied_path_passes_envoy(mesh):
-    plain = ["/", "/a/b?c=//", "/a%20b", "/x/../open", "/%C3%A4"]
+    plain = [
+        "/",
+        "/a/b?c=//",
+        "/a%20b",
+        "/x/../open",
+        "/%C3%A4",
+        "/cart;jsessionid=1",
+        "/a?b=;/admin",
+        "/a%3Ac",
+    ]
     spellings = [
         "/admin",
         "/%61dmin",
@@ -108,8 +122,14 @@ def test_no_spelling_of_a_denied_path_passes_envoy(mesh):
         "/%C3%A9",
         "/%c3%a9",
         "/admin?x",
+        *("/a:b", "/a%3Ab", "/a%3Ab;c", "/my%20docs/x", "/b.txt", "/c,d", "/c%2Cd", "/v1/x%40y", "/v12/x@y"),
+        *("/;/admin", "/admin;a", "/;a/;b/admin;c?d", "/admin;" + "a" * 9000),
     ]
-    rules = [deny({"HTTP": {"PathExact": it}}) for it in ("/admin", "/é")]
+    rules = [deny({"HTTP": {"PathExact": it}}) for it in ("/admin", "/é", "/a:b", "/b%2Etxt", "/c%2cd")]
+    rules += [
+        deny({"HTTP": {"PathPrefix": "/my docs/"}}),
+        deny({"HTTP": {"PathRegex": "/v(?:[0-9]{1,2})/x@y"}}),
+    ]
     ours, envoys = _allowed(mesh, [*rules, allow()], [(it,) for it in plain + spellings])
     assert ours == envoys == {(it,) for it in plain}
 
@@ -131,3 +151,65 @@ def test_envoy_allows_no_header_that_the_sidecar_denies(mesh, name):
         ours, envoys = _allowed(mesh, rules, single | several)
         assert envoys <= ours, rules
         assert envoys & single == ours & single, rules
+
+
+def test_a_rate_limit_counts_a_path_with_parameters(mesh):
+    limit = {"Name": "a", "Match": {"HTTP": {"PathExact": "/login"}}, "RequestsPerSecond": 0.001, "Burst": 1}
+    mesh.put("rate-limits", service="site", Limits=[limit])
+    mesh.until(lambda link: (link.request("/;/login;a"), link.request("/a;b")) == (429, "/a;b"), PROXIED)
+
+
+def _sent_by_web(mesh, folder, instance, path, *headers, trailers=()):
+    """The answer to a request that no proxy of the caller has tidied."""
+    leaf = mesh.server.ok("GET", "/v1/agent/connect/ca/leaf/web")
+    context = client_context(folder, leaf["CertPEM"].encode(), leaf["PrivateKeyPEM"].encode())
+    pseudo = (":method", "POST"), (":scheme", "http"), (":authority", "a"), (":path", path)
+
+    async def send():
+        port = mesh.definitions[instance]["Connect"]["SidecarService"]["Port"]
+        async with raw_connection(port, context) as client:
+            return await client.answer(client.send([*pseudo, *headers], trailers))
+
+    return asyncio.run(send())
+
+
+@pytest.mark.parametrize("plane", [it for it in PROXIES + LANGUAGES if it != "node"])
+def test_blanks_around_a_value_pass_no_deny(mesh, tmp_path, plane):
+    """Node drops such a header before rules or the application see it."""
+    mesh.permit(deny(header("x-role", Regex="admin")), allow())
+    link = next(it for it in mesh.links.values() if it.column.callee == plane)
+    mesh.until(lambda link: link.call(**{"x-role": "admin"}) == DENIED != link.call(), [link.column])
+    for value in ("admin ", " admin", "admin\t"):
+        fields = ("content-type", "application/grpc"), ("te", "trailers"), ("x-role", value)
+        got = _sent_by_web(mesh, tmp_path, f"orders-{plane}-a", GET, *fields)
+        assert got.reset is not None or got.get("grpc-status") == "7" or got.get(":status") == "400", value
+
+
+@pytest.mark.parametrize("plane", PROXIES)
+def test_no_spelling_of_a_vouched_header_reaches_the_application(mesh, tmp_path, plane):
+    keys = {"Local": {"JWKS": base64.b64encode(jwks("p256").encode()).decode()}}
+    mesh.entry("jwt-provider", "idp", JSONWebKeySet=keys, Forwarding={"HeaderName": "x-claims"})
+    guarded = {**allow({"HTTP": {"PathExact": "/admin"}}), "JWT": {"Providers": [{"Name": "idp"}]}}
+    mesh.entry(
+        "service-intentions", f"mirror-{plane}", Sources=[{"Name": "web", "Permissions": [guarded, allow()]}]
+    )
+    names = (
+        "x-forwarded-client-cert",
+        "x_forwarded_client_cert",
+        "x-forwarded_client-cert",
+        "x-claims",
+        "x_claims",
+        *("x.claims", "x.forwarded.client.cert", "script_name", "path_info"),
+    )
+    forged = [(it, "forged") for it in names]
+
+    def seen():
+        with suppress(Refused):
+            trailers = [*forged, ("x-kept", "1"), ("x-last", "1")]
+            return _sent_by_web(mesh, tmp_path, f"mirror-{plane}-a", "/", *forged, trailers=trailers).data
+        return b""
+
+    with mirror_app() as port:
+        mesh.start(plane, f"mirror-{plane}", "a", port)
+        eventually(lambda: b"x-kept" in seen(), "the trailers reach the application", SETTLE_S)
+        assert b"/svc/web" in seen() and b"forged" not in seen()

@@ -54,6 +54,16 @@ async def test_bootstrap_keys_come_from_proxy_defaults(site, connect):
     assert bootstrap(out)["static_resources"]["listeners"] == []
 
 
+async def test_another_teams_proxy_that_names_this_instance_is_not_its_sidecar(site, connect):
+    proxy = {"DestinationServiceName": "orders", "DestinationServiceID": "web"}
+    row = {"Name": "orders-sidecar-proxy", "ID": "a", "Kind": "connect-proxy", "Port": 2, "Proxy": proxy}
+    await site.told("PUT", "/v1/agent/service/register", row)
+    code, out, _ = await connect("envoy -sidecar-for web -bootstrap")
+    assert code == 0 and bootstrap(out)["node"]["id"] == "web-sidecar-proxy"
+    listed = (await site.told("GET", "/v1/mesh/proxies?service=orders"))["Proxies"]
+    assert sorted(it["Instance"] for it in listed) == ["dc1/n1/a", "dc1/n1/orders"]
+
+
 async def test_a_newer_envoy_gets_a_warning(connect):
     code, _, err = await connect("envoy -sidecar-for web -bootstrap -envoy-version 1.99.0")
     assert code == 0 and "1.99.0 is newer" in err

@@ -11,7 +11,7 @@ from registry.ads import service, stream
 from registry.ads.contract import ADS, PROXY_KEY, STATE_OF_THE_WORLD, TOKEN_KEY
 from registry.ads.credentials import FOLDER, CredentialStore
 from registry.ads.secrets import secrets_of
-from registry.xds.names import LISTENER, SECRET
+from registry.xds.names import LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
 from tests.support.guarded import MANAGEMENT
 from tests.support.pki import Domain
 from tests.support.waiting import until
@@ -129,6 +129,41 @@ async def test_the_servers_show_a_refusal(site, token):
         (row,) = await until(refused, "a refusal")
     assert (row["DataPlane"], row["DataPlaneVersion"]) == ("envoy", "1.40.0")
     assert row["Refused"] == "secret leaf: weak key"
+
+
+async def test_trap_43_a_client_that_refuses_a_pattern_still_gets_a_new_deny(site, token):
+    async def intend(*sources):
+        entry = {"Kind": "service-intentions", "Name": "web", "Sources": sources}
+        await site.told("PUT", "/v1/config", entry)
+
+    async def accepted_routes(call):
+        """As an Envoy that takes no pattern."""
+        while True:
+            response = await call.read()
+            answer = {"type_url": response.type_url, "response_nonce": response.nonce}
+            if response.type_url == SECRET:
+                await call.write(DiscoveryRequest(resource_names=["leaf"], **answer))
+                continue
+            routes = response.resources[0].value
+            answer |= {"error_detail": {"message": "too long"}} if b"/odd.*" in routes else {}
+            await call.write(DiscoveryRequest(resource_names=[PUBLIC_LISTENER], **answer))
+            if "error_detail" not in answer:
+                return routes
+
+    async def reasons():
+        rows = (await site.told("GET", "/v1/mesh/proxies?state=refused"))["Proxies"]
+        return [it["Refused"] for it in rows if it["Refused"].endswith("intentions on requests deny")]
+
+    await site.told("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "web", "Protocol": "http"})
+    odd = {"Name": "odd", "Permissions": [{"Action": "allow", "HTTP": {"PathRegex": "/odd.*"}}]}
+    rest = {"Name": "*", "Action": "deny"}
+    await intend(odd, {"Name": "orders", "Action": "allow"}, rest)
+    async with connected(site, token["SecretID"]) as call:
+        await call.write(DiscoveryRequest(type_url=ROUTE, resource_names=[PUBLIC_LISTENER]))
+        assert b"svc/orders" in await accepted_routes(call)
+        await intend(odd, rest)
+        assert b"svc/orders" not in await accepted_routes(call)
+        assert (await until(reasons, "a refusal"))[0].startswith("route public_listener: too long; ")
 
 
 async def test_gaps_need_the_right_to_read_intentions(site, token):

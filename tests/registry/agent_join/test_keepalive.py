@@ -16,8 +16,11 @@ from registry.agent_join import keepalive as module
 from registry.agent_join import schedule
 from registry.agent_join.files import FILE, Membership, MembershipFiles
 from registry.agent_join.keepalive import KeepAlive
+from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.checks import CHECKS
 from registry.liveness.limits import AgentTimeouts
+from registry.operator import leader_loop
+from tests.support.catalog import node, service
 from tests.support.enrolment import agents, channel, hello, joined
 from tests.support.late_port import late_port
 from tests.support.processes import free_port
@@ -156,18 +159,18 @@ async def test_a_lease_is_taken_up_again_when_the_registry_comes_back(tmp_path: 
                 await until(lambda: passing(again))
 
 
-async def test_servers_that_come_and_go_are_learnt_from_the_lease(tmp_path: Path) -> None:
+async def test_servers_that_come_and_go_are_learnt_from_the_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(leader_loop, "LOOK_S", 3600.0)  # the leader would drop a server that is no member
     async with running_registry() as client:
         member = await joined(client, tmp_path)
         async with kept(member, tmp_path) as keep_alive:
             await until(lambda: bool(keep_alive.held_at))
-            other = {"agent_port": "8301"}  # with an id, the leader would drop one that is no member
-            body = {
-                "Node": "s2",
-                "Address": "10.0.0.2",
-                "Service": {"ID": "consul", "Service": "consul", "Port": 8300, "Meta": other},
-            }
-            await client.put("/v1/catalog/register", body)
+            other = service("consul", on="s2", meta={"server_id": "s2", "agent_port": "8301"})
+            await client.registry._writer.propose(
+                lambda it: register(it, node("s2", address="10.0.0.2"), [other])
+            )
             wanted = {client.registry.agents, "10.0.0.2:8301"}
             await until(lambda: set(keep_alive.membership.agent_addresses) == wanted)
             await until(lambda: MembershipFiles(tmp_path).load("vm-1") == keep_alive.membership)

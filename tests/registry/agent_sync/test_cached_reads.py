@@ -58,7 +58,7 @@ class Tokens:
     def known(self, _secret: str) -> CachedToken:
         if self.fingerprint is None:
             raise TokenUnknown("ACL not found")
-        return CachedToken(EVERYBODY, self.fingerprint, NEVER, 0.0)
+        return CachedToken(EVERYBODY, self.fingerprint, NEVER, 0.0, 0.0)
 
 
 @pytest.mark.parametrize(

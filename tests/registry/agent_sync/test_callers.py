@@ -86,6 +86,19 @@ async def test_a_changed_policy_counts_as_soon_as_what_is_known_is_not_fresh(
     assert FRESH_S <= 0.05  # and the way to a server: within 100 ms
 
 
+async def test_trap_44_a_write_takes_no_answer_that_is_older_than_itself(
+    clock: Clock, servers: Servers
+) -> None:
+    callers = RemoteCallers(servers, "dc1", clock)
+    await callers.ask("s")
+    servers.rules, clock.now = {}, FRESH_S / 2
+    for _ in range(2):
+        await callers.ask("s", since=clock.now)
+    assert servers.asked == 2
+    with pytest.raises(TokenUnknown):
+        may_write(callers)
+
+
 async def test_a_token_that_is_gone_or_has_ended_is_unknown(clock: Clock, servers: Servers) -> None:
     callers = RemoteCallers(servers, "dc1", clock)
     await callers.ask("other")

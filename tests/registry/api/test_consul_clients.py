@@ -23,6 +23,7 @@ from registry.identity.management import ManagementToken
 from registry.mesh.endpoints import endpoints
 from registry.processes.settings import AclSettings
 from tests.support.registry import running_registry
+from tests.support.tokens import jwks
 from weft.pb.catalog.v1 import kv_pb2, txn_pb2
 
 REGISTER = "/v1/catalog/register"
@@ -157,7 +158,7 @@ def test_case_srv_of_prepared_query():
 
 async def test_case_jwks_utf16(client):
     def provider(encoding):
-        text = base64.encodebytes(json.dumps({"keys": [{"kty": "EC", "kid": "k" * 60}]}).encode(encoding))
+        text = base64.encodebytes(jwks("p256").encode(encoding))
         return {"Kind": "jwt-provider", "Name": "a", "JSONWebKeySet": {"Local": {"JWKS": text.decode()}}}
 
     await client.put("/v1/config", provider("utf-8-sig"))

@@ -75,3 +75,9 @@ async def test_where_nothing_can_be_filtered_a_filter_is_refused(client: Client)
     status, _, body = await client.call("GET", "/v1/catalog/datacenters?filter=x")
     assert status == 400
     assert b"filter" in body
+
+
+async def test_the_patterns_of_a_filter_share_a_budget(client):
+    terms = " or ".join(f"Node matches `[a-z]{{900}}{number}`" for number in range(60))
+    status, _, said = await client.call("GET", f"/v1/catalog/nodes?filter={terms}")
+    assert (status, b"compile to over 128 KiB" in said) == (500, True), said

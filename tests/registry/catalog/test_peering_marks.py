@@ -25,7 +25,7 @@ from registry.config_entries.kinds import encoded, entry_of
 from registry.errors import InvalidCommand
 from registry.intentions import match
 from tests.support.catalog import World, check, intention, node, proxy, service, stamp
-from tests.support.released import released_weft
+from tests.support.released import released_source
 
 OURS, THEIRS = Upstream("orders", 9000), Upstream("orders", 9001, destination_peer="west")
 GATEWAY = service("gw", kind=MESH_GATEWAY)
@@ -67,7 +67,6 @@ def test_such_rows_take_the_level_and_survive_a_snapshot(name):
 
 
 def test_trap_37_the_released_version_refuses_the_snapshot_while_it_holds_such_a_row(tmp_path):
-    released_weft(tmp_path)
     cleared = after(*COMMANDS.values(), delete_intention(stamp(), "web@east", "orders"))
     cleared.register(proxy("web-1", "web", upstreams=(OURS,)), service("gw"))
     worlds = [
@@ -77,7 +76,7 @@ def test_trap_37_the_released_version_refuses_the_snapshot_while_it_holds_such_a
     ]
     said = subprocess.check_output(
         [sys.executable, "-c", READ_SNAPSHOTS],
-        cwd=tmp_path / "released",
+        cwd=released_source(tmp_path),
         input=msgspec.msgpack.encode([list(snapshot.encode(it.state)) for it in worlds]),
         timeout=120,
     )

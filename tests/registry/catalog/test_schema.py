@@ -14,8 +14,12 @@ from tests.support.catalog import node, service, stamp
 from tests.support.sources import PROJECT
 from weft.pb.catalog.v1.command_pb2 import Command
 
-SAMPLE = msgspec.msgpack.decode(lzma.decompress((PROJECT / "tests/samples/catalog.msgpack.xz").read_bytes()))
-"""A log of accepted and refused commands, and the snapshots that commit 52a8664 made of it, by index."""
+
+@pytest.fixture(params=["catalog", "catalog-level-23"])
+def sample(request):
+    """A log of commands, and the snapshots that were made of it, by index. Commit 52a8664 wrote the first."""
+    packed = (PROJECT / f"tests/samples/{request.param}.msgpack.xz").read_bytes()
+    return msgspec.msgpack.decode(lzma.decompress(packed))
 
 
 def test_each_kind_of_command_has_one_handler():
@@ -27,19 +31,18 @@ def test_each_table_has_its_own_name_and_place():
     assert len({it.place for it in TABLES}) == len({it.layout.table for it in TABLES}) == len(TABLES)
 
 
-def test_the_released_log_gives_the_released_snapshots():
+def test_the_released_log_gives_the_released_snapshots(sample):
     state, made = State(), {}
-    for index, record in enumerate(SAMPLE["log"], 1):
+    for index, record in enumerate(sample["log"], 1):
         state = apply(state, Command.FromString(record), index).state
-        if index in SAMPLE["snapshots"]:
+        if index in sample["snapshots"]:
             made[index] = list(snapshot.encode(state))
-    assert made == SAMPLE["snapshots"]
+    assert made == sample["snapshots"]
 
 
-@pytest.mark.parametrize("index", SAMPLE["snapshots"])
-def test_a_released_snapshot_opens_whole(index):
-    records = SAMPLE["snapshots"][index]
-    assert list(snapshot.encode(snapshot.decode(records))) == records
+def test_a_released_snapshot_opens_whole(sample):
+    for records in sample["snapshots"].values():
+        assert list(snapshot.encode(snapshot.decode(records))) == records
 
 
 def test_a_gateway_in_an_old_command_stays_refused():

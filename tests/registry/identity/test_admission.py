@@ -1,37 +1,47 @@
-"""A server catches up before it refuses a token, and after a restart also before it takes a write."""
+"""A server catches up before it refuses a token, and notices when it is cut off."""
 
+import asyncio
 from types import SimpleNamespace
 
 import pytest
 
 from registry.acl.caller import EVERYBODY, PermissionDenied
 from registry.errors import NotReady
+from registry.identity import admission
 from registry.identity.admission import Admission
 from registry.identity.errors import TokenUnknown
+from tests.support.waiting import until
 
-SNAPSHOT, COMMITTED = 5, 9
+OLD, NEW = 5, 9
 
 
 class Behind:
-    """A log whose state is that of SNAPSHOT."""
+    """A log whose state is OLD. It last heard a leader at the time 0."""
 
-    def __init__(self, stored, leader="s1"):
-        self.index, self.stored, self.leader, self.asked = SNAPSHOT, stored, leader, 0
+    def __init__(self, has_leader=True):
+        self.index, self.has_leader, self.asked, self.now, self.heard_at = OLD, has_leader, 0, 10.0, 0.0
+        self.admission = Admission(self, lambda: self.now)
 
     def view(self):
         return SimpleNamespace(index=self.index)
 
     def status(self):
-        return SimpleNamespace(last_index=self.stored, leader=self.leader)
+        return SimpleNamespace(last_contact_s=self.now - self.heard_at)
 
     async def read_index(self):
         self.asked += 1
-        if not self.leader:
-            raise NotReady("there is no leader")
-        self.index = COMMITTED
+        if not self.has_leader:
+            await asyncio.Event().wait()
+        self.index = NEW
 
 
-def refused_at(index, error=TokenUnknown):
+@pytest.fixture(autouse=True)
+def _short_waits(monkeypatch):
+    monkeypatch.setattr(admission, "CUT_OFF_S", 0.01)
+    monkeypatch.setattr(admission, "WATCH_EVERY_S", 0.01)
+
+
+def refused_at(index, error):
     def judge(state):
         if state.index == index:
             raise error("refused")
@@ -41,37 +51,31 @@ def refused_at(index, error=TokenUnknown):
 
 
 @pytest.mark.parametrize("error", [TokenUnknown, PermissionDenied])
-async def test_a_restarted_server_finds_a_token_that_is_newer_than_its_snapshot(error):
-    assert await Admission(Behind(COMMITTED)).admit(refused_at(SNAPSHOT, error)) is EVERYBODY
+async def test_a_follower_finds_a_right_that_the_leader_has_just_granted(error):
+    assert await Behind().admission.admit(refused_at(OLD, error)) is EVERYBODY
 
 
-async def test_a_token_deleted_since_the_snapshot_writes_nothing():
-    with pytest.raises(TokenUnknown):
-        await Admission(Behind(COMMITTED)).admit(refused_at(COMMITTED), writes=True)
+@pytest.mark.parametrize(("error", "told"), [(TokenUnknown, NotReady), (PermissionDenied, PermissionDenied)])
+async def test_a_server_that_is_cut_off_calls_no_token_unknown(error, told):
+    with pytest.raises(told):
+        await Behind(has_leader=False).admission.admit(refused_at(OLD, error))
 
 
-async def test_without_a_leader_a_restarted_server_serves_reads_and_refuses_no_token():
-    admission = Admission(Behind(COMMITTED, leader=""))
-    assert await admission.admit(refused_at(COMMITTED)) is EVERYBODY
-    with pytest.raises(NotReady):
-        await admission.admit(refused_at(SNAPSHOT))
-
-
-async def test_a_follower_finds_a_token_that_the_leader_has_just_created():
-    assert await Admission(Behind(SNAPSHOT)).admit(refused_at(SNAPSHOT)) is EVERYBODY
-
-
-@pytest.mark.parametrize(("error", "leader"), [(PermissionDenied, "s1"), (TokenUnknown, "")])
-async def test_other_refusals_do_not_wait(error, leader):
-    log = Behind(SNAPSHOT, leader)
-    with pytest.raises(error):
-        await Admission(log).admit(refused_at(SNAPSHOT, error))
-    assert log.asked == 0
-
-
-async def test_a_server_catches_up_once_even_if_its_log_was_longer_than_the_leaders():
-    log = Behind(COMMITTED + 10)
-    admission = Admission(log)
-    for _ in range(3):
-        await admission.admit(refused_at(SNAPSHOT), writes=True)
+async def test_a_server_that_is_cut_off_waits_once_and_again_after_it_has_heard_a_leader():
+    log = Behind(has_leader=False)
+    assert [await log.admission.catch_up() for _ in range(3)] == [False] * 3
     assert log.asked == 1
+    log.has_leader, log.heard_at, log.now = True, 11.0, 500.0  # paused after the leader's word
+    assert await log.admission.catch_up()
+
+
+async def test_streams_end_only_once_the_server_is_cut_off():
+    log = Behind()
+    watch, stream = map(asyncio.ensure_future, (log.admission.watch(), log.admission.until_cut_off()))
+    async with asyncio.timeout(20):
+        await until(lambda: log.asked >= 2, "the server has caught up twice")
+        assert not stream.done()
+        log.has_leader = False
+        with pytest.raises(NotReady):
+            await stream
+    watch.cancel()

@@ -29,7 +29,7 @@ class Shifted:
 async def test_a_leaf_is_kept_until_half_its_life() -> None:
     async with running_registry(leaf_ttl=timedelta(hours=2)) as client:
         clock = Shifted()
-        leaves = ServiceLeaves(client.registry.log, client.registry.issuer, clock)
+        leaves = ServiceLeaves(client.registry.log, client.registry._writer, client.registry.issuer, clock)
         first = await leaves.current("web")
         assert await leaves.current("web") is first
         assert await leaves.current("other") is not first

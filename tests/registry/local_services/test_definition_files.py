@@ -94,7 +94,7 @@ def test_settings_of_consuls_agent_are_left_aside_and_named() -> None:
     [
         ('service { name = "a" prot = 80 }', 'f1.hcl: service "a": unknown field "prot"'),
         ('service { name = "a" port = "x" }', 'f1.hcl: service "a": port must be an integer'),
-        ('service { id = "x" port = 99999 }', 'f1.hcl: service "x": Invalid Port: must be between'),
+        ('service { name = "x" port = 99999 }', 'f1.hcl: service "x": Invalid Port: must be between'),
         ("service { port = 80 }", "f1.hcl: service without a name: Missing service name"),
         ('service { name = "a" token = 3 }', 'f1.hcl: service "a": token must be a string'),
         ('service { name = "a" check { http = "x" } }', "Check"),

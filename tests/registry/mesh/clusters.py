@@ -88,7 +88,9 @@ class Site:
         before, keys, index = self._last.get(features, (found, (), 0))
         assert found == before or any(state.index_of(it) > index for it in keys)
         self._last[features] = found, self._compiler.depends(state, KEY), state.index
-        return compile_snapshot(found, state.index)
+        snapshot = compile_snapshot(found, state.index)
+        assert snapshot.problems == tuple(found["proxy"].proxy.left_out)
+        return snapshot
 
     def trouble(self, upstream: str = "orders@west", features: Features = ALL_FEATURES) -> str:
         found = view(self.world.state, self._compiler, "web", features=features)

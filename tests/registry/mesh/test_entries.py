@@ -52,7 +52,7 @@ def put(world: World, kind: str, name: str, **fields: Any) -> None:
 def compiled(world: World, key: str = KEY) -> dict[str, pb.Resource]:
     """What the sidecar takes."""
     found = compile_proxy(world.state, key, Settings(default_allow=False))
-    compile_snapshot(found, world.state.index)
+    assert compile_snapshot(found, world.state.index).problems == ()
     return found
 
 

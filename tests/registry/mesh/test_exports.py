@@ -106,7 +106,10 @@ BAD = [
     (lambda it: _endpoints(it).append(_endpoints(it)[0]), "endpoint is there twice"),
     (lambda it: [_endpoints(it).add() for _ in range(ENDPOINTS_MAX)], "the most is 10000"),
     (lambda it: it.routes[0].mirrors.add(target="audit.default.default.dc1"), "named and missing"),
-    (lambda it: it.routes[0].request_headers.set.update({"x-forwarded-client-cert": "a"}), "cannot name"),
+    (
+        lambda it: it.routes[0].request_headers.set.update({"x-forwarded-client-cert": "a"}),
+        "not for rules to use",
+    ),
 ]
 
 

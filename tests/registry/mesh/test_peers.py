@@ -36,6 +36,7 @@ from tests.support.catalog import proxy, stamp
 from weft.kernel.peers import instance_sni
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
+from weft.proxy_rules.budget import PROXY_BUDGET
 
 OLD: frozenset[str] = frozenset()
 TO_WEST = {"*": {"Targets": [{"Peer": "west"}]}}
@@ -189,7 +190,7 @@ def test_a_token_sees_imports_only_with_the_right_to() -> None:
 
 
 def test_imported_targets_cannot_overfill_a_sidecar(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outbound, "PEER_TARGETS_MAX", 1)
+    monkeypatch.setattr(outbound, "IMPORTS_BUDGET", PROXY_BUDGET._replace(targets=1))
     east = with_canary()
     assert set(east.sidecar().targets) == {HOME, WEST}
     assert "fewer upstreams" in east.trouble()

@@ -87,3 +87,25 @@ def test_whatever_happens_the_sidecar_ends_with_the_last_configuration(
             pending = None
     refused_last = bool(steps) and steps[-1][0] == last and proxy != last
     assert proxy == last or refused_last or any(refuses for _, _, refuses in steps)
+
+
+def test_trap_43_a_sidecar_that_refuses_a_whole_delta_still_gets_what_guards_it() -> None:
+    def held(route: str, guards: str) -> dict[str, Resource]:
+        return resources(**{"upstream/a": route, "intentions": guards, "revocations": guards})
+
+    def sent(wanted: dict[str, Resource], error: str = "") -> tuple[list[str], str] | None:
+        delta = session.next(wanted, 1)
+        return delta and (
+            [it.name for it in delta.upserts],
+            session.acked(Ack(nonce=delta.nonce, error=error)),
+        )
+
+    session = Session({name: it.version for name, it in held("1", "1").items()})
+    assert sent(held("bad", "2"), "no") == (["upstream/a", "intentions", "revocations"], "no")
+    assert sent(held("bad", "2")) == (["intentions", "revocations"], "no")
+    assert sent(held("bad", "2")) is None
+    assert sent(held("bad", "bad"), "no")
+    assert sent(held("bad", "bad"), "no") == (["intentions", "revocations"], "no")
+    assert sent(held("bad", "bad")) == (["revocations"], "no")
+    assert sent(held("bad", "bad")) is None
+    assert sent(held("3", "3")) == (["upstream/a", "intentions", "revocations"], "")

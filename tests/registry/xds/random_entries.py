@@ -1,17 +1,25 @@
 """Random catalogs around the proxy of `web`: every kind of config entry, with ordinary and extreme values."""
 
 import base64
+import json
 import random
 from dataclasses import replace
 
+from registry.catalog.apply import dry_run
+from registry.catalog.cross_table.entries import set_config_entry
+from registry.catalog.steps import run_steps
 from registry.catalog.tables.services import Upstream
-from registry.config_entries.errors import InvalidEntry
+from registry.config_entries.api_rules import taken
+from registry.config_entries.kinds import encoded
+from registry.errors import CommandRefused
+from registry.mesh import entrance
 from tests.registry.mesh.clusters import SUBSETS, joined
 from tests.registry.mesh.test_entries import _instance, compiled
-from tests.support.catalog import proxy
+from tests.support.catalog import proxy, stamp
 from tests.support.tokens import jwks
 
 TRIES_MAX = 200
+ODD_TRIES = 40  # for each entry; most are refused
 
 
 def draw(shape, chance):
@@ -52,6 +60,7 @@ COOKIE = ({"Session": True}, {"TTL": TIME, "Path?": "/a"})
 HASH = (
     {"SourceIP": True},
     {"Field": ("header", "query_parameter"), "FieldValue": HEADER, "Terminal?": True},
+    {"Field": "header", "FieldValue": "Host"},
     {"Field": "cookie", "FieldValue": "id", "CookieConfig?": COOKIE},
 )
 TO = ({"Service": "audit"}, {"Service": "nobody"}, {"Service": "orders", "ServiceSubset": ("v1", "v2")})
@@ -131,6 +140,12 @@ NORMALIZATION = {
     "HeadersWithUnderscoresAction?": ("REJECT_REQUEST", "DROP_HEADER"),
 }
 ENTRIES = {
+    "proxy-defaults/global": {
+        "Tracing?": {"SamplePercent": PERCENT, "OTLPEndpoint": "grpc://collector.invalid:4317"},
+        "AccessLogs?": {"Enabled": True, "Type": "file", "Path": PATH},
+        "Config?": {"health_check": CHECK},
+    },
+    "egress/global": {"BindPort": 15001, "Rules": [{"Name": "a", "Hosts": ["a.invalid"], "Ports?": [443]}]},
     "mesh/mesh": {"HTTP": {"Incoming": {"RequestNormalization": NORMALIZATION}}},
     "exported-services/default": {"Services": [{"Name": "web", "Consumers": [{"Peer": "west"}]}]},
     "jwt-provider/idp": PROVIDER | {"JSONWebKeySet": {"Local": {"JWKS": KEYS}}},
@@ -142,6 +157,8 @@ ENTRIES = {
         "LocalConnectTimeoutMs?": COUNT,
         "LocalRequestTimeoutMs?": COUNT,
         "MaxRequestHeadersKB?": (1, 96, 1024),
+        "HealthChecks?": [CHECK],
+        "RateLimits?": {"InstanceLevel": {"Routes": [{"PathPrefix": PATH, "RequestsPerSecond": COUNT}]}},
         "UpstreamConfig": {"Defaults": UPSTREAM},
     },
     "service-resolver/orders": {
@@ -167,8 +184,63 @@ ENTRIES = {
 }
 
 
+ODD = (
+    *(
+        "Zürich",
+        "a ",
+        " a",
+        "a\tb",
+        "Host",
+        "te",
+        "grpc-timeout",
+        "content-length",
+        "é" * 256,
+        "a" * 256,
+        "a;b",
+    ),
+    *(
+        "/my files/",
+        "/Zürich/",
+        "/a;b",
+        "/\t",
+        "2m",
+        "2h",
+        "24h",
+        "1ns",
+        0,
+        1e-9,
+        1,
+        100,
+        65_536,
+        10**6,
+        2**31 - 1,
+    ),
+)
+"""Values at the edge of what one field or another takes."""
+
+
+def with_odd_value(body, chance):
+    """A copy with one value replaced."""
+    if isinstance(body, dict | list) and body:
+        at = chance.choice(list(body) if isinstance(body, dict) else range(len(body)))
+        changed = body.copy()
+        changed[at] = with_odd_value(body[at], chance)
+        return changed
+    return chance.choice(ODD)
+
+
+def write(world, body):
+    """Stores an entry as `PUT /v1/config` does, and raises what that refuses."""
+    entry = taken(json.dumps(body).encode())
+    entrance.check_parts(entry)
+    entrance.check_vouched(world.state, entry)
+    command = set_config_entry(stamp(), encoded(entry))
+    run_steps(entrance.check_routes(world.state, dry_run(world.state, command), entry))
+    world.do(command)
+
+
 def random_view(seed):
-    """The mesh resources of web's proxy."""
+    """The mesh resources of web's proxy, in which a sidecar finds no problem."""
     chance = random.Random(seed)
     east, west = joined()
     west.gateway(draw(("10.2.0.1", "gateway.invalid"), chance))
@@ -176,7 +248,7 @@ def random_view(seed):
     east.sync(west)
     here = b'{"Region":"r","Zone":"z"}'
     _instance(east.world, "orders", 4, locality_json=here, weight_passing=65535)
-    _instance(east.world, "db", 5, address=draw(("10.1.0.1", "fd00::1", "db.invalid"), chance))
+    _instance(east.world, "db", 5, address=draw(("10.1.0.1", "fd00::1", "fe80::1%lo", "db.invalid"), chance))
     upstreams = (
         Upstream("orders", 9191, draw(("", "::1"), chance)),
         Upstream("orders", 9192, destination_peer="west"),
@@ -190,9 +262,18 @@ def random_view(seed):
 
 
 def _put_valid(site, name, shape, chance):
-    for _ in range(TRIES_MAX):
-        try:
-            return site.put(*name.split("/"), **draw(shape, chance))
-        except InvalidEntry as error:
-            refusal = error
-    raise AssertionError(f"the registry accepts no {name}: {refusal}")
+    """Writes a valid entry, and then as many odd values into it as the API takes."""
+    named = dict(zip(("Kind", "Name"), name.split("/"), strict=True))
+    drawn = (draw(shape, chance) or {"Meta": {"a": "b"}} for _ in range(TRIES_MAX))
+    body = next((it for it in drawn if _accepted(site, named, it)), None)
+    assert body, f"the registry accepts no {name}"
+    for _ in range(ODD_TRIES):
+        body = _accepted(site, named, with_odd_value(body, chance)) or body
+
+
+def _accepted(site, named, body):
+    try:
+        write(site.world, named | body)
+    except CommandRefused:
+        return None
+    return body

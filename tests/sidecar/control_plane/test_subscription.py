@@ -8,7 +8,7 @@ import pytest
 
 from sidecar.config.snapshot import Snapshot
 from sidecar.control_plane.subscription import Subscription, version_of
-from sidecar.errors import InvalidResource
+from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
@@ -16,6 +16,7 @@ from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 from weft.mesh_client.errors import CredentialRejected
 from weft.mesh_client.session import Resources, Session
+from weft.proxy_rules.usable import InvalidResource
 
 ORDERS = make.target_id("orders")
 OF_ORDERS = ("upstream/orders", f"target/{ORDERS}", f"endpoints/{ORDERS}")
@@ -31,11 +32,15 @@ class Follower:
         self.refuse: InvalidResource | None = None
         self.session = Session(registry.credential)
         self.subscription = Subscription(
-            self.session, self._take, random.Random(1), self.telemetry, resources
+            self.session,
+            self._take,
+            random.Random(1),
+            self.telemetry,
+            resources and compile_snapshot(resources, 1),
         )
         self.tasks = Tasks()
 
-    async def _take(self, snapshot: Snapshot, _: Resources) -> None:
+    async def _take(self, snapshot: Snapshot) -> None:
         if self.refuse:
             raise self.refuse
         self.taken.append(snapshot)
@@ -77,23 +82,24 @@ async def test_what_is_removed_goes(follower: Follower) -> None:
 async def test_a_refused_delta_changes_nothing(follower: Follower) -> None:
     """Neither what it set nor what it removed: the registry builds the next one on what was acknowledged."""
     await follower.acks(1)
-    follower.registry.push(make.proxy(public_port=70000), removed=OF_ORDERS)
+    follower.refuse = InvalidResource("proxy", "is for somebody else")
+    follower.registry.push(make.proxy(public_port=20001), removed=OF_ORDERS)
     await follower.acks(2)
+    follower.refuse = None
     follower.registry.push(make.intentions())
     assert (await follower.acks(3))[2].error == ""
     assert list(follower.taken[-1].upstreams) == ["orders"]
     assert follower.taken[-1].inbound.listen.port == 20000
 
 
-async def test_a_delta_that_cannot_be_obeyed_is_refused_and_the_next_one_mends_it(follower: Follower) -> None:
+async def test_trap_43_a_bad_resource_fails_alone_until_a_delta_mends_it(follower: Follower) -> None:
     await follower.acks(1)
-    version = follower.telemetry.config_version
-    follower.registry.push(make.proxy(public_port=70000))
-    acks = await follower.acks(2)
-    assert "port 70000" in acks[1].error
-    assert len(follower.taken) == 1
+    follower.registry.push(make.proxy(public_port=70000), make.revocations(9))
+    ack = (await follower.acks(2))[1]
+    assert not ack.error and "port 70000" in ack.problems[0]
+    assert follower.taken[-1].inbound.listen.port == 20000
+    assert follower.taken[-1].revoked == {(make.TRUST_DOMAIN, 9)}
     assert follower.telemetry.deltas_refused == 1
-    assert follower.telemetry.config_version == version
     follower.registry.push(make.proxy(public_port=20001))
     await follower.acks(3)
     assert follower.taken[-1].inbound.listen.port == 20001
@@ -109,12 +115,14 @@ async def test_what_the_switch_refuses_is_refused(follower: Follower) -> None:
 async def test_it_comes_back_and_says_what_it_holds(follower: Follower) -> None:
     """Keeps what it has while the registry is gone; after a refusal it names the last good versions."""
     await follower.acks(1)
-    bad = make.proxy(public_port=70000)
+    follower.refuse = InvalidResource("proxy", "is for somebody else")
+    bad = make.proxy(public_port=20001)
     bad.version = "bad"
     follower.registry.push(bad)
     await follower.acks(2)
     await follower.registry.stop()
     await until(lambda: not follower.telemetry.registry_connected, "the loss is noticed")
+    follower.refuse = None
     follower.registry.set(make.proxy())
     await follower.registry.start()
     await follower.acks(3)

@@ -15,7 +15,7 @@ from tests.support.dev import Dev, running_dev
 from tests.support.waiting import until
 from weft.kernel.credential import Credential
 from weft.mesh_client.errors import CredentialRejected
-from weft.mesh_client.session import Resources, Session
+from weft.mesh_client.session import Session
 
 WEB: dict[str, Any] = {
     "Name": "web",
@@ -53,7 +53,7 @@ async def test_what_is_registered_is_what_is_served(dev: Dev) -> None:
     credential = Credential.from_json(json.dumps(await asyncio.to_thread(dev.register, WEB)))
     taken: list[Snapshot] = []
 
-    async def take(snapshot: Snapshot, _: Resources) -> None:
+    async def take(snapshot: Snapshot) -> None:
         taken.append(snapshot)
 
     session = Session(credential)

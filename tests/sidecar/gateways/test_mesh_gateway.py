@@ -7,7 +7,6 @@ import ssl
 
 import pytest
 
-from sidecar.errors import InvalidResource
 from sidecar.gateways import relay, sni_router
 from sidecar.gateways.mesh import MeshEngine
 from sidecar.policy.compile import compile_snapshot
@@ -139,10 +138,10 @@ async def test_trap_40_each_listener_takes_only_its_own_names(rig):
 
 
 async def test_a_route_that_could_loop_is_refused(rig):
-    with pytest.raises(InvalidResource, match="not a name of our own cluster"):
-        rig.snapshot(routes={THEIRS: 1})
-    with pytest.raises(InvalidResource, match="our own cluster as a peer"):
-        rig.snapshot(hops=[], peer=resources.TRUST_DOMAIN)
+    snapshot = rig.snapshot(routes={THEIRS: 1})
+    assert not snapshot.role.instances and "not a name of our own cluster" in snapshot.problems[0]
+    snapshot = rig.snapshot(hops=[], peer=resources.TRUST_DOMAIN)
+    assert not snapshot.role.peers and "our own cluster as a peer" in snapshot.problems[0]
 
 
 async def test_a_peer_address_that_leads_to_the_inside_listener_does_not_loop(rig):

@@ -1,12 +1,11 @@
-"""What the registry sends becomes a snapshot, or is refused by name."""
+"""What the registry sends becomes a snapshot, and what cannot is named."""
 
 from collections.abc import Callable
 from typing import Any
 
 import pytest
 
-from sidecar.config.snapshot import Address, EjectionPolicy
-from sidecar.errors import InvalidResource
+from sidecar.config.snapshot import Address, EjectionPolicy, TelemetryPolicy
 from sidecar.policy.compile import compile_snapshot
 from tests.support import resources as make
 from weft.kernel.spiffe import SpiffeId
@@ -76,11 +75,11 @@ def test_what_is_told_of_requests_is_taken() -> None:
         {"access_log_path": "relative.log"},
     ],
 )
-def test_what_cannot_be_told_is_refused(said: dict[str, Any]) -> None:
+def test_what_cannot_be_told_is_left_out(said: dict[str, Any]) -> None:
     resources = make.all_resources()
     resources["proxy"].proxy.telemetry.CopyFrom(mesh_pb2.Telemetry(**said))
-    with pytest.raises(InvalidResource, match="telemetry"):
-        compile_snapshot(resources, 1)
+    snapshot = compile_snapshot(resources, 1)
+    assert snapshot.telemetry == TelemetryPolicy() and "telemetry" in snapshot.problems[0]
 
 
 def test_rules_are_sorted_by_precedence() -> None:
@@ -130,7 +129,7 @@ def _endpoint(field: str, value: object) -> Callable[[Resources], None]:
 
 REFUSED: dict[str, tuple[Callable[[Resources], None], str]] = {
     "no proxy": (_drop("proxy"), "'proxy' is missing"),
-    "no intentions": (_drop("intentions"), "'intentions' is missing"),
+    "no intentions": (_drop("intentions"), "intentions: is missing"),
     "no revocations": (_drop("revocations"), "'revocations' is missing"),
     "no own bundle": (_drop(f"bundle/{make.TRUST_DOMAIN}"), "this proxy's own"),
     "no endpoints": (_drop(f"endpoints/{ORDERS}"), f"'endpoints/{ORDERS}' is missing"),
@@ -160,19 +159,19 @@ REFUSED: dict[str, tuple[Callable[[Resources], None], str]] = {
     "target identity": (_set(f"target/{ORDERS}", "spiffe_id", make.spiffe_id("web")), "is not that of"),
     "unknown balance": (_set(f"target/{ORDERS}", "balance", 9), "balance 9"),
     "long connect": (_set(f"target/{ORDERS}", "connect_timeout_ms", 60_001), "connect_timeout_ms 60001"),
-    "same listener": (_set("upstream/orders", "bind_port", 20000), "as 'proxy' does"),
+    "same listener": (_set("upstream/orders", "bind_port", 20000), "as another listener does"),
     "bundle of another": (
         _put(make.bundle(trust_domain="dc2.weft"), "bundle/dc3.weft"),
         "under the same name",
     ),
     "bundle says another": (_set(f"bundle/{make.TRUST_DOMAIN}", "trust_domain", "x"), "of trust domain 'x'"),
-    "bad root": (_put(make.bundle(b"not DER")), "not a DER certificate"),
+    "bad root": (_put(make.bundle(make.root_der(), b"not DER")), "not a DER certificate"),
     "weight": (_endpoint("weight", 65536), "weight 65536"),
     "endpoint port": (_endpoint("port", 0), "port 0"),
     "twice": (_endpoint("instance_key", "dc1/node1/orders-21001"), "one instance twice"),
     "rule without trust domain": (
         _put(make.intentions(make.rule("shop", True, trust_domain=""))),
-        "rule 'shop-to-web': source trust domain ''",
+        "intentions: source trust domain ''",
     ),
     "rule of no service": (_put(make.intentions(make.rule("", True))), "source service ''"),
 }
@@ -185,12 +184,10 @@ def test_a_program_that_takes_no_calls_has_no_port() -> None:
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_cannot_be_obeyed_is_refused(case: str) -> None:
-    """Nothing unknown or contradictory is skipped."""
+def test_what_cannot_be_obeyed_is_named(case: str) -> None:
     change, message = REFUSED[case]
     resources = make.all_resources()
     change(resources)
-    with pytest.raises(InvalidResource, match="resource ") as refused:
-        compile_snapshot(resources, 1)
-    assert message in str(refused.value)
-    assert "\n" not in str(refused.value)
+    said = make.problems(resources)
+    assert message in said
+    assert "\n" not in said

@@ -8,10 +8,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.config.snapshot import Snapshot
-from sidecar.errors import InvalidResource
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.upstreams import named_targets
 from tests.support import resources as make
+from weft.proxy_rules.usable import InvalidResource
 
 BASE = make.full_resources()
 TEXTS = st.one_of(
@@ -36,7 +36,9 @@ def scramble(draw: st.DrawFn, message: Message) -> None:
     fields: list[Any] = list(message.DESCRIPTOR.fields)
     for field in draw(st.lists(st.sampled_from(fields), max_size=2)):
         if field.type == FieldDescriptor.TYPE_MESSAGE:
-            if field.message_type.GetOptions().map_entry:
+            if field.name == "certificates":
+                scramble(draw, message.certificates[draw(TEXTS)])
+            elif field.message_type.GetOptions().map_entry:
                 getattr(message, field.name)[draw(TEXTS)] = draw(TEXTS)
             elif field.is_repeated:
                 items = getattr(message, field.name)

@@ -21,7 +21,6 @@ from sidecar.config.traffic import (
     Split,
     TextKind,
 )
-from sidecar.errors import InvalidResource
 from sidecar.policy.compile import compile_snapshot
 from tests.support import resources as make
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -100,7 +99,7 @@ REFUSED = {
     "no splits": (_route(lambda it: it.ClearField("splits")), "weights sum to 0"),
     "unknown target": (_route(_put("splits.0.target", "x")), "'target/x' is missing"),
     "unknown mirror": (_route(_put("mirrors.0.target", "x")), "'target/x' is missing"),
-    "mirrored too often": (_route(_put("mirrors.0.ppm", 1_000_001)), "ppm of a mirror 1000001"),
+    "mirrored too often": (_route(_put("mirrors.0.ppm", 1_000_001)), "ppm 1000001"),
     "bad pattern": (_route(_put("match.path_regex", "(")), "is not a regular expression"),
     "bad header pattern": (_route(_put("match.headers.0.regex", "[")), "is not a regular expression"),
     "header in capitals": (_route(_put("match.headers.0.name", "X-V")), "lower-case name of a header"),
@@ -115,19 +114,19 @@ REFUSED = {
         "cannot be sent",
     ),
     "rewrite": (_route(_put("prefix_rewrite", "x")), "does not begin with '/'"),
-    "rewrite with a blank": (_route(_put("prefix_rewrite", "/a b")), "no path may have"),
+    "rewrite with a blank": (_route(_put("prefix_rewrite", "/a b")), "prefix_rewrite cannot be sent"),
     "retry word": (_route(lambda it: it.retry.on.append("always")), "'always' is unknown"),
     "retry status": (_route(lambda it: it.retry.on_status_codes.append(99)), "no HTTP status"),
     "attempts": (_route(_put("retry.attempts_max", 101)), "attempts_max 101"),
     "body": (_route(_put("retry.body_bytes_max", 2**21)), "body_bytes_max 2097152"),
     "sticky on nothing": (_route(lambda it: it.sticky.inputs.add()), "names nothing"),
     "long time-out": (_route(_put("request_timeout_ms", 2**31)), "request_timeout_ms"),
-    "route of a long name": (_route(_put("name", "x" * 257)), "a name over 256"),
+    "route of a long name": (_route(_put("name", "x" * 1025)), "over 1024 bytes"),
     "target of another id": (_target(_put("id", "x")), "is of target 'x'"),
     "ring": (_target(_put("ring_size_min", 5000)), "is over ring_size_max"),
     "unknown fail-over": (_target(lambda it: it.failover.append("x")), "'target/x' is missing"),
     "cookie name": (_target(_put("hash.inputs.0.cookie", "a b")), "the name of a cookie"),
-    "cookie path": (_target(_put("hash.inputs.0.cookie_path", "/;x")), "no cookie's path"),
+    "cookie path": (_target(_put("hash.inputs.0.cookie_path", "/;x")), "cookie_path cannot be sent"),
     "panic": (_target(_put("panic_percent", 101)), "panic_percent 101"),
     "health path": (_target(_put("health_check.http_path", "health")), "is not an absolute path"),
     "health of nothing": (_target(lambda it: it.health_check.ClearField("http_path")), "what to ask"),
@@ -138,11 +137,10 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("case", REFUSED)
-def test_what_cannot_be_obeyed_is_refused(case: str) -> None:
+def test_what_cannot_be_obeyed_is_named(case: str) -> None:
     change, message = REFUSED[case]
     resources = make.full_resources()
     change(resources)
-    with pytest.raises(InvalidResource, match="resource ") as refused:
-        compile_snapshot(resources, 1)
-    assert message in str(refused.value)
-    assert "\n" not in str(refused.value)
+    said = make.problems(resources)
+    assert message in said
+    assert "\n" not in said

@@ -5,8 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.config.snapshot import Address, Egress, EgressRule
-from sidecar.errors import InvalidResource
 from sidecar.policy.egress import EgressPolicy, destination, egress_of
+from tests.support import resources as make
 from weft.pb.mesh.v1 import mesh_pb2
 
 LISTEN = Address("127.0.0.1", 15001)
@@ -98,5 +98,5 @@ def test_what_the_registry_says() -> None:
             rules=[mesh_pb2.Egress.Rule(name="a", host="b", ports=[70_000])],
         ),
     ):
-        with pytest.raises(InvalidResource):
-            egress_of(wrong)
+        egress = mesh_pb2.Resource(name="egress", egress=wrong)
+        assert make.problems(make.all_resources() | {"egress": egress}).startswith("egress: ")

@@ -1,4 +1,4 @@
-"""What is asked of requests that arrive, as it comes: checked into the snapshot, or the whole is refused."""
+"""What is asked of requests that arrive, as it comes, and what of it is named as bad."""
 
 from typing import Any
 
@@ -6,8 +6,8 @@ import pytest
 from google.protobuf.json_format import ParseDict
 
 from sidecar.config.admission import Abort, Delay, Distribution, EscapedSlashes, UnderscoreAction
-from sidecar.errors import InvalidResource
-from sidecar.policy.inbound import admission_of, provider_of, rules_of
+from sidecar.policy.compile import compile_snapshot
+from tests.support import resources as make
 from tests.support.tokens import jwks
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -16,16 +16,18 @@ ASKS = {"providers": [{"name": "okta", "claims": [{"path": ["a", "b"], "value": 
 FAULT = {"name": "f", "ppm": 10, "ends_unix_ms": 2000}
 
 
-def _read(
-    proxy: dict[str, Any] | None = None, intentions: dict[str, Any] | None = None, **provider: Any
-) -> Any:
-    said = ParseDict(intentions or {}, pb.Intentions())
-    named = (
-        {"okta": pb.Resource(jwt_provider=ParseDict({**KEYS, **provider}, pb.JwtProvider()))}
-        if provider
-        else {}
-    )
-    return admission_of(ParseDict(proxy or {}, pb.Proxy()), said, named, rules_of(said))
+def _resources(proxy=None, intentions=None, **provider):
+    found = make.all_resources()
+    ParseDict(proxy or {}, found["proxy"].proxy)
+    found["intentions"].intentions.CopyFrom(ParseDict(intentions or {}, pb.Intentions()))
+    if provider:
+        said = ParseDict({**KEYS, **provider}, pb.JwtProvider())
+        found["jwt-provider/okta"] = pb.Resource(name="jwt-provider/okta", jwt_provider=said)
+    return found
+
+
+def _read(proxy, intentions, **provider):
+    return compile_snapshot(_resources(proxy, intentions, **provider), 1).inbound.admission
 
 
 def test_what_is_said_is_what_is_asked() -> None:
@@ -71,16 +73,15 @@ WRONG: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "grpc_status 0": ({"faults": [{**FAULT, "abort": {}}]}, {}),
     "fixed_ms 60001": ({"faults": [{**FAULT, "delay": {"fixed_ms": 60_001}}]}, {}),
     "above most_ms": ({"faults": [{**FAULT, "delay": {"least_ms": 2, "most_ms": 1}}]}, {}),
-    "unknown distribution": ({"faults": [{**FAULT, "delay": {"distribution": 9}}]}, {}),
+    "distribution 9 is unknown": ({"faults": [{**FAULT, "delay": {"distribution": 9}}]}, {}),
     "ppm 1000001": ({"faults": [{**FAULT, "ppm": 1_000_001}]}, {}),
-    "unknown normalization": ({"normalization": {"escaped_slashes": 9}}, {}),
+    "normalization 9 is unknown": ({"normalization": {"escaped_slashes": 9}}, {}),
 }
 
 
 @pytest.mark.parametrize("why", WRONG)
-def test_what_cannot_be_obeyed_refuses_the_whole(why: str) -> None:
-    with pytest.raises(InvalidResource, match=why):
-        _read(*WRONG[why])
+def test_what_cannot_be_obeyed_is_named(why: str) -> None:
+    assert why in make.problems(_resources(*WRONG[why]))
 
 
 PROVIDERS: dict[str, dict[str, Any]] = {
@@ -88,7 +89,7 @@ PROVIDERS: dict[str, dict[str, Any]] = {
     "has no keys": {"jwks": ""},
     "key set": {"jwks": "{}"},
     "clock_skew_s": {"clock_skew_s": 86_401},
-    "not for rules to change": {"forward_header": "host"},
+    "not for rules to use": {"forward_header": "host"},
     "lower-case name": {"locations": [{"header": {"name": "X-Token"}}]},
     "unknown kind of location": {"locations": [{}]},
     "the name ''": {"locations": [{"cookie": ""}]},
@@ -97,6 +98,5 @@ PROVIDERS: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("why", PROVIDERS)
-def test_a_provider_that_cannot_be_used_refuses_the_whole(why: str) -> None:
-    with pytest.raises(InvalidResource, match=why):
-        provider_of("okta", ParseDict({**KEYS, **PROVIDERS[why]}, pb.JwtProvider()))
+def test_a_provider_that_cannot_be_used_is_named(why: str) -> None:
+    assert why in make.problems(_resources(**PROVIDERS[why]))

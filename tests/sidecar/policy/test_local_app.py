@@ -6,9 +6,20 @@ import pytest
 
 from sidecar.config.snapshot import AppPolicy
 from sidecar.config.traffic import HealthCheck, ProbeKind
-from sidecar.errors import InvalidResource
-from sidecar.policy.local_app import APP_CHECKS_MAX, app_policy_of, connections_max_of, header_list_max_of
+from sidecar.policy.compile import compile_snapshot
+from tests.support import resources as make
 from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules.inbound import APP_CHECKS_MAX
+
+
+def _resources(proxy):
+    found = make.all_resources()
+    found["proxy"].proxy.MergeFrom(proxy)
+    return found
+
+
+def _compiled(proxy):
+    return compile_snapshot(_resources(proxy), 1)
 
 
 def test_what_is_said_is_obeyed() -> None:
@@ -20,13 +31,14 @@ def test_what_is_said_is_obeyed() -> None:
         app_checks=[pb.HealthCheck(http_path="/health", interval_ms=2000), pb.HealthCheck(tcp=True)],
     )
     checks = (HealthCheck(ProbeKind.HTTP, "/health", 2.0), HealthCheck(ProbeKind.TCP))
-    assert app_policy_of(proxy) == AppPolicy(0.25, 1.5, checks)
-    assert (connections_max_of(proxy), header_list_max_of(proxy)) == (7, 96 * 1024)
+    assert _compiled(proxy).inbound.app_policy == AppPolicy(0.25, 1.5, checks)
+    assert (_compiled(proxy).inbound.connections_max, _compiled(proxy).header_list_max) == (7, 96 * 1024)
 
 
 def test_what_is_not_said_is_the_default() -> None:
-    assert app_policy_of(pb.Proxy()) == AppPolicy(5.0, 0.0, ())
-    assert (connections_max_of(pb.Proxy()), header_list_max_of(pb.Proxy())) == (0, 64 * 1024)
+    snapshot = _compiled(pb.Proxy())
+    assert snapshot.inbound.app_policy == AppPolicy(5.0, 0.0, ())
+    assert (snapshot.inbound.connections_max, snapshot.header_list_max) == (0, 64 * 1024)
 
 
 @pytest.mark.parametrize(
@@ -36,12 +48,8 @@ def test_what_is_not_said_is_the_default() -> None:
         ({"max_inbound_connections": 1_000_001}, "max_inbound_connections"),
         ({"max_request_headers_kb": 1025}, "max_request_headers_kb 1025"),
         ({"app_checks": [pb.HealthCheck()]}, "does not say what to ask"),
-        ({"app_checks": [pb.HealthCheck(tcp=True)] * (APP_CHECKS_MAX + 1)}, "checks of the application"),
+        ({"app_checks": [pb.HealthCheck(tcp=True)] * (APP_CHECKS_MAX + 1)}, "health checks: has 17"),
     ],
 )
 def test_what_cannot_be_obeyed_is_refused(said: dict[str, Any], why: str) -> None:
-    with pytest.raises(InvalidResource, match=why):
-        proxy = pb.Proxy(**said)
-        app_policy_of(proxy)
-        connections_max_of(proxy)
-        header_list_max_of(proxy)
+    assert why in make.problems(_resources(pb.Proxy(**said)))

@@ -3,7 +3,6 @@
 import pytest
 
 from sidecar.config.traffic import Address, Gateway, PeerDomain
-from sidecar.errors import InvalidResource
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.failover import OUTAGE_S, RETURN_S, Capacity, index_at, shares
 from sidecar.policy.peer_link import DirectPath, judge_silence
@@ -38,14 +37,13 @@ def test_a_peers_service_stands_beside_ours() -> None:
 
 @pytest.mark.parametrize("sni", ["", "x" * 64, "a..b", ".a", "ä", "a\0", "a." * 127 + "a"])
 def test_trap_39_a_name_that_tls_cannot_send_never_reaches_a_dial(sni: str) -> None:
-    with pytest.raises(InvalidResource, match="SNI"):
-        peered(sni)
+    snapshot = peered(sni)
+    assert not snapshot.targets[ORDERS].instances and "SNI" in snapshot.problems[0]
 
 
 @pytest.mark.parametrize("bad", [{"peer": "north"}, {"peer": ""}, {"peer": "a@b"}, {"port": 0}])
 def test_contradictions_are_refused(bad) -> None:
-    with pytest.raises(InvalidResource):
-        peered(**bad)
+    assert peered(**bad).problems
 
 
 @pytest.mark.parametrize(

@@ -61,6 +61,12 @@ def test_a_hash_reads_a_header_wherever_it_stands() -> None:
     assert hash_of((HEADER,), block(), "") == NOT_HASHED
 
 
+def test_a_hash_on_host_reads_the_authority() -> None:
+    request = block()
+    request.head.authority = b"shop"
+    assert hash_of((HashInput(HashKind.HEADER, "host"),), request, "").key == hash64(b"shop")
+
+
 def test_a_hash_reads_cookies_queries_and_the_source() -> None:
     assert hash_of((COOKIE,), block((b"cookie", b"a=1; side=x")), "").key == hash64(b"x")
     assert hash_of((COOKIE,), block((b"cookie", b"a=1"), (b"cookie", b'side="x"')), "").key == hash64(b"x")

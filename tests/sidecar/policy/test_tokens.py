@@ -11,11 +11,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.config.admission import BEARER, Claim, RemoteKeys, TokenLocation, TokenSource
-from sidecar.errors import InvalidResource
 from sidecar.h2.block import Head
 from sidecar.h2.fields import request_head
-from sidecar.policy.tokens import MEMO_MAX, TOKEN_BYTES_MAX, TokenResult, keys_of
+from sidecar.policy.tokens import MEMO_MAX, TOKEN_BYTES_MAX, TokenResult
 from tests.support.tokens import jwk, jwks, key, provider, token, verifier_of
+from weft.proxy_rules.key_sets import keys_of
+from weft.proxy_rules.values import Unusable
 
 NOW = 1_700_000_000.0
 EVERY = jwks("rsa", "p256", "p384", "p521", "ed25519")
@@ -182,7 +183,7 @@ def test_the_payload_is_forwarded_as_it_came() -> None:
 def test_keys_of_a_set_are_used_only_for_what_they_are() -> None:
     def algorithms(**more: Any) -> list[tuple[str, ...]]:
         keys = [jwk("p256"), jwk("rsa", **more), {"kty": "new"}, {"kty": "oct", "k": "c2VjcmV0"}]
-        return [it.algorithms for it in keys_of("x", json.dumps({"keys": keys}))]
+        return [it.algorithms for it in keys_of(json.dumps({"keys": keys}))]
 
     assert algorithms() == [("ES256",), ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")]
     assert algorithms(alg="PS256") == [("ES256",), ("PS256",)]
@@ -194,8 +195,8 @@ def test_keys_of_a_set_are_used_only_for_what_they_are() -> None:
     ["", "[]", "{", '{"keys": {}}', '{"keys": []}', '{"keys": [{"kty": "oct", "k": "c2VjcmV0"}]}', "1"],
 )
 def test_a_set_without_a_key_is_refused(said: str) -> None:
-    with pytest.raises(InvalidResource, match="key set"):
-        keys_of("jwt-provider/okta", said)
+    with pytest.raises(Unusable, match="key set"):
+        keys_of(said)
 
 
 def test_keys_that_must_be_fetched_prove_nothing_yet() -> None:

@@ -13,7 +13,7 @@ from sidecar.policy.match import Matcher
 from sidecar.policy.multi_value import OnAmbiguity
 from tests.sidecar.policy.test_tokens import head
 from tests.support.scripted import get
-from tests.support.service import Service, allow, deny, rule
+from tests.support.service import Service, allow, deny, prefix, rule
 
 Fields = tuple[tuple[str, str], ...]
 
@@ -57,6 +57,9 @@ AVOIDING = {
     "parameter twice": (HttpMatch(query=(QueryMatch("a", TextKind.EXACT, "2"),)), get("/?a=1&a=2")),
     "parameter after ;": (HttpMatch(query=(QueryMatch("a", TextKind.EXACT, "2"),)), get("/?b=1;a=2")),
     "parameter escaped": (HttpMatch(query=(QueryMatch("a", TextKind.EXACT, "é"),)), get("/?%61=%C3%A9")),
+    "path with an escape": (HttpMatch(TextKind.EXACT, "/a:b"), get("/a%3ab")),
+    "rule with an escape": (HttpMatch(TextKind.PREFIX, "/b%2etxt"), get("/b.txt")),
+    "pattern and an escape": (HttpMatch(TextKind.REGEX, "/.@é"), get("/x%40%C3%A9")),
     "method in another case": (
         HttpMatch(methods=("DELETE",)),
         tuple((name, "delete" if name == ":method" else value) for name, value in get()),
@@ -83,6 +86,22 @@ async def test_an_allow_of_all_else_lets_none_of_them_in(service: Service, case:
     other = HeaderMatch(it.name, it.kind, it.text, not it.invert)
     service.configure(rule(allow(HttpMatch(headers=(other,)))))
     assert await (await service.caller()).status(fields) == "403"
+
+
+async def test_a_path_passes_only_if_it_passes_with_and_without_its_parameters(service: Service) -> None:
+    service.configure(rule(deny(prefix("/admin/")), allow()))
+    calls = await service.caller()
+    for path in ("/;/admin/x", "/admin;a/x", "/;a/;b/admin/x"):
+        assert await calls.status(get(path)) == "403", path
+    assert await calls.status(get("/cart;jsessionid=1")) == "0"
+    assert service.paths == ["/cart;jsessionid=1"]
+
+
+async def test_no_spelling_of_the_callers_header_passes(service: Service) -> None:
+    service.configure(rule(deny(prefix("/admin/")), allow()))
+    forged = [(it, "forged") for it in ("x_forwarded_client_cert", "x-forwarded.client-cert", "script_name")]
+    assert await (await service.caller()).status((*get(), *forged)) == "0"
+    assert "forged" not in service.app.heads[0].values()
 
 
 # What is allowed -> requests of which only one value is that.

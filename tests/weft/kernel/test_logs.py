@@ -128,3 +128,10 @@ def test_what_cannot_be_written_is_lost_and_ends_nothing(out: io.StringIO) -> No
         out.close()
     structlog.get_logger().info("the disk is full")
     logging.getLogger("aiohttp.server").error("bad request")
+
+
+@pytest.mark.parametrize(
+    "text", ["header 'a' has value 'x\\'s hunter2'", 'header { value: "Basic hunter2" }']
+)
+def test_a_headers_value_in_a_proxys_refusal_is_hidden(text: str) -> None:
+    assert "hunter2" not in logs.without_secrets(text)

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from weft.kernel.regex import PATTERN_CHARS_MAX, InvalidPattern, compile_pattern
+from weft.kernel.regex import PATTERN_CHARS_MAX, InvalidPattern, compile_pattern, pattern_budget
 
 
 def test_a_part_or_the_whole() -> None:
@@ -26,3 +26,13 @@ def test_what_makes_others_backtrack_takes_no_time() -> None:
     began = time.process_time()
     assert not compile_pattern("(a+)+$").is_all("a" * 50_000 + "b")
     assert time.process_time() - began < 5
+
+
+def test_all_patterns_of_a_request_share_one_budget() -> None:
+    patterns = [f"/v1/[a-z]{{50}}/{number}" for number in range(400)]
+    with pattern_budget(64 * 1024):
+        for _ in range(400):
+            compile_pattern(patterns[0])
+        with pytest.raises(InvalidPattern, match="over 64 KiB"):
+            list(map(compile_pattern, patterns))
+    assert len(list(map(compile_pattern, patterns))) == 400, "stored patterns have no budget"

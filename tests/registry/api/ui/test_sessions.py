@@ -9,6 +9,7 @@ import pytest
 from ca.sealing import OperatorKey
 from registry.acl.browser_sessions import BrowserSession, Halves, SessionBox
 from registry.audit.settings import AuditSettings
+from registry.catalog.tables.ui_sessions import SIGN_OUTS, SIGN_OUTS_MAX
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
 from registry.ui.settings import UiSettings, public_address
@@ -68,6 +69,23 @@ async def test_a_session_ends_after_eight_hours(client, monkeypatch):
     monkeypatch.setattr(authenticator, "_now_ms", lambda: now_ms + 480 * 60_000)
     assert await write(client, **session) == 401
     assert "Max-Age=0" in (await client.call("DELETE", PATH, **session))[1]["Set-Cookie"]
+
+
+async def test_sign_out_ends_a_copy_of_the_session_and_no_other_session(client):
+    copy, other = await sign_in(client, Token=TOKEN), await sign_in(client, Token=TOKEN)
+    joined = Halves(copy["X_Weft_Session"], copy["Cookie"].partition("=")[2]).token
+    assert (await client.call("DELETE", PATH, **copy))[0] == 200
+    assert (await write(client, **copy), await write(client, X_Consul_Token=joined)) == (401, 403)
+    assert await write(client, **other) == 200
+
+
+async def test_many_sign_outs_take_bounded_room_and_bring_no_session_back(client):
+    sessions = [await sign_in(client, Token=TOKEN) for _ in range(SIGN_OUTS_MAX + 5)]
+    for session in reversed(sessions):
+        await client.call("DELETE", PATH, **session)
+    assert len(client.registry.log.view()[SIGN_OUTS]) == SIGN_OUTS_MAX
+    assert {await write(client, **it) for it in sessions} == {401}
+    assert await write(client, **await sign_in(client, Token=TOKEN)) == 200
 
 
 async def test_sign_out_revokes_only_a_token_that_the_sign_in_created(client):

@@ -352,6 +352,8 @@ class LeaseReply(_message.Message):
     KEEPALIVE_MS_FIELD_NUMBER: _builtins.int
     SIGNING_KEY_ID_FIELD_NUMBER: _builtins.int
     AGENT_ADDRESSES_FIELD_NUMBER: _builtins.int
+    GRPC_ADDRESSES_FIELD_NUMBER: _builtins.int
+    HTTPS_ADDRESSES_FIELD_NUMBER: _builtins.int
     keepalive_ms: _builtins.int
     signing_key_id: _builtins.bytes
     """Of the root that signs now. An agent whose certificate another one has signed asks for the next one soon."""
@@ -359,16 +361,24 @@ class LeaseReply(_message.Message):
     def agent_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the servers' ports for agents: in the first answer, and where they have changed since."""
 
+    @_builtins.property
+    def grpc_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Their other ports, in the same answers. An agent's token may not read the servers' nodes."""
+
+    @_builtins.property
+    def https_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         keepalive_ms: _builtins.int = ...,
         signing_key_id: _builtins.bytes = ...,
         agent_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        grpc_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        https_addresses: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "keepalive_ms", b"keepalive_ms", "signing_key_id", b"signing_key_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "https_addresses", b"https_addresses", "keepalive_ms", b"keepalive_ms", "signing_key_id", b"signing_key_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

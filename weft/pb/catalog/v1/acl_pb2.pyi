@@ -527,3 +527,30 @@ class ResealTokens(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ResealTokens: _TypeAlias = ResealTokens  # noqa: Y015
+
+@_typing.final
+class EndUiSession(_message.Message):
+    """Ends a session of the web UI before its time."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    ENDS_MS_FIELD_NUMBER: _builtins.int
+    ID_FIELD_NUMBER: _builtins.int
+    accessor_id: _builtins.str
+    ends_ms: _builtins.int
+    id: _builtins.str
+    def __init__(
+        self,
+        *,
+        accessor_id: _builtins.str = ...,
+        ends_ms: _builtins.int = ...,
+        id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "ends_ms", b"ends_ms", "id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndUiSession: _TypeAlias = EndUiSession  # noqa: Y015

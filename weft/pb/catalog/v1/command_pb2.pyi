@@ -87,6 +87,9 @@ class Command(_message.Message):
     UPDATE_PEER_LINK_FIELD_NUMBER: _builtins.int
     IMPORT_FROM_PEER_FIELD_NUMBER: _builtins.int
     RESEAL_TOKENS_FIELD_NUMBER: _builtins.int
+    RECORD_LEAF_HOLDER_FIELD_NUMBER: _builtins.int
+    REVOKE_BY_TOKEN_FIELD_NUMBER: _builtins.int
+    END_UI_SESSION_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Level of this schema that a server must know to apply the command."""
     time_ms: _builtins.int
@@ -223,6 +226,14 @@ class Command(_message.Message):
     def reseal_tokens(self) -> _acl_pb2.ResealTokens:
         """Level 22."""
 
+    @_builtins.property
+    def record_leaf_holder(self) -> Global___RecordLeafHolder:
+        """Level 23."""
+
+    @_builtins.property
+    def revoke_by_token(self) -> Global___RevokeByToken: ...
+    @_builtins.property
+    def end_ui_session(self) -> _acl_pb2.EndUiSession: ...
     def __init__(
         self,
         *,
@@ -278,12 +289,15 @@ class Command(_message.Message):
         update_peer_link: _peering_pb2.UpdatePeerLink | None = ...,
         import_from_peer: _peering_pb2.ImportFromPeer | None = ...,
         reseal_tokens: _acl_pb2.ResealTokens | None = ...,
+        record_leaf_holder: Global___RecordLeafHolder | None = ...,
+        revoke_by_token: Global___RevokeByToken | None = ...,
+        end_ui_session: _acl_pb2.EndUiSession | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_service_leaf", b"record_service_leaf", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "start_experiment", b"start_experiment", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "start_experiment", b"start_experiment", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_service_leaf", b"record_service_leaf", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "start_experiment", b"start_experiment", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "start_experiment", b"start_experiment", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens"]  # noqa: Y015
+    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
@@ -564,17 +578,21 @@ class MintCredential(_message.Message):
 
     INSTANCE_KEY_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     digest: _builtins.bytes
+    accessor_id: _builtins.str
+    """of the token that asked for it; level 23"""
     def __init__(
         self,
         *,
         instance_key: _builtins.str = ...,
         digest: _builtins.bytes = ...,
+        accessor_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["digest", b"digest", "instance_key", b"instance_key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "digest", b"digest", "instance_key", b"instance_key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -837,6 +855,54 @@ class RecordServiceLeaf(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RecordServiceLeaf: _TypeAlias = RecordServiceLeaf  # noqa: Y015
+
+@_typing.final
+class RecordLeafHolder(_message.Message):
+    """A token is about to get the private key of a leaf by name."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    SERIAL_FIELD_NUMBER: _builtins.int
+    accessor_id: _builtins.str
+    service: _builtins.str
+    serial: _builtins.bytes
+    def __init__(
+        self,
+        *,
+        accessor_id: _builtins.str = ...,
+        service: _builtins.str = ...,
+        serial: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id", "serial", b"serial", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RecordLeafHolder: _TypeAlias = RecordLeafHolder  # noqa: Y015
+
+@_typing.final
+class RevokeByToken(_message.Message):
+    """Revokes the credentials and the leaves by name that a token got."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ACCESSOR_ID_FIELD_NUMBER: _builtins.int
+    accessor_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        accessor_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accessor_id", b"accessor_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevokeByToken: _TypeAlias = RevokeByToken  # noqa: Y015
 
 @_typing.final
 class ConfigureAutopilot(_message.Message):

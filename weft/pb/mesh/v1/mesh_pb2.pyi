@@ -247,7 +247,7 @@ class Hello(_message.Message):
     @_builtins.property
     def features(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """What the sidecar can obey beyond the first release: "peering", "gateways", "transparent".
-        It refuses its whole configuration for one resource that it cannot obey.
+        A sidecar of 0.1.0 refuses a whole delta for one resource that it cannot obey.
         """
 
     @_builtins.property
@@ -276,20 +276,27 @@ class Ack(_message.Message):
 
     NONCE_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    PROBLEMS_FIELD_NUMBER: _builtins.int
     nonce: _builtins.int
     error: _builtins.str
     """Empty: applied. Otherwise why the delta was refused; the sidecar keeps
-    serving its last good snapshot.
+    serving its last good snapshot. The server then sends the intentions,
+    roots and revocations of that delta alone.
     """
+    @_builtins.property
+    def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Of a delta that was applied: the parts of the configuration that failed alone."""
+
     def __init__(
         self,
         *,
         nonce: _builtins.int = ...,
         error: _builtins.str = ...,
+        problems: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "nonce", b"nonce"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "nonce", b"nonce", "problems", b"problems"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -447,6 +454,7 @@ class Proxy(_message.Message):
     LOCALITY_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
     TRANSPARENT_PORT_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -498,6 +506,10 @@ class Proxy(_message.Message):
     def locality(self) -> Global___Locality:
         """Where this instance is, for `Target.prioritize_by_locality`."""
 
+    @_builtins.property
+    def left_out(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """What the registry left out of this proxy's configuration, one line each."""
+
     def __init__(
         self,
         *,
@@ -526,10 +538,11 @@ class Proxy(_message.Message):
         locality: Global___Locality | None = ...,
         draining: _builtins.bool = ...,
         transparent_port: _builtins.int = ...,
+        left_out: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2298,6 +2311,9 @@ class Ingress(_message.Message):
         HOSTS_FIELD_NUMBER: _builtins.int
         ROUTE_FIELD_NUMBER: _builtins.int
         JWT_FIELD_NUMBER: _builtins.int
+        REFUSES_FIELD_NUMBER: _builtins.int
+        refuses: _builtins.bool
+        """The rule refuses what it matches, because its route cannot be obeyed."""
         @_builtins.property
         def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
         @_builtins.property
@@ -2314,10 +2330,11 @@ class Ingress(_message.Message):
             hosts: _abc.Iterable[_builtins.str] | None = ...,
             route: Global___Route | None = ...,
             jwt: _abc.Iterable[Global___JwtRequirement] | None = ...,
+            refuses: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "jwt", b"jwt", "route", b"route"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "jwt", b"jwt", "refuses", b"refuses", "route", b"route"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

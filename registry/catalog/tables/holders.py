@@ -1,0 +1,86 @@
+"""What a token has obtained and keeps after its deletion: credentials, and the keys of leaves by name."""
+
+from collections.abc import Generator
+from dataclasses import dataclass
+
+from weft.pb.catalog.v1 import command_pb2
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ..columns import SERIAL, Layout
+from ..command import Stamp, handles, new_command
+from ..draft import Draft
+from ..state import State
+from ..table import Expiry, Table
+from .credentials import CREDENTIALS, CREDENTIALS_BY_ACCESSOR, HOLDERS_LEVEL, end_credential
+from .leaves import LEAVES, LeafRecord, revoke_leaf, serial_bytes, service_leaf_key
+
+
+@dataclass(frozen=True, slots=True)
+class LeafHolder:
+    """A token that got the key of a leaf. All tokens that ask for one service share a leaf."""
+
+    accessor_id: str
+    leaf_key: str
+    serial: int
+    not_after_ms: int
+
+
+LEAF_HOLDERS = Table(
+    Layout("leaf_holder", LeafHolder, converted={"serial": SERIAL}), place=46, key=("accessor_id", "serial")
+)
+_EXPIRY = Expiry(LEAF_HOLDERS, LEAF_HOLDERS.index("not_after_ms", "accessor_id", "serial"))
+
+
+def held_by(state: State, accessor_id: str) -> list[str]:
+    """The keys of instances whose credentials this token got, then `service/<name>` for its leaves."""
+    instances = [row.instance_key for row in state[CREDENTIALS_BY_ACCESSOR].prefix((accessor_id,))]
+    return instances + sorted({row.instance_key for row in _leaves(state, accessor_id)})
+
+
+def count_unlinked(state: State) -> int:
+    """Credentials whose token is not known."""
+    return len(state[CREDENTIALS]) - len(state[CREDENTIALS_BY_ACCESSOR])
+
+
+def _leaves(state: State, accessor_id: str) -> list[LeafRecord]:
+    rows = state[LEAF_HOLDERS].prefix((accessor_id,))
+    return [leaf for row in rows if (leaf := state[LEAVES].get((row.leaf_key, row.serial)))]
+
+
+# Changes
+
+
+def record_leaf_holder(stamp: Stamp, accessor_id: str, service: str, serial: int) -> Command:
+    """Does nothing for a leaf that has been revoked meanwhile."""
+    command = new_command(stamp, HOLDERS_LEVEL)
+    command.record_leaf_holder.CopyFrom(
+        command_pb2.RecordLeafHolder(accessor_id=accessor_id, service=service, serial=serial_bytes(serial))
+    )
+    return command
+
+
+def revoke_by_token(stamp: Stamp, accessor_id: str) -> Command:
+    """Ends all that `held_by` names. The instances stay registered."""
+    command = new_command(stamp, HOLDERS_LEVEL)
+    command.revoke_by_token.accessor_id = accessor_id
+    return command
+
+
+@handles("record_leaf_holder")
+def _apply_record_leaf_holder(draft: Draft, command: command_pb2.RecordLeafHolder) -> str:
+    key, serial = service_leaf_key(command.service), int.from_bytes(command.serial, "big")
+    if leaf := draft.state[LEAVES].get((key, serial)):
+        draft.put(LEAF_HOLDERS, LeafHolder(command.accessor_id, key, serial, leaf.not_after_ms))
+    return ""
+
+
+@handles("revoke_by_token")
+def _apply_revoke_by_token(draft: Draft, command: command_pb2.RevokeByToken) -> Generator[None, None, str]:
+    before = draft.state
+    for credential in before[CREDENTIALS_BY_ACCESSOR].prefix((command.accessor_id,)):
+        end_credential(draft, credential.instance_key)
+        yield
+    for leaf in _leaves(before, command.accessor_id):
+        revoke_leaf(draft, leaf)
+        yield
+    return ""

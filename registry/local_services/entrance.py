@@ -1,0 +1,64 @@
+"""Sans-IO. What no caller may register, through the agent, the catalog, a transaction or a file.
+
+Servers read their level, their members and their addresses from their own rows. Only servers write those
+(trap 45). Rows that are stored already still load.
+"""
+
+from collections.abc import Iterable
+
+from ..catalog.feature_level import SERVER_SERVICE, is_server_node
+from ..catalog.rows import same_content
+from ..catalog.state import State
+from ..catalog.tables.checks import (
+    NODE_ALIVE_ID,
+    NODE_MAINTENANCE,
+    SERVICE_MAINTENANCE,
+    Check,
+    is_maintenance,
+)
+from ..catalog.tables.nodes import NODES, Node
+from ..catalog.tables.services import SERVICES, Service
+from ..mesh.entrance import check_instance
+from .errors import InvalidDefinition
+
+
+def check_service(row: Service, node_address: str) -> None:
+    """Raises InvalidDefinition, InvalidCommand."""
+    for what, value in (("ID", row.id), ("name", row.name)):
+        if value == SERVER_SERVICE:
+            raise InvalidDefinition(
+                f'Invalid service {what} "{value}": it is the registry\'s own; give another'
+            )
+    check_instance(row, node_address)
+
+
+def check_rows(state: State, node_address: str, services: Iterable[Service], checks: Iterable[Check]) -> None:
+    """Raises as `check_service`. An agent repeats what is stored, so that passes unless it is a server's."""
+    for service in services:
+        stored = state[SERVICES].get((service.node, service.id))
+        if service.name == SERVER_SERVICE or not same_content(service, stored):
+            check_service(service, node_address)
+    for check in checks:
+        own_id = SERVICE_MAINTENANCE + check.service_id if check.service_id else NODE_MAINTENANCE
+        if is_maintenance(check) and check.id != own_id:
+            raise InvalidDefinition(
+                f'Invalid check "{check.id[:64]}": the id is kept for maintenance; give another'
+            )
+        if is_of_server(state, check.node, check.service_id, check.id):
+            raise InvalidDefinition(
+                f'Invalid check "{check.id[:64]}": only the servers judge their own health'
+            )
+
+
+def check_node(state: State, row: Node) -> None:
+    """Raises InvalidDefinition."""
+    if is_server_node(state, row.name) and not same_content(row, state[NODES].get((row.name,))):
+        raise InvalidDefinition(
+            f'Invalid node "{row.name}": it is a server\'s; set it by the flags of that server'
+        )
+
+
+def is_of_server(state: State, node: str, service_id: str, check_id: str) -> bool:
+    """Whether this names a server's entry, a check of that entry, its liveness, or its whole node."""
+    is_named = service_id == SERVER_SERVICE or check_id == NODE_ALIVE_ID or not (service_id or check_id)
+    return is_named and is_server_node(state, node)

@@ -1,0 +1,129 @@
+"""Refuses a write that no proxy could obey, by translating it and asking `weft.proxy_rules`.
+
+Only the API calls this. Stored entries still load, and fail alone in the proxy.
+"""
+
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
+from typing import Any
+
+from weft.kernel.limits import INSTANCE_KEY_BYTES_MAX
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.proxy_rules import gateways, inbound, routes, targets, values
+from weft.proxy_rules.budget import UPSTREAM_BUDGET, Cost, check_cost, check_rings, cost_of
+from weft.proxy_rules.headers import vouched_for
+from weft.proxy_rules.report import trouble
+
+from ..catalog.listen_address import listens_at
+from ..catalog.proxy_config import NOTHING, read_upstream
+from ..catalog.state import State
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
+from ..catalog.tables.services import Service, bind_address
+from ..config_entries.entry import Entry
+from ..config_entries.errors import InvalidEntry
+from ..config_entries.inbound import FaultRule, RateLimitRule
+from ..config_entries.ingress_routes import HttpRule
+from ..config_entries.matching import HashPolicy, HeaderEdits
+from ..config_entries.mesh_wide import JwtProvider
+from ..config_entries.routing import RouteDestination, ServiceSplit
+from ..config_entries.schema import parts_of
+from ..config_entries.service_defaults import ActiveHealthCheck, ProxyDefaults
+from ..discovery_chain.compile import compile_chain
+from ..discovery_chain.validate import affected_services
+from ..errors import ImpossibleChain
+from .gateways.ingress_rules import routes_of_rule
+from .inbound import fault_of, jwt_provider, limit_of, telemetry_of
+from .matching import edits_of, hash_policy, health_check
+from .routes import routes_of
+from .settings import of_config
+from .targets import target_of
+
+
+def _check_rule(rule: HttpRule) -> None:
+    for route in routes_of_rule("", rule):
+        routes.check_route(route)
+
+
+def _check_defaults(entry: ProxyDefaults) -> None:
+    inbound.check_telemetry(telemetry_of(entry))
+    check_parts(of_config(entry.config), "Config")
+
+
+_CHECKS: dict[type, Callable[[Any], None]] = {
+    HeaderEdits: lambda it: routes.check_edits(edits_of(it) or pb.HeaderEdits()),
+    HashPolicy: lambda it: routes.check_hash(hash_policy((it,)) or pb.HashPolicy()),
+    ActiveHealthCheck: lambda it: targets.check_health_check(health_check(it) or pb.HealthCheck()),
+    FaultRule: lambda it: inbound.check_fault(fault_of(it)),
+    RateLimitRule: lambda it: inbound.check_limit(limit_of(it)),
+    JwtProvider: lambda it: inbound.check_provider(it.name, jwt_provider(it)),
+    HttpRule: _check_rule,
+    ProxyDefaults: _check_defaults,
+}
+"""For the parts whose grammar allows more than the rules. A property test finds any other."""
+
+
+def check_parts(said: object, path: str = "") -> None:
+    """Of an entry, or of anything else that is made of their parts. Raises InvalidEntry."""
+    for at, part in parts_of(said, path):
+        if (check := _CHECKS.get(type(part))) and (why := trouble(check, part)):
+            raise InvalidEntry(at, why)
+
+
+def check_vouched(state: State, entry: Entry) -> None:
+    """A service's routes run behind the ingress gateway's own checks. Raises InvalidEntry."""
+    providers = (row.entry for row in state[CONFIG_ENTRIES].prefix((JwtProvider.KIND,)))
+    forwarding = (it.forwarding for it in providers if isinstance(it, JwtProvider))
+    ours = vouched_for(it.header.lower() for it in forwarding if it)
+    for at, part in parts_of(entry):
+        if isinstance(part, RouteDestination | ServiceSplit) and (edits := part.request_headers):
+            for name in (*edits.set, *edits.add, *edits.remove):
+                if name.lower().encode() in ours:
+                    why = f"Weft vouches for the header {name.lower()!r}; only a gateway's entry may edit it"
+                    raise InvalidEntry(f"{at}.RequestHeaders", why)
+
+
+def check_routes(before: State, after: State, entry: Entry) -> Generator[None, None, None]:
+    """Checks all chains that the entry has a part in, one in each step. Raises ImpossibleChain.
+
+    What was wrong with a chain before does not hold the write up, so one team cannot lock another's entries.
+    """
+    for service in affected_services(entry.kind, entry.name, routing_entries(after)):
+        why = next(_troubles(after, service), "")
+        if why and not any(_troubles(before, service)):
+            raise ImpossibleChain(f'discovery chain "{service}": {why}')
+        yield
+
+
+def _troubles(state: State, service: str) -> Iterator[str]:
+    if state.cluster is None:
+        return
+    chain = compile_chain(service, state.cluster.datacenter, partial(get_config, state))
+    try:
+        made = routes_of(chain, UPSTREAM_BUDGET)
+        check_cost(cost_of(made).plus(Cost(targets=len(chain.targets))), UPSTREAM_BUDGET)
+    except values.Unusable as error:
+        yield str(error)
+        return
+    for route in made:
+        if why := trouble(routes.check_route, route):
+            yield f"route {route.name}: {why}"
+    reached = {name: target_of(state.cluster, it, chain, NOTHING, None) for name, it in chain.targets.items()}
+    for name, target in reached.items():
+        if why := trouble(targets.check_settings, target):
+            yield f"target {name}: {why}"
+    if why := trouble(check_rings, reached.values()):
+        yield why
+
+
+def check_instance(row: Service, node_address: str) -> None:
+    """Of a registration. Raises InvalidCommand."""
+    if (row.connects_to or row.is_gateway) and (why := trouble(values.instance_key, row.instance_key)):
+        raise InvalidEntry("ID", f"{why} in {INSTANCE_KEY_BYTES_MAX} bytes")
+    own = ["{}:{}".format(*listens_at(row, node_address))] if row.proxy else []
+    for at, it in enumerate(row.proxy.upstreams if row.proxy else ()):
+        where = f"Proxy.Upstreams[{at}]"
+        check_parts(read_upstream(it.config_json, f"{where}.Config"), f"{where}.Config")
+        if it.local_bind_port and (
+            why := trouble(gateways.check_listener, bind_address(it), it.local_bind_port, own)
+        ):
+            raise InvalidEntry(where, why)

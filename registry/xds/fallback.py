@@ -1,0 +1,44 @@
+"""What a client gets after it has refused its inbound routes.
+
+Those routes also carry intentions and revocations, which must not wait (trap 43).
+Each step leaves out more of what a client may refuse, and never lets more callers in.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+STEPS = (
+    "",
+    "it runs without rate limits and faults",
+    "it runs without rate limits and faults, and intentions on requests deny",
+)
+
+
+def reduced(view: Iterable[pb.Resource], step: int) -> Iterator[pb.Resource]:
+    for resource in view:
+        if step >= 1 and resource.HasField("proxy"):
+            yield pb.Resource(name=resource.name, proxy=_without_limits(resource.proxy))
+        elif step >= 2 and resource.HasField("intentions"):
+            yield pb.Resource(name=resource.name, intentions=_by_caller_only(resource.intentions))
+        else:
+            yield resource
+
+
+def _without_limits(proxy: pb.Proxy) -> pb.Proxy:
+    made = pb.Proxy()
+    made.CopyFrom(proxy)
+    del made.rate_limits[:], made.faults[:]
+    return made
+
+
+def _by_caller_only(intentions: pb.Intentions) -> pb.Intentions:
+    if intentions.HasField("jwt"):
+        return pb.Intentions()
+    made = pb.Intentions(default_allow=intentions.default_allow, rules=intentions.rules)
+    for rule in made.rules:
+        if rule.permissions or rule.HasField("jwt"):
+            rule.allow = False
+            rule.ClearField("permissions")
+            rule.ClearField("jwt")
+    return made

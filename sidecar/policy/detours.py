@@ -1,0 +1,91 @@
+"""Sans-IO. The JWT filters of an ingress gateway that a service's own routes must not lead around.
+
+A rule guards its services and all that their routes lead to. Where the routes of another service lead to
+one of these, the request takes a detour, and must pass every such rule's filter.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from ..config.admission import Requirement
+from ..config.ingress import IngressPort
+from ..config.traffic import Route, Target, Upstream
+from ..h2.block import Head
+from .match import Matcher
+
+
+class Guard(NamedTuple):
+    """What one rule asks. With a `refusal`, no token satisfies it."""
+
+    route: str
+    jwt: tuple[Requirement, ...]
+    refusal: str
+
+
+Guards = frozenset[Guard]
+NO_GUARDS: Guards = frozenset()
+
+
+class Detours(NamedTuple):
+    """Of one upstream: the guards that each of its routes must pass."""
+
+    routes: tuple[tuple[Route, Guards], ...]
+    of_bytes: Guards  # for a TCP connection
+
+
+class DetourFinder:
+    def __init__(self, said: Detours) -> None:
+        self._routes = [(Matcher(route.match), guards) for route, guards in said.routes]
+        self._of_bytes = said.of_bytes
+
+    def guards_of(self, head: Head) -> Guards:
+        """`head` is the request as the service's routes get it."""
+        if head.method == b"CONNECT":
+            return self._of_bytes
+        return next((guards for matcher, guards in self._routes if matcher.matches(head)), NO_GUARDS)
+
+
+def detours_of(
+    ports: Iterable[IngressPort], upstreams: Mapping[str, Upstream], targets: Mapping[str, Target]
+) -> dict[str, Detours]:
+    """By upstream, for those that have any. A guard on one port holds for all ports."""
+
+    def services(target_ids: Iterable[str]) -> set[str]:
+        found = [targets[it] for it in target_ids]
+        return {it.destination for it in (*found, *(targets[other] for it in found for other in it.failover))}
+
+    by_upstream: dict[str, set[Guard]] = defaultdict(set)
+    for name, guard in _guards(ports):
+        by_upstream[name].add(guard)
+    guarding: dict[str, list[str]] = defaultdict(list)  # service -> the guarded upstreams that lead to it
+    for name in by_upstream:
+        for service in {name} | services(
+            it.target for route in upstreams[name].routes for it in route.splits
+        ):
+            guarding[service].append(name)
+
+    def on_the_way(name: str, target_ids: Iterable[str]) -> Guards:
+        others = {it for service in services(target_ids) - {name} for it in guarding.get(service, ())} - {
+            name
+        }
+        return NO_GUARDS.union(*(by_upstream[it] for it in others))
+
+    found = {}
+    for name, upstream in upstreams.items() if guarding else ():
+        routes = tuple((it, on_the_way(name, _reached(it))) for it in upstream.routes)
+        if any(guards for _, guards in routes):
+            found[name] = Detours(routes, on_the_way(name, [upstream.default_target]))
+    return found
+
+
+def _guards(ports: Iterable[IngressPort]) -> Iterator[tuple[str, Guard]]:
+    for rule in (rule for port in ports for listener in port.listeners for rule in listener.rules):
+        if rule.jwt or rule.refusal:
+            yield from (
+                (it.target, Guard(rule.route.name, rule.jwt, rule.refusal)) for it in rule.route.splits
+            )
+
+
+def _reached(route: Route) -> list[str]:
+    return [*(it.target for it in route.splits), *(it.target for it in route.mirrors)]

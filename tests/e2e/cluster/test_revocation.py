@@ -1,0 +1,170 @@
+"""Deletions and denials hold on real servers: paused, cut off, restarted, and with old sidecars."""
+
+import http.client
+import json
+import signal
+from contextlib import closing
+
+import pytest
+
+from tests.e2e.cluster.test_released import Sidecar, upgrade
+from tests.support.agents import joining_agent, when_known
+from tests.support.mesh import HOST
+from tests.support.processes import Processes, free_port
+from tests.support.released import SECOND_RELEASE, released_weft
+from tests.support.servers import eventually, running_servers
+from weft.cli.api_client import ApiClient
+from weft.cli.drain import with_sidecars
+
+pytestmark = pytest.mark.long
+
+ADMIN = {"Policies": [{"Name": "global-management"}]}
+
+
+def known_token(leader, follower):
+    made = leader.ok("PUT", "/v1/acl/token", ADMIN)
+    assert follower.call("GET", "/v1/acl/tokens", token=made["SecretID"])[0] == 200
+    return made["AccessorID"], made["SecretID"]
+
+
+def test_a_deleted_token_is_dead_at_a_follower_that_was_paused_cut_off_or_restarted(tmp_path):
+    with running_servers(tmp_path, 3) as cluster:
+        leader, (slow, other) = cluster.leader(), cluster.followers()
+        accessor, secret = known_token(leader, slow)
+        slow.signal(signal.SIGSTOP)
+        for number in range(40):
+            leader.ok("PUT", f"/v1/kv/fill{number}", b"x" * 200_000)
+        leader.ok("DELETE", f"/v1/acl/token/{accessor}")
+        with closing(http.client.HTTPConnection(slow.told["http"], timeout=30)) as waiting:
+            waiting.request("PUT", "/v1/acl/token", json.dumps(ADMIN), {"X-Consul-Token": secret})
+            slow.signal(signal.SIGCONT)
+            assert waiting.getresponse().status == 403
+
+        leader = cluster.leader()
+        slow, other = cluster.followers()
+        accessor, secret = known_token(leader, slow)
+        slow.stop()
+        leader.ok("DELETE", f"/v1/acl/token/{accessor}")
+        last_accessor, last_secret = known_token(leader, other)
+        leader.ok("DELETE", f"/v1/acl/token/{last_accessor}")
+        assert other.call("GET", "/v1/acl/tokens", token=last_secret)[0] == 403
+        other.stop()
+        leader.kill()
+
+        slow.start()  # it has missed the deletion
+        for method, path in (
+            ("GET", "acl/tokens"),
+            ("GET", "snapshot?stale"),
+            ("PUT", "agent/token/default"),
+        ):
+            status, _, said = slow.call(method, f"/v1/{path}", {"Token": secret}, token=secret)
+            assert (status, said[:17]) == (500, b"No cluster leader"), path
+        status, _, said = slow.call("GET", "/v1/acl/tokens?stale", token=secret)
+        assert (status, {it["SecretID"] for it in json.loads(said)}) == (200, {"<hidden>"})
+        assert slow.call("GET", "/v1/snapshot?stale")[0] == 200
+        slow.stop()
+
+        other.start()  # the deletion was its last write
+        assert last_accessor not in [it["AccessorID"] for it in other.ok("GET", "/v1/acl/tokens?stale")]
+
+
+def test_a_revocation_reaches_a_credential_that_came_through_an_agent(tmp_path):
+    with running_servers(tmp_path, 1) as cluster:
+        server, agent = cluster.servers[0], joining_agent(cluster, "vm-1")
+        agent.start()
+        try:
+            when_known(cluster, agent.name)
+            team = server.ok("PUT", "/v1/acl/token", {"ServiceIdentities": [{"ServiceName": "web"}]})
+            register = ("PUT", "/v1/agent/service/register?credential", {"Name": "web"}, team["SecretID"])
+            assert agent.call(*register)[0] == 200
+            _, headers, _ = agent.call("DELETE", f"/v1/acl/token/{team['AccessorID']}?credentials=revoke")
+            assert headers["X-Weft-Credential-Holders"] == "dc1/vm-1/web"
+            assert agent.call(*register)[0] == 403
+        finally:
+            agent.kill()
+
+
+def test_an_agent_that_was_given_one_server_asks_the_others_about_a_token(tmp_path):
+    with running_servers(tmp_path, 3) as cluster:
+        first, second, _ = cluster.servers
+        agent = joining_agent(cluster, "vm-1")
+        agent.flags = agent.flags[:2] + agent.flags[6:]
+        agent.start()
+        try:
+            when_known(cluster, agent.name)
+            accessor, secret = known_token(second, agent)
+            assert agent.call("PUT", "/v1/agent/maintenance?enable=false", token=secret)[0] == 200
+            first.stop()
+            second.ok("DELETE", f"/v1/acl/token/{accessor}")
+            assert agent.call("PUT", "/v1/agent/maintenance?enable=true", token=secret)[0] == 403
+            assert agent.ok("PUT", "/v1/kv/a", b"b") is True
+            assert accessor in agent.said()
+        finally:
+            agent.kill()
+
+
+def test_a_team_leaves_nothing_at_an_agent_that_stops_another_team(tmp_path):
+    with running_servers(tmp_path, 1) as cluster:
+        server, agent = cluster.servers[0], joining_agent(cluster, "vm-1")
+        agent.start()
+        try:
+            wishes = ({"ServiceIdentities": [{"ServiceName": it}]} for it in ("web", "orders"))
+            web, orders = (server.ok("PUT", "/v1/acl/token", it)["SecretID"] for it in wishes)
+            register, taken = "/v1/agent/service/register", "orders-sidecar-proxy"
+            assert agent.call("PUT", register, {"ID": taken, "Name": "web"}, web)[0] == 200
+            assert agent.call("PUT", f"/v1/agent/service/deregister/{taken}", token=web)[0] == 200
+            assert web not in (agent.data / "tokens.json").read_text()
+            proxy = {"DestinationServiceName": "web", "DestinationServiceID": "orders"}
+            claim = {"Name": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+            assert agent.call("PUT", register, claim, web)[0] == 200
+            assert (
+                agent.call("PUT", register, {"Name": "orders", "Connect": {"SidecarService": {}}}, orders)[0]
+                == 200
+            )
+            eventually(lambda: server.knows(taken), "the sidecar reaches the catalog")
+            assert with_sidecars(ApiClient(agent.told["http"], orders), "orders") == ["orders", taken]
+        finally:
+            agent.kill()
+
+
+def test_an_old_sidecar_hears_a_deny_beside_a_route_that_an_old_server_stored(tmp_path):
+    old = released_weft(tmp_path, SECOND_RELEASE)
+    with running_servers(tmp_path, 1, old) as cluster, Processes(tmp_path) as processes:
+        server = cluster.servers[0]
+        orders = Sidecar(processes, tmp_path, "orders", free_port(), {"stock": free_port()})
+        web = Sidecar(processes, tmp_path, "web", free_port(), {"orders": free_port()})
+        for it in (orders, web):
+            processes.start_python(
+                f"{it.service}-app", "tests.support.matrix_app", f"--listen={HOST}:{it.app_port}", "--name=a"
+            )
+            it.register(server)
+            it.start(old)
+
+        def intend(action):
+            server.ok("PUT", "/v1/connect/intentions/exact?source=web&destination=orders", {"Action": action})
+
+        def is_denied():
+            with closing(http.client.HTTPConnection(HOST, web.upstreams["orders"], timeout=10)) as line:
+                line.request("GET", "/")
+                return line.getresponse().status == 403
+
+        intend("allow")
+        eventually(lambda: not is_denied(), "the allow")
+        server.ok("PUT", "/v1/config", {"Kind": "service-defaults", "Name": "stock", "Protocol": "grpc"})
+        bad = {
+            "Match": {"HTTP": {"PathPrefix": "/a"}},
+            "Destination": {"RequestHeaders": {"Set": {"a": "Zürich"}}},
+        }
+        server.ok("PUT", "/v1/config", {"Kind": "service-router", "Name": "stock", "Routes": [bad]})
+        upgrade(server)
+        cluster.when_ready()
+        intend("deny")
+        eventually(is_denied, "the deny")
+        intend("allow")
+        eventually(lambda: not is_denied(), "the second allow")
+        (row,) = server.ok("GET", "/v1/mesh/proxies?state=refused")["Proxies"]
+        assert (row["Service"], "stock" in row["Refused"], "Zürich" in row["Refused"]) == (
+            "orders",
+            True,
+            False,
+        )

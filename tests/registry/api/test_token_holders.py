@@ -1,0 +1,117 @@
+"""Deleting a token names what it has obtained, and revokes that on request."""
+
+import asyncio
+import json
+from unittest.mock import patch
+
+import pytest
+
+from registry.catalog.cross_table.acl import delete_acl
+from registry.catalog.tables.revocations import REVOCATIONS
+from registry.identity import credentials
+from registry.identity.errors import TokenUnknown
+from registry.identity.management import ManagementToken
+from registry.processes.settings import AclSettings
+from tests.registry.rpc.test_mesh import csr
+from tests.support.grpc_calls import Code, call
+from tests.support.registry import registration, running_registry
+from tests.support.servers import TOKEN
+from weft.cli import run
+from weft.kernel import holders
+from weft.kernel.credential import Credential
+from weft.pb.mesh.v1.mesh_pb2 import SignCertificateRequest
+from weft.pb.registration.v1.registration_pb2 import RegisterRequest
+
+
+@pytest.fixture
+async def client():
+    async with running_registry(acl=AclSettings(management=ManagementToken(TOKEN))) as found:
+        yield found
+
+
+async def new_token(client):
+    wish = {"ServiceIdentities": [{"ServiceName": "web"}]}
+    made = json.loads(await client.put(f"/v1/acl/token?token={TOKEN}", wish))
+    return made["AccessorID"], made["SecretID"]
+
+
+async def register(client, secret, service_id):
+    body = {"ID": service_id, "Name": "web", "Port": 1}
+    return Credential.from_json(
+        await client.put(f"/v1/agent/service/register?credential&token={secret}", body)
+    )
+
+
+async def sign(client, credential):
+    async with client.channel() as line:
+        request = SignCertificateRequest(csr_der=csr())
+        return (await call(line, "/weft.mesh.v1.Mesh/SignCertificate", request, credential.metadata())).code
+
+
+async def delete(client, accessor, query=""):
+    status, headers, body = await client.call(
+        "DELETE", f"/v1/acl/token/{accessor}{query}", X_Consul_Token=TOKEN
+    )
+    return (status, body, holders.from_headers(headers))
+
+
+async def test_a_deletion_names_the_holders_and_a_revocation_ends_only_those(client):
+    (accessor, secret), (_, other_secret) = await new_token(client), await new_token(client)
+    leaked, kept = await register(client, secret, "web,%1"), await register(client, other_secret, "web-2")
+    row = {"Node": "n1", "SkipNodeUpdate": True, "Service": {"ID": "web-3", "Service": "web"}}
+    await client.put(f"/v1/catalog/register?credential&token={secret}", row)
+    async with client.channel() as line:
+        request = RegisterRequest(definition_json=b'{"ID": "web-4", "Name": "web"}')
+        await registration(line).Register(request, metadata=[("x-consul-token", secret)])
+    leaf = await client.get(f"/v1/agent/connect/ca/leaf/web?token={secret}")
+    names = ["dc1/n1/web,%1", "dc1/n1/web-3", "dc1/n1/web-4", "service/web"]
+
+    assert await delete(client, accessor) == (200, b"true", (4, names, 0))
+    assert await sign(client, leaked) is Code.OK
+    assert await delete(client, accessor, "?credentials=revoke") == (200, b"true", (4, names, 0))
+    assert (await sign(client, leaked), await sign(client, kept)) == (Code.UNAUTHENTICATED, Code.OK)
+    serials = [row.serial for row in client.registry.log.view()[REVOCATIONS].values()]
+    assert len(serials) == 2 and int(leaf["SerialNumber"].replace(":", ""), 16) in serials
+    assert (await client.get(f"/v1/agent/connect/ca/leaf/web?token={other_secret}"))["CertPEM"] != leaf[
+        "CertPEM"
+    ]
+    assert (await delete(client, accessor, "?credentials=revoke"))[0] == 404
+
+
+async def test_a_misspelt_wish_deletes_nothing(client):
+    accessor, _ = await new_token(client)
+    assert (await delete(client, accessor, "?credentials=revok"))[0] == 400
+    assert await delete(client, accessor) == (200, b"true", (0, [], 0))
+
+
+async def test_a_credential_that_is_minted_after_its_tokens_deletion_is_not_handed_out(client):
+    accessor, secret = await new_token(client)
+    await register(client, secret, "web")
+    registry = client.registry
+    await registry._writer.propose(lambda stamp: delete_acl(stamp, token=accessor))
+    minter = credentials.Credentials(registry._writer, bytes, str, lambda _: (), registry._owner)
+    with pytest.raises(TokenUnknown):
+        await minter.mint("dc1/n1/web", accessor)
+
+
+async def test_the_command_lists_the_holders_and_counts_credentials_of_older_servers(client, capsys):
+    accessor, secret = await new_token(client)
+    await register(client, secret, "web-1")
+    with patch.object(credentials, "all_servers_know", lambda *_: False):
+        await register(client, secret, "web-old")
+    command = ["acl", "token", "delete", accessor, "--http-addr", client.registry.http]
+    said = []
+    with patch.dict("os.environ", WEFT_HTTP_TOKEN=TOKEN):
+        for more in ([], ["--revoke-credentials"]):
+            assert await asyncio.to_thread(run, command + more) == 0
+            said.append(capsys.readouterr().out)
+    assert "still hold credentials by it:\n  dc1/n1/web-1\nTo end them: weft acl" in said[0]
+    assert "Revoked what it got for:\n  dc1/n1/web-1\n" in said[1]
+    assert "whose tokens are not recorded: 1\n" in said[1]
+
+
+def test_the_headers_of_many_holders_stay_short():
+    headers = holders.to_headers([f"dc1/node/{number}" for number in range(10_000)], 0)
+    total, names, _ = holders.from_headers(headers)
+    assert (total, names[-1]) == (10_000, f"dc1/node/{len(names) - 1}")
+    assert len(headers[holders.NAMES]) <= holders.NAMES_BYTES_MAX

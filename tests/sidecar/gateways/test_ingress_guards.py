@@ -1,0 +1,132 @@
+"""No spelling of a path, and no route of a service, leads past a JWT filter of the gateway."""
+
+import contextlib
+import json
+
+import pytest
+
+from registry.catalog.cross_table.entries import set_config_entry
+from registry.config_entries.kinds import encoded, entry_of
+from tests.sidecar.gateways.test_ingress import PROVIDER, asks, bearing
+from tests.support.catalog import stamp
+from tests.support.http1 import aiohttp_app, calling, raw_app
+from tests.support.ingress import gateway, listener, route, rule, running_edge, tcp_route
+from tests.support.processes import free_port
+
+
+@pytest.fixture
+async def edge(tmp_path):
+    """`/admin` leads to billing and needs a token. All else leads to web."""
+    async with running_edge(tmp_path) as running, aiohttp_app() as app:
+        await running.serve("billing", app.port)
+        guarded = rule("/admin/", "billing", JWT=asks(role="admin"), URLRewrite={"Path": "/"})
+        await running.write(PROVIDER, gateway(listener(running.port)), route(rule(), guarded))
+        yield running
+
+
+def entry(kind, name="web", **fields):
+    return {"Kind": f"service-{kind}", "Name": name, **fields}
+
+
+def door(match=(), **destination):
+    matched = {"HTTP": {"PathPrefix": "/door/", **dict(match)}}
+    return entry("router", Routes=[{"Match": matched, "Destination": {"PrefixRewrite": "/", **destination}}])
+
+
+async def test_path_parameters_do_not_hide_a_guarded_path(edge):
+    for path in ("/;/admin/seen", "/admin;a/seen", "/;a/;b/admin;c/seen"):
+        assert (await edge.get(path)).status == 401, path
+    assert (await edge.get("/cart;jsessionid=1")).body == b"404: Not Found", "the application answers"
+
+
+async def test_escapes_do_not_hide_a_guarded_path(edge):
+    await edge.write(
+        route(rule(), rule("/a:b/", "billing", JWT=asks(role="admin"), URLRewrite={"Path": "/"}))
+    )
+    assert (await edge.get("/a%3Ab/seen")).status == 401
+
+
+DETOURS = {
+    "router": [door(Service="billing")],
+    "mirror": [door(Mirrors=[{"Service": "billing"}])],
+    "splitter": [
+        entry("splitter", "hall", Splits=[{"Weight": 100, "Service": "billing"}]),
+        door(Service="hall"),
+    ],
+    "redirect": [entry("resolver", "hall", Redirect={"Service": "billing"}), door(Service="hall")],
+    "fail-over": [entry("resolver", "hall", Failover={"*": {"Service": "billing"}}), door(Service="hall")],
+    "by the client's address": [
+        door({"Header": [{"Name": "x-forwarded-for", "Present": True}]}, Service="billing")
+    ],
+}
+
+
+async def test_a_detour_must_pass_the_filter_that_guards_its_service(edge):
+    for name, entries in DETOURS.items():
+        await edge.write(*entries)
+        assert (await edge.get("/door/seen")).status == 401, name
+        assert (await edge.get("/door/seen", bearing(role="user"))).status == 401, name
+        assert (await edge.get("/door/seen", bearing(role="admin"))).seen("x-claims"), name
+        assert (await edge.get("/seen")).status == 200, name
+        await edge.delete("service-splitter/hall")
+
+
+async def test_a_guard_covers_what_its_service_leads_to(edge):
+    await edge.write(entry("resolver", "billing", Redirect={"Service": "ledger"}), door(Service="ledger"))
+    assert (await edge.get("/door/seen")).status == 401
+
+
+async def test_an_open_rule_for_a_guarded_service_is_no_detour(edge):
+    guarded = rule("/admin", "billing", JWT=asks())
+    await edge.write(route(guarded, rule("/", "billing")))
+    assert (await edge.get("/seen")).status == 200
+
+
+async def test_a_tcp_listener_is_no_detour_either(edge):
+    raw = {"Name": "raw", "Port": free_port(), "Protocol": "tcp"}
+    redirect = entry("resolver", "hall", Redirect={"Service": "billing"})
+    await edge.write(gateway(listener(edge.port), raw), redirect, tcp_route("hall"))
+    async with calling(raw["Port"]) as (reader, writer):
+        writer.write(b"GET /seen HTTP/1.0\r\n\r\n")
+        with contextlib.suppress(ConnectionError):
+            assert await reader.read() == b""
+
+
+async def test_a_stored_router_edits_nothing_that_the_gateway_vouches_for(edge):
+    edits = {"Set": {"x_claims": "made-up", "x-forwarded-for": "10.0.0.1", "x-a": "1"}}
+    stored = set_config_entry(stamp(), encoded(entry_of(door(RequestHeaders=edits))))
+    await edge.client.registry.log.propose(stored)
+    await edge.write()
+    reply = await edge.get("/door/seen")
+    assert [reply.seen(it) for it in edits["Set"]] == [[], ["127.0.0.1"], ["1"]]
+
+
+async def test_headers_and_trailers_carry_nothing_that_the_gateway_vouches_for(edge):
+    async def echo(reader, writer):
+        got = await reader.readuntil(b"x-last: 1\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(got), got))
+
+    async with raw_app(echo) as app, calling(edge.port) as (reader, writer):
+        await edge.serve("echo", app.port)
+        await edge.write(route(rule("/", "echo"), rule("/admin", JWT=asks())))
+        writer.write(b"POST / HTTP/1.1\r\nHost: a\r\nSCRIPT_NAME: forged\r\nX.Claims: forged\r\n")
+        writer.write(b"Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n")
+        writer.write(b"X-Forwarded-For: forged\r\nx_claims: forged\r\nx-last: 1\r\n\r\n")
+        assert b"forged" not in await reader.readuntil(b"x-last: 1")
+
+
+async def test_the_admin_port_shows_no_value_of_a_header(edge):
+    match = {"Header": [{"Name": "x-key", "Exact": "hunter2"}]}
+    secret = {"Set": {"authorization": "hunter2"}}
+    guarded = {**rule(), "Matches": [{"Headers": [{"Name": "x-key", "Match": "exact", "Value": "hunter2"}]}]}
+    permission = {"Action": "allow", "HTTP": match}
+    await edge.write(
+        door(match, RequestHeaders=secret),
+        route(guarded),
+        entry("intentions", Sources=[{"Name": "edge", "Permissions": [permission]}]),
+    )
+    for name in ("edge", "web"):
+        admin = json.loads((edge.folder / f"{name}.ready").read_text())["admin"]
+        async with edge.http.get(f"http://{admin}/config") as answer:
+            page = await answer.text()
+        assert "x-key" in page and "hunter2" not in page

@@ -1,0 +1,34 @@
+"""Sans-IO. How the answer to a token's deletion names what the token had obtained.
+
+The body stays Consul's `true`, so headers carry the names.
+"""
+
+from collections.abc import Mapping, Sequence
+from itertools import accumulate
+from typing import NamedTuple
+from urllib.parse import quote, unquote
+
+COUNT, NAMES, UNLINKED = "X-Weft-Credentials", "X-Weft-Credential-Holders", "X-Weft-Unlinked-Credentials"
+NAMES_BYTES_MAX = 2048  # a reverse proxy may allow only 4 KiB for all headers
+
+
+class Holders(NamedTuple):
+    """`names` are the first of `total`. `unlinked` counts the cluster's credentials without a known token."""
+
+    total: int
+    names: Sequence[str]
+    unlinked: int
+
+
+def to_headers(names: Sequence[str], unlinked: int) -> dict[str, str]:
+    encoded = [quote(it) for it in names[:NAMES_BYTES_MAX]]
+    fitting = sum(size <= NAMES_BYTES_MAX for size in accumulate(len(it) + 1 for it in encoded))
+    return {COUNT: str(len(names)), NAMES: ",".join(encoded[:fitting]), UNLINKED: str(unlinked)}
+
+
+def from_headers(headers: Mapping[str, str]) -> Holders | None:
+    """None for a server that does not record holders."""
+    total, unlinked = headers.get(COUNT, ""), headers.get(UNLINKED, "")
+    if not (total.isdecimal() and unlinked.isdecimal()):
+        return None
+    return Holders(int(total), [unquote(it) for it in headers.get(NAMES, "").split(",") if it], int(unlinked))

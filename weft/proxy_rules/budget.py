@@ -1,0 +1,71 @@
+"""How much routing one proxy gets, and the share that one upstream may take of it."""
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import NamedTuple
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..kernel.regex import InvalidPattern, compile_pattern
+from .routes import patterns_of
+from .targets import RING_POINTS_MAX, RING_SIZE_DEFAULT
+from .values import Unusable
+
+_MIB = 1024 * 1024
+
+
+class Cost(NamedTuple):
+    """`routes` counts a route once for each of its splits and mirrors."""
+
+    size_bytes: int = 0
+    routes: int = 0
+    targets: int = 0
+
+    def plus(self, other: "Cost") -> "Cost":
+        return Cost(self[0] + other[0], self[1] + other[1], self[2] + other[2])
+
+    def share_of(self, budget: "Cost") -> float:
+        """Above 1 where it does not fit."""
+        return max(self[0] / budget[0], self[1] / budget[1], self[2] / budget[2])
+
+    def __str__(self) -> str:
+        return f"{self.size_bytes // 1024:,} KiB, {self.routes:,} routes and {self.targets:,} targets"
+
+
+PROXY_BUDGET = Cost(12 * _MIB, 32_768, 4096)
+"""Routes, targets and endpoints of one proxy. Sidecars of 0.1.0 take 16 MiB and 4,096 targets."""
+
+IMPORTS_BUDGET = Cost(*(it // 2 for it in PROXY_BUDGET))
+"""The part of it for upstreams that lead to peers, so that peers cannot crowd out our own services."""
+
+UPSTREAM_BUDGET = Cost(2 * _MIB, 4096, 512)
+"""What config entries may make of one service, without its instances."""
+
+
+def check_cost(cost: Cost, budget: Cost) -> None:
+    """Raises Unusable."""
+    if cost.share_of(budget) > 1:
+        raise Unusable(f"does not fit {budget}; use fewer routes, nested splitters or header edits")
+
+
+def check_rings(targets: Iterable[pb.Target]) -> None:
+    """Of one service. Every caller must build these rings, and waits meanwhile. Raises Unusable."""
+    most = UPSTREAM_BUDGET.targets * RING_SIZE_DEFAULT
+    if sum(min(it.ring_size_min, RING_POINTS_MAX) for it in targets) > most:
+        raise Unusable(
+            f"its hash rings have over {most:,} points; lower MinimumRingSize, or use fewer subsets"
+        )
+
+
+def cost_of(routes: Iterable[pb.Route]) -> Cost:
+    """With the compiled size of their patterns. It stops counting beyond a proxy's budget."""
+    total, patterns = Cost(), set[str]()
+    for route in routes:
+        total = total.plus(Cost(route.ByteSize(), len(route.splits) + len(route.mirrors)))
+        for pattern in set(patterns_of(route.match)) - patterns:
+            if total.share_of(PROXY_BUDGET) > 1:
+                return total
+            patterns.add(pattern)
+            with suppress(InvalidPattern):
+                total = total.plus(Cost(compile_pattern(pattern).size_bytes))
+    return total

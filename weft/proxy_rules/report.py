@@ -1,0 +1,54 @@
+"""The problems of one configuration, and the two ways in which a part fails alone."""
+
+from collections.abc import Callable
+from typing import Any
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from .values import Unusable
+
+LEFT_OUT, LAST_GOOD, DENIES = "left out", "the last good version stays", "denies"
+MENDED = "*"  # ends the version of a changed resource, so that no server takes it for its own
+
+
+class Report:
+    """Each problem is one line: the part, what is wrong with it, and what the proxy does instead."""
+
+    def __init__(self) -> None:
+        self.problems: list[str] = []
+
+    def add(self, where: str, why: str, outcome: str) -> None:
+        self.problems.append(f"{where}: {why} ({outcome})")
+
+    def passes(self, where: str, outcome: str, check: Callable[..., None], *values: Any) -> bool:
+        if why := trouble(check, *values):
+            self.add(where, why, outcome)
+        return not why
+
+    def keep(self, where: str, items: Any, check: Callable[[Any], None], most: int | None = None) -> None:
+        """Removes the items of a repeated field that fail the check, and those beyond the first `most`."""
+        if bad := [(at, why) for at, it in enumerate(items) if (why := trouble(check, it))]:
+            more = f", with {len(bad) - 1} more" if len(bad) > 1 else ""
+            self.add(where, bad[0][1], LEFT_OUT + more)
+            for at, _ in reversed(bad):
+                del items[at]
+        if most is not None and len(items) > most:
+            self.add(where, f"has {len(items)} items, the most is {most}", f"the rest is {LEFT_OUT}")
+            del items[most:]
+
+    def mended(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
+        """`mend` changes a copy, and adds a problem for each change. Without one, this is `resource`."""
+        before, made = len(self.problems), pb.Resource()
+        made.CopyFrom(resource)
+        mend(made)
+        made.version = resource.version + MENDED
+        return resource if len(self.problems) == before else made
+
+
+def trouble(check: Callable[..., None], *values: Any) -> str:
+    """Why the check fails; "" where it passes."""
+    try:
+        check(*values)
+    except Unusable as error:
+        return str(error)
+    return ""

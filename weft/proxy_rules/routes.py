@@ -1,0 +1,153 @@
+"""Rules for routes and their parts: matches, header edits, hashes and retries. Each raises Unusable."""
+
+from collections.abc import Iterator
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..kernel.regex import InvalidPattern, compile_pattern
+from . import values
+from .values import DAY_MS, NAME_BYTES_MAX, PERCENT_MAX, PPM_MAX, Unusable, at_most, count, require
+
+ALL = 10_000  # the sum of a route's weights: hundredths of a percent
+SPLITS_MAX = 256  # of one route
+MIRRORS_MAX = 8
+EDITS_MAX = 256  # of a route or a split
+TERMS_MAX = 64  # header conditions, query conditions, methods or sources of one match
+HASH_INPUTS_MAX = 16
+COOKIE_TTL_S_MAX = 10 * 365 * 86_400
+ATTEMPTS_MAX = 100
+BUDGET_MIN_MAX = 10_000
+
+# Entries in the log are read by these two, so a change needs a new command level.
+BODY_BYTES_MAX = 1024 * 1024  # of one request that is kept for a retry
+RETRY_ON = (
+    *("connect-failure", "refused-stream", "reset", "5xx", "gateway-error", "retriable-4xx"),
+    *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"),
+)
+
+FIXED_HEADERS = frozenset(
+    ("connection", "content-length", "grpc-status", "grpc-timeout", "host", "keep-alive", "proxy-connection",
+     "te", "transfer-encoding", "upgrade", "x-forwarded-client-cert")
+)  # fmt: skip
+"""The frame switch depends on these, or they concern one connection."""
+
+
+def check_route(said: pb.Route) -> None:
+    if said.name:
+        values.name("a route", said.name)
+    at_most(said, request_timeout_ms=DAY_MS, idle_timeout_ms=DAY_MS)
+    check_match(said.match)
+    check_rewrite(said.prefix_rewrite)
+    check_hash(said.sticky)
+    check_retry(said.retry)
+    count("mirrors", said.mirrors, MIRRORS_MAX)
+    for mirror in said.mirrors:
+        at_most(mirror, ppm=PPM_MAX)
+    require(len(said.splits) <= SPLITS_MAX, f"has over {SPLITS_MAX} splits; nest fewer splitters")
+    total = sum(it.weight for it in said.splits)
+    require(total == ALL, f"has splits whose weights sum to {total}, not to {ALL}")
+    editors: list[pb.Route | pb.Split] = [said, *said.splits]
+    for it in editors:
+        check_edits(it.request_headers)
+        check_edits(it.response_headers)
+
+
+def targets_of(said: pb.Route) -> Iterator[str]:
+    """The ids that a route names, with repetitions."""
+    yield from (it.target for it in said.splits)
+    yield from (it.target for it in said.mirrors)
+
+
+def check_rewrite(prefix: str) -> None:
+    require(not prefix or prefix.startswith("/"), "prefix_rewrite does not begin with '/'")
+    values.ascii_text("prefix_rewrite", prefix, without=" #?")
+
+
+def check_match(said: pb.HttpMatch) -> None:
+    for what in ("headers", "query", "methods", "sources"):
+        count(what, getattr(said, what), TERMS_MAX)
+    for what in ("path_exact", "path_prefix", "grpc_service", "grpc_method"):
+        values.text(what, getattr(said, what))
+    require(all(map(values.is_token, said.methods)), "has a method that is no token")
+    for header in said.headers:
+        _header_name(header.name)
+        _term(f"header {header.name!r}", header)
+    for query in said.query:
+        _parameter_name(query.name)
+        _term(f"query parameter {query.name[:80]!r}", query)
+    try:
+        for pattern in patterns_of(said):
+            compile_pattern(pattern)
+    except InvalidPattern as error:
+        raise Unusable(str(error)) from error
+
+
+def patterns_of(said: pb.HttpMatch) -> Iterator[str]:
+    """As a sidecar runs them."""
+    if said.HasField("path_regex"):
+        yield "(?i)" * said.case_insensitive + said.path_regex
+    yield from ("(?i)" * it.ignore_case + it.regex for it in said.headers if it.HasField("regex"))
+    yield from (it.regex for it in said.query if it.HasField("regex"))
+
+
+def _term(what: str, said: pb.HeaderMatch | pb.QueryMatch) -> None:
+    kind = said.WhichOneof("kind")
+    require(kind, f"{what} does not say what it must be like")
+    if kind == "present":
+        require(said.present, f"{what} says present: false; use invert")
+    else:
+        values.text(what, getattr(said, str(kind)))
+
+
+def check_edits(said: pb.HeaderEdits) -> None:
+    names = [*said.set, *said.add, *said.remove]
+    count("header edits", names, EDITS_MAX)
+    for name in names:
+        check_editable(name)
+    for name, value in (*said.set.items(), *said.add.items()):
+        values.ascii_text(f"the value of header {name!r}", value)
+        require(value == value.strip(), f"the value of header {name!r} begins or ends with a space")
+
+
+def check_editable(name: str) -> None:
+    _header_name(name)
+    require(name not in FIXED_HEADERS, f"the header {name!r} is not for rules to use")
+
+
+def _header_name(name: str) -> None:
+    if not values.is_token(name) or name != name.lower() or len(name) > NAME_BYTES_MAX:
+        raise Unusable(f"{name[:80]!r} is not the lower-case name of a header")
+
+
+def _parameter_name(name: str) -> None:
+    require(name, "a query parameter has no name")
+    values.text("the name of a query parameter", name, NAME_BYTES_MAX)
+
+
+def check_hash(said: pb.HashPolicy) -> None:
+    count("inputs of a hash", said.inputs, HASH_INPUTS_MAX)
+    for it in said.inputs:
+        require(
+            it.header or it.cookie or it.query_parameter or it.source_address,
+            "has an input of a hash that names nothing",
+        )
+        if it.header and it.header != "host":
+            check_editable(it.header)
+        if it.query_parameter:
+            _parameter_name(it.query_parameter)
+        if it.cookie:  # RFC 6265 section 4.1.1
+            is_name = values.is_token(it.cookie) and len(it.cookie) <= NAME_BYTES_MAX
+            require(is_name, f"{it.cookie[:80]!r} cannot be the name of a cookie")
+        values.ascii_text("cookie_path", it.cookie_path, without=" ;")
+        at_most(it, cookie_ttl_s=COOKIE_TTL_S_MAX)
+
+
+def check_retry(said: pb.RetryPolicy) -> None:
+    count("retry conditions", said.on, TERMS_MAX)
+    count("retry statuses", said.on_status_codes, TERMS_MAX)
+    for word in said.on:
+        require(word in RETRY_ON, f"retry.on {word[:80]!r} is unknown to this version")
+    require(all(100 <= it < 600 for it in said.on_status_codes), "retries on a code that is no HTTP status")
+    at_most(said, attempts_max=ATTEMPTS_MAX, body_bytes_max=BODY_BYTES_MAX)
+    at_most(said, per_try_timeout_ms=DAY_MS, backoff_base_ms=DAY_MS, backoff_max_ms=DAY_MS)
+    at_most(said, budget_percent=PERCENT_MAX, budget_min=BUDGET_MIN_MAX)

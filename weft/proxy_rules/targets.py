@@ -1,0 +1,106 @@
+"""Rules for upstreams, targets, their endpoints and health checks. Each raises Unusable."""
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..kernel.peers import qualified
+from . import values
+from .routes import check_hash
+from .values import DAY_MS, NAME_BYTES_MAX, PERCENT_MAX, at_most, count, require
+
+ENDPOINTS_MAX = 10_000  # of one target; each holds a connection when it is in use
+GATEWAYS_MAX = 1024  # of one target; a dial sorts them all
+FAILOVER_MAX = 128  # targets in one list
+WEIGHT_MAX = 65_535  # as in Consul
+CONNECTIONS_MAX = 1_000_000  # of a circuit breaker: a larger number limits nothing
+PENDING_MAX = 65_536  # requests in one queue
+FAILURES_MAX = 10_000
+REQUESTS_MAX = 1_000_000  # that a rate is taken of
+RING_SIZE_DEFAULT, RING_SIZE_MAX = 1024, 8 * 1024 * 1024  # as in Envoy
+RING_POINTS_MAX = 65_536  # that a proxy builds, whatever the size: each costs a hash
+CHOICES_MAX = 100  # of least request
+PROBE_THRESHOLD_MAX = 1000
+GRPC_SERVICE_BYTES_MAX = 127  # a health check writes the length in one octet
+SOCKET_MODE_MAX = 0o777
+
+CONNECT_TIMEOUT_MS_MAX = 60_000
+"""Longer than any useful SYN retry. Entries in the log are read by it, so a change needs a new level."""
+
+
+def check_upstream(name: str, said: pb.Upstream, *, must_listen: bool) -> None:
+    """All but its routes."""
+    values.peer_name(said.peer)
+    destination = qualified(said.name, said.peer)
+    require(destination == name, f"is of destination {destination[:80]!r}")
+    values.protocol(said.protocol)
+    if said.bind_socket_path:
+        values.socket_path(said.bind_socket_path)
+        at_most(said, bind_socket_mode=SOCKET_MODE_MAX)
+    elif said.bind_port or must_listen:
+        values.listen_host(said.bind_address)
+        values.port(said.bind_port)
+
+
+def check_identity(name: str, said: pb.Target, endpoints: pb.Endpoints) -> None:
+    """An egress gateway answers under its own name, and learns the service from the SNI."""
+    require(said.id == name, f"is of target {said.id[:80]!r}")
+    values.peer_name(said.peer)
+    proven = values.identity(said.spiffe_id)
+    named = (said.service, said.datacenter, said.trust_domain)
+    service = said.service if all(it.sni for it in endpoints.endpoints) else proven.service
+    require(
+        (service, proven.datacenter, proven.trust_domain) == named,
+        f"SPIFFE id {proven} is not that of {'/'.join(named)[:200]!r}",
+    )
+
+
+def check_settings(said: pb.Target) -> None:
+    """All of a target but its identity."""
+    values.known("balance", said.balance, pb.Target.Balance.values())
+    count("fail-over targets", said.failover, FAILOVER_MAX)
+    check_hash(said.hash)
+    at_most(said, ring_size_max=RING_SIZE_MAX, choice_count=CHOICES_MAX, panic_percent=PERCENT_MAX)
+    least, most = said.ring_size_min or RING_SIZE_DEFAULT, said.ring_size_max or RING_SIZE_MAX
+    require(least <= most, f"ring_size_min {least} is over ring_size_max {most}")
+    at_most(said, connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, slow_start_ms=DAY_MS)
+    at_most(said, max_connections=CONNECTIONS_MAX, max_requests=CONNECTIONS_MAX)
+    at_most(said, max_pending_requests=PENDING_MAX)
+    _ejection(said.ejection)
+    if said.HasField("health_check"):
+        check_health_check(said.health_check)
+
+
+def _ejection(said: pb.Ejection) -> None:
+    at_most(said, base_ejection_ms=DAY_MS, max_ejection_ms=DAY_MS, interval_ms=DAY_MS)
+    at_most(said, consecutive_failures=FAILURES_MAX, consecutive_gateway_failures=FAILURES_MAX)
+    at_most(said, max_ejection_percent=PERCENT_MAX, failure_percent=PERCENT_MAX)
+    at_most(said, success_rate_stdev_milli=1_000_000, success_rate_min_hosts=ENDPOINTS_MAX)
+    at_most(said, success_rate_min_requests=REQUESTS_MAX, failure_percent_min_requests=REQUESTS_MAX)
+
+
+def check_health_check(said: pb.HealthCheck) -> None:
+    require(said.WhichOneof("kind"), "a health check does not say what to ask")
+    if said.HasField("http_path"):
+        require(said.http_path.startswith("/"), "a health check's path is not an absolute path")
+        values.ascii_text("a health check's path", said.http_path)
+    values.text("a health check's service", said.grpc_service, GRPC_SERVICE_BYTES_MAX)
+    at_most(said, interval_ms=DAY_MS, timeout_ms=DAY_MS)
+    at_most(said, unhealthy_threshold=PROBE_THRESHOLD_MAX, healthy_threshold=PROBE_THRESHOLD_MAX)
+
+
+def check_endpoint(said: pb.Endpoint, *, behind_gateways: bool = False) -> None:
+    values.instance_key(said.instance_key)
+    check_address(said)
+    at_most(said, weight=WEIGHT_MAX)
+    if said.HasField("locality"):
+        check_locality(said.locality)
+    if said.sni or behind_gateways:
+        values.sni(said.sni)
+
+
+def check_locality(said: pb.Locality) -> None:
+    values.text("a locality", said.region + said.zone, NAME_BYTES_MAX)
+
+
+def check_address(said: pb.Endpoint | pb.GatewayAddress | pb.SniRoutes.Route) -> None:
+    values.dial_host(said.address)
+    values.port(said.port)

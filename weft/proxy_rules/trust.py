@@ -1,0 +1,31 @@
+"""Rules for roots and revocations. Each raises Unusable."""
+
+from cryptography import x509
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..kernel.limits import CERTIFICATE_BYTES_MAX
+from . import values
+from .values import Unusable, require
+
+BUNDLES_MAX = 64  # trust domains; a handshake reads the roots of each
+SERIAL_BYTES_MAX = 20  # RFC 5280 section 4.1.2.2
+
+
+def check_bundle(domain: str, said: pb.TrustBundle) -> None:
+    require(said.trust_domain == domain, f"is of trust domain {said.trust_domain[:80]!r}")
+    require(said.roots_der, "has no roots")
+    values.peer_name(said.peer)
+
+
+def check_root(der: bytes) -> None:
+    require(len(der) <= CERTIFICATE_BYTES_MAX, f"has a root over {CERTIFICATE_BYTES_MAX} bytes")
+    try:
+        x509.load_der_x509_certificate(der)
+    except (ValueError, x509.InvalidVersion) as error:
+        raise Unusable("has a root that is not a DER certificate") from error
+
+
+def check_revocation(said: pb.Revocations.Leaf) -> None:
+    if not (said.trust_domain and 0 < len(said.serial) <= SERIAL_BYTES_MAX):
+        raise Unusable(f"a revocation needs a trust domain and a serial of 1 to {SERIAL_BYTES_MAX} bytes")

@@ -1,0 +1,190 @@
+"""Makes a configuration that a proxy can obey out of the one that it was sent.
+
+Intentions, roots and revocations never wait for routing (trap 43). Each bad part fails alone and is named.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable
+from functools import partial
+from typing import NamedTuple
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..kernel.errors import WeftError
+from ..kernel.limits import BUNDLE_ROOTS_MAX
+from ..kernel.peers import cluster_sni
+from ..kernel.transparent import LISTENER_HOST
+from . import gateways, trust
+from .inbound import check_proxy, has_keys
+from .report import DENIES, LAST_GOOD, LEFT_OUT, Report, trouble
+from .usable_gateways import mend_egress_gateway, mend_ingress, mend_mesh_gateway
+from .usable_inbound import mend_filters, mend_intentions, mend_provider
+from .usable_outbound import Outbound, Resources
+from .values import require
+
+_SINGLE = frozenset(("proxy", "intentions", "revocations", "egress", *gateways.ROLES))
+_NAMED = frozenset(("bundle", "upstream", "target", "endpoints", "jwt-provider", "sni-routes"))
+NOTHING: Resources = {}
+
+ByKind = dict[str, dict[str, pb.Resource]]
+"""Kind -> what follows "/" in the name -> resource."""
+
+
+class InvalidResource(WeftError):
+    """Expected. A proxy cannot serve without this resource, and has no good version of it."""
+
+    def __init__(self, resource: str, why: str) -> None:
+        super().__init__(f"resource {resource!r} {why}")
+
+
+class Usable(NamedTuple):
+    resources: Resources
+    problems: tuple[str, ...]
+
+
+def usable(resources: Resources, last: Resources = NOTHING) -> Usable:
+    """`last` is the previous result. Raises InvalidResource only where that lacks the resource too."""
+    report = Report()
+    sound = {
+        name: it for name, it in resources.items() if report.passes(name, LEFT_OUT, _check_kind, name, it)
+    }
+    return Usable(_Sorter(report, by_kind(sound), last).resources(), tuple(report.problems))
+
+
+def by_kind(resources: Resources) -> ByKind:
+    found: ByKind = defaultdict(dict)
+    for name, resource in resources.items():
+        kind, _, rest = name.partition("/")
+        found[kind][rest] = resource
+    return found
+
+
+def _check_kind(name: str, resource: pb.Resource) -> None:
+    kind, slash, rest = name.partition("/")
+    is_known = kind in _NAMED and rest if slash else kind in _SINGLE
+    require(is_known, "is of a kind that this version does not know; upgrade Weft")
+    has_body = resource.name == name and resource.WhichOneof("body") == kind.replace("-", "_")
+    require(has_body, f"must hold a body of kind {kind!r} under the same name")
+
+
+class _Sorter:
+    """One run of `usable`."""
+
+    def __init__(self, report: Report, found: ByKind, last: Resources) -> None:
+        self._report = report
+        self._found = found
+        self._last = last
+        self._made: dict[str, pb.Resource] = {}
+
+    def resources(self) -> Resources:
+        role = self._role()
+        proxy = self._proxy(is_gateway=bool(role))
+        self._trust(proxy.trust_domain)
+        providers = self._intentions()
+        taken = {f"{proxy.public_address}:{proxy.public_port}", f"{LISTENER_HOST}:{proxy.transparent_port}"}
+        outbound = Outbound(self._report, self._last)
+        outbound.add_targets(self._found["target"], self._found["endpoints"])
+        for name, it in self._found["upstream"].items():
+            outbound.add_upstream(name, it, taken, must_listen=not (role or proxy.transparent_port))
+        self._made |= outbound.made
+        self._egress(taken)
+        if role:
+            self._gateway(role, providers, cluster_sni(proxy.trust_domain), taken)
+        return self._made
+
+    def _put(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
+        made = self._made[resource.name] = self._report.mended(resource, mend)
+        return made
+
+    def _put_alone(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
+        """For a resource whose rules read no other one. It needs no second look while it stays the same."""
+        if resource != self._last.get(resource.name):
+            return self._put(resource, mend)
+        self._made[resource.name] = resource
+        return resource
+
+    def _fall_back(self, name: str, why: str) -> pb.Resource:
+        if name not in self._last:
+            raise InvalidResource(name, why)
+        self._report.add(name, why, LAST_GOOD)
+        self._made[name] = self._last[name]
+        return self._last[name]
+
+    def _role(self) -> str:
+        """The resource that makes this proxy a gateway; "" for a sidecar."""
+        role, *others = [it for it in gateways.ROLES if self._found[it]] or [""]
+        for other in others:
+            self._report.add(other, f"contradicts {role!r}: a gateway has one role", LEFT_OUT)
+        return role
+
+    def _proxy(self, *, is_gateway: bool) -> pb.Proxy:
+        said, last = self._found["proxy"].get(""), self._last.get("proxy", pb.Resource()).proxy
+        why = trouble(partial(check_proxy, is_gateway=is_gateway), said.proxy) if said else "is missing"
+        if why or not said:
+            return self._fall_back("proxy", why).proxy
+        made = self._put(said, lambda it: mend_filters(self._report, "proxy", it.proxy, last)).proxy
+        self._report.problems += made.left_out
+        return made
+
+    def _trust(self, own: str) -> None:
+        report, bundles = self._report, self._found["bundle"]
+
+        def mend_roots(it: pb.Resource) -> None:
+            report.keep(it.name, it.bundle.roots_der, trust.check_root, BUNDLE_ROOTS_MAX)
+
+        if own not in bundles:
+            self._fall_back(f"bundle/{own}", "is missing: it is this proxy's own")
+        for at, domain in enumerate(sorted(bundles, key=lambda it: it != own), 1):
+            name = f"bundle/{domain}"
+            why = trouble(trust.check_bundle, domain, self._put_alone(bundles[domain], mend_roots).bundle)
+            if why and domain == own:
+                self._fall_back(name, why)
+            elif why or at > trust.BUNDLES_MAX:
+                report.add(name, why or f"is one of over {trust.BUNDLES_MAX} trust domains", LEFT_OUT)
+                del self._made[name]
+        if said := self._found["revocations"].get(""):
+            self._put_alone(
+                said, lambda it: report.keep(it.name, it.revocations.leaves, trust.check_revocation)
+            )
+        else:
+            self._fall_back("revocations", "is missing")
+
+    def _intentions(self) -> set[str]:
+        """Returns the names of the JWT providers that have keys."""
+        report, providers = self._report, set()
+        for name, said in self._found["jwt-provider"].items():
+            if has_keys(self._put_alone(said, partial(_mend_provider, report, name)).jwt_provider):
+                providers.add(name)
+        if said_rules := self._found["intentions"].get(""):
+            self._put(said_rules, lambda it: mend_intentions(report, it.name, it.intentions, providers))
+        else:
+            report.add("intentions", "is missing", f"{DENIES} all")
+            self._made["intentions"] = pb.Resource(name="intentions", intentions=pb.Intentions())
+        return providers
+
+    def _egress(self, taken: set[str]) -> None:
+        report, said = self._report, self._found["egress"].get("")
+        if said is None:
+            return
+        listener = said.egress.bind_address, said.egress.bind_port
+        if not listener[1] or report.passes("egress", LEFT_OUT, gateways.check_listener, *listener, taken):
+            self._put_alone(
+                said, lambda it: report.keep(it.name, it.egress.rules, gateways.check_egress_rule)
+            )
+
+    def _gateway(self, role: str, providers: set[str], own_suffix: str, taken: set[str]) -> None:
+        report, said = self._report, self._found[role][""]
+        if role == "ingress":
+            last, upstreams = self._last.get(role, pb.Resource()).ingress, by_kind(self._made)["upstream"]
+            self._put(said, lambda it: mend_ingress(report, it.ingress, last, upstreams))
+        elif role == "terminating-gateway":
+            self._put(said, lambda it: mend_egress_gateway(report, it.terminating_gateway, providers))
+        else:
+            self._put(said, lambda it: mend_mesh_gateway(report, it.mesh_gateway, own_suffix, taken))
+            check = partial(gateways.check_sni_route, own_suffix=own_suffix)
+            for routes in self._found["sni-routes"].values():
+                self._put_alone(routes, lambda it: report.keep(it.name, it.sni_routes.routes, check))
+
+
+def _mend_provider(report: Report, name: str, made: pb.Resource) -> None:
+    mend_provider(report, name, made.jwt_provider)

@@ -1,0 +1,96 @@
+"""The usable part of a gateway's role. One port, rule, service or peer fails alone."""
+
+from collections.abc import Container, Sequence
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from . import gateways, targets
+from .inbound import check_serving
+from .report import LAST_GOOD, LEFT_OUT, Report, trouble
+from .routes import check_match, check_route
+from .usable_inbound import mend_filters, mend_intentions
+from .usable_outbound import last_good, mend_endpoints
+from .values import require
+
+_Rule = pb.Ingress.Rule
+
+
+def mend_ingress(report: Report, said: pb.Ingress, last: pb.Ingress, upstreams: Container[str]) -> None:
+    numbers: set[int] = set()
+
+    def check_port(port: pb.Ingress.Port) -> None:
+        gateways.check_ingress_port(port)
+        require(port.port not in numbers, f"has port {port.port} twice")
+        numbers.add(port.port)
+
+    report.keep("ingress", said.ports, check_port)
+    report.keep("ingress", said.trusted_proxies, gateways.check_trusted_proxy)
+    old = {(port.port, it.host): it.rules for port in last.ports for it in port.listeners}
+    for port in said.ports:
+        for listener in port.listeners:
+            before = old.get((port.port, listener.host), ())
+            rules = [_rule(report, it, before, listener.rules, upstreams) for it in listener.rules]
+            listener.ClearField("rules")
+            listener.rules.extend(filter(None, rules))
+
+
+def _rule(
+    report: Report, said: _Rule, old: Sequence[_Rule], new: Sequence[_Rule], upstreams: Container[str]
+) -> _Rule | None:
+    """Without a guarded rule, its requests would fall through to an open one. So it stays, and refuses."""
+    why = trouble(gateways.check_ingress_rule, said, upstreams)
+    if not why:
+        return said
+    where = f"ingress: route {said.route.name[:80] or ' '.join(said.hosts)[:80]!r}"
+    if said.jwt or said.refuses:
+        report.add(where, why, "refuses what it matches")
+        return _refusing(said, upstreams)
+    if not trouble(check_route, said.route):  # only its service is missing; no other one may get its calls
+        report.add(where, why, "refuses what it matches")
+        return _refusing(said, ())
+    usable = [
+        it for it in old if it.hosts == said.hosts and not trouble(gateways.check_ingress_rule, it, upstreams)
+    ]
+    good = last_good(said.route, [it.route for it in usable], [it.route for it in new])
+    report.add(where, why, LAST_GOOD if good else LEFT_OUT)
+    return next((it for it in usable if it.route == good), None)
+
+
+def _refusing(said: _Rule, upstreams: Container[str]) -> _Rule:
+    """It matches at least what `said` was meant to, and still guards the same services against detours."""
+    match = said.route.match
+    if trouble(check_match, match):
+        path = match.path_prefix or match.path_exact
+        match = pb.HttpMatch(path_prefix=path, case_insensitive=match.case_insensitive)
+    splits = [pb.Split(target=it.target) for it in said.route.splits if it.target in upstreams]
+    route = pb.Route(match=None if trouble(check_match, match) else match, splits=splits)
+    return _Rule(hosts=said.hosts, route=route, refuses=True)
+
+
+def mend_egress_gateway(report: Report, said: pb.TerminatingGateway, providers: Container[str]) -> None:
+    report.keep("terminating-gateway", said.allow_list.rules, gateways.check_egress_rule)
+    report.keep("terminating-gateway", said.services, _check_linked)
+    for it in said.services:
+        where, endpoints = f"terminating-gateway: {it.target.id}", pb.Endpoints(endpoints=it.endpoints)
+        mend_intentions(report, where, it.intentions, providers)
+        mend_filters(report, where, it.proxy, pb.Proxy())
+        mend_endpoints(report, where, endpoints)
+        it.ClearField("endpoints")
+        it.endpoints.extend(endpoints.endpoints)
+
+
+def _check_linked(said: pb.TerminatingGateway.Service) -> None:
+    targets.check_identity(said.target.id, said.target, pb.Endpoints(endpoints=said.endpoints))
+    targets.check_settings(said.target)
+    check_serving(said.proxy)
+
+
+def mend_mesh_gateway(report: Report, said: pb.MeshGateway, own_suffix: str, taken: Container[str]) -> None:
+    outside = said.outside_address, said.outside_port
+    if said.outside_port and not report.passes(
+        "mesh-gateway: the wan address", LEFT_OUT, gateways.check_listener, *outside, taken
+    ):
+        said.outside_port = 0
+    report.keep("mesh-gateway", said.peers, lambda it: gateways.check_mesh_peer(it, own_suffix))
+    for peer in said.peers:
+        report.keep(f"mesh-gateway: peer {peer.name[:80]}", peer.gateways, targets.check_address)

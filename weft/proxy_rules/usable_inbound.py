@@ -1,0 +1,51 @@
+"""The usable part of what guards a service. A doubt always ends in a denial."""
+
+from collections.abc import Container
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from . import inbound
+from .report import DENIES, LAST_GOOD, LEFT_OUT, Report, trouble
+from .routes import check_editable
+from .targets import check_health_check
+
+
+def mend_provider(report: Report, name: str, said: pb.JwtProvider) -> None:
+    """A bad provider loses its keys. Its payload header stays, since no caller may send that."""
+    if not report.passes(f"jwt-provider/{name}", "accepts no token", inbound.check_provider, name, said):
+        header = "" if trouble(check_editable, said.forward_header) else said.forward_header
+        said.CopyFrom(pb.JwtProvider(name=name, forward_header=header))
+
+
+def mend_intentions(report: Report, where: str, said: pb.Intentions, providers: Container[str]) -> None:
+    """`providers` are the names of those with keys."""
+    report.keep(where, said.rules, inbound.check_source)
+    denies_all = not report.passes(where, f"{DENIES} all", inbound.check_jwt, said, providers)
+    if denies_all:
+        said.ClearField("jwt")
+        said.default_allow = False
+    for rule in said.rules:
+        named = f"{where}: source {rule.source}"
+        if denies_all or not report.passes(named, DENIES, inbound.check_intention, rule, providers):
+            deny(rule)
+
+
+def deny(rule: pb.Intentions.Rule) -> None:
+    rule.allow = False
+    rule.ClearField("permissions")
+    rule.ClearField("jwt")
+
+
+def mend_filters(report: Report, where: str, said: pb.Proxy, last: pb.Proxy) -> None:
+    """The parts that config entries add to a proxy. `last` is its last good version, or empty."""
+    limits = {it.name: it for it in last.rate_limits}
+    for it in said.rate_limits:
+        named = f"{where}: rate limit {it.name[:80]}"
+        if it.name in limits and not report.passes(named, LAST_GOOD, inbound.check_limit, it):
+            it.CopyFrom(limits[it.name])
+    report.keep(f"{where}: rate limits", said.rate_limits, inbound.check_limit, inbound.LIMITS_MAX)
+    report.keep(f"{where}: faults", said.faults, inbound.check_fault, inbound.FAULTS_MAX)
+    report.keep(f"{where}: health checks", said.app_checks, check_health_check, inbound.APP_CHECKS_MAX)
+    outcome = LAST_GOOD if last.HasField("telemetry") else LEFT_OUT
+    if not report.passes(f"{where}: telemetry", outcome, inbound.check_telemetry, said.telemetry):
+        said.telemetry.CopyFrom(last.telemetry)

@@ -1,0 +1,158 @@
+"""The usable part of upstreams and targets. A bad one keeps its last good version, or is left out."""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from . import targets
+from .report import LAST_GOOD, LEFT_OUT, Report, trouble
+from .routes import ALL, check_route, targets_of
+from .values import Unusable, require
+
+Resources = Mapping[str, pb.Resource]
+_IDENTITY = ("id", "service", "subset", "datacenter", "trust_domain", "spiffe_id", "peer")
+
+
+class Outbound:
+    """Collects targets, then upstreams, in `made`. A resource that equals its last good version is sound."""
+
+    def __init__(self, report: Report, last: Resources) -> None:
+        self.made: dict[str, pb.Resource] = {}
+        self._report = report
+        self._last = last
+
+    def add_targets(self, said: Resources, endpoints: Resources) -> None:
+        """Both are by target id."""
+        for name, resource in said.items():
+            self._add_target(name, resource, endpoints.get(name))
+        for name in endpoints.keys() - said.keys():
+            self._report.add(f"endpoints/{name}", f"'target/{name}' is missing", LEFT_OUT)
+        for name, resource in list(self.made.items()):
+            if not all(map(self._has, resource.target.failover)):
+                self.made[name] = self._report.mended(resource, self._mend_failover)
+
+    def _add_target(self, name: str, resource: pb.Resource, endpoints: pb.Resource | None) -> None:
+        report, where, listed = self._report, f"target/{name}", f"endpoints/{name}"
+        last = self._last.get(where)
+        if endpoints is None:
+            report.add(where, f"{listed!r} is missing", "has no instances")
+            endpoints = pb.Resource(name=listed, endpoints=pb.Endpoints())
+        elif endpoints != self._last.get(listed):
+            endpoints = report.mended(endpoints, lambda it: mend_endpoints(report, listed, it.endpoints))
+        elif resource == last:
+            self.made |= {where: resource, listed: endpoints}
+            return
+        outcome = LAST_GOOD if last else LEFT_OUT
+        if report.passes(where, outcome, targets.check_identity, name, resource.target, endpoints.endpoints):
+            self.made |= {where: report.mended(resource, self._mend_settings), listed: endpoints}
+        elif last:
+            self.made |= {where: last, listed: self._last[listed]}
+
+    def _mend_settings(self, made: pb.Resource) -> None:
+        said, last = made.target, self._last.get(made.name)
+        outcome = LAST_GOOD if last else "has default settings"
+        if not self._report.passes(made.name, outcome, targets.check_settings, said):
+            identity = pb.Target(**{field: getattr(said, field) for field in _IDENTITY})
+            said.CopyFrom(last.target if last else identity)
+            for field in _IDENTITY:
+                setattr(said, field, getattr(identity, field))
+
+    def _mend_failover(self, made: pb.Resource) -> None:
+        self._report.keep(f"{made.name}: fail-over", made.target.failover, self._check_named)
+
+    def _has(self, target_id: str) -> bool:
+        return f"target/{target_id}" in self.made
+
+    def _check_named(self, *target_ids: str) -> None:
+        for it in target_ids:
+            if not self._has(it):
+                raise Unusable(f"'target/{it[:200]}' is missing")
+
+    def _adopt(self, *target_ids: str) -> None:
+        """A last good route may lead to targets that the registry sends no more."""
+        waiting = list(target_ids)
+        while waiting:
+            if not self._has(it := waiting.pop()):
+                self.made |= {name: self._last[name] for name in (f"target/{it}", f"endpoints/{it}")}
+                waiting += self._last[f"target/{it}"].target.failover
+
+    def add_upstream(self, name: str, resource: pb.Resource, taken: set[str], *, must_listen: bool) -> None:
+        """`taken` has the addresses of all listeners so far."""
+        report, where, last = self._report, resource.name, self._last.get(resource.name)
+        check = partial(self._check_upstream, name, taken, must_listen)
+        if why := trouble(check, resource.upstream):
+            if not last or trouble(_check_free, last.upstream, taken):
+                report.add(where, why, LEFT_OUT)
+                return
+            report.add(where, why, LAST_GOOD)
+            resource = last
+            self._adopt(*_named(last.upstream))
+        elif resource != last or not all(map(self._has, _named(resource.upstream))):
+            resource = report.mended(resource, self._mend_routes)
+        taken.add(_listener(resource.upstream))
+        self.made[where] = resource
+
+    def _check_upstream(self, name: str, taken: set[str], must_listen: bool, said: pb.Upstream) -> None:
+        targets.check_upstream(name, said, must_listen=must_listen)
+        _check_free(said, taken)
+        self._check_named(said.default_target)
+        require(said.routes, "has no routes")
+
+    def _mend_routes(self, made: pb.Resource) -> None:
+        said, last = made.upstream, self._last.get(made.name, pb.Resource()).upstream
+        kept = []
+        for at, route in enumerate(said.routes, 1):
+            where = f"{made.name}: route {route.name[:80]!r}"
+            if not (why := trouble(check_route, route) or trouble(self._check_named, *targets_of(route))):
+                kept.append(route)
+            elif good := last_good(route, last.routes, said.routes):
+                self._report.add(where, why, LAST_GOOD)
+                self._adopt(*targets_of(good))
+                kept.append(good)
+            elif at == len(said.routes):
+                self._report.add(where, why, f"leads to {said.default_target} with default settings")
+                kept.append(
+                    pb.Route(name="default", splits=[pb.Split(weight=ALL, target=said.default_target)])
+                )
+            else:
+                self._report.add(where, why, LEFT_OUT)
+        said.ClearField("routes")
+        said.routes.extend(kept)
+
+
+def last_good(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -> pb.Route | None:
+    """A route's name is its position, which moves. So an old route with the same match comes first."""
+    if same := next((it for it in old if it.match == bad.match), None):
+        return same
+    named = next((it for it in old if it.name == bad.name), None)
+    return named if named and all(it.match != named.match for it in new) else None
+
+
+def mend_endpoints(report: Report, where: str, said: pb.Endpoints) -> None:
+    keys: set[str] = set()
+    behind_gateways = bool(said.gateways)
+
+    def check(endpoint: pb.Endpoint) -> None:
+        targets.check_endpoint(endpoint, behind_gateways=behind_gateways)
+        require(endpoint.instance_key not in keys, "names one instance twice")
+        keys.add(endpoint.instance_key)
+
+    report.keep(where, said.endpoints, check, targets.ENDPOINTS_MAX)
+    report.keep(f"{where}: gateways", said.gateways, targets.check_address, targets.GATEWAYS_MAX)
+    if behind_gateways and not said.gateways:  # a call that must pass a gateway never goes directly
+        said.ClearField("endpoints")
+
+
+def _named(said: pb.Upstream) -> list[str]:
+    return [said.default_target, *(it for route in said.routes for it in targets_of(route))]
+
+
+def _listener(said: pb.Upstream) -> str:
+    """Its address; "" without one."""
+    return said.bind_socket_path or (f"{said.bind_address}:{said.bind_port}" if said.bind_port else "")
+
+
+def _check_free(said: pb.Upstream, taken: set[str]) -> None:
+    address = _listener(said)
+    require(not address or address not in taken, f"listens on {address}, as another listener does")

@@ -1,0 +1,125 @@
+"""Rules for single values: counts, numbers, text, addresses and identities. Each raises Unusable."""
+
+import re
+from collections.abc import Container, Sized
+from ipaddress import ip_address
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..kernel.errors import UsageError
+from ..kernel.limits import INSTANCE_KEY_BYTES_MAX
+from ..kernel.spiffe import InvalidSpiffeId, SpiffeId
+
+DAY_MS = 24 * 3600 * 1000  # a longer time is a mistaken unit
+PORT_MAX = 65_535
+PERCENT_MAX = 100
+PPM_MAX = 1_000_000
+NAME_BYTES_MAX = 1024  # 256 characters of a config entry, in UTF-8
+TEXT_BYTES_MAX = 4096  # 1,024 characters
+UNIX_PATH_BYTES_MAX = 107  # sun_path of Linux, less its terminating NUL
+SNI_CHARS_MAX = 253  # RFC 1035 section 2.3.4
+
+is_token = re.compile(r"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch  # RFC 9110 section 5.6.2
+_is_host = re.compile(r"[A-Za-z0-9]([A-Za-z0-9_.-]{0,251}[A-Za-z0-9])?").fullmatch
+_is_label = re.compile(r"[A-Za-z0-9_-]{1,63}").fullmatch
+
+
+class Unusable(UsageError):
+    """Expected. No proxy can obey this part of a configuration."""
+
+
+def require(condition: object, why: str) -> None:
+    if not condition:
+        raise Unusable(why)
+
+
+def count(what: str, items: Sized, most: int) -> None:
+    if len(items) > most:
+        raise Unusable(f"has {len(items)} {what}, the most is {most}")
+
+
+def at_most(said: object, **bounds: int) -> None:
+    for field, most in bounds.items():
+        if getattr(said, field) > most:
+            raise Unusable(f"{field} {getattr(said, field)} is over {most}")
+
+
+def known(what: str, value: int, values: Container[int]) -> None:
+    if value not in values:
+        raise Unusable(f"{what} {value} is unknown to this version; upgrade Weft")
+
+
+def protocol(value: int) -> None:
+    known("protocol", value, pb.Protocol.values())
+
+
+def text(what: str, value: str, bytes_max: int = TEXT_BYTES_MAX) -> None:
+    if len(value.encode()) > bytes_max:
+        raise Unusable(f"{what} is over {bytes_max} bytes")
+
+
+def name(what: str, value: str) -> None:
+    """A name for people and for labels of metrics."""
+    require(value and value.isprintable(), f"{what} has no name that can be shown")
+    text(f"the name of {what}", value, NAME_BYTES_MAX)
+
+
+def ascii_text(what: str, value: str, without: str = "") -> None:
+    """Text that can stand in a header or a path as it is. gRPC takes only ASCII there."""
+    text(what, value)
+    if not (value.isascii() and value.isprintable()) or any(it in value for it in without):
+        but = f" other than {without!r}" if without else ""
+        raise Unusable(f"{what} cannot be sent: use printable ASCII{but}")
+
+
+def port(value: int) -> None:
+    if not 0 < value <= PORT_MAX:
+        raise Unusable(f"port {value} is not one of 1 to {PORT_MAX}")
+
+
+def listen_host(host: str) -> None:
+    """An IP address, because a name could resolve to an unexpected one."""
+    require(_is_ip(host), f"address {host[:80]!r} to listen on is not an IP address")
+
+
+def dial_host(host: str) -> None:
+    if not (_is_host(host) or _is_ip(host)):
+        raise Unusable(f"address {host[:80]!r} is neither IP nor host name")
+
+
+def socket_path(path: str) -> None:
+    require(
+        path.startswith("/") and "\0" not in path and len(path.encode()) <= UNIX_PATH_BYTES_MAX,
+        f"socket path {path[:80]!r} is not absolute or over {UNIX_PATH_BYTES_MAX} bytes",
+    )
+
+
+def peer_name(value: str) -> None:
+    """Our name for a cluster, or "" for our own."""
+    if value and not _is_label(value):
+        raise Unusable(f"peer {value[:80]!r} is not a DNS label")
+
+
+def sni(value: str) -> None:
+    if len(value) > SNI_CHARS_MAX or not all(map(_is_label, value.split("."))):
+        raise Unusable(f"SNI {value[:80]!r} is not a host name")
+
+
+def instance_key(key: str) -> None:
+    if len(key.encode()) > INSTANCE_KEY_BYTES_MAX or key.count("/") < 2:
+        raise Unusable(f"instance key {key[:80]!r} is not <datacenter>/<node>/<service id>")
+
+
+def identity(uri: str) -> SpiffeId:
+    try:
+        return SpiffeId.parse(uri)
+    except InvalidSpiffeId as error:
+        raise Unusable(f"has a bad SPIFFE id: {error}") from error
+
+
+def _is_ip(host: str) -> bool:
+    try:
+        ip_address(host)
+    except ValueError:
+        return False
+    return True
