@@ -15,16 +15,19 @@ from ..config_entries.kinds import KINDS, entry_of
 from ..config_entries.schema import Spec, canonical, fields_of, show
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.validate import ROUTING
+from ..mesh.entrance import check_parts
 from .plan import Json, Key, Level, Plan, compact
 from .source import Field
 
 INTENTIONS = "service-intentions"
+ENTRY_STEPS, LOOKUP_STEPS = 50, 5  # to read an entry again, and for each entry that its chain asks for
 DENY_ALL = {"Name": "*", "Action": "deny"}
 _ESSENTIAL = re.compile(
     r"\b(Match|Matches|Sources|JWT|Filter|Hosts|Hostnames?|Ports?|Name|Service|ServiceSubset|Peer"
     r"|Namespace|Partition)\b"
 )
 """Fields that select requests or targets. Without one, the rest of its entry would mean something else."""
+_HOST = re.compile(r"[\w.-]+", re.ASCII)
 _ENVOY_VARIABLE = re.compile(r"%[A-Z_]{3,}[%(]")
 _GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization)\b")
 """Fields that may keep a caller out."""
@@ -41,10 +44,14 @@ def normal(entry: Json) -> Json:
 
 def finish(plan: Plan) -> Plan:
     """Removes and reports what a registry would refuse, and what no translator has read."""
-    for key in [it for it in plan.items if it.kind in KINDS]:
+    entries = [it for it in plan.items if it.kind in KINDS]
+    for key in entries:
+        plan.spend_on(plan.items[key], plan.origins[key])
+    for key in entries:
         removed = list(_prune(KINDS[key.kind], plan.items[key], ""))
         try:
             plan.items[key] = normal(plan.items[key])
+            check_parts(entry_of(plan.items[key]))
         except InvalidEntry as error:
             _refuse(plan, key, error)
             continue
@@ -58,14 +65,24 @@ def finish(plan: Plan) -> Plan:
         for key, fault in broken:
             if key.kind == first:
                 _refuse(plan, key, fault)
+    for host, service in list(plan.aliases.items()):
+        if not (_HOST.fullmatch(host) and _HOST.fullmatch(service)):
+            del plan.aliases[host]
+            plan.note(Level.DROPPED, f"host {host[:80]}", "This is not a host name. It gets no alias.")
     plan.drop_unread()
     return plan
 
 
-def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str = "") -> None:
-    """Adds a service definition, under a file name that cannot leave its directory."""
+def file_name(folder: str, name: str) -> str:
+    """A relative path that cannot leave its directory."""
     parts = (re.sub(r"^\.|[^\w.-]", lambda it: f"%{ord(it[0]):02X}", it) for it in (folder, name) if it)
-    file = "/".join(parts) + ".json"
+    return "/".join(parts) + ".json"
+
+
+def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str = "") -> None:
+    """Adds a service definition."""
+    plan.spend_on(definition, origin)
+    file = file_name(folder, name)
     plan.definitions[file], plan.origins[Key("definition", file)] = definition, origin
 
 
@@ -145,12 +162,16 @@ def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
 
 def _broken_chains(plan: Plan) -> Iterator[tuple[Key, WeftError]]:
     entries = {key: entry_of(it) for key, it in plan.items.items() if key.kind in KINDS}
+    looked: list[Key] = []
     for key in entries:
+        plan.spend(ENTRY_STEPS + LOOKUP_STEPS * len(looked), plan.origins[key])
+        looked.clear()
         if key.kind not in ROUTING:
             continue
         above = {Key(kind, key.name) for kind in ROUTING[: ROUTING.index(key.kind)]}
 
         def lookup(kind: str, name: str, above: set[Key] = above) -> Any:
+            looked.append(Key(kind, name))
             return None if (kind, name) in above else entries.get(Key(kind, name))
 
         try:

@@ -13,9 +13,11 @@ import yaml
 from weft.kernel.errors import UsageError
 from weft.kernel.text import json_fault
 
+from .budget import DEPTH_MAX, members
+
 FILE_BYTES_MAX = 32 * 1024 * 1024  # the state of a large Terraform project
-DEPTH_MAX = 100  # the readers recurse
 ALIASED_VALUES_MAX = 200_000  # of one file: nested aliases multiply
+CHARS_PER_VALUE = 100  # a long text counts as several values
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _NULLS = ("", "~", "null", "Null", "NULL")
 _SLIPS = {
@@ -29,6 +31,7 @@ _NOT_BLANK = re.compile(r"\S")
 class Document(NamedTuple):
     file: str
     value: Any
+    chars: int = 0  # its share of the file's text
 
 
 def parse(text: str, file: str) -> list[Document]:
@@ -36,7 +39,8 @@ def parse(text: str, file: str) -> list[Document]:
     is_json = text.lstrip().startswith(("{", "[", "/")) and not file.lower().endswith((".yaml", ".yml"))
     try:
         values = list(_json(text) if is_json else _Yaml(text).documents())
-        _check_depth(values)
+        if is_too_deep(values):
+            raise RecursionError
     except json.JSONDecodeError as error:
         raise UsageError(f"{file} is not valid JSON: {json_fault(text, error.pos, error.msg)}") from None
     except yaml.MarkedYAMLError as error:
@@ -48,15 +52,14 @@ def parse(text: str, file: str) -> list[Document]:
         raise UsageError(f"{file}: nests more than {DEPTH_MAX} levels deep") from None
     except (yaml.YAMLError, ValueError) as error:
         raise UsageError(f"{file}: {error}") from None
-    return [Document(file, it) for it in values if it is not None]
+    return [Document(file, it, len(text) // len(values)) for it in values if it is not None]
 
 
-def _check_depth(level: list[Any]) -> None:
+def is_too_deep(level: list[Any]) -> bool:
+    """Whether any of the values nests more than DEPTH_MAX levels deep."""
     for _ in range(DEPTH_MAX):
-        nested = (it.values() if isinstance(it, dict) else it for it in level if isinstance(it, dict | list))
-        level = [child for children in nested for child in children]
-    if level:
-        raise RecursionError
+        level = list(members(level))
+    return bool(level)
 
 
 def _json(text: str) -> Iterator[Any]:
@@ -94,7 +97,7 @@ class _Yaml:
         if isinstance(event, yaml.AliasEvent):
             return self._alias(str(event.anchor))
         before = self._written + self._aliased
-        self._written += 1
+        self._written += 1 + (len(getattr(event, "value", "")) + len(event.tag or "")) // CHARS_PER_VALUE
         value = self._untagged(event)
         if event.tag and event.tag.startswith("!") and (name := event.tag[1:]):  # CloudFormation's short form
             value = {name if name in ("Ref", "Condition") else f"Fn::{name}": value}
@@ -112,11 +115,12 @@ class _Yaml:
             return children
         found = _mapping(zip(children[::2], children[1::2], strict=True))
         bases = found.pop("<<", [])
-        for base in bases if isinstance(bases, list) else [bases]:
+        merged: dict[str, Any] = {}
+        for base in reversed(bases) if isinstance(bases, list) else [bases]:
             if not isinstance(base, dict):
                 raise ValueError(f"line {event.start_mark.line + 1}: << must name a mapping")
-            found = base | found
-        return found
+            merged |= base
+        return merged | found
 
     def _alias(self, anchor: str) -> Any:
         if anchor not in self._anchors:

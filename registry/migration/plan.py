@@ -5,9 +5,11 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+from .budget import CHARS_PER_STEP, Budget
 from .source import Field
 
 Json = dict[str, Any]
+OUTPUT_STEPS = 8  # to copy, check and write one value
 
 
 class Level(StrEnum):
@@ -44,6 +46,7 @@ class Target(NamedTuple):
 @dataclass
 class Plan:
     target: Target
+    budget: Budget = field(default_factory=Budget)
     items: dict[Key, Json] = field(default_factory=dict)  # bodies for the HTTP API
     definitions: dict[str, Json] = field(default_factory=dict)  # of services, by file name
     aliases: dict[str, str] = field(default_factory=dict)  # old host name -> service
@@ -55,19 +58,31 @@ class Plan:
     def read(self, resource: Field) -> Field:
         """Counts a resource of the source."""
         self._resources[resource.resource] = resource
+        resource.budget = self.budget
         return resource
+
+    def spend(self, steps: int, about: Field) -> None:
+        """Pays for work that reads no field. Raises UsageError."""
+        self.budget.spend(steps, about.file, about.resource)
+
+    def spend_on(self, value: Any, about: Field) -> None:
+        """Pays for a value that is checked and written. Raises UsageError."""
+        self.budget.spend_on(value, OUTPUT_STEPS, about.file, about.resource)
 
     def put(self, key: Key, body: Json, origin: Field) -> None:
         self.items[key], self.origins[key] = body, origin
 
     def entry(self, kind: str, name: str, origin: Field) -> Json:
         """The draft of a config entry. Several resources may add to it."""
+        self.spend(1 + len(name) // CHARS_PER_STEP, origin)
         if (key := Key(kind, name)) not in self.items:
             self.put(key, {"Kind": kind, "Name": name}, origin)
         return self.items[key]
 
     def note(self, level: Level, about: Field | str, text: str) -> None:
         place = (about, "") if isinstance(about, str) else (about.resource, about.path)
+        file = "" if isinstance(about, str) else about.file
+        self.budget.spend(OUTPUT_STEPS + sum(map(len, (*place, text))) // CHARS_PER_STEP, file, place[0])
         self._notes[Note(level, *place, text)] = None
 
     def drop(self, about: Field, text: str, level: Level = Level.DROPPED) -> None:

@@ -8,6 +8,7 @@ from weft.kernel.errors import UsageError
 from weft.kernel.text import as_number
 
 from ..config_entries.schema import canonical
+from .budget import CHARS_PER_STEP, Budget
 
 _UNKNOWN = re.compile("\0([^\0]*)\0")
 
@@ -32,6 +33,8 @@ class Field:
         self.resource = resource  # as `virtualNode/cart`
         self.file = file
         self.path = path
+        self.budget: Budget | None = None  # of a resource that a plan has read; each reading then pays
+        self._root = self
         self._children: dict[str | int, Field] = {}
         self._is_read = False
         self._is_entered = False
@@ -41,6 +44,7 @@ class Field:
 
     def __getitem__(self, key: str) -> "Field":
         found, wanted = self._object(), canonical(key)
+        self._spend(len(found), sum(map(len, found)))
         spelt = next((it for it in found if canonical(it) == wanted), key)
         return self._child(spelt, found.get(spelt))
 
@@ -65,6 +69,7 @@ class Field:
             self[key].take()
 
     def text(self, default: str = "") -> str:
+        self._spend(1, len(self.value) if isinstance(self.value, str) else 0)
         if isinstance(self.take(), dict | list) or unknowns(self.value):
             self.refuse("must be text")
         if isinstance(self.value, bool):
@@ -123,10 +128,16 @@ class Field:
         return self.value or {}
 
     def _child(self, key: str | int, value: Any) -> "Field":
+        self._spend(1, len(self.path))
         if key not in self._children:
             step = f"[{key}]" if isinstance(key, int) else f".{key}" if self.path else key
             self._children[key] = Field(value, self.resource, self.file, self.path + step)
+            self._children[key]._root = self._root
         return self._children[key]
+
+    def _spend(self, steps: int, chars: int) -> None:
+        if budget := self._root.budget:
+            budget.spend(steps + chars // CHARS_PER_STEP, self.file, self.resource)
 
 
 def add_once(known: dict[str, Field], name: str, resource: Field) -> None:

@@ -3,7 +3,8 @@
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from ..discovery_chain.chain import ALL
+from weft.proxy_rules.routes import ALL
+
 from .plan import Json, Level, Plan
 from .source import Field
 
@@ -60,6 +61,7 @@ def override(plan: Plan, callers: Iterable[str], service: str, settings: Json, o
     if settings and not names:
         text = "The input names no caller. Set ejection and limits in the UpstreamConfig of each caller."
         plan.note(Level.DROPPED, origin, text)
+    plan.spend(len(names), origin)
     for caller in names if settings else ():
         config = plan.entry("service-defaults", caller, origin).setdefault("UpstreamConfig", {})
         config.setdefault("Overrides", []).append({"Name": service, **settings})

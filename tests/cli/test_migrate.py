@@ -8,11 +8,13 @@ import pytest
 
 from registry.migration.admission import normal
 from registry.migration.consul.translate import Dump, translate
-from registry.migration.plan import Key, Target
+from registry.migration.plan import Key, Plan, Target
 from tests.support.consul import Side, flags
 from tests.support.processes import Processes, free_port
 from tests.support.spellings import every_spelling, saved
 from weft.cli import run
+from weft.cli.migrate_plan import _save
+from weft.cli.migrate_report import report
 
 SAMPLES = Path(__file__).parents[1] / "samples" / "migration"
 
@@ -207,3 +209,21 @@ def test_every_spelling_gives_the_same_plan(migrate, tmp_path, spell, source):
     assert migrate(source, tmp_path, "--offline", "--format=json") == migrate(
         source, sample, "--offline", "--format=json"
     )
+
+
+def test_names_of_the_input_add_no_file_outside_and_no_alias(tmp_path, capsys):
+    hosts = ["good.example", "a.example=bank\nb.example", "../../../c.example", "d.example bank.example"]
+    spec = {"location": "MESH_INTERNAL", "hosts": hosts, "ports": [{"number": 80, "protocol": "HTTP"}]}
+    entry = {"apiVersion": "networking.istio.io/v1", "kind": "ServiceEntry", "metadata": {"name": "e"}}
+    (tmp_path / "in.json").write_text(json.dumps(entry | {"spec": spec}))
+    out = tmp_path / "a/b/out"
+    assert run(["migrate", "istio", str(tmp_path / "in.json"), "--offline", "--out", str(out)]) == 0
+    assert (out / "aliases.txt").read_text() == "good.example=good.example\n"
+    assert "It gets no alias" in capsys.readouterr().out
+    assert [it.name for it in tmp_path.rglob("*.*") if out not in it.parents] == ["in.json"]
+
+
+def test_an_item_is_saved_in_the_folder_whatever_its_name(tmp_path):
+    plan = Plan(Target(), items={Key("query", "../../../a"): {"Kind": "any"}})
+    _save(tmp_path / "out", plan, report(plan, {}), may_replace=False)
+    assert [it.name for it in (tmp_path / "out/config/query").iterdir()] == ["%2E.%2F..%2F..%2Fa.json"]

@@ -117,10 +117,12 @@ def _apply(weft: Registry, plan: "Plan", found: "Json", rows: "Mapping[Key, Json
 
 def _save(folder: Path, plan: "Plan", found: "Json", *, may_replace: bool) -> None:
     """Tokens, keys and private keys go only to the registry."""
+    from registry.migration.admission import file_name
+
     documents = {f"services/{name}": {"Service": it} for name, it in plan.definitions.items()}
     for key, body in plan.items.items():
         if "Kind" in body and "PrivateKey" not in body:
-            documents[f"config/{key}.json".replace("*", "%2A")] = body
+            documents[f"config/{file_name(*key)}"] = body
     files = {folder / name: _pretty(it) for name, it in documents.items()}
     if plan.aliases:
         files[folder / "aliases.txt"] = "".join(

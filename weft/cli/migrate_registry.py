@@ -54,6 +54,9 @@ class Registry:
         return Target(self.agent["Config"]["Datacenter"], intention == "allow", has_acls, not denies)
 
     def get(self, path: str, **query: str) -> Any:
+        from registry.migration.budget import DEPTH_MAX
+        from registry.migration.documents import is_too_deep
+
         body = bytearray()
         with self._naming():
             for block in self.api.download(path, query):
@@ -62,11 +65,16 @@ class Registry:
                     raise UsageError(f"{self.name} has over {ANSWER_BYTES_MAX} bytes at {path}; see --only")
         self._require_whole()
         try:
-            return orjson.loads(body)
+            found = orjson.loads(body)
         except orjson.JSONDecodeError:
             raise Unavailable(
                 f"{self.api.registry}{path} is not JSON; is {self.name} at that address?"
             ) from None
+        if is_too_deep([found]):
+            raise UsageError(
+                f"{self.name}'s {path} nests more than {DEPTH_MAX} levels deep; flatten that entry"
+            )
+        return found
 
     def optional(self, path: str, *absent: int, **query: str) -> Any:
         """None for the statuses in `absent`."""

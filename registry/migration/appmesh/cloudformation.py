@@ -6,6 +6,7 @@ from typing import Any
 
 from weft.kernel.errors import UsageError
 
+from ..budget import DEPTH_MAX, Budget
 from ..documents import Document
 from ..source import unknown, unknowns
 
@@ -13,26 +14,40 @@ APP_MESH = "AWS::AppMesh::"
 TASK = "AWS::ECS::TaskDefinition"
 STACK = "AWS::CloudFormation::Stack"
 TEXT_CHARS_MAX = 65_536  # of a computed value: nested substitutions multiply
+_UNDER_WAY = object()  # stands for a value while it is evaluated
 _VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 
 
-def resources(templates: Sequence[Document], given: Mapping[str, str]) -> Iterator[tuple[str, str, str, Any]]:
+def resources(
+    templates: Sequence[Document], given: Mapping[str, str], budget: Budget
+) -> Iterator[tuple[str, str, str, Any]]:
     """File, logical id, type and evaluated properties of what concerns the mesh. Raises UsageError."""
     exports: dict[str, Any] = {}
     for is_last_pass in (False, True):  # the first pass finds the exports, in whatever order the files come
-        for file, body in templates:
-            template = _Template(body, given, exports)
+        for file, body, _ in templates:
+            template = _Template(file, body, given, exports, budget)
             try:
                 exports.update(template.exports())
                 if is_last_pass:
                     yield from ((file, *it) for it in template.resources())
-            except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
+            except RecursionError:
+                reason: object = f"values or references nest more than {DEPTH_MAX} levels deep"
+                raise UsageError(f"{file}: {template.place}: {reason}; flatten them") from None
+            except (LookupError, TypeError, ValueError, AttributeError) as error:
                 reason = f"{error} is not defined" if isinstance(error, KeyError) else error
                 raise UsageError(f"{file}: {template.place}: cannot be evaluated: {reason}") from None
 
 
 class _Template:
-    def __init__(self, body: dict[str, Any], given: Mapping[str, str], exports: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        file: str,
+        body: dict[str, Any],
+        given: Mapping[str, str],
+        exports: Mapping[str, Any],
+        budget: Budget,
+    ) -> None:
+        self._file, self._budget = file, budget
         self._body, self._given, self._exports = body, given, exports
         self._known: dict[tuple[str, ...], Any] = {}
         self.place = "Outputs"
@@ -61,11 +76,19 @@ class _Template:
 
     def _at(self, *path: str) -> Any:
         if path not in self._known:
+            self._known[path] = _UNDER_WAY
             raw = self._body
             for step in path:
                 raw = raw[step]
             self._known[path] = self._value(raw)
-        return self._known[path]
+        if self._known[path] is _UNDER_WAY:
+            raise ValueError(f"{'.'.join(path[1:])[:100]} refers to itself")
+        return self._paid(self._known[path])
+
+    def _paid(self, value: Any) -> Any:
+        """A reference shares its value, but whoever reads it later reads each use."""
+        self._budget.spend_on(value, 1, self._file, self.place)
+        return value
 
     def _value(self, raw: Any) -> Any:
         if isinstance(raw, list):
@@ -75,7 +98,7 @@ class _Template:
         if len(raw) == 1:
             ((name, argument),) = raw.items()
             if name in ("Ref", "Condition") or name.startswith("Fn::"):
-                return self._call(name.removeprefix("Fn::"), argument)
+                return self._paid(self._call(name.removeprefix("Fn::"), argument))
         return {key: self._value(it) for key, it in raw.items()}
 
     def _call(self, function: str, raw: Any) -> Any:
@@ -121,7 +144,7 @@ class _Template:
             if is_literal:
                 parts += [f"${{{name}}}", after]
             else:
-                parts += [variables[name] if name in variables else self._reference(name), after]
+                parts += [self._paid(variables[name] if name in variables else self._reference(name)), after]
         return _joined("", parts)
 
     def _reference(self, name: str) -> Any:
@@ -153,7 +176,9 @@ def _text(value: Any) -> str:
 
 
 def _joined(separator: str, parts: list[Any]) -> str:
-    texts = list(map(_text, parts))
-    if sum(map(len, texts)) + len(separator) * len(texts) > TEXT_CHARS_MAX:
-        raise ValueError(f"a value has more than {TEXT_CHARS_MAX} characters")
+    texts, chars = [], 0
+    for text in map(_text, parts):
+        texts.append(text)
+        if (chars := chars + len(text) + len(separator)) > TEXT_CHARS_MAX:
+            raise ValueError(f"a value has more than {TEXT_CHARS_MAX} characters")
     return separator.join(texts)

@@ -80,7 +80,7 @@ def _name(found: _Found, head: Field) -> str:
 
 def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) -> Iterator[_Found]:
     templates, parameters = [], {}
-    for file, value in documents:
+    for file, value, _ in documents:
         for body in value if isinstance(value, list) else [value]:
             top = Field(body if isinstance(body, dict) else {}, "", file)
             if top["terraformVersion"]:
@@ -95,7 +95,9 @@ def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) ->
                     plan.note(Level.TODO, file, "This list has a next page. Check that the input has it too.")
             else:
                 plan.note(Level.DROPPED, file, "A document in this file is not an App Mesh export.")
-    for file, logical_id, kind, body in cloudformation.resources(templates, {**parameters, **given}):
+    for file, logical_id, kind, body in cloudformation.resources(
+        templates, parameters | dict(given), plan.budget
+    ):
         if kind == cloudformation.STACK:
             plan.note(Level.TODO, f"stack/{logical_id}", "Check that the input has this nested template.")
         elif kind == cloudformation.TASK:

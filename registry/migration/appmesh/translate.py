@@ -7,8 +7,9 @@ from ipaddress import IPv4Address
 
 from .. import traffic
 from ..admission import DENY_ALL, INTENTIONS, define, finish
+from ..budget import Budget
 from ..documents import Document
-from ..plan import Json, Level, Plan, Target, compact
+from ..plan import OUTPUT_STEPS, Json, Level, Plan, Target, compact
 from ..source import Field, unknowns
 from . import gateways, nodes, routes
 from .export import TASK, Export, read_export
@@ -29,7 +30,7 @@ class Options:
 
 def translate(documents: Sequence[Document], options: Options, target: Target) -> Plan:
     """Raises UsageError for input that cannot be read."""
-    plan = Plan(target)
+    plan = Plan(target, Budget(sum(it.chars for it in documents)))
     export = read_export(plan, documents, options.parameters, options.mesh)
     _Mesh(plan, export, options).translate()
     for mesh in export["mesh"].values():
@@ -107,6 +108,7 @@ class _Mesh:
             if kind == "virtualNode":
                 self._straight(front, self._nodes[behind][at].service, resource)
             else:
+                self._plan.spend(len(self._routes.get(behind, ())), resource)
                 own = [it for it in self._routes.get(behind, ()) if it.port in (0, front.port)]
                 self._routed(front, own, resource)
 
@@ -142,6 +144,7 @@ class _Mesh:
 
     def _at_port(self, listeners: list[Listener], name: str, target: Field) -> str:
         port = target["port"].integer()
+        self._plan.spend(len(listeners), target)
         found = next((it.service for it in listeners if port in (0, it.port)), "")
         if not found:
             text = f"The input lacks this listener of {name}. Define the service and its intentions."
@@ -178,7 +181,7 @@ class _Mesh:
             self._plan.drop(origin, f"The input does not say where {host} leads.")
             return []
         for front in fronts:
-            self._calls(caller, front.service)
+            self._calls(caller, front.service, origin)
         if self._options.is_transparent and len(fronts) == 1:  # a redirect does not tell ports apart
             self._plan.aliases[host] = host
             return [{"DestinationName": host}]
@@ -190,7 +193,8 @@ class _Mesh:
             for it in fronts
         ]
 
-    def _calls(self, caller: str, front: str) -> None:
+    def _calls(self, caller: str, front: str, origin: Field) -> None:
+        self._plan.spend(OUTPUT_STEPS + len(self._behind[front]), origin)
         for service in self._behind[front]:
             self._callers[service].add(caller)
 
@@ -206,7 +210,7 @@ class _Mesh:
                 host = target["virtualService"]["virtualServiceName"].required()
                 service = self._at_port(self._fronts.get(host, []), host, target)
                 gateways.gateway_route(self._plan, parent, route, service)
-                self._calls(parent, service)
+                self._calls(parent, service, target)
 
 
 def _egress(plan: Plan, rule: Field) -> None:

@@ -62,6 +62,7 @@ def destination_rule(mesh: Inventory, rule: Field, callers: Mapping[str, Collect
         it for it, upstreams in callers.items() if it != name and (upstreams is None or name in upstreams)
     )
     if settings := _upstream_settings(plan, policy):
+        plan.spend(len(callers), rule)
         traffic.override(plan, names, name, settings, policy)
 
 

@@ -62,9 +62,10 @@ def _tls(mesh: Inventory, tls: Field, gateway: str) -> Json:
 def attach(mesh: Inventory, resource: Field, listeners: list[Listener]) -> bool:
     """Binds a VirtualService to the listeners that admit it. Returns whether any does."""
     plan, routed = mesh.plan, set[str]()
+    plan.spend(len(listeners), resource)
     for listener in (it for it in listeners if it.namespace in ("*", mesh.namespace(resource))):
         for host in (it.lower() for it in resource["spec"]["hosts"].texts()):
-            if not (_covers(listener.host, host) or _covers(host, listener.host)):
+            if not (covers(listener.host, host) or covers(host, listener.host)):
                 continue
             label = "tcp" if listener.is_tcp else host.replace("*", "_")
             name = f"{listener.gateway}.{listener.port}.{label}"
@@ -80,15 +81,17 @@ def attach(mesh: Inventory, resource: Field, listeners: list[Listener]) -> bool:
                     router.http()
                     if route_count(mesh, name) == start:
                         continue
+                    plan.spend(start, resource)
                     merge_routes(mesh, name, start)
                 route = plan.entry("http-route", name, resource)
                 route.update(Hostnames=[] if host == "*" else [host], Rules=[{"Services": [{"Name": name}]}])
             routed.add(name)
             parent = {"Name": listener.gateway, "SectionName": listener.name}
-            if parent not in route.setdefault("Parents", []):
+            plan.spend(len(route.setdefault("Parents", [])), resource)
+            if parent not in route["Parents"]:
                 route["Parents"].append(parent)
     return bool(routed)
 
 
-def _covers(pattern: str, host: str) -> bool:
+def covers(pattern: str, host: str) -> bool:
     return host.endswith(pattern[1:]) if pattern.startswith("*") else host == pattern

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import compress
 from typing import NamedTuple
 
 from weft.kernel.errors import UsageError
@@ -59,7 +60,7 @@ class Inventory:
         self.used_routes: set[Field] = set()
         self._kinds: dict[str, dict[str, Field]] = defaultdict(dict)
         self._asked: set[str] = set()
-        tops = [it for file, value in documents for it in self._unlisted(Field(value, "", file))]
+        tops = [it for file, value, _ in documents for it in self._unlisted(Field(value, "", file))]
         if not any("istio.io/" in it["apiVersion"].text() for it in tops):
             raise UsageError("the input has no Istio resource; give the output of `kubectl get -o yaml`")
         for top in tops:
@@ -71,8 +72,14 @@ class Inventory:
             (name, it.labels) for name, service in self.services.items() for it in service.workloads
         )
 
-    def selected_workloads(self, labels: Mapping[str, str]) -> list[Workload]:
-        return [it for it in self._workload_index.candidates(labels) if selects(labels, it)]
+    def fits(self, labels: Mapping[str, str], workloads: Sequence[Workload], about: Field) -> list[bool]:
+        """For each workload, whether the labels select it."""
+        self.plan.spend((1 + len(workloads)) * (1 + len(labels)), about)
+        return [labels.items() <= it.labels.items() for it in workloads]
+
+    def selected_workloads(self, labels: Mapping[str, str], about: Field) -> list[Workload]:
+        candidates = self._workload_index.candidates(labels)
+        return list(compress(candidates, self.fits(labels, candidates, about)))
 
     def candidate_services(self, labels: Mapping[str, str], name: str) -> list[Service]:
         """The services that may have a workload with these labels, and the service with this name."""
@@ -173,7 +180,7 @@ class Inventory:
             for host in spec["hosts"].texts():
                 service = self.service(host, resource)
                 self.plan.aliases[host] = service.name
-                service.workloads += [it._replace(name=f"{it.name}-{n}") for n, it in enumerate(inline, 1)]
+                self._serve(service, [it._replace(name=f"{it.name}-{n}") for n, it in enumerate(inline, 1)])
                 self._fill(service, spec, spec["workloadSelector"]["labels"])
         served = {it.resource for service in self.services.values() for it in service.workloads}
         for it in self.workloads:
@@ -181,11 +188,15 @@ class Inventory:
                 name = it.resource["metadata"]["name"].text()
                 self.service(it.labels.get("app", name), it.resource).workloads.append(it)
 
+    def _serve(self, service: Service, workloads: list[Workload]) -> None:
+        for it in workloads:
+            self.plan.spend_on([it.name, it.labels], it.resource)
+        service.workloads += workloads
+
     def _fill(self, service: Service, spec: Field, selector: Field) -> None:
         if labels := selector.text_map():
-            service.workloads += [
-                it for it in self.selected_workloads(labels) if it.namespace == service.namespace
-            ]
+            selected = self.selected_workloads(labels, spec)
+            self._serve(service, [it for it in selected if it.namespace == service.namespace])
         for port in spec["ports"]:
             if service.port or port["protocol"].text().upper() in ("UDP", "SCTP"):
                 self.plan.drop(port, "A Weft service has one TCP port. Define a service for each port.")
@@ -201,7 +212,3 @@ class Inventory:
 
 def is_inside(service_entry: Field) -> bool:
     return service_entry["spec"]["location"].choice("MESH_EXTERNAL", "MESH_INTERNAL") == "MESH_INTERNAL"
-
-
-def selects(labels: Mapping[str, str], workload: Workload) -> bool:
-    return labels.items() <= workload.labels.items()

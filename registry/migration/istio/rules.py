@@ -9,7 +9,8 @@ from collections.abc import Collection, Iterable, Mapping
 from itertools import product
 from typing import NamedTuple
 
-from ..plan import Json, Level, compact
+from ..budget import CHARS_PER_STEP
+from ..plan import OUTPUT_STEPS, Json, Level, compact
 from ..source import Field
 from .inventory import Inventory
 
@@ -34,7 +35,7 @@ class Rule:
         self, mesh: Inventory, rule: Field, action: str, callee: Callee, known: Collection[Identity]
     ) -> None:
         """`known` are the identities of the callers that the input names."""
-        self._mesh, self._callee, self._known = mesh, callee, known
+        self._mesh, self._rule, self._callee, self._known = mesh, rule, callee, known
         self.action = action
         self.accounts: set[str] = set()
         """The service accounts that it may treat unlike an unknown caller; `*` stands for all."""
@@ -50,19 +51,25 @@ class Rule:
     def permissions(self, caller: Collection[Identity | None]) -> list[Json]:
         """`caller` are the identities of one service. None is an identity that the input does not name."""
         tokens: list[list[str]] = [[]] if self._sources is None else []
+        self._spend(1 + len(self._sources or ()) * len(caller))
         for tests, principals in self._sources or ():
             results = (self._applies(self._test(*test, it) for test in tests) for it in caller)
             if all(results) if self.action == "allow" else any(results):
                 tokens.append(principals)
+        self._spend(len(tokens) * len(self._requests) * OUTPUT_STEPS)
         found = []
         for principals, request in product(tokens, self._requests):
-            http = compact(request | {"Header": [*request.get("Header", ()), *self._headers]})
-            made = {"Action": self.action, "HTTP": http or {"PathPrefix": "/"}}
+            http = request | {"Header": [*request.get("Header", ()), *self._headers]}
+            self._mesh.plan.spend_on(http, self._rule)
+            made = {"Action": self.action, "HTTP": compact(http) or {"PathPrefix": "/"}}
             if not principals and not self._claims:
                 found.append(made)
             elif providers := self._providers(principals or ["*"]):
                 found.append(made | {"JWT": {"Providers": providers}})
         return found
+
+    def _spend(self, steps: int) -> None:
+        self._mesh.plan.spend(steps, self._rule)
 
     def _applies(self, verdicts: Iterable[Verdict]) -> bool:
         return all(verdicts) if self.action == "allow" else False not in verdicts
@@ -89,6 +96,7 @@ class Rule:
         return [(tests, principals)] if self._applies(list(map(self._unknown, item.unread()))) else []
 
     def _test(self, kind: str, is_negated: bool, patterns: list[str], caller: Identity | None) -> Verdict:
+        self._spend(sum(2 + len(it) // CHARS_PER_STEP for it in patterns))
         verdicts = {self._is(kind, it, caller) for it in patterns}
         return not is_negated if True in verdicts else None if None in verdicts else is_negated
 
@@ -120,6 +128,7 @@ class Rule:
             methods = []
         for key, is_negated in (("ports", False), ("notPorts", True)):
             if ports := {it.integer() for it in operation[key]}:
+                self._spend(len(self._callee.ports))
                 results = {(it in ports) != is_negated for it in self._callee.ports}
                 verdicts.append(results.pop() if len(results) == 1 else self._unknown(operation[key]))
         hosts = [
@@ -153,6 +162,7 @@ class Rule:
 
     def _providers(self, principals: list[str]) -> list[Json]:
         """A request principal is `<issuer>/<subject>`."""
+        self._spend(len(principals) * len(self._callee.issuers) * (OUTPUT_STEPS + len(self._claims)))
         found = []
         for principal, (name, issuer) in product(principals, self._callee.issuers.items()):
             subject = principal.removeprefix(f"{issuer}/")

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from ..admission import INTENTIONS
 from ..plan import Json, Level, compact
 from ..source import Field
-from .inventory import Inventory, Service, selects
+from .inventory import Inventory, Service
 from .rules import Callee, Identity, Rule
 
 _NEEDS_TOKEN = {"from": [{"source": {"notRequestPrincipals": ["*"]}}]}
@@ -30,6 +30,7 @@ def translate_security(mesh: Inventory) -> None:
     for resource in mesh.all("RequestAuthentication"):
         providers = dict(_providers(mesh, resource))
         for service, is_whole in _selected(mesh, resource):
+            plan.spend(len(providers), resource)
             issuers[service.name] |= providers if is_whole else {}
     bound: dict[str, list[_Policy]] = defaultdict(list)
     for resource in policies:
@@ -85,7 +86,7 @@ def _app(labels: dict[str, str]) -> str:
 
 def _guess_service(mesh: Inventory, resource: Field) -> None:
     labels = _labels(resource)
-    if _app(labels) and not mesh.selected_workloads(labels):
+    if _app(labels) and not mesh.selected_workloads(labels, resource):
         name = mesh.service(_app(labels), resource).name
         text = f"No workload in the input has these labels. The plan takes them for the service {name}."
         level = Level.WIDER if mesh.plan.target.allows_calls else Level.CHANGED
@@ -101,9 +102,10 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
         return []
     app = mesh.qualified(_app(labels), namespace) if _app(labels) and not is_global else ""
     for service in mesh.candidate_services(labels, app) if app else mesh.services.values():
+        plan.spend(1, resource)
         if not is_global and service.namespace != namespace:
             continue
-        fits = [selects(labels, it) for it in service.workloads]
+        fits = mesh.fits(labels, service.workloads, resource)
         if any(fits) or not labels:
             found.append((service, all(fits)))
         elif not fits and service.name == mesh.qualified(_app(labels), service.namespace):
@@ -117,9 +119,9 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
         plan.note(Level.WIDER, resource, "This cluster allows calls to services that the input lacks.")
     for gateway in mesh.all("Gateway"):
         own = gateway["spec"]["selector"].text_map()
-        pods = mesh.selected_workloads(own) if own else []
+        pods = mesh.selected_workloads(own, gateway) if own else []
         is_named = "gateway" in " ".join(labels.values()) or own.items() & labels.items()
-        is_pod = any(it.namespace == namespace and selects(labels, it) for it in pods)
+        is_pod = any(mesh.fits(labels, [it for it in pods if it.namespace == namespace], resource))
         if is_global or is_named or is_pod or not (labels or pods):
             text = "If it guards an ingress gateway, that ends. Intentions apply only behind the gateway."
             plan.note(Level.WIDER, resource, text)
@@ -168,6 +170,7 @@ def _intentions(
             mesh.plan.note(Level.CHANGED, resource, f"It now covers all instances of {service.name}.")
         for rule in filter(None, resource["spec"]["rules"]):
             if action == "deny" and rule.value == _NEEDS_TOKEN and issuers:
+                mesh.plan.spend(len(issuers), rule)
                 entry["JWT"] = {"Providers": [{"Name": it} for it in issuers]}
             else:
                 rules.append(Rule(mesh, rule, action, callee, callers.known))

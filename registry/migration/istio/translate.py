@@ -1,16 +1,16 @@
 """Translates each kind of resource, in the order in which they build on each other."""
 
 from collections.abc import Sequence
-from fnmatch import fnmatchcase
 
 from .. import traffic
 from ..admission import define, finish
+from ..budget import Budget
 from ..documents import Document
 from ..plan import Json, Level, Plan, Target, compact
 from ..source import Field
 from .destinations import destination_rule
-from .gateways import attach, gateway
-from .inventory import Inventory, Options, Service, is_inside, selects
+from .gateways import attach, covers, gateway
+from .inventory import Inventory, Options, Service, is_inside
 from .routes import MESH, Router, close_router, gateway_names
 from .security import translate_security
 
@@ -19,7 +19,7 @@ EGRESS_PORT = 15002  # the transparent proxy has 15001
 
 def translate(documents: Sequence[Document], options: Options, target: Target) -> Plan:
     """Raises UsageError for input that cannot be read."""
-    mesh = Inventory(Plan(target), documents, options)
+    mesh = Inventory(Plan(target, Budget(sum(it.chars for it in documents))), documents, options)
     sidecars = mesh.all("Sidecar")
     callers = {it.name: _define(mesh, it, sidecars) for it in mesh.services.values() if it.workloads}
     for resource in sidecars:
@@ -71,15 +71,16 @@ def _upstreams(mesh: Inventory, service: Service, sidecars: list[Field]) -> list
             mesh.namespace(resource),
         )
         is_near = namespace in (service.namespace, mesh.options.root_namespace)
-        if is_near and any(selects(labels, it) for it in service.workloads):
+        if is_near and any(mesh.fits(labels, service.workloads, resource)):
             fitting.append(((namespace == service.namespace, bool(labels)), resource["spec"]["egress"]))
     if not fitting:
         return None
     egress, found = max(fitting, key=lambda it: it[0])[1], set()
     for namespace, _, pattern in (it.partition("/") for each in egress for it in each["hosts"].texts()):
         namespace = service.namespace if namespace == "." else namespace
+        mesh.plan.spend(len(mesh.plan.aliases), egress)
         for host, name in mesh.plan.aliases.items():
-            if namespace in ("*", mesh.services[name].namespace) and fnmatchcase(host, pattern):
+            if namespace in ("*", mesh.services[name].namespace) and covers(pattern, host):
                 found.add(name)
     return sorted(found - {service.name}) if egress else None
 

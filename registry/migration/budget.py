@@ -1,0 +1,52 @@
+"""Bounds the work of one translation. References, lists and rules multiply, even in a small input.
+
+A step is about a microsecond, or 64 characters. Code pays before it builds a product.
+"""
+
+from collections.abc import Iterator
+from typing import Any
+
+from weft.kernel.errors import UsageError
+
+STEPS_MIN = 1_000_000  # for the smallest input
+STEPS_PER_CHAR = 50  # of the input: a mesh whose 256 services all have limits for each other needs 24
+STEPS_MAX = 100_000_000  # for the largest input
+CHARS_PER_STEP = 64
+DEPTH_MAX = 100  # of lists and objects within each other; the readers recurse
+
+
+class Budget:
+    def __init__(self, input_chars: int | None = None) -> None:
+        """None is for the answers of a running registry, which has bounded them itself."""
+        earned = STEPS_MAX if input_chars is None else STEPS_MIN + STEPS_PER_CHAR * input_chars
+        self._steps = self._left = min(earned, STEPS_MAX)
+
+    def spend(self, steps: int, *place: str) -> None:
+        """`place` is the file and the resource. Raises UsageError."""
+        self._left -= steps
+        if self._left < 0:
+            raise UsageError(
+                f"{': '.join(it[:100] for it in place if it)}: references, lists or rules multiply to more "
+                f"than {self._steps} steps; shorten the lists, or move the mesh in parts"
+            )
+
+    def spend_on(self, value: Any, steps_each: int, *place: str) -> None:
+        """Pays for each value within `value`, as often as it occurs. Raises UsageError, RecursionError."""
+        level = [value]
+        for _ in range(DEPTH_MAX + 1):
+            nested = [it for it in level if isinstance(it, dict | list)]
+            self.spend(steps_each * sum(map(len, nested)), *place)
+            keys = (key for it in nested if isinstance(it, dict) for key in it)
+            self.spend(
+                sum(len(it) for it in (*level, *keys) if isinstance(it, str)) // CHARS_PER_STEP, *place
+            )
+            if not (level := list(members(nested))):
+                return
+        raise RecursionError
+
+
+def members(values: list[Any]) -> Iterator[Any]:
+    """What the lists and objects among `values` hold."""
+    for it in values:
+        if isinstance(it, dict | list):
+            yield from it.values() if isinstance(it, dict) else it
