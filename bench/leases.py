@@ -183,7 +183,7 @@ async def _phases(
     await park.hold(members)
     found["connect"] = _each(spent, agents)
     progress(f"connected: {found['connect']}")
-    await _until(client, lambda: client.in_state("passing"), lambda nodes: len(nodes) == agents, "all pass")
+    await _until(client, lambda: _passing(client, park), lambda nodes: len(nodes) == agents, "all pass")
     leader = await client.leader()
     found["living"] = await _living(children, park, leader, seconds)
     found["memory"] = {
@@ -197,6 +197,12 @@ async def _phases(
     found["server_lost"] = await _server_lost(client, children, park, leader)
     progress(f"a server lost: {found['server_lost']}")
     return found
+
+
+async def _passing(client: Client, park: Park) -> set[str]:
+    """All agents share one event loop. While it connects many, others can miss a keep-alive."""
+    await park.hold_again()
+    return await client.in_state("passing") & {lease.member.node for lease in park.leases}
 
 
 def _rounded(values: list[float]) -> list[int]:

@@ -19,8 +19,8 @@ from .processes import Child, Processes
 from .registry import Registry
 
 HTTP_PORT, GRPC_PORT = 8500, 8502
-WEB_PORT, WEB_UPSTREAM_PORT = 50050, 51051
-ORDERS_PORT = 50051  # of the first instance; the others follow
+WEB_PORT, WEB_UPSTREAM_PORT = 9080, 9191
+ORDERS_PORT = 9081  # of the first instance; the others follow
 PUBLIC_PORT, ADMIN_PORT = 21000, 19000  # of the first sidecar; the others follow
 START_DEADLINE_S = 30.0
 POLL_S = 0.05

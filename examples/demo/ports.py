@@ -1,10 +1,15 @@
 """Ports of 127.0.0.1: the usual ones where they are free, others where they are not."""
 
+import random
 import socket
 
+from .errors import StepFailed
 from .narrator import Narrator
 
 HOST = "127.0.0.1"
+SPARE_PORTS = range(11_000, 12_000)
+"""Below 32,768, like the usual ones. The kernel gives higher ports to outgoing connections, and one of
+those could take the port of an instance while that instance is down."""
 
 
 class Ports:
@@ -35,9 +40,7 @@ class Ports:
         return True
 
     def _any(self) -> int:
-        while True:
-            with socket.socket() as probe:
-                probe.bind((HOST, 0))
-                port: int = probe.getsockname()[1]
-            if port not in self._given:
+        for port in random.sample(SPARE_PORTS, len(SPARE_PORTS)):
+            if self._is_free(port):
                 return port
+        raise StepFailed(f"all ports from {SPARE_PORTS[0]} to {SPARE_PORTS[-1]} are taken")

@@ -86,6 +86,8 @@ async def test_once_verifies_every_step_on_other_ports_and_leaves_nothing() -> N
         assert running.process.returncode == 0, said
         for port in held:
             assert re.search(rf"port {port} \(.*\) is taken, using \d+", said)
+        ports = re.findall(r"127\.0\.0\.1:(\d+)", said)
+        assert max(map(int, ports)) < 32_768, "an outgoing connection can take a higher port"
         assert "Every step was verified" in said
         assert re.search(r"web UI: http://127.0.0.1:\d+/ui/", said)
         assert running.family() == []

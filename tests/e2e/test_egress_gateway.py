@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.dev import running_dev
 from tests.support.pki import self_signed_pem
-from tests.support.processes import Processes, free_port
+from tests.support.processes import Processes, free_port, sidecar_port_flag
 from tests.support.servers import eventually
 
 pytestmark = pytest.mark.long
@@ -46,7 +46,7 @@ class World:
         self.register("raw", self.port)
         processes, at = stack.enter_context(Processes(folder)), f"--http-addr={self.dev.http}"
         flags = [f"--upstream={name}={port}" for name, port in self.upstreams.items()]
-        flags.append(f"--sidecar-port={free_port()}")
+        flags.append(sidecar_port_flag())
         processes.start_weft("egress", "gateway", "egress", f"--port={free_port()}", at, "--drain-timeout=0")
         processes.start_weft("web", "sidecar", "--service=web", *flags, at, "--drain-timeout=0")
 

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from tests.support.examples import examples
-from tests.support.processes import Processes, free_port
+from tests.support.processes import Processes, free_port, sidecar_port_flag
 from tests.support.servers import eventually
 from tests.support.sources import PROJECT
 from weft.cli import run
@@ -41,6 +41,7 @@ ELSEWHERE = {
 REFUSED = {
     "weft doctor": "problem(s) found",
     "weft join-token revoke 0123456789abcdef": "there was no join token",
+    "weft operator remove-agent vm-9": "no agent had joined",
     "weft operator raft remove-peer": "was not found",
     "weft operator raft transfer-leader": "no other voter",
     "weft audit verify --head 1042:5f2c...": "NUMBER:HASH",
@@ -86,7 +87,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         eventually((data / "keys" / "services.token").exists, "the server has a leader", 60)
         port = str(ports["app"])
         app = [sys.executable, "-m", "http.server", "--bind=127.0.0.1", port]
-        instance = ["--service=orders", "--id=orders-1", f"--port={port}"]
+        instance = ["--service=orders", "--id=orders-1", f"--port={port}", sidecar_port_flag()]
         processes.start_python("orders", "weft", "run", *instance, "--", *app)
         eventually(lambda: "passing" in typed("weft catalog instances orders")[1], "orders is well", 60)
         assert typed("weft services register web.json") == (0, "Registered: web\n")

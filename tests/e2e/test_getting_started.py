@@ -12,7 +12,7 @@ from tests.support.sources import PROJECT
 
 PAGE = PROJECT / "docs" / "getting-started.md"
 DEADLINE_S = 180
-PORTS = ("50050", "50051", "50052")
+PORTS = ("9080", "9081", "9082")
 
 
 def test_what_the_page_says_to_type_works(tmp_path: Path) -> None:

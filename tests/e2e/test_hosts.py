@@ -18,15 +18,15 @@ AS_TEAM = "export WEFT_HTTP_TOKEN_FILE=team.token"
 SHARED = ("weft-server-ca.pem", "ca.key", "management.token")
 WEB = {
     "Name": "web",
-    "Port": 50050,
+    "Port": 9080,
     "Connect": {
-        "SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 50052}]}}
+        "SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9082}]}}
     },
 }
 BUY = """
 import grpc
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
-web = shop_pb2_grpc.WebStub(grpc.insecure_channel("127.0.0.1:50050"))
+web = shop_pb2_grpc.WebStub(grpc.insecure_channel("127.0.0.1:9080"))
 print(web.Buy(shop_pb2.PlaceRequest(item="tea", quantity=2), timeout=10, wait_for_ready=True).instance)
 """
 
@@ -99,7 +99,7 @@ def vms(machines: Lan, servers: list[Host]) -> list[Host]:
 
 
 def begin_orders(host: Host) -> None:
-    host.start("python -m examples.orders --listen 127.0.0.1:50051")
+    host.start("python -m examples.orders --listen 127.0.0.1:9081")
     host.start("weft sidecar --credential orders.credential --state-dir orders.state")
 
 
@@ -109,13 +109,13 @@ def buys(host: Host) -> str:
 
 def test_a_call_crosses_vms(servers: list[Host], vms: list[Host]) -> None:
     one, other = vms
-    register = "weft services register --name orders --port 50051 --sidecar --credential orders.credential"
+    register = "weft services register --name orders --port 9081 --sidecar --credential orders.credential"
     one.run(f"{AS_TEAM}; {register}")
     begin_orders(one)
     other.write("/root/web.json", json.dumps(WEB))
     other.run(f"{AS_TEAM}; weft services register web.json --credential web.credential")
     other.start("weft sidecar --credential web.credential")
-    other.start("python -m examples.web --listen 127.0.0.1:50050 --orders 127.0.0.1:50052")
+    other.start("python -m examples.web --listen 127.0.0.1:9080 --orders 127.0.0.1:9082")
     other.write("/root/buy.py", BUY)
     eventually(lambda: "PERMISSION_DENIED" in buys(other), "nobody has allowed the call", 60)
     servers[0].run(f"{AS_OPERATOR}; {block('guides/intentions.md', 'weft intention create')}")

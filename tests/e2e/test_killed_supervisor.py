@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.dev import WEFT, running_dev
-from tests.support.processes import free_port
+from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.servers import eventually
 
 
@@ -35,7 +35,7 @@ def test_a_restart_serves_while_the_registry_is_down(tmp_path):
             signal.pidfd_send_signal(pidfd, signal.SIGKILL)
         os.close(pidfd)
 
-    ports = f"--admin-address=127.0.0.1:{free_port()} --sidecar-port={free_port()}"
+    ports = f"--admin-address=127.0.0.1:{free_port()} {sidecar_port_flag()}"
     with contextlib.ExitStack() as stack:
         with running_dev() as dev:
             first = start(dev.http)

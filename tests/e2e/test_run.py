@@ -14,7 +14,7 @@ import pytest
 
 from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from tests.support.dev import running_dev
-from tests.support.processes import free_port
+from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.servers import eventually
 from weft.cli.child_process import Child
 
@@ -31,7 +31,7 @@ class Service:
         program = [sys.executable, "-m", f"examples.{name}", "--listen", f"127.0.0.1:{self.port}"]
         program += ["--orders", f"127.0.0.1:{calls}"] if calls else []
         flags = (*flags, "--http-addr", dev.http, "--service", name, "--port", str(self.port))
-        self.process = subprocess.Popen([*WEFT, "run", *flags, "--", *program])
+        self.process = subprocess.Popen([*WEFT, "run", *flags, sidecar_port_flag(), "--", *program])
 
     def below(self, word):
         """The process of its tree whose command line has the word; None where there is none."""
@@ -132,9 +132,8 @@ def test_an_application_that_crashes_is_the_end_of_its_instance(dev):
 
 def test_an_application_s_exit_code_is_ours(dev):
     program = ("--", sys.executable, "-c", "raise SystemExit(7)")
-    assert (
-        subprocess.run([*WEFT, "run", "--http-addr", dev.http, "--service", "job", *program]).returncode == 7
-    )
+    flags = ("--http-addr", dev.http, "--service", "job", sidecar_port_flag())
+    assert subprocess.run([*WEFT, "run", *flags, *program]).returncode == 7
 
 
 def test_a_killed_supervisor_takes_the_application_and_its_children_along(dev):
@@ -143,7 +142,8 @@ def test_a_killed_supervisor_takes_the_application_and_its_children_along(dev):
         "-c",
         "(trap '' TERM; echo begun; exec sleep 100) & trap 'echo asked; exit' TERM; echo begun; wait",
     )
-    command = [*WEFT, "run", "--http-addr", dev.http, "--service", "killed", "--", *program]
+    flags = ("--http-addr", dev.http, "--service", "killed", sidecar_port_flag())
+    command = [*WEFT, "run", *flags, "--", *program]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as run:
         try:
             assert run.stdout.read(12) == b"begun\n" * 2
@@ -173,7 +173,7 @@ def test_a_registry_that_has_forgotten_all_is_told_again(tmp_path):
 
 def test_a_sidecar_alone_serves_a_program_that_runs_already(dev):
     program = subprocess.Popen([sys.executable, "-m", "http.server", str(port := free_port())])
-    flags = ("--http-addr", dev.http, "--service", "files", "--port", str(port))
+    flags = ("--http-addr", dev.http, "--service", "files", "--port", str(port), sidecar_port_flag())
     sidecar = subprocess.Popen([*WEFT, "sidecar", *flags])
     try:
         eventually(lambda: len(dev.passing("files")) == 1, "it is in service", 30)

@@ -127,8 +127,8 @@ def test_a_machine_that_is_switched_off_costs_only_the_calls_that_it_held(people
     for host in (one, other):
         host.write("/root/stock.py", STOCK)
         host.start(f"{RUN} --service stock --port 9005 -- python3 stock.py")
-    proxies = f"{AS_OPERATOR}; weft catalog instances stock-sidecar-proxy"
-    eventually(lambda: first.run(proxies, check=False).count("passing") == 2, "both are in service", 60)
+    passing = f"{AS_OPERATOR}; weft catalog instances stock-sidecar-proxy | grep -c '[0-9] passing'"
+    eventually(lambda: first.run(passing, check=False).strip() == "2", "both are in service", 60)
     caller.start(f"{RUN} --service web --upstream stock=9006 -- python3 call.py")
     eventually(lambda: _last(caller) == {"vm1", "vm2"}, "both answer", 60)
     one.power_off()

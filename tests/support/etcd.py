@@ -1,5 +1,6 @@
 """etcd processes for tests: one or several members, killed and started again at will."""
 
+import asyncio
 import shutil
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
@@ -95,10 +96,15 @@ class EtcdCluster:
             assert member.child
             wait_for_port(member.child, member.client_port)
 
-    def ctl(self, *arguments: str) -> str:
-        """What etcdctl answers, of the first member."""
+    async def rejoin(self, member: EtcdMember) -> None:
+        """Restarts the member and waits until it serves. Its port opens earlier, before it has a leader."""
+        await asyncio.to_thread(self.restart, member)
+        await asyncio.to_thread(self.ctl, "--command-timeout=15s", "endpoint", "health", member=member)
+
+    def ctl(self, *arguments: str, member: EtcdMember | None = None) -> str:
+        """What etcdctl answers, of the first member unless another is named."""
         ran = subprocess.run(
-            [peers.require("etcdctl"), "--endpoints", self.members[0].client, *arguments],
+            [peers.require("etcdctl"), "--endpoints", (member or self.members[0]).client, *arguments],
             env={"ETCDCTL_API": "3"},
             capture_output=True,
             text=True,

@@ -8,13 +8,17 @@ import socket
 import time
 from collections.abc import Iterator
 
+from examples.demo.mesh import ADMIN_PORT
 from examples.demo.processes import Child, Processes
 from registry.ads.contract import DEFAULT_PORT
+from weft.kernel.limits import SIDECAR_PORTS
 
-__all__ = ["Child", "Processes", "free_port", "wait_for_port"]
+__all__ = ["Child", "Processes", "free_port", "sidecar_port_flag", "wait_for_port"]
 
 START_DEADLINE_S = 20.0
 FIRST_PORT, PORTS, WORKERS = 12_000, 5_000, 4  # up to 32,000
+USUAL_PORTS = {DEFAULT_PORT, *SIDECAR_PORTS, *range(ADMIN_PORT, ADMIN_PORT + 10)}
+"""A server or the demo in another test may take one of these at any moment."""
 
 
 def _all_ports() -> Iterator[int]:
@@ -26,7 +30,7 @@ def _all_ports() -> Iterator[int]:
     first = FIRST_PORT + int(worker) % WORKERS * PORTS
     begin = random.randrange(PORTS)
     ports = (first + (begin + number) % PORTS for number in range(PORTS))
-    return itertools.cycle([port for port in ports if port != DEFAULT_PORT])  # any server may take that one
+    return itertools.cycle([port for port in ports if port not in USUAL_PORTS])
 
 
 _ports = _all_ports()
@@ -39,6 +43,11 @@ def free_port() -> int:
             probe.bind(("127.0.0.1", port))
             return port
     raise AssertionError(f"all {PORTS} ports are taken")
+
+
+def sidecar_port_flag() -> str:
+    """Without this flag, two registries that run side by side can give their sidecars the same port."""
+    return f"--sidecar-port={free_port()}"
 
 
 def wait_for_port(child: Child, port: int) -> None:

@@ -10,7 +10,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from tests.e2e.rows.conftest import BUYER, NEVER_OUT, STORE, Answer, Entry, Shop
+from tests.e2e.rows.conftest import BUYER, NEVER_OUT, STORE, Answer, Entry, Shop, resolver
 from tests.support.mesh import in_thread
 from tests.support.raw_h2 import Refused, client_context, raw_connection
 from tests.support.tokens import jwks, token
@@ -274,15 +274,15 @@ async def test_peers_are_taken_up_to_a_number_of_connections(shop: Shop, tmp_pat
         except Refused:
             return False
 
+    async def refused() -> bool:
+        return not await admitted()
+
     one: Entry = {"Kind": "service-defaults", "Name": STORE, "MaxInboundConnections": 1}
-    await shop.until(lambda it: it.name == store.id, "the buyer holds a connection")
-    async with shop.entries(one):
-
-        async def refused() -> bool:
-            return not await admitted()
-
-        await until(refused, "another connection is refused", 60)
-        await shop.until(lambda it: it.name == store.id, "the buyer's stays")
+    async with shop.entries(resolver()):  # all requests go to this instance
+        await shop.until(lambda it: it.name == store.id, "the buyer holds a connection")
+        async with shop.entries(one):
+            await until(refused, "another connection is refused", 60)
+            await shop.until(lambda it: it.name == store.id, "the buyer's stays")
     await until(admitted, "without the limit it is taken", 60)
 
 

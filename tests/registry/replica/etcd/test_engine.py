@@ -130,7 +130,7 @@ async def test_kill_9_of_one_member_of_three_stops_nothing_for_long(tmp_path: Pa
             await asyncio.gather(*(log.propose(_write(f"r{round_}-{number}")) for number in range(20)))
             answered += 20
             assert len(_names(log)) == answered
-            etcd.restart(member)
+            await etcd.rejoin(member)
         other = await opened(etcd.url("weft"))
         assert len(_names(other)) == answered
 
