@@ -37,7 +37,7 @@ demo: setup      ## the whole mesh on this machine, told step by step (ARGS=--on
 demo-clusters: setup  ## two peered clusters on 127.0.0.x, told step by step (ARGS=--once: verify and exit)
 	@PATH="$(abspath $(VENV))/bin:$$PATH" cluster-compose/demo.sh --processes $(ARGS)
 
-test: setup      ## lint, types and every test that fits in ten minutes
+test: setup      ## lint, types and the quick tests
 	@$(PY) -m ruff check . && $(PY) -m ruff format --check . && $(PY) -m mypy
 	@$(PY) -m pytest -m 'not long' -n 3 --dist loadfile --no-loadscope-reorder $(ARGS)
 
@@ -54,9 +54,14 @@ sim: setup       ## simulate clusters under faults (SEEDS=n); a failure prints h
 sim-mutants: setup  ## plant each known bug of consensus: the simulator has to find it
 	@$(PY) -m tests.simulation --mutants $(ARGS)
 
-ci-long: $(BENCH)  ## what is too long for `make test`
-	@$(PY) -m pytest -m 'long and not alone' -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
-	@$(PY) -m pytest -m 'long and alone' $(ARGS)
+ci-long: $(BENCH)  ## the long tests, and those that need other programs
+	@$(PY) -m pytest -m 'long and not (debian or heavy or alone) or peer and not long' \
+	  -n 3 --dist loadfile --no-loadscope-reorder $(ARGS)
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync long-debian long-heavy
+	@$(MAKE) --no-print-directory long-alone
+
+long-%: $(BENCH)
+	@$(PY) -m pytest -m 'long and $*' $(ARGS)
 
 bench: $(BENCH)  ## side by side with Envoy and etcd (ONLY=W1, ONLY=registry: one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)

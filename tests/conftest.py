@@ -54,19 +54,37 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
-ALONE = ("tests/e2e/containers/", "tests/e2e/peering/", "tests/e2e/test_demo_clusters.py")
+CONTAINERS = "tests/e2e/containers/"
+HEAVY = ("tests/e2e/peering/", "tests/e2e/test_demo_clusters.py")
+LAST = (CONTAINERS, "tests/e2e/data_planes/")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """These tests start dozens of processes, or share one Debian tree."""
-    if item.nodeid.startswith(ALONE) or "debian_tree" in item.fixturenames:
-        item.add_marker("alone")
+    if "debian_tree" in item.fixturenames or item.nodeid.startswith(CONTAINERS):
+        item.add_marker("debian")
+    elif item.nodeid.startswith(HEAVY):
+        item.add_marker("heavy")
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """The tests of peering judge how long things take, so they end before the containers begin."""
+    items.sort(key=lambda item: item.nodeid.startswith(LAST))
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     for marker in item.iter_markers("peer"):
         for program in marker.args:
             peers.require(program)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """CI has peers only for tests with a marker. Another test that needs one would never run."""
+    report = yield
+    is_marked = item.get_closest_marker("peer") or item.get_closest_marker("long")
+    if report.skipped and peers.MISSING in str(report.longrepr) and not is_marked:
+        report.outcome, report.longrepr = "failed", "this test needs another program: mark it with `peer`"
+    return report
 
 
 @pytest.hookimpl(trylast=True)  # once fixtures have put back what they changed

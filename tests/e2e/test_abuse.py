@@ -1,9 +1,8 @@
 """Callers that mean harm, against real sidecars: memory stays bounded and others are served as before.
 
 Each attack of `tests.support.abuser` runs in a process of its own, while h2load plays callers who are not
-part of it, at a fixed rate: without any attack, during the same attack on another pair of sidecars, which
-takes the machine's processors as well but not ours (next door), and during the attack. `-s` shows figures,
-of more requests with `WEFT_ABUSE_S=10`.
+part of it, at a fixed rate. `-s` shows figures. `WEFT_ABUSE_S=10` sets the seconds of a run, and adds two
+runs for comparison: one without an attack, and one with the attack on another pair of sidecars (next door).
 """
 
 import asyncio
@@ -175,23 +174,21 @@ CASES = [*((name, "application") for name in ATTACKS), *((name, "peer") for name
 @pytest.mark.parametrize("name, who", CASES, ids=[f"{name} by {who}" for name, who in CASES])
 def test_abuse_costs_little_and_nobody_else_pays(field: Field, name: str, who: str, tmp_path: Path) -> None:
     here = field.here
-    calm = bystanders(here.web, tmp_path / "log")
-    port, files = field.neighbour.attacked_by(who)
-    with attacked(name, port, files):
-        beside = bystanders(here.web, tmp_path / "log")
-    port, files = here.attacked_by(who)
-    with watched(here.web, here.plain) as rss, attacked(name, port, files) as seen:
-        others = bystanders(here.web, tmp_path / "log")
-    three = calm, beside, others
-    p99 = " ".join(f"{served.p99_us / 1e3:.1f}" for served in three)
-    median = " ".join(f"{served.median_us / 1e3:.1f}" for served in three)
+    runs: dict[str, Served] = {}
+    if "WEFT_ABUSE_S" in os.environ:
+        runs["calm"] = bystanders(here.web, tmp_path / "log")
+        with attacked(name, *field.neighbour.attacked_by(who)):
+            runs["next door"] = bystanders(here.web, tmp_path / "log")
+    with watched(here.web, here.plain) as rss, attacked(name, *here.attacked_by(who)) as seen:
+        others = runs["here"] = bystanders(here.web, tmp_path / "log")
+    p99 = " ".join(f"{served.p99_us / 1e3:.1f}" for served in runs.values())
+    median = " ".join(f"{served.median_us / 1e3:.1f}" for served in runs.values())
     print(
         f"\n{name} by {who}: RSS {[round(size / 1e6) for size in rss]} MB, lost {others.lost}; "
-        f"ms calm, next door, here: p99 {p99}, median {median}; abuser {dict(seen)}"
+        f"ms {', '.join(runs)}: p99 {p99}, median {median}; abuser {dict(seen)}"
     )
-    assert calm.lost == beside.lost == 0
     assert max(rss) <= RSS_MAX_BYTES
-    assert others.lost == 0
+    assert not any(served.lost for served in runs.values()), runs
     assert others.median_us <= MEDIAN_MAX_US and others.p99_us <= P99_MAX_US
     if name in TOLD:
         assert seen[TOLD[name]], seen

@@ -45,6 +45,8 @@ BUILT = {
 }
 """Program -> what builds it, where Debian has none."""
 
+MISSING = "is not installed"
+
 _CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
 _PATH = os.pathsep.join(  # nghttpd is in sbin
     [os.environ.get("PATH", os.defpath), "/usr/sbin", "/sbin", str(_CACHE / "weft" / "bin")]
@@ -61,7 +63,7 @@ def require(program: str) -> str:
     if path := find(program):
         return path
     command = BUILT.get(program) or f"apt-get install {DEBIAN_PACKAGES.get(program, program)}"
-    problem = f"{program} is not installed: {command}"
+    problem = f"{program} {MISSING}: {command}"
     if os.environ.get("WEFT_REQUIRE_PEERS") == "1":
         pytest.fail(problem, pytrace=False)
     pytest.skip(problem)

@@ -1,6 +1,7 @@
 """`.ci/run`: what it runs, and that its exit code is theirs."""
 
 import os
+import re
 import subprocess
 from pathlib import Path
 
@@ -9,6 +10,8 @@ import pytest
 from tests.support import peers
 from tests.support.sources import PROJECT
 
+FIRST = "minimal" if os.geteuid() == 0 else "test"
+
 
 @pytest.fixture
 def ci(tmp_path: Path) -> "Runner":
@@ -16,37 +19,51 @@ def ci(tmp_path: Path) -> "Runner":
 
 
 class Runner:
-    """Runs `.ci/run` with every program present, and a `make` that only writes down what it was asked."""
+    """Runs a copy of `.ci/run` with every program present. What it starts only writes down that it ran."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.asked = folder / "asked"
-        self.programs = folder / "bin"
-        self.programs.mkdir()
-        for name in ("git", *peers.DEBIAN_PACKAGES):
+        script = (PROJECT / ".ci" / "run").read_text()
+        self._write(".ci/run", script)
+        for name in re.findall(r"^  \[([\w-]+)\]=", script, re.M):
+            self._program(f"bin/{name}", "exit 0")
+        for name in re.findall(r"^tests/\S+", script, re.M):
             self._program(name, "exit 0")
 
-    def run(self, make_exits: int = 0) -> int:
-        self._program("make", f'echo "$* peers=$WEFT_REQUIRE_PEERS" >> {self.asked}; exit {make_exits}')
-        path = f"{self.programs}:{os.environ['PATH']}"
-        env = {**os.environ, "PATH": path, "XDG_CACHE_HOME": str(self.folder)}
-        ran = subprocess.run([PROJECT / ".ci" / "run"], env=env, cwd="/")
-        return ran.returncode
+    def run(self, failing: str = "") -> int:
+        step = f'echo "$1 peers=$WEFT_REQUIRE_PEERS" >> {self.asked}; [ "$1" != "{failing}" ] || exit 2'
+        self._program("bin/make", step)
+        self._program(".ci/minimal", f"set minimal; {step}")
+        env = {"PATH": f"{self.folder / 'bin'}:{os.environ['PATH']}", "PYTHON": "true"}
+        return subprocess.run([self.folder / ".ci" / "run"], env=env, cwd="/").returncode
 
     def _program(self, name: str, does: str) -> None:
-        path = self.programs / name
-        path.write_text(f"#!/bin/sh\n{does}\n")
+        self._write(name, f"#!/bin/sh\n{does}\n")
+
+    def _write(self, name: str, text: str) -> None:
+        path = self.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
         path.chmod(0o755)
 
 
 def test_it_runs_the_tests_and_then_the_long_ones_with_every_peer_required(ci: Runner) -> None:
     assert ci.run() == 0
-    assert ci.asked.read_text().splitlines() == ["test peers=1", "lowest peers=1", "ci-long peers=1"]
+    *quick, last = ci.asked.read_text().splitlines()
+    assert (sorted(quick), last) == (["lowest peers=1", f"{FIRST} peers=1"], "ci-long peers=1")
 
 
-def test_a_failure_is_its_exit_code_and_ends_it(ci: Runner) -> None:
-    assert ci.run(make_exits=2) == 2
-    assert ci.asked.read_text().splitlines() == ["test peers=1"]
+def test_the_minimal_debian_has_only_what_the_readme_names() -> None:
+    (packages,) = re.findall(r"--include=(\S+)", (PROJECT / ".ci" / "minimal").read_text())
+    readme = (PROJECT / "README.md").read_text()
+    assert {it for it in packages.split(",") if f"`{it}`" not in readme} <= {"python3", "ca-certificates"}
+
+
+@pytest.mark.parametrize("step", [FIRST, "lowest"])
+def test_a_failure_is_its_exit_code_and_ends_it(ci: Runner, step: str) -> None:
+    assert ci.run(failing=step) == 2
+    assert "ci-long" not in ci.asked.read_text()
 
 
 def test_it_installs_every_program_that_tests_need() -> None:

@@ -37,7 +37,7 @@ def test_the_wheel_holds_the_web_ui(wheel: zipfile.ZipFile) -> None:
 def test_the_wheel_brings_licence_and_command(wheel: zipfile.ZipFile) -> None:
     info = f"weft-{__version__}.dist-info"
     assert b"Apache License" in wheel.read(f"{info}/licenses/LICENSE")
-    assert b"weft = weft.cli:main" in wheel.read(f"{info}/entry_points.txt")
+    assert b"weft = weft.__main__:main" in wheel.read(f"{info}/entry_points.txt")
 
 
 def test_the_source_distribution_brings_the_contracts(tmp_path: Path) -> None:
