@@ -1,3 +1,3 @@
 """Weft's shared `kernel`, its command line (`cli`), and generated protobuf code (`pb`)."""
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
