@@ -277,27 +277,27 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     if tables:
         conn.encoder.set_table_size(min(tables))
         conn.encoder.set_table_size(tables[-1])
-    if windows:
-        _change_stream_windows(conn, windows[-1], max(windows))
+    widened = _change_stream_windows(conn, windows[-1], max(windows)) if windows else []
     conn.settled = True
     conn.send(frames.SETTINGS_ACK)
+    for stream in widened:  # after the acknowledgement: gRPC's C core resets a stream whose DATA is earlier
+        pump(stream)
     conn.on_settings()
     if len(payload) > SETTINGS_BYTES_PER_COST:
         conn.end_long_turn()  # all streams, and 2,730 settings: 2 ms
 
 
-def _change_stream_windows(conn: "Connection", value: int, highest: int) -> None:
+def _change_stream_windows(conn: "Connection", value: int, highest: int) -> list[Stream]:
     """RFC 9113 section 6.9.2: the difference applies to open streams, even below zero. On its way to `value`
-    the setting was as high as `highest`."""
+    the setting was as high as `highest`. Returns the waiting streams whose window has grown."""
     change = value - conn.stream_window
     room = WINDOW_MAX - (highest - conn.stream_window)
     conn.stream_window = value
-    for stream in list(conn.streams.values()):
+    for stream in conn.streams.values():
         if stream.window > room:
             raise _fault(ErrorCode.FLOW_CONTROL_ERROR, "stream window over 2^31-1")
         stream.window += change
-        if change > 0 and stream.parked is not None:
-            pump(stream)
+    return [it for it in conn.streams.values() if it.parked is not None] if change > 0 else []
 
 
 def _push_promise(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:

@@ -6,7 +6,7 @@ from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
 from tests.support.switch import Plain
 from tests.support.waiting import soon, until
-from tests.support.wire import DATA, HEAD_OK, PADDED, WINDOW_UPDATE, Wire, frame, settings, u32
+from tests.support.wire import DATA, HEAD_OK, PADDED, SETTINGS, WINDOW_UPDATE, Wire, frame, settings, u32
 
 CHUNK = bytes(16_384)
 
@@ -93,8 +93,11 @@ async def test_a_window_opens_by_settings(plain: Plain) -> None:
     await soon(lambda: caller.heard(1).data == b"0123", "four bytes")
     caller.send(settings((4, 1)))
     await soon(lambda: caller.heard(1).data == b"01234", "one more")
+    caller.frames.clear()
     caller.send(settings((4, 100)))
     await soon(lambda: caller.heard(1).data == b"0123456789", "all")
+    kinds = [kind for kind, *_ in caller.frames]
+    assert kinds == [SETTINGS, DATA], "gRPC's C core counts a larger window from its acknowledgement on"
     app.headers(sid, [("grpc-status", "0")], end=True)
     assert (await caller.over(1)).ended
 
