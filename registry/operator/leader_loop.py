@@ -40,6 +40,16 @@ HOUSEKEEPING_S = 15.0  # how late what has expired is dropped; nothing waits for
 SILENT_OUTPUT = "The leader does not hear this server"
 
 
+async def begin_addressing(writer: Writer) -> None:
+    """Turns on virtual addresses, and a pause for freed ones. The log refuses until all servers know them."""
+    state = writer.view()
+    with suppress(CommandRefused):
+        if state.cluster and not state.addressing:
+            await writer.propose(give_addresses)
+        if state.cluster and not state[ADDRESS_HEAD].rest:
+            await writer.propose(rest_freed)
+
+
 class LeaderLoop:
     """`members` is None where the consensus engine keeps its own."""
 
@@ -76,7 +86,7 @@ class LeaderLoop:
             try:
                 if self._token:
                     await self._token.end_replaced()
-                await self._give_addresses()
+                await begin_addressing(self._writer)
                 await self._look_after_servers()
                 await self._end_sessions()
                 if self._experiments:
@@ -95,14 +105,6 @@ class LeaderLoop:
                 await self._token.write()
         except WeftError as error:
             log.debug("this server's management token is not a row yet", reason=str(error))
-
-    async def _give_addresses(self) -> None:
-        """Once every server knows what a virtual address is, and that freed ones rest; refused until then."""
-        state = self._log.view()
-        if state.cluster and not state.addressing:
-            await self._refusable(give_addresses)
-        if state.cluster and not state[ADDRESS_HEAD].rest:
-            await self._refusable(rest_freed)
 
     async def _end_sessions(self) -> None:
         """Those that nobody has renewed in time."""

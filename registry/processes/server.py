@@ -56,7 +56,7 @@ from ..operator.bootstrap import Bootstrap
 from ..operator.canaries import Canaries
 from ..operator.experiments import Experiments
 from ..operator.forward import LeaderClient
-from ..operator.leader_loop import LeaderLoop
+from ..operator.leader_loop import LeaderLoop, begin_addressing
 from ..operator.operator_token import OperatorToken
 from ..operator.proxies import Proxies
 from ..operator.restore import Restorer
@@ -170,6 +170,7 @@ class Registry:
             await self_registration.tell()
             if token := self._operator_token():
                 await token.write()
+            await begin_addressing(self._writer)
             await self.definitions.load()
         except DiskFull as error:  # reads need no space, and the work that begins tries again
             log.warning("started without space for writes", reason=str(error))

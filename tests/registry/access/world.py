@@ -22,8 +22,6 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from registry.agent_join.files import Membership
 from registry.audit.settings import AuditSettings
 from registry.catalog.state import State
-from registry.catalog.tables.acl_tokens import get_token
-from registry.catalog.tables.virtual_addresses import ADDRESS_HEAD
 from registry.catalog.tree import Tree
 from registry.identity.management import ManagementToken
 from registry.liveness.limits import AgentTimeouts
@@ -32,7 +30,7 @@ from registry.operator import leader_loop
 from registry.processes.settings import AclSettings
 from tests.registry.access.rights import Rules, everything, may, node_identity, owner_of, service_identity
 from tests.support.enrolment import join_text, joined
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import Client, running_registry
 from tests.support.tokens import jwks, public_pem
 
 COLOURS = ("amber", "jade", "cobalt")
@@ -127,15 +125,9 @@ async def filled(directory: Path, *, default_allow: bool) -> AsyncIterator[World
     management, audit = ManagementToken(MANAGEMENT), directory / "audit.log"
     acl = AclSettings(default_allow, management, key_list_policy=not default_allow)
     settings = {"audit": AuditSettings(audit), "agent_timeouts": AgentTimeouts(lost_after_s=3600.0)}
-    with patch.object(leader_loop, "LOOK_S", 0.01):
+    with patch.object(leader_loop, "LOOK_S", 3600.0):  # nothing changes but by requests
         async with running_registry(acl=acl, node_name=HOME, **settings) as client:
             world = World(client, default_allow, audit)
-            await until(
-                lambda: (
-                    world.state[ADDRESS_HEAD].rest and bool(get_token(world.state, management.accessor_id))
-                )
-            )
-            leader_loop.LOOK_S = 3600.0  # from here on, nothing changes but by requests
             with ExitStack() as sidecars:
                 await _fill(world, directory, sidecars)
                 yield world

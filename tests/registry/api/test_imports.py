@@ -45,7 +45,6 @@ async def pair():
 
 async def test_trap_29_a_read_shows_one_cluster(pair):
     east, _ = pair
-    await until(lambda: east.registry.log.view().addressing)
     for path in READS:
         assert "west" not in json.dumps(await east.get(f"/v1/{path}"))
         theirs = json.dumps(await east.get(f"/v1/{path}?peer=west"))

@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from registry.catalog.tables.virtual_addresses import ADDRESSES
-from tests.support.registry import Client, until
+from tests.support.registry import Client
 
 WEB = {
     "Name": "web",
@@ -241,7 +241,6 @@ async def test_the_credential_document_is_shown_once_and_only_when_asked_for(cli
 
 async def test_mesh_endpoints_show_the_virtual_address_of_their_service(client: Client) -> None:
     await client.register({"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}})
-    await until(lambda: client.registry.log.view().addressing)
     (row,) = client.registry.log.view()[ADDRESSES].values()
     (found,) = await client.get("/v1/catalog/connect/web")
     expected = {"consul-virtual": {"Address": row.address, "Port": found["ServicePort"]}}
