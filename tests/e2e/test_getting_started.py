@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.support.processes import free_port
+from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
 
 PAGE = PROJECT / "docs" / "getting-started.md"
@@ -19,6 +19,7 @@ def test_what_the_page_says_to_type_works(tmp_path: Path) -> None:
     typed = "".join(re.findall(r"^```bash\n(.*?)^```", PAGE.read_text(), re.M | re.S))
     for port in PORTS:
         typed = typed.replace(port, str(free_port()))
+    typed = re.sub("weft run", lambda it: f"{it[0]} {sidecar_port_flag()}", typed)
     code, out, err = pasted(typed, checkout(tmp_path))
     assert code == 0, out + err
     assert 'instance: "orders"' in out or 'instance: "orders-1"' in out, out + err

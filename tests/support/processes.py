@@ -2,7 +2,6 @@
 
 import contextlib
 import itertools
-import os
 import random
 import socket
 import time
@@ -16,21 +15,26 @@ from weft.kernel.limits import SIDECAR_PORTS
 __all__ = ["Child", "Processes", "free_port", "sidecar_port_flag", "wait_for_port"]
 
 START_DEADLINE_S = 20.0
-FIRST_PORT, PORTS, WORKERS = 12_000, 5_000, 4  # up to 32,000
+PORTS = 1_000
+BLOCKS = range(12_000, 32_000, PORTS)
+"""Below the ports that the kernel hands out: no outgoing connection takes one before it is used."""
 USUAL_PORTS = {DEFAULT_PORT, *SIDECAR_PORTS, *range(ADMIN_PORT, ADMIN_PORT + 10)}
 """A server or the demo in another test may take one of these at any moment."""
 
 
-def _all_ports() -> Iterator[int]:
-    """Below those that the kernel hands out by itself: no outgoing connection takes one before it is used.
+def _claim_block() -> int:
+    """The first of the ports that this process has for itself, also beside other runs of the tests."""
+    for first in random.sample(BLOCKS, len(BLOCKS)):
+        with socket.socket(socket.AF_UNIX) as claim, contextlib.suppress(OSError):
+            claim.bind(f"\0weft-test-ports-{first}")
+            claim.detach()  # the kernel frees the name when the process ends
+            return first
+    raise AssertionError(f"more than {len(BLOCKS)} test processes need ports")
 
-    Workers of one run have ports of their own, and runs side by side begin at different ones.
-    """
-    worker = os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")
-    first = FIRST_PORT + int(worker) % WORKERS * PORTS
-    begin = random.randrange(PORTS)
-    ports = (first + (begin + number) % PORTS for number in range(PORTS))
-    return itertools.cycle([port for port in ports if port not in USUAL_PORTS])
+
+def _all_ports() -> Iterator[int]:
+    first = _claim_block()
+    yield from itertools.cycle([port for port in range(first, first + PORTS) if port not in USUAL_PORTS])
 
 
 _ports = _all_ports()

@@ -1,5 +1,6 @@
 """What `weft run` registers, and the options that say it."""
 
+import os
 import socket
 
 import pytest
@@ -41,9 +42,10 @@ def test_an_agent_of_this_machine_knows_the_address():
 
 
 def test_a_taken_port_is_left_alone():
-    first = free_port("127.0.0.1")
-    with socket.create_server(("127.0.0.1", first)):
-        assert free_port("127.0.0.1") > first
+    host = f"127.1.{os.getpid() // 256 % 256}.{os.getpid() % 256}"  # the demo needs these ports of 127.0.0.1
+    first = free_port(host)
+    with socket.create_server((host, first)):
+        assert free_port(host) > first
 
 
 @pytest.mark.parametrize(
