@@ -106,10 +106,12 @@ async def test_without_etcd_writes_are_refused_and_reads_of_the_newest_state_go_
             await log.propose(_write("during"))
         with pytest.raises(NotReady, match="etcd"):
             await log.read_index()
+        await until(lambda: not log.status().is_leader, "the lease has run out")
+        await until(
+            lambda: log.status().last_contact_s > 1.0, "etcd's last answer is older than the time-out"
+        )
         with pytest.raises(EtcdUnreachable, match=r"has not answered for \d+ s \(etcd://127"):
             await log.propose(_write("refused"))
-        await until(lambda: not log.status().is_leader, "the lease has run out")
-        assert log.status().last_contact_s > 0
         assert _names(log) == {"before"}
         etcd.restart()
         await until(lambda: log.status().is_leader, "it leads again", 20)
