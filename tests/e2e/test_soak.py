@@ -12,8 +12,9 @@ import itertools
 import json
 import os
 import sys
-from collections.abc import AsyncIterator, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -45,7 +46,6 @@ class Soak:
         self._number = itertools.count(1)
         self.members: list[Member] = []
         self.swaps = self.replaced = 0
-        self.leaving = "nobody"  # the sidecar of the instance that is being replaced
 
     def begin(self) -> None:
         self.write("service-defaults", Protocol="grpc")
@@ -70,7 +70,6 @@ class Soak:
         new = await in_thread(lambda: self.mesh.add("orders", next(self._number), app_port=port))
         self.members.append(new)
         await in_thread(self.mesh.wait, new)
-        self.leaving = old.running.name
         await self._drained(old)  # which deregisters it, so that its sidecar ends, and not with 0
         await in_thread(old.running.wait, 40.0)
         self.mesh.processes.forget(old.running)
@@ -107,36 +106,33 @@ class Soak:
 
 
 @contextlib.asynccontextmanager
-async def meanwhile(*works: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
-    """They go on while the block runs, which fails where one of them has."""
-    tasks = [asyncio.create_task(work) for work in works]
+async def repeating(*steps: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
+    """Repeats each step while the block runs. The last round is not cancelled: it would leave processes."""
+    is_over = False
+
+    async def repeat(step: Callable[[], Awaitable[None]]) -> None:
+        while not is_over:
+            await step()
+
+    tasks = [asyncio.create_task(repeat(step)) for step in steps]
     try:
         yield
-        for task in tasks:
-            if task.done():
-                await task
     finally:
+        is_over = True
+        await asyncio.wait(tasks)
         for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+            task.result()
 
 
-async def every_second(soak: Soak) -> None:
-    while True:
-        await in_thread(soak.swap)
-        await asyncio.sleep(1)
-
-
-async def churn(soak: Soak) -> None:
-    while True:
-        await soak.replace()
+async def swap(soak: Soak) -> None:
+    await in_thread(soak.swap)
+    await asyncio.sleep(1)
 
 
 async def watch(member: Member, seen: list[tuple[int, float]]) -> None:
-    while True:
-        expiry = await in_thread(member.metric, "weft_certificate_expiry_timestamp_seconds")
-        seen.append((member.running.rss_bytes(), expiry))
-        await asyncio.sleep(1)
+    expiry = await in_thread(member.metric, "weft_certificate_expiry_timestamp_seconds")
+    seen.append((member.running.rss_bytes(), expiry))
+    await asyncio.sleep(1)
 
 
 @pytest.mark.long
@@ -144,11 +140,10 @@ async def test_nothing_is_lost_or_doubled_while_everything_changes(tmp_path: Pat
     mesh = await in_thread(Mesh, tmp_path, "--leaf-ttl", LEAF_TTL)
     try:
         with ExitStack() as stack:
-            soak = Soak(mesh, stack, tmp_path)
-            await _soak(soak)
+            await _soak(Soak(mesh, stack, tmp_path))
     finally:
         ended = await in_thread(mesh.close)
-    assert [name for name in ended if not name.startswith(soak.leaving)] == []
+    assert ended == []
 
 
 async def _soak(soak: Soak) -> None:
@@ -157,19 +152,20 @@ async def _soak(soak: Soak) -> None:
     tried = await soak.load(rate=1e6, seconds=2.0, first=warm["sent"])
     before, most = warm["sent"] + tried["sent"], tried["sent"] / 2.0
     seen: list[tuple[int, float]] = []
-    async with meanwhile(every_second(soak), churn(soak), watch(soak.web, seen)):
+    async with repeating(partial(swap, soak), soak.replace, partial(watch, soak.web, seen)):
         told = await soak.load(SHARE * most, SECONDS, first=before)
+        replaced = soak.replaced  # under load
     times = soak.times(before + told["sent"])
     rss, leaves = [rss for rss, _ in seen], {expiry for _, expiry in seen}
     print(
         f"{told['sent']:,} calls at {SHARE * most:,.0f} a second wanted, {told['sent'] / SECONDS:,.0f} sent: "
         f"{times.count(0)} lost, {len(times) - times.count(0) - times.count(1)} doubled; {soak.swaps} swaps, "
-        f"{soak.replaced} instances replaced, {len(leaves)} leaves; RSS in MB "
+        f"{replaced} instances replaced, {len(leaves)} leaves; RSS in MB "
         f"{[round(octets / 1e6, 1) for octets in rss[:: max(1, len(rss) // 12)]]}"
     )
     assert told["failure"] == "" and told["answered"] == told["sent"]
     assert set(times) == {1}
-    assert soak.swaps > SECONDS / 3 and soak.replaced >= 2 and len(leaves) > SECONDS / 40
+    assert soak.swaps > SECONDS / 3 and replaced >= 2 and len(leaves) > SECONDS / 40
     assert told["sent"] > SECONDS * SHARE * most / 4, "the load was not what it is said to be"
     _assert_flat(rss)
 
