@@ -168,9 +168,14 @@ async def test_graph_tap_and_explain_agree_on_a_denied_grpc_call(mesh):
                 await becomes(client, grpc.StatusCode.PERMISSION_DENIED)
                 line = await anext(it async for it in tap.content if b"path" in it)
             assert json.loads(line)["reason"] == "denied"
-    found = await edge(mesh, "clerk", "ledger", lambda it: it["Reasons"].get("denied", 0) >= 20)
-    assert found["Why"].endswith("were denied; intention clerk => ledger denies")
-    assert found["Why"] in await weft(mesh, "top", "clerk")
+
+    async def top_agrees():
+        """A report can arrive between the two looks."""
+        found = await edge(mesh, "clerk", "ledger", lambda it: it["Reasons"].get("denied", 0) >= 20)
+        assert found["Why"].endswith("were denied; intention clerk => ledger denies")
+        return found["Why"] in await weft(mesh, "top", "clerk", "--window", "60s")
+
+    await until(top_agrees, "weft top gives the graph's reason", 30)
     assert "clerk => ledger" in await weft(mesh, "explain", "clerk", "ledger")
 
 
