@@ -74,8 +74,8 @@ async def test_a_restart_takes_no_node_out_of_use(tmp_path: Path) -> None:
             killed = agents(line).Lease()
             await killed.write(hello(2))
             async with kept(members[0], tmp_path / "vm-1") as keep_alive:
+                await until(lambda: bool(keep_alive.held_at))
                 await until(lambda: status(client, "vm-1") == status(client, "vm-2") == "passing")
-                assert keep_alive.held_at
             killed.cancel()
             await until(lambda: status(client, "vm-2") == "critical")
             assert passing(client)
