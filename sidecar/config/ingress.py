@@ -40,6 +40,17 @@ class IngressListener:
 
 
 @dataclass(frozen=True, slots=True)
+class ClientTimeouts:
+    """Guards against slow clients, in seconds. 0: no limit."""
+
+    head_s: float = 10.0  # for a request's head
+    idle_s: float = 300.0  # between requests
+    body_s: float = 120.0  # of silence within a request's body
+    send_s: float = 60.0  # in which the client reads nothing of a response, or gives no window
+    tunnel_idle_s: float = 0.0  # without a byte in either direction, on a TCP port or in a tunnel
+
+
+@dataclass(frozen=True, slots=True)
 class IngressPort:
     listen: Address
     listeners: tuple[IngressListener, ...]
@@ -47,6 +58,7 @@ class IngressPort:
     tls: PortTls | None = None
     header_list_max: int = 0  # 0: the proxy's
     trusted_proxies: Networks = ()
+    client_timeouts: ClientTimeouts = ClientTimeouts()
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,6 +64,8 @@ class AppPolicy:
     connect_timeout_s: float = 5.0
     request_timeout_s: float = 0.0  # for an answer as a whole; 0: no limit
     checks: tuple[HealthCheck, ...] = ()  # while one of them fails, peers are sent elsewhere
+    tcp_idle_s: float = 0.0  # a TCP connection without a byte in either direction ends; 0: no limit
+    keep_alive_s: float = 1.0  # of an idle HTTP/1.1 connection: we close it before gunicorn does, at 2 s
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,6 +148,7 @@ class Snapshot:
     signing_key_id: bytes = b""  # of the root that signs our leaves now; b"" where the registry does not say
     locality: Locality = NOWHERE  # of this instance
     header_list_max: int = HEADER_LIST_BYTES_MAX  # of a request, as RFC 9113 counts it
+    held_bytes_max: int = 0  # the buffer budget of all workers together; 0: the default
     egress: Egress | None = None  # None: there is no forward proxy
     transparent: Address | None = None  # the listener for redirected connections
     role: Role | None = None  # None: the sidecar of an application

@@ -60,6 +60,7 @@ def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = N
         signing_key_id=bundles[proxy.trust_domain].signing_key_id,
         locality=locality_of(proxy.locality),
         header_list_max=proxy.max_request_headers_kb * 1024 or HEADER_LIST_BYTES_MAX,
+        held_bytes_max=proxy.max_buffered_mb << 20,
         source=source,
         problems=problems,
         egress=egress_of(source["egress"].egress) if "egress" in source else None,

@@ -5,7 +5,15 @@ from ipaddress import ip_network
 from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.usable import ByKind
 
-from ..config.ingress import Certificate, Ingress, IngressListener, IngressPort, IngressRule, PortTls
+from ..config.ingress import (
+    Certificate,
+    ClientTimeouts,
+    Ingress,
+    IngressListener,
+    IngressPort,
+    IngressRule,
+    PortTls,
+)
 from ..config.snapshot import Address, Snapshot
 from .inbound import requirement_of
 from .routes import route_of
@@ -27,7 +35,12 @@ def _port(ingress: mesh_pb2.Ingress, said: mesh_pb2.Ingress.Port, snapshot: Snap
         tls=_tls(ingress, said.tls) if said.HasField("tls") else None,
         header_list_max=said.max_request_headers_kb * 1024,
         trusted_proxies=tuple(map(ip_network, ingress.trusted_proxies)),
+        client_timeouts=_client_timeouts(said.client_timeouts),
     )
+
+
+def _client_timeouts(said: mesh_pb2.Ingress.ClientTimeouts) -> ClientTimeouts:
+    return ClientTimeouts(**{f"{it.name.removesuffix('_ms')}_s": ms / 1000 for it, ms in said.ListFields()})
 
 
 def _tls(ingress: mesh_pb2.Ingress, said: mesh_pb2.Ingress.Tls) -> PortTls:

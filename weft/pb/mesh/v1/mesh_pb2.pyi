@@ -455,6 +455,9 @@ class Proxy(_message.Message):
     DRAINING_FIELD_NUMBER: _builtins.int
     TRANSPARENT_PORT_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
+    TCP_IDLE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    LOCAL_KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
+    MAX_BUFFERED_MB_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -474,7 +477,7 @@ class Proxy(_message.Message):
     app_protocol: Global___Protocol.ValueType
     """of the application behind it"""
     max_inbound_connections: _builtins.int
-    """Above these, connections and requests of peers are refused. 0: no limit."""
+    """Open connections or requests that the instance takes; more are refused at once. 0: the default."""
     local_connect_timeout_ms: _builtins.int
     """For the application: to connect, and to answer a request whole. 0: the default, no limit."""
     local_request_timeout_ms: _builtins.int
@@ -486,6 +489,12 @@ class Proxy(_message.Message):
     """
     transparent_port: _builtins.int
     """The loopback port that takes redirected connections. 0: the proxy is not transparent."""
+    tcp_idle_timeout_ms: _builtins.int
+    """A TCP connection to the application ends after so long without a byte either way. 0: no limit."""
+    local_keep_alive_ms: _builtins.int
+    """How long an idle HTTP/1.1 connection to the application is kept. 0: the default."""
+    max_buffered_mb: _builtins.int
+    """MiB that may wait for slow readers, in all workers together. 0: the default."""
     @_builtins.property
     def normalization(self) -> Global___PathNormalization: ...
     @_builtins.property
@@ -539,10 +548,13 @@ class Proxy(_message.Message):
         draining: _builtins.bool = ...,
         transparent_port: _builtins.int = ...,
         left_out: _abc.Iterable[_builtins.str] | None = ...,
+        tcp_idle_timeout_ms: _builtins.int = ...,
+        local_keep_alive_ms: _builtins.int = ...,
+        max_buffered_mb: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2200,6 +2212,7 @@ class Ingress(_message.Message):
         TLS_FIELD_NUMBER: _builtins.int
         LISTENERS_FIELD_NUMBER: _builtins.int
         MAX_REQUEST_HEADERS_KB_FIELD_NUMBER: _builtins.int
+        CLIENT_TIMEOUTS_FIELD_NUMBER: _builtins.int
         port: _builtins.int
         tcp: _builtins.bool
         """otherwise HTTP/1.1 and HTTP/2"""
@@ -2211,6 +2224,8 @@ class Ingress(_message.Message):
 
         @_builtins.property
         def listeners(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ingress.Listener]: ...
+        @_builtins.property
+        def client_timeouts(self) -> Global___Ingress.ClientTimeouts: ...
         def __init__(
             self,
             *,
@@ -2219,12 +2234,68 @@ class Ingress(_message.Message):
             tls: Global___Ingress.Tls | None = ...,
             listeners: _abc.Iterable[Global___Ingress.Listener] | None = ...,
             max_request_headers_kb: _builtins.int = ...,
+            client_timeouts: Global___Ingress.ClientTimeouts | None = ...,
         ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _typing.Literal["tls", b"tls"]  # noqa: Y015
+        _HasFieldArgType: _TypeAlias = _typing.Literal["client_timeouts", b"client_timeouts", "tls", b"tls"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["listeners", b"listeners", "max_request_headers_kb", b"max_request_headers_kb", "port", b"port", "tcp", b"tcp", "tls", b"tls"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["client_timeouts", b"client_timeouts", "listeners", b"listeners", "max_request_headers_kb", b"max_request_headers_kb", "port", b"port", "tcp", b"tcp", "tls", b"tls"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    @_typing.final
+    class ClientTimeouts(_message.Message):
+        """Guards against slow clients. Absent: the default. 0: no limit."""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        HEAD_MS_FIELD_NUMBER: _builtins.int
+        IDLE_MS_FIELD_NUMBER: _builtins.int
+        BODY_MS_FIELD_NUMBER: _builtins.int
+        SEND_MS_FIELD_NUMBER: _builtins.int
+        TUNNEL_IDLE_MS_FIELD_NUMBER: _builtins.int
+        head_ms: _builtins.int
+        """for a request's head"""
+        idle_ms: _builtins.int
+        """between requests"""
+        body_ms: _builtins.int
+        """of silence within a request's body"""
+        send_ms: _builtins.int
+        """in which the client takes nothing of a response"""
+        tunnel_idle_ms: _builtins.int
+        """without a byte either way, on a TCP port or in a tunnel"""
+        def __init__(
+            self,
+            *,
+            head_ms: _builtins.int | None = ...,
+            idle_ms: _builtins.int | None = ...,
+            body_ms: _builtins.int | None = ...,
+            send_ms: _builtins.int | None = ...,
+            tunnel_idle_ms: _builtins.int | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _typing.Literal["_body_ms", b"_body_ms", "_head_ms", b"_head_ms", "_idle_ms", b"_idle_ms", "_send_ms", b"_send_ms", "_tunnel_idle_ms", b"_tunnel_idle_ms", "body_ms", b"body_ms", "head_ms", b"head_ms", "idle_ms", b"idle_ms", "send_ms", b"send_ms", "tunnel_idle_ms", b"tunnel_idle_ms"]  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["_body_ms", b"_body_ms", "_head_ms", b"_head_ms", "_idle_ms", b"_idle_ms", "_send_ms", b"_send_ms", "_tunnel_idle_ms", b"_tunnel_idle_ms", "body_ms", b"body_ms", "head_ms", b"head_ms", "idle_ms", b"idle_ms", "send_ms", b"send_ms", "tunnel_idle_ms", b"tunnel_idle_ms"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        _WhichOneofReturnType__body_ms: _TypeAlias = _typing.Literal["body_ms"]  # noqa: Y015
+        _WhichOneofArgType__body_ms: _TypeAlias = _typing.Literal["_body_ms", b"_body_ms"]  # noqa: Y015
+        _WhichOneofReturnType__head_ms: _TypeAlias = _typing.Literal["head_ms"]  # noqa: Y015
+        _WhichOneofArgType__head_ms: _TypeAlias = _typing.Literal["_head_ms", b"_head_ms"]  # noqa: Y015
+        _WhichOneofReturnType__idle_ms: _TypeAlias = _typing.Literal["idle_ms"]  # noqa: Y015
+        _WhichOneofArgType__idle_ms: _TypeAlias = _typing.Literal["_idle_ms", b"_idle_ms"]  # noqa: Y015
+        _WhichOneofReturnType__send_ms: _TypeAlias = _typing.Literal["send_ms"]  # noqa: Y015
+        _WhichOneofArgType__send_ms: _TypeAlias = _typing.Literal["_send_ms", b"_send_ms"]  # noqa: Y015
+        _WhichOneofReturnType__tunnel_idle_ms: _TypeAlias = _typing.Literal["tunnel_idle_ms"]  # noqa: Y015
+        _WhichOneofArgType__tunnel_idle_ms: _TypeAlias = _typing.Literal["_tunnel_idle_ms", b"_tunnel_idle_ms"]  # noqa: Y015
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__body_ms) -> _WhichOneofReturnType__body_ms | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__head_ms) -> _WhichOneofReturnType__head_ms | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__idle_ms) -> _WhichOneofReturnType__idle_ms | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__send_ms) -> _WhichOneofReturnType__send_ms | None: ...
+        @_typing.overload
+        def WhichOneof(self, oneof_group: _WhichOneofArgType__tunnel_idle_ms) -> _WhichOneofReturnType__tunnel_idle_ms | None: ...
 
     @_typing.final
     class Tls(_message.Message):
