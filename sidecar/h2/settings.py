@@ -19,6 +19,7 @@ CONNECTION_WINDOW_BYTES = 1024 * 1024
 # Over 1000 concurrent calls of one client fit on its one connection.
 STREAMS_MAX = 2048
 HEADER_LIST_BYTES_MAX = 64 * 1024
+RESPONSE_HEADER_LIST_BYTES_MAX = 256 * 1024  # browsers and curl take no more than about this
 
 
 def ours(

@@ -56,6 +56,7 @@ class Upstream(Connection, asyncio.Protocol):
     __slots__ = ("endpoint", "group", "pool", "proven", "ready", "resets_sent", "retired", "room", "why")
 
     client = True
+    header_list_max = settings.RESPONSE_HEADER_LIST_BYTES_MAX
 
     def __init__(
         self, outbox: Outbox, pool: "Pool", endpoint: "Endpoint", group: "ConnectionGroup | None" = None
@@ -74,7 +75,7 @@ class Upstream(Connection, asyncio.Protocol):
 
     def codec(self) -> tuple[Decoder, Encoder]:
         """What reads heads from its peer, and what makes those that it sends."""
-        return Decoder(requests=False), Encoder()
+        return Decoder(requests=False, header_list_max=self.header_list_max), Encoder()
 
     # --- asyncio -------------------------------------------------------------------------------------
 

@@ -14,6 +14,10 @@ TCP_BYTES = CounterSpec(
     ("direction", "source", "destination", "way"),
 )
 
+CUTS = CounterSpec(
+    "weft_cuts", "Connections and streams that the sidecar ended or refused, by reason.", ("reason",)
+)
+
 SPANS = CounterSpec("weft_spans", "Spans of sampled requests, by what became of them.", ("result",))
 ACCESS_LOG_LINES = CounterSpec(
     "weft_access_log_lines", "Access log lines, by what became of them.", ("result",)
@@ -42,6 +46,7 @@ EVENTS: tuple[CounterSpec, ...] = (
     RATE_LIMITED,
     INJECTED,
     TCP_BYTES,
+    CUTS,
     SPANS,
     ACCESS_LOG_LINES,
     TAPPED,

@@ -149,6 +149,7 @@ SCOPES = (
                 "bytes",
                 "431; `MaxRequestHeadersKB` sets another limit",
             ),
+            Row("A response's header list", "h2.settings:RESPONSE_HEADER_LIST_BYTES_MAX", "bytes", "502"),
             Row(
                 "Large heads of one caller's open requests",
                 "proxy.downstream:LARGE_HEADS_BYTES_MAX",
