@@ -48,7 +48,7 @@ def test_what_the_application_inherits(monkeypatch, flags, inherited):
     monkeypatch.setattr("weft.kernel.logs.configure", lambda *_, **__: None)
     monkeypatch.setattr("weft.cli.instance_supervisor.InstanceSupervisor.run", no_instance)
     assert run(["run", "--service", "job", *flags, "--", "env"]) == 0
-    assert {name: it for name, it in plans[0].application_environment.items() if name in ALL} == inherited
+    assert {name: it for name, it in plans[0].application.environment.items() if name in ALL} == inherited
 
 
 @pytest.mark.long

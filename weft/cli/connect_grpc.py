@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 import click
 
 from .api_client import TOKEN_VARIABLES, ApiClient, takes_address
-from .child_process import Child, reap_orphans
 from .connect_options import GoFlagsCommand, Sidecar, find_sidecar, grpc_address_option, xds_address
 from .output import say
 
@@ -93,6 +92,7 @@ async def _application(directory: "GrpcDirectory", program: Sequence[str]) -> No
     from registry.ads.bootstrap import grpc_variables
 
     from ..kernel import systemd
+    from .application import FORWARDED, Application, Program
 
     await directory.ready.wait()
     variables = grpc_variables(directory.bootstrap, os.environ)
@@ -106,8 +106,12 @@ async def _application(directory: "GrpcDirectory", program: Sequence[str]) -> No
         await stop.wait()
         return
     inherited = {name: value for name, value in os.environ.items() if name not in TOKEN_VARIABLES}
-    child = Child(program, inherited | variables)
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        loop.add_signal_handler(number, child.signal, number)
-    loop.add_signal_handler(signal.SIGCHLD, reap_orphans, (child.pid,))
-    raise click.exceptions.Exit(await child.ended())
+    application = Application(Program(tuple(program), inherited | variables))
+    for forwarded in (signal.SIGINT, signal.SIGTERM, *FORWARDED):
+        loop.add_signal_handler(forwarded, application.forward, forwarded)
+    application.start(is_job=True)
+    try:
+        code = await application.exited()
+    finally:
+        await application.stop()
+    raise click.exceptions.Exit(code)

@@ -85,6 +85,7 @@ def supervise(
     from ..kernel import logs
     from ..kernel.import_path import without_working_directory
     from ..kernel.systemd import below
+    from .application import Program
     from .instance import Registration
     from .instance_supervisor import InstanceSupervisor, SupervisorSettings
     from .sidecar_options import sidecar_flags
@@ -93,16 +94,19 @@ def supervise(
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", *INSTANCE_OPTIONS)}
     inherited = without_working_directory(below(os.environ))
     for_application = _without_secrets(below(os.environ), given["pass_token"]) if user else below(os.environ)
+    program = None
+    if application:
+        program = Program(
+            tuple(application), for_application, user, given["stop_signal"], given["stop_timeout"]
+        )
     plan = SupervisorSettings(
         sidecar=tuple(sidecar_flags(given)),
-        application=tuple(application),
+        application=program,
         environment={name: value for name, value in inherited.items() if name not in ours},
         registry=api.environment(),
         drain_s=given["drain_timeout"],
         ready_file=given["ready_file"],
         state_dir=given["state_dir"],
-        application_environment=for_application,
-        user=user,
     )
     return asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
 

@@ -9,7 +9,6 @@ it stops everything.
 import asyncio
 import contextlib
 import os
-import pwd
 import signal
 import sys
 import tempfile
@@ -27,7 +26,8 @@ from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.files import write_private
 from ..kernel.programs import ourselves
 from .api_client import ApiError
-from .child_process import SIGNALLED, Child, reap_orphans
+from .application import FORWARDED, Application, Program
+from .child_process import Child, reap
 from .instance import TTL_S, Registration
 from .sidecar_options import SUPERVISOR_VARIABLE
 from .upstream_readiness import unanswered
@@ -42,7 +42,6 @@ CONNECT_S = 1.0
 AGAIN_S = 1.0  # before a registry is asked again, or a sidecar that has died is started
 UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
 NOTICE_S = 1.0  # for callers, also those of peers, to hear that a gateway leaves
-LATE_S = 10.0  # for the application to end, once nothing calls it any more
 
 log = structlog.get_logger(__name__)
 
@@ -50,17 +49,15 @@ log = structlog.get_logger(__name__)
 @dataclass(frozen=True, slots=True)
 class SupervisorSettings:
     """`sidecar` are flags of `weft sidecar`; `registry` is the environment by which commands find it. An
-    empty `application` runs without us."""
+    `application` of None runs without us."""
 
     sidecar: tuple[str, ...]
-    application: tuple[str, ...]
+    application: Program | None
     environment: Mapping[str, str]
     registry: Mapping[str, str]
     drain_s: float
     ready_file: Path | None
     state_dir: Path | None
-    application_environment: Mapping[str, str]
-    user: pwd.struct_passwd | None = None  # of the application
 
 
 class InstanceSupervisor:
@@ -72,9 +69,7 @@ class InstanceSupervisor:
         self._plan = plan
         self._tasks = Tasks()
         self._sidecar: Child | None = None
-        self._application: Child | None = None
-        self._others: set[int] = set()
-        self._signals = 0
+        self._application = Application(plan.application) if plan.application else None
         self._hurried = asyncio.Event()
         self._announced = False
         self._is_from_cache = False  # the credential may have been withdrawn since
@@ -85,6 +80,10 @@ class InstanceSupervisor:
         self._over: asyncio.Future[int | None] = loop.create_future()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._asked)
+        for forwarded in FORWARDED:
+            loop.add_signal_handler(forwarded, self._forward, forwarded)
+        if os.getpid() == 1:
+            loop.add_signal_handler(signal.SIGCHLD, reap)  # until the application takes this over
         with tempfile.TemporaryDirectory(prefix="weft-") as folder:
             self._folder = Path(folder)
             self._spawn(self._begin(), "start")
@@ -95,11 +94,23 @@ class InstanceSupervisor:
                 await self._leave()
 
     def _asked(self) -> None:
-        self._signals += 1
-        if self._signals > 1:
-            self._hurried.set()
-        elif not self._over.done():
+        """The first signal begins the end. Each further one ends the wait that is under way."""
+        if not self._over.done():
             self._over.set_result(None)
+            return
+        self._hurried.set()
+        if self._application is not None:
+            self._application.hurry()
+
+    def _forward(self, number: int) -> None:
+        if number == signal.SIGHUP and self._sidecar is not None and self._ready.exists():
+            self._sidecar.signal(number)  # it reopens its access log
+        if self._application is not None and self._application.is_started:
+            self._application.forward(number)
+        elif number == signal.SIGQUIT:
+            self._asked()
+        elif number in (signal.SIGUSR1, signal.SIGUSR2):
+            log.warning("signal ignored: no application runs here", signal=signal.Signals(number).name)
 
     def _spawn(self, work: Coroutine[Any, Any, int | None], name: str) -> None:
         """A part of the instance: its failure is the end, and so is an exit code."""
@@ -126,11 +137,11 @@ class InstanceSupervisor:
         if self._holder is not None:
             self._holder.update()
             self._spawn(self._holder.follow(), "redirect")
-        if self._plan.application:
+        if self._application is not None:
             await self._await_upstreams()
-            plan = self._plan
-            self._application = Child(plan.application, plan.application_environment, user=plan.user)
-            self._application.tether(LATE_S)
+            if self._over.done():
+                return
+            self._application.start(is_job=not self._registration.instance.port)
             self._spawn(self._watch_application(self._application), "application")
         else:
             if self._registration.instance.kind and not self._is_from_cache:
@@ -204,10 +215,25 @@ class InstanceSupervisor:
 
     # --- while it runs ---
 
-    async def _watch_application(self, application: Child) -> int:
-        code = await application.ended()
+    async def _watch_application(self, application: Application) -> int:
+        code = await application.exited()
+        if self._over.done():
+            return code
         log.info("the application has ended", exit_code=code)
+        if left := ", ".join(application.left_behind()):
+            problem = f"{application.name} has exited and left {left} in the background"
+            remedy = "start a daemon with the option that keeps it in the foreground"
+            if code == 0 and await self._is_daemon():
+                raise EnvironmentProblem(f"{problem}; {remedy}")
+            log.warning(f"{problem}, which is now stopped; {remedy}")
+        await application.stop()
         return code
+
+    async def _is_daemon(self) -> bool:
+        """Whether the processes that are left are the service itself, and not helpers of one that is done."""
+        return bool(self._registration.instance.port) and (
+            not self._announced or await self._takes_connections()
+        )
 
     async def _report(self) -> None:
         """Tells the registry whether the application takes connections: at once where that has changed, and
@@ -215,7 +241,6 @@ class InstanceSupervisor:
         told: bool | None = None
         told_at = 0.0
         while True:
-            reap_orphans(self._pids())
             is_well = await self._takes_connections()
             now = time.monotonic()
             is_news = is_well != told or now - told_at >= REPORT_S
@@ -262,22 +287,19 @@ class InstanceSupervisor:
         if self._plan.ready_file is not None:
             write_private(self._plan.ready_file, self._ready.read_bytes())
 
-    def _pids(self) -> set[int]:
-        return self._others | {it.pid for it in (self._sidecar, self._application) if it is not None}
-
     # --- end ---
 
     async def _finish(self) -> int:
         """Asked to end: first without new requests, then without an application."""
         systemd.notify("STOPPING=1")
-        if self._sidecar is not None and self._plan.drain_s:
+        instance = self._registration.instance
+        if self._sidecar is not None and self._plan.drain_s and (instance.port or instance.kind):
             await self._drain()
+        return await self._stop_application()
+
+    async def _stop_application(self) -> int:
         application = self._application
-        if application is None:
-            return 0
-        application.signal(signal.SIGTERM)
-        code = await self._end_of(application, LATE_S)
-        return 0 if code == SIGNALLED + signal.SIGTERM else code
+        return await application.stop() if application is not None and application.is_started else 0
 
     async def _drain(self) -> None:
         """A second signal ends it."""
@@ -290,31 +312,30 @@ class InstanceSupervisor:
             return
         instance = self._registration.instance.id
         words = ("drain", instance, "--keep", "--wait", f"{self._plan.drain_s:g}s")
-        drain = Child((*ourselves(), *words), {**self._plan.environment, **self._plan.registry}, sys.stderr)
-        self._others.add(drain.pid)
+        drain = Child(
+            (*ourselves(), *words), {**self._plan.environment, **self._plan.registry}, stdout=sys.stderr
+        )
         hurried = self._tasks.spawn(self._hurried.wait(), "hurried")
         done = self._tasks.spawn(drain.ended(), "drain")
         await asyncio.wait((done, hurried), return_when=asyncio.FIRST_COMPLETED)
-        drain.signal(signal.SIGKILL)
+        drain.kill()
 
-    async def _end_of(self, child: Child, patience_s: float) -> int:
-        """Its exit code; it is killed where it takes longer."""
-        ending = self._tasks.spawn(child.ended(), "end")
+    async def _stop_sidecar(self, sidecar: Child) -> None:
+        sidecar.signal(signal.SIGTERM)
+        ending = self._tasks.spawn(sidecar.ended(), "end")
         hurried = self._tasks.spawn(self._hurried.wait(), "hurried")
-        await asyncio.wait((ending, hurried), timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait(
+            (ending, hurried), timeout=self._plan.drain_s + 1, return_when=asyncio.FIRST_COMPLETED
+        )
         if not ending.done():
-            log.warning("killed, as it does not end", program=child.name)
-            child.signal(signal.SIGKILL)
-        return int(await ending)
+            log.warning("killed, as it does not end", program="sidecar")
+            sidecar.kill()
 
     async def _leave(self) -> None:
         await self._tasks.close()
-        if self._application is not None:
-            self._application.signal(signal.SIGTERM)
-            await self._end_of(self._application, LATE_S)
+        await self._stop_application()
         if self._sidecar is not None:
-            self._sidecar.signal(signal.SIGTERM)
-            await self._end_of(self._sidecar, self._plan.drain_s + 1)
+            await self._stop_sidecar(self._sidecar)
         self._credential.unlink(missing_ok=True)
         try:
             await asyncio.to_thread(self._registration.remove)

@@ -2,6 +2,8 @@
 
 import os
 import pwd
+import re
+import signal
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -9,6 +11,7 @@ import click
 from ..kernel.errors import PortTaken
 from .api_client import takes_address
 from .instance_options import instance_of, instance_options, supervise
+from .options import seconds
 from .redirect_options import fail_open_option, redirect_of
 from .sidecar_options import sidecar_options
 
@@ -27,10 +30,42 @@ WEFT_UPSTREAM, and so on.
 """
 
 
+def _signal(_context: click.Context, _option: click.Parameter, text: str) -> int:
+    name = text.strip().upper().removeprefix("SIG")
+    try:
+        return signal.Signals(int(name)) if name.isdecimal() else signal.Signals[f"SIG{name}"]
+    except (KeyError, ValueError):
+        raise click.BadParameter(f"{text[:80]!r} is no signal; give a name such as INT or QUIT") from None
+
+
+def _timeout(_context: click.Context, _option: click.Parameter, text: str) -> float:
+    """Seconds as --drain-timeout takes them, or a duration."""
+    found_s = float(text) if re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", text) else seconds(text)
+    if found_s <= 0:
+        raise click.BadParameter("must be more than 0")
+    return found_s
+
+
 @click.command(
     epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False}
 )
 @instance_options
+@click.option(
+    "--stop-signal",
+    default="TERM",
+    show_default=True,
+    callback=_signal,
+    metavar="SIGNAL",
+    help="The signal that asks the application to stop, such as INT for PostgreSQL or QUIT for nginx.",
+)
+@click.option(
+    "--stop-timeout",
+    default="10",
+    show_default=True,
+    callback=_timeout,
+    metavar="SECONDS",
+    help="How long the application may take to stop before it is killed. Also takes a duration, such as 5m.",
+)
 @click.option(
     "--user",
     metavar="USER",
@@ -60,6 +95,7 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
 
     On SIGTERM or Ctrl-C, the command drains the instance, stops the application and deregisters the instance.
     If the application exits, the command stops the sidecar and exits with the application's exit code.
+    Other signals, such as SIGHUP and SIGUSR1, go to the application. So does standard input.
     """
     if not service:
         raise click.UsageError("give --service NAME")

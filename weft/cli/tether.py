@@ -1,24 +1,30 @@
-"""A program that ends its own process group once its standard input closes.
+"""A program that stops a process group once its standard input closes: `tether.py GROUP SIGNAL SECONDS`.
 
-A supervisor runs it in the application's group and keeps the pipe. So the application and its children end
+A supervisor runs it beside the application and keeps the pipe. So the application and its children end
 even if the supervisor is killed. PR_SET_PDEATHSIG would reach only the first of them.
 """
 
 import contextlib
 import os
-import select
 import signal
 import sys
+import time
+
+LOOK_S = 0.05
 
 
-def main(grace_s: float) -> None:
-    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # those for the group are not for us
+def main(group: int, number: int, timeout_s: float) -> None:
+    signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     os.read(0, 1)
-    os.killpg(0, signal.SIGTERM)
+    ends = time.monotonic() + timeout_s
     with contextlib.suppress(ProcessLookupError):
-        select.select([os.pidfd_open(os.getpgrp())], [], [], grace_s)
-    os.killpg(0, signal.SIGKILL)
+        os.killpg(group, number)
+        os.killpg(group, signal.SIGCONT)
+        while time.monotonic() < ends:
+            time.sleep(LOOK_S)
+            os.killpg(group, 0)
+        os.killpg(group, signal.SIGKILL)
 
 
 if __name__ == "__main__":
-    main(float(sys.argv[1]))
+    main(int(sys.argv[1]), int(sys.argv[2]), float(sys.argv[3]))

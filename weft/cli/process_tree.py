@@ -1,0 +1,78 @@
+"""The processes below this one, as /proc shows them (proc_pid_status(5))."""
+
+import contextlib
+import ctypes
+import os
+import signal
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+_PROC = Path("/proc")
+_SET_CHILD_SUBREAPER = 36  # prctl(2)
+
+
+@dataclass(frozen=True, slots=True)
+class Process:
+    pid: int
+    group: int
+    name: str
+    children: "tuple[Process, ...]"
+
+
+def adopt_orphans() -> None:
+    """Makes this process the parent of each descendant that loses its own, as PID 1 is."""
+    ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+
+
+def children() -> tuple[Process, ...]:
+    """Those of this process. Empty where /proc is missing, or belongs to another PID namespace."""
+    if (_PROC / "self").resolve().name != str(os.getpid()):
+        return ()
+    by_parent: defaultdict[int, list[tuple[int, int, str]]] = defaultdict(list)
+    for path in _PROC.glob("[0-9]*"):
+        with contextlib.suppress(OSError, ValueError):  # it has ended meanwhile
+            name, _, rest = (path / "stat").read_text(errors="replace").partition("(")[2].rpartition(")")
+            _, parent, group, *_ = rest.split()
+            by_parent[int(parent)].append((int(path.name), int(group), name))
+
+    def below(pid: int) -> tuple[Process, ...]:
+        return tuple(Process(*it, below(it[0])) for it in by_parent.pop(pid, ()))
+
+    return below(os.getpid())
+
+
+def flattened(processes: Sequence[Process]) -> Iterator[Process]:
+    for it in processes:
+        yield it
+        yield from flattened(it.children)
+
+
+def handlers(processes: Sequence[Process], number: int) -> list[int]:
+    """The topmost processes that handle the signal: a server, not its start script or its workers."""
+    found: list[int] = []
+    for it in processes:
+        handled = _handled(it.pid)
+        below = handlers(it.children, number)
+        # With a trap on EXIT, bash catches every fatal signal, only to run that trap and die.
+        is_script = signal.SIGVTALRM in handled and _program(it.pid) == "bash"
+        found += [it.pid] if number in handled and not (is_script and below) else below
+    return found
+
+
+def _handled(pid: int) -> set[int]:
+    """The signals that the process catches, or blocks in order to wait for them."""
+    mask = 0
+    with contextlib.suppress(OSError):
+        for line in (_PROC / str(pid) / "status").read_text(errors="replace").splitlines():
+            if line.startswith(("SigCgt:", "SigBlk:")):
+                mask |= int(line.split()[1], 16)
+    return {number for number in range(1, signal.NSIG) if mask >> (number - 1) & 1}
+
+
+def _program(pid: int) -> str:
+    try:
+        return (_PROC / str(pid) / "exe").readlink().name
+    except OSError:
+        return ""
