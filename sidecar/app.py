@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from weft.kernel import credential as credentials
-from weft.kernel import systemd
+from weft.kernel import open_files, systemd
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import EnvironmentProblem
@@ -63,6 +63,7 @@ def run(config: SidecarConfig, supervisor_pid: int = 0) -> None:
     """Runs a sidecar on uvloop until SIGTERM, SIGINT or the end of its supervisor. Raises WeftError."""
     import uvloop
 
+    open_files.raise_limit()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         make_switch = frame_switch if config.workers == 1 else partial(workers_switch, config)
         runner.run(Sidecar(config, SystemClock(), random.Random(), make_switch).run(supervisor_pid))

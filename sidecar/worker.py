@@ -26,7 +26,6 @@ from weft.pb.mesh.v1 import mesh_pb2
 
 from .config.traffic import Address
 from .errors import WorkerLost
-from .h2.outbox import HELD_BYTES_MAX
 from .lifecycle import memory
 from .lifecycle.serving import Serving, frame_switch, status_of
 from .policy.compile import compile_snapshot
@@ -102,7 +101,7 @@ class Worker:
         self._telemetry = Telemetry()
         self._sinks = Sinks(self._telemetry, clock)
         self._binder = RemoteBinder(channel, self._tasks)
-        make = partial(frame_switch, held_max=HELD_BYTES_MAX // workers)
+        make = partial(frame_switch, workers=workers)
         self._serving = Serving(make, self._telemetry, self._sinks, clock, self._binder)
         self._exporters = Exporters(self._sinks, self._telemetry, self._tasks.spawn)
         self._deltas = DeltaSource(self._telemetry)

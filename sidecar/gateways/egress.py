@@ -20,7 +20,7 @@ from ..h2.block import Field, Head
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.worker_limits import share_of
 from ..proxy.app_pools import AnyPool, AppPools
-from ..proxy.connection_manager import CONNECTIONS_MAX
+from ..proxy.cuts import report_cut
 from ..proxy.downstream import Downstream
 from ..proxy.endpoint import Endpoint
 from ..proxy.engine import Engine
@@ -120,8 +120,9 @@ class EgressEngine(Engine):
 
     def _choose(self, handshake: ssl.SSLObject) -> LinkedManager | None:
         counted = self.inbound.counted  # all managers share it
-        if counted.opened - counted.closed >= CONNECTIONS_MAX:
+        if counted.opened - counted.closed >= (limit := self.inbound.connections_max):
             counted.refuse("too_many")
+            report_cut(self.telemetry, "too_many_connections", limit=limit, setting="MaxInboundConnections")
             return None
         return self._linked.get(self._asked.pop(handshake, ""))
 

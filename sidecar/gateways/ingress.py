@@ -17,8 +17,9 @@ from ..policy.multi_value import OnAmbiguity
 from ..policy.rate_limit import Limiter
 from ..policy.tokens import Verifier
 from ..proxy.engine import Engine
+from ..proxy.listener import Refused
 from ..proxy.listener_set import Wanted
-from .ingress_manager import IngressManager, Refused
+from .ingress_manager import IngressManager
 
 
 class IngressEngine(Engine):

@@ -4,6 +4,7 @@ The gateway's rule picks a service. From there a request is planned as a sidecar
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from math import ceil
@@ -18,17 +19,20 @@ from ..policy.ingress_routing import IngressRouter, Routed, Rule, as_used_by
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.rate_limit import Limiter, refused_for
 from ..policy.timeouts import read as read_timeout
-from ..proxy.connection_manager import CONNECTIONS_MAX, ConnectionManager, is_grpc
+from ..proxy.connection_manager import ConnectionManager, is_grpc
 from ..proxy.detect import DetectedProtocol
 from ..proxy.downstream import Downstream
 from ..proxy.exchange import Exchange, Plan, answer
-from ..proxy.http1_downstream import IDLE_S, Http1Downstream
+from ..proxy.http1_downstream import Http1Downstream
+from ..proxy.listener import Refused
 from ..proxy.outbound import OutboundManager
+from ..proxy.pool import CONNECTIONS_MAX
 from ..proxy.route_action import source_of
 from ..proxy.tcp import TcpDownstream, connect_message
 from ..telemetry.counters import RATE_LIMITED
 from ..telemetry.stats import Direction
 from .ingress_tls import Contexts, TlsConnection
+from .slow_clients import ClientWatch
 
 if TYPE_CHECKING:
     from .ingress import IngressEngine
@@ -36,25 +40,6 @@ if TYPE_CHECKING:
 OUTSIDE = "(outside)"  # the source of requests that the gateway answers itself; no service can be called so
 _H2 = "h2"
 _LIMITED = LOCAL_REPLIES[RateLimited]
-
-
-class Http2Client(Downstream):
-    """A client may vanish without a word, so an idle connection ends as one of HTTP/1.1 does."""
-
-    idle_s = 0
-    seen_sid = 0
-
-    def on_second(self) -> None:
-        super().on_second()
-        self.idle_s = 0 if self.streams or self.last_sid != self.seen_sid else self.idle_s + 1
-        self.seen_sid = self.last_sid
-        if self.idle_s > IDLE_S:
-            self.drain()
-
-
-class Refused(asyncio.Protocol):
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        transport.close()
 
 
 class IngressManager(ConnectionManager):
@@ -75,6 +60,7 @@ class IngressManager(ConnectionManager):
         self._router_of: object = None
         self._backends: dict[tuple[Rule, int], OutboundManager] = {}  # by rule and split, made when needed
         self._contexts: Contexts | None = None
+        self._watches: defaultdict[Downstream, ClientWatch] = defaultdict(ClientWatch)
 
     # --- configuration -------------------------------------------------------------------------------
 
@@ -93,7 +79,7 @@ class IngressManager(ConnectionManager):
             self._configure_backend(backend, rule, at)
             if backend.epoch is not before:
                 self.forget_plans()
-        self.connections_max = min(inbound.connections_max or CONNECTIONS_MAX, CONNECTIONS_MAX)
+        self.connections_max = inbound.connections_max or CONNECTIONS_MAX
         self.read(self._router.reads | engine.reads)
 
     def load_certificates(self, mesh: Certificate) -> None:
@@ -132,7 +118,15 @@ class IngressManager(ConnectionManager):
     def protocol_for(self, alpn: str | None) -> asyncio.Protocol:
         if self.port.is_tcp:
             return TcpDownstream(self.outbox, self)
-        return Http2Client(self.outbox, self) if alpn == _H2 else Http1Downstream(self.outbox, self)
+        return Downstream(self.outbox, self) if alpn == _H2 else Http1Downstream(self.outbox, self)
+
+    def watch(self, conn: Downstream) -> None:
+        if conn in self.connections:
+            self._watches[conn].second_passed(conn, self.port.client_timeouts)
+
+    def lost(self, conn: Downstream) -> None:
+        self._watches.pop(conn, None)
+        super().lost(conn)
 
     def cut_silent(self) -> None:
         super().cut_silent()

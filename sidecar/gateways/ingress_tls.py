@@ -17,7 +17,9 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.tls import https_server_context
 
 from ..config.ingress import Certificate, PortTls
+from ..proxy import small_reads
 from ..proxy.client_hello import Hello, server_name
+from ..proxy.cuts import report_cut
 from ..proxy.listener import TLS_HANDSHAKE_S
 
 if TYPE_CHECKING:
@@ -26,6 +28,13 @@ if TYPE_CHECKING:
 HANDSHAKES_MAX = 1024  # under way on one port, at about 50 kB each; the oldest gives way
 RECORD_BYTES = 16 * 1024  # RFC 8446, 5.1
 _UNUSABLE = (ConfigError, ssl.SSLError, ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
+
+_PROBLEMS = {
+    "handshake": f"the client's handshake failed, or took over {TLS_HANDSHAKE_S:g} s",
+    "too_many": f"over {HANDSHAKES_MAX} handshakes are under way",
+    "no_certificate": "the port has no usable certificate",
+    "malformed": "the client sent a broken record",
+}
 
 log = structlog.get_logger(__name__)
 
@@ -97,6 +106,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
     def give_up(self, reason: str) -> None:
         """Ends a handshake, and counts it."""
         self._manager.counted.refuse(reason)
+        report_cut(self._manager.telemetry, "tls_failed", problem=_PROBLEMS[reason])
         self._end_handshake()
         self.abort()
 
@@ -228,7 +238,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         return self._socket.is_closing()
 
     def pause_reading(self) -> None:
-        self._socket.pause_reading()
+        small_reads.pause_reading(self._socket)
 
     def resume_reading(self) -> None:
         self._socket.resume_reading()

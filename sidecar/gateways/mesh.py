@@ -2,19 +2,20 @@
 
 import asyncio
 import contextlib
-import resource
 from functools import partial
 from typing import Any
 
+from weft.kernel import open_files
+
 from ..config.gateways import MeshGateway
 from ..config.snapshot import Snapshot
-from ..proxy.connection_manager import CONNECTIONS_MAX, LOOK_S
+from ..proxy.connection_manager import LOOK_S
 from ..proxy.engine import Engine
 from ..proxy.listener_set import Wanted
+from ..proxy.pool import CONNECTIONS_MAX
 from ..telemetry.stats import Direction
 from .sni_router import SniRouter
 
-SPARE_FILES = 128  # for listeners, the registry and the admin port
 _FILES_EACH = 4  # two listeners, and two sockets for a connection
 
 
@@ -28,7 +29,7 @@ class MeshEngine(Engine):
         )
         self.inside = router(Direction.OUTBOUND, lambda name: self._role.peers.get(name.partition(".")[2]))
         self.outside = router(Direction.INBOUND, lambda name: self._role.instances.get(name))
-        self._room = _room_for_connections()
+        self._room = max(1, (open_files.limit() - 2 * open_files.SPARE_FILES) // _FILES_EACH)  # of a listener
 
     @property
     def _role(self) -> MeshGateway:
@@ -36,7 +37,7 @@ class MeshEngine(Engine):
         return self.snapshot.role
 
     def _apply_role(self, snapshot: Snapshot) -> None:
-        most = min(snapshot.inbound.connections_max or self._room, self._room)
+        most = min(snapshot.inbound.connections_max or CONNECTIONS_MAX, self._room)
         self.inside.connections_max = self.outside.connections_max = most
         self.inside.keep_only({route.destination for route in self._role.peers.values()})
         self.outside.keep_only(self._role.exported)
@@ -72,12 +73,3 @@ class MeshEngine(Engine):
                 "instances": len(self._role.instances),
             }
         }
-
-
-def _room_for_connections() -> int:
-    """Of one listener. Raises the soft limit of open files as far as that needs."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    files = min(hard, CONNECTIONS_MAX * _FILES_EACH + SPARE_FILES)
-    if soft < files:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (files, hard))
-    return max(1, (files - SPARE_FILES) // _FILES_EACH)

@@ -12,6 +12,7 @@ from weft.kernel.tls import trust_file
 from ..config.gateways import OutsideTls
 from ..config.snapshot import Address
 from ..proxy.dial import TLS_SHUTDOWN_S, PlainDialer
+from ..proxy.socket_options import tune
 from ..proxy.upstream import Upstream
 
 log = structlog.get_logger(__name__)
@@ -36,7 +37,7 @@ class TlsDialer(PlainDialer):
             self._log("cannot use CAFile, CertFile or KeyFile", error)
             raise OSError("the egress gateway cannot use its TLS files; see its log") from error
         try:
-            await asyncio.get_running_loop().create_connection(
+            transport, _ = await asyncio.get_running_loop().create_connection(
                 lambda: upstream,
                 address.host,
                 address.port,
@@ -47,6 +48,7 @@ class TlsDialer(PlainDialer):
         except (ssl.SSLError, UnicodeError) as error:
             self._log("TLS to the service failed; check CAFile and SNI", error)
             raise ssl.SSLError(0, str(error)) from error
+        tune(transport.get_extra_info("socket"))
 
     def _context(self) -> ssl.SSLContext:
         tls = self._tls

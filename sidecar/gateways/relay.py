@@ -204,7 +204,7 @@ class Relay(_End):
 
     def refuse(self, reason: str, alert: bytes = b"") -> None:
         """Ends a connection that no hop has answered."""
-        self._router.counted.refuse(reason)
+        self._router.refused(reason)
         self._router.forget(self)
         self._stop_trying()
         if alert and not self.transport.is_closing():

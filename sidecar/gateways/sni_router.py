@@ -10,6 +10,7 @@ from weft.kernel.clock import Clock
 
 from ..config.gateways import SniRoute
 from ..config.snapshot import Address
+from ..proxy.cuts import report_cut
 from ..telemetry.counters import TCP_BYTES
 from ..telemetry.stats import Count, Direction, Telemetry
 from .relay import INTERNAL_ERROR, Relay
@@ -92,6 +93,14 @@ class SniRouter:
         count, labels = self._telemetry.count, (self._direction.value, "", destination)
         return count(TCP_BYTES, *labels, "sent"), count(TCP_BYTES, *labels, "received")
 
+    def refused(self, reason: str) -> None:
+        self.counted.refuse(reason)
+        if reason == "too_many":
+            limit = self.connections_max
+            report_cut(self._telemetry, "too_many_connections", limit=limit, setting="MaxInboundConnections")
+        else:
+            report_cut(self._telemetry, "not_relayed", problem=reason)
+
     def forget(self, relay: Relay) -> None:
         self.relays.discard(relay)
         if self._by_random.get(relay.random) is relay:
@@ -103,7 +112,7 @@ class SniRouter:
         route too, but keeps its connections."""
         for relay in list(self.relays):
             if relay.name and relay.destination not in destinations and not self.route(relay.name):
-                self.counted.refuse("withdrawn")
+                self.refused("withdrawn")
                 relay.abort()
 
     def close(self) -> None:

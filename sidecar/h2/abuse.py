@@ -45,6 +45,7 @@ DRIBBLE_BYTES = 8
 DRIBBLES_PER_S = 2000
 SETTINGS_COST = 8  # in `control`: each goes through all open streams, and clients send a few in a minute
 SETTINGS_BYTES_PER_COST = 64  # and each is read: one frame can hold 2,730
+RENEWAL_COST = 50  # in `control`; a sidecar sends one for each of its certificates
 CONTINUATIONS_MAX = 32  # frames of one header block
 CONTINUATIONS_S = 10  # from its HEADERS to END_HEADERS; nothing else may come in between (slow headers)
 STRAGGLERS_MAX = 4  # frames after our RST_STREAM that are nobody's fault: 1xx, head, trailers, reset

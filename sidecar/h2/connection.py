@@ -28,6 +28,7 @@ from .frames import (
 )
 from .outbox import Outbox
 from .stream import CLOSED, RECV_DONE, SENT_DONE, Stream
+from .windows import Growth, credit_connection, credit_stream
 
 # Taken from the connection's window while its socket takes no bytes, so that the one comparison that the
 # fast path makes anyway also answers "can we write".
@@ -85,13 +86,17 @@ class Connection:
         "closing_s",
         "decoder",
         "dirty",
+        "distant",
         "encoded",
         "encoder",
+        "finishing",
         "fresh",
         "greeted",
+        "growth",
         "heard",
         "large",
         "last_sid",
+        "measured",
         "memo",
         "next_sid",
         "out",
@@ -99,10 +104,18 @@ class Connection:
         "owed",
         "partial",
         "paused",
+        "peer_header_list_max",
+        "peer_is_sidecar",
+        "probed_at",
+        "probed_received",
+        "probed_written",
         "read_sid",
         "reading",
+        "received",
+        "renewal",
         "resets",
         "rested",
+        "round_trip_s",
         "settled",
         "shared_max",
         "silent_s",
@@ -110,8 +123,6 @@ class Connection:
         "stream_window",
         "streams",
         "streams_max",
-        "stuck_bytes",
-        "stuck_s",
         "tail",
         "trailer_memo",
         "transport",
@@ -169,7 +180,18 @@ class Connection:
         self.streams_max = NO_LIMIT  # the peer's SETTINGS_MAX_CONCURRENT_STREAMS
         self.window = settings.STREAM_WINDOW_BYTES  # RFC 9113 section 6.9.2: the same default
         self.stream_window = settings.STREAM_WINDOW_BYTES  # initial, by the peer's SETTINGS
+        self.peer_header_list_max = NO_LIMIT
+        self.peer_is_sidecar = False  # it has sent the setting SIDECAR
+        self.renewal = b""  # the payload of its last RENEWAL frame, until that is accepted
         self.owed = 0
+        self.received = 0  # DATA, but for what is `owed`
+        self.distant = False  # the peer may be on another machine, so windows may grow
+        self.growth: Growth | None = None  # of the connection's window
+        self.round_trip_s = 0.0  # 0: not known yet
+        self.measured = True  # in this second
+        self.probed_at: float | None = None  # when the probe under way was sent,
+        self.probed_received = self.probed_written = 0  # and the counters then
+        self.finishing = False  # it closes when the peer has read all
         # Streams that wait for the connection's window, in order: those that have had no turn since they
         # began to wait go first, or a short answer would wait for a frame of each of a thousand long ones.
         self.fresh: dict[Stream, None] = {}
@@ -177,8 +199,6 @@ class Connection:
         self.resets: dict[int, int] = {}  # ids that we reset, oldest first: what came since
         self.abuse = FloodGuard()
         self.paused = False
-        self.stuck_s = 0  # the socket took nothing of what waits for so long,
-        self.stuck_bytes = 0  # which was so much at the last look
         self.large = 0  # bytes of large header blocks since they were last written
         self.written = 0  # octets, but for answers to PING
         self.closing = False
@@ -216,6 +236,9 @@ class Connection:
 
     def on_second(self) -> None:
         """A second has passed: what only this kind of connection limits."""
+
+    def report(self, reason: str, **fields: object) -> None:
+        """We end or refuse traffic here: count and log it."""
 
     # --- receiving -----------------------------------------------------------------------------------
 
@@ -345,10 +368,7 @@ class Connection:
                     else:
                         stream.owed += length
                         if stream.owed >= CREDIT_BYTES:
-                            self.send(frames.window_update(sid, stream.owed))
-                            stream.recv_window += stream.owed
-                            stream.credited += stream.owed
-                            stream.owed = 0
+                            credit_stream(stream)
                 else:
                     self._park_data(stream, payload, end, length - passed)
             elif kind == frames.CONTINUATION:
@@ -373,7 +393,7 @@ class Connection:
         if received:
             self.owed += received
             if self.owed > _CONNECTION_CREDIT_BYTES:
-                control.credit_connection(self)
+                credit_connection(self)
         if at < size:
             self.tail = data[at:]
         if size > TURN_BYTES and not self.waits:
@@ -454,6 +474,7 @@ class Connection:
 
     def on_overflow(self, stream: Stream) -> None:
         """This process holds all it may; the stream whose DATA came last is ended."""
+        self.report("buffers_full", setting="MaxBufferedMB")
         self.on_stream_fault(stream, ErrorCode.ENHANCE_YOUR_CALM, "too many bytes wait for slow readers")
 
     def keep(self, stream: Stream, payload: bytes) -> None:
@@ -524,6 +545,8 @@ class Connection:
     def fail(self, fault: ConnectionFault) -> None:
         """RFC 9113 section 5.4.1: GOAWAY with the code, then the end."""
         if not self.closing:
+            flood = fault.code == ErrorCode.ENHANCE_YOUR_CALM
+            self.report("flood" if flood else "malformed", problem=fault.reason)
             last_sid = min(self.last_sid, self.final_sid)
             self.send(frames.goaway(last_sid, fault.code, fault.reason.encode()))
             self.finish()
@@ -547,6 +570,15 @@ class Connection:
         if self.transport is not None:
             self.transport.abort()
 
+    def cut(self, reason: str, **fields: object) -> None:
+        """As `abort`, and reports why."""
+        self.report(reason, **fields)
+        self.abort()
+
+    def unsent(self) -> int:
+        """Bytes that the socket has not taken yet."""
+        return self.transport.get_write_buffer_size() if self.transport is not None else 0
+
     def pause_writing(self) -> None:
         """asyncio's call: the socket takes no more for now."""
         if not self.paused:
@@ -557,7 +589,6 @@ class Connection:
         """asyncio's call: the socket takes bytes again."""
         if self.paused:
             self.paused = False
-            self.stuck_s = self.stuck_bytes = 0
             self.window += PAUSED
             if self.window > WINDOW_MAX:  # the walk could not see it
                 self.fail(ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection window over 2^31-1"))

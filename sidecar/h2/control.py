@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from . import frames, settings
+from . import frames, probes, settings
 from .abuse import (
     BLOCK_BYTES_MAX,
     BLOCK_PER_LIST,
@@ -11,6 +11,7 @@ from .abuse import (
     CONTINUATIONS_MAX,
     CONTINUATIONS_S,
     DRIBBLE_BYTES,
+    RENEWAL_COST,
     SETTINGS_BYTES_PER_COST,
     SETTINGS_COST,
     SPENT_COST,
@@ -30,9 +31,15 @@ from .frames import (
     WINDOW_MAX,
 )
 from .stream import RECV_DONE, Stream
+from .windows import credit_stream
 
 if TYPE_CHECKING:
     from .connection import Connection
+
+
+# Heads and control frames are not flow-controlled. One connection's unsent bytes may be this share of the
+# buffer budget.
+UNSENT_SHARE = 1 / 4
 
 
 def _fault(code: ErrorCode, reason: str) -> ConnectionFault:
@@ -42,15 +49,15 @@ def _fault(code: ErrorCode, reason: str) -> ConnectionFault:
 # --- opening -----------------------------------------------------------------------------------------
 
 
-def open_connection(conn: "Connection") -> None:
+def open_connection(conn: "Connection", *, mesh: bool, streams_max: int = settings.STREAMS_MAX) -> None:
     """Our preface: SETTINGS, and the whole connection window at once (RFC 9113 section 3.4)."""
     preface = PREFACE if conn.client else b""
     increment = settings.CONNECTION_WINDOW_BYTES - settings.STREAM_WINDOW_BYTES
-    conn.send(
-        preface
-        + frames.settings(settings.ours(conn.client, conn.header_list_max, conn.first_window))
-        + frames.window_update(0, increment)
-    )
+    ours = settings.ours(conn.client, conn.header_list_max, conn.first_window, streams_max)
+    if mesh:
+        ours[settings.SIDECAR] = 1
+    conn.send(preface + frames.settings(ours) + frames.window_update(0, increment))
+    probes.sent(conn)
 
 
 def greet(conn: "Connection", data: bytes) -> int:
@@ -171,10 +178,7 @@ def empty_data(stream: Stream, length: int) -> None:
     conn.abuse.said_nothing()
     stream.owed += length
     if stream.owed >= CREDIT_BYTES:
-        conn.send(frames.window_update(stream.sid, stream.owed))
-        stream.recv_window += stream.owed
-        stream.credited += stream.owed
-        stream.owed = 0
+        credit_stream(stream)
 
 
 def refuse_data(stream: Stream) -> None:
@@ -185,14 +189,6 @@ def refuse_data(stream: Stream) -> None:
         stream.conn.on_stream_fault(stream, ErrorCode.FLOW_CONTROL_ERROR, "DATA over the stream window")
     else:
         stream.conn.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "DATA before HEADERS")
-
-
-def credit_connection(conn: "Connection") -> None:
-    """Gives the connection window back, in halves, whatever became of the bytes."""
-    if conn.owed > settings.CONNECTION_WINDOW_BYTES:
-        raise _fault(ErrorCode.FLOW_CONTROL_ERROR, "DATA over the connection window")
-    conn.send(frames.window_update(0, conn.owed))
-    conn.owed = 0
 
 
 # --- the others --------------------------------------------------------------------------------------
@@ -257,7 +253,7 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     if flags & ACK:
         if payload:
             raise _fault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS acknowledgement with a payload")
-        conn.abuse.said_nothing()
+        probes.answered(conn)
         return
     if len(payload) % SETTING_BYTES:
         raise _fault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is not a multiple of 6 bytes")
@@ -274,6 +270,10 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
             windows.append(value)
         elif key == settings.MAX_CONCURRENT_STREAMS:
             conn.streams_max = value
+        elif key == settings.MAX_HEADER_LIST_SIZE:
+            conn.peer_header_list_max = value
+        elif key == settings.SIDECAR:
+            conn.peer_is_sidecar = value == 1
     if tables:
         conn.encoder.set_table_size(min(tables))
         conn.encoder.set_table_size(tables[-1])
@@ -328,6 +328,13 @@ def _goaway(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     conn.on_goaway(last_sid, int.from_bytes(payload[4:8], "big"))
 
 
+def _renewal(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
+    """The latest one is kept, and the next tick judges it."""
+    conn.abuse.controlled(RENEWAL_COST)
+    if conn.peer_is_sidecar and not sid:
+        conn.renewal = payload
+
+
 def unknown(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     """RFC 9113 section 5.5: ignored, but not without end."""
     conn.abuse.said_nothing()
@@ -341,43 +348,22 @@ FRAMES: dict[int, Callable[["Connection", int, int, bytes], None]] = {
     frames.PING: _ping,
     frames.GOAWAY: _goaway,
     frames.WINDOW_UPDATE: _window_update_size,
+    frames.RENEWAL: _renewal,
 }
 
 
-# --- liveness ----------------------------------------------------------------------------------------
-
-KEEPALIVE_S = 20  # silent for so long: ask
-DEAD_S = 30  # silent for so long although asked: gone
-STUCK_S = 60  # the socket took nothing of what waits for it: a reader that will not read
-STUCK_BYTES_MAX = 4 * 1024 * 1024  # and whatever adds to it, control frames and heads, ends here
+# --- every second ------------------------------------------------------------------------------------
 
 
-def second_passed(conn: "Connection", probing: bool) -> bool:
-    """Leaks the buckets and, where `probing`, keeps a silent peer honest by PING. False: it is dead.
-
-    Any frame shows life, so only silent connections cost a PING.
-    """
+def second_passed(conn: "Connection") -> None:
+    """Leaks the buckets, and counts how long the peer has been silent."""
     conn.abuse.second_passed()
+    conn.measured = False
+    conn.silent_s = 0 if conn.heard or not conn.reading else conn.silent_s + 1
+    conn.heard = False
     if conn.partial is not None:
         conn.partial.age_s += 1
         if conn.partial.age_s > CONTINUATIONS_S:
             conn.fail(_fault(ErrorCode.ENHANCE_YOUR_CALM, "a header block takes too long"))
-            return True
-    if conn.paused and _is_stuck(conn):
-        return False
-    if conn.heard:
-        conn.heard = False
-        conn.silent_s = 0
-        return True
-    conn.silent_s += 1
-    if probing and conn.silent_s == KEEPALIVE_S:
-        conn.send(frames.ping(b"weftLIVE"))
-    return not (probing and conn.silent_s >= DEAD_S)
-
-
-def _is_stuck(conn: "Connection") -> bool:
-    """Whether the peer leaves unread what we wrote (slow reads), beyond what memory it may cost."""
-    waits = conn.transport.get_write_buffer_size() if conn.transport is not None else 0
-    conn.stuck_s = conn.stuck_s + 1 if waits >= conn.stuck_bytes else 0
-    conn.stuck_bytes = waits
-    return waits > STUCK_BYTES_MAX or conn.stuck_s >= STUCK_S
+    elif conn.paused and conn.unsent() > conn.outbox.held_max * UNSENT_SHARE:
+        conn.cut("buffers_full", setting="MaxBufferedMB")

@@ -8,16 +8,17 @@ A socket that does not take our bytes counts as a closed connection window (`Con
 from collections import deque
 from typing import TYPE_CHECKING, Any
 
-from .frames import DATA, HEADERS, header, window_update
+from .frames import DATA, HEADERS, header
 from .settings import STREAM_WINDOW_BYTES
 from .stream import CLOSED, RECV_DONE, SENT_DONE, Stream
+from .windows import credit_stream
 
 if TYPE_CHECKING:
     from .connection import Connection
     from .outbox import Outbox
 
-# Credit goes back in halves of a window: the sender never stops for want of it, and small messages that
-# end their stream cost no update at all.
+# Credit goes back in halves of the first window: the sender never stops for want of it, and small messages
+# that end their stream cost no update at all.
 CREDIT_BYTES = STREAM_WINDOW_BYTES // 2
 # Waiting pieces are joined up to this size: a peer that sends octet by octet (CVE-2019-9511, 9517) would
 # make each cost 150 more. Joining copies no more than this per piece.
@@ -46,7 +47,13 @@ def pump(stream: Stream, frames: int = -1) -> None:
     conn, queue = stream.conn, stream.parked
     if conn is None or queue is None:  # waits for a connection, or for nothing
         return
+    written = 0
     while queue:
+        if written >= PUMP_BYTES:
+            written = 0
+            conn.flush()  # may close the window: pause_writing
+            if stream.parked is not queue or not queue:
+                return
         kind, value, end = queue[0]
         if kind == DATA:
             taken = 0 if frames == 0 and value else _write_data(stream, value, end)
@@ -58,6 +65,7 @@ def pump(stream: Stream, frames: int = -1) -> None:
                 return
             queue.popleft()
             frames -= 1
+            written += taken
         elif kind == HEADERS:
             queue.popleft()
             conn.write_block(stream.sid, conn.encoder.encode(value.head.fields, value.extra), end)
@@ -103,10 +111,7 @@ def credit(source: Stream, size: int) -> None:
         size -= paid
     source.owed += size
     if source.owed >= CREDIT_BYTES:
-        source.conn.send(window_update(source.sid, source.owed))
-        source.recv_window += source.owed
-        source.credited += source.owed
-        source.owed = 0
+        credit_stream(source)
 
 
 def discard(stream: Stream, outbox: "Outbox") -> None:

@@ -10,11 +10,12 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from .connection import Connection
+    from .stream import Stream
+    from .windows import Growth
 
-# All bytes that wait for flow control in this process; over it a stream that wants to park more is ended.
-# 768 stalled streams of 64 KiB, and what it takes to keep RSS below 150 MB: with 64 MiB it came to 147.
-HELD_BYTES_MAX = 48 * 1024 * 1024
-
+# The buffer budget: all bytes that wait for flow control in this process. It holds 4,096 stalled streams of
+# 64 KiB. Above it, the caller that holds most loses streams. `MaxBufferedMB` sets another.
+HELD_BYTES_MAX = 256 * 1024 * 1024
 
 # What restless connections (`abuse`) get of the time: a turn, and then so many times as much is everybody's.
 # The least is what a loop's timer can do. A turn that took longer than TURN_COUNTED_S was not all its own.
@@ -36,8 +37,8 @@ class Outbox:
     """Shared by all connections of one engine. `clock` gives monotonic seconds."""
 
     __slots__ = (
-        "_later", "_restless_at", "arm", "began", "clock", "dirty", "due", "held", "held_max", "now",
-        "relieve", "soon",
+        "_later", "_restless_at", "arm", "began", "clock", "dirty", "due", "grown", "growths", "held",
+        "held_max", "now", "relieve", "soon",
     )  # fmt: skip
 
     def __init__(
@@ -54,6 +55,8 @@ class Outbox:
         self.dirty: list[Connection] = []
         self.held = 0  # bytes parked on streams or kept for a retry
         self.held_max = held_max
+        self.growths: dict[Stream, Growth] = {}  # of the streams whose windows may grow
+        self.grown = 0  # by so many bytes in all
         self.due = NEVER  # no limit of a request ends before it
         self.arm: Callable[[float], None] = _no_timers  # told of a limit that ends before `due`
         self._restless_at = 0.0  # when the next restless connection may have a turn

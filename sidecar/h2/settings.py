@@ -6,31 +6,35 @@ from .frames import FRAME_BYTES_MAX, WINDOW_MAX
 HEADER_TABLE_SIZE, ENABLE_PUSH, MAX_CONCURRENT_STREAMS = 0x1, 0x2, 0x3
 INITIAL_WINDOW_SIZE, MAX_FRAME_SIZE, MAX_HEADER_LIST_SIZE = 0x4, 0x5, 0x6
 ENABLE_CONNECT_PROTOCOL = 0x8  # RFC 8441 section 3
+SIDECAR = 0xF7F7  # our extension: 1 says that the sender is a sidecar that takes RENEWAL frames
 
 FRAME_SIZE_LIMIT = 0xFF_FFFF  # RFC 9113 section 6.5.2
 
-# The protocol's own default, so that no setting is needed: also the bound on what one stalled stream holds.
+# The protocol's own default, so that no setting is needed. It grows for a stream that drains (`windows`).
 STREAM_WINDOW_BYTES = 65_535
 # One connection carries many streams and is credited on receipt: sixteen of them are sent at full speed. What
 # is under way stands before everybody else's answers: with 4 MiB, while one caller asked for 2,000 downloads
 # and cut them, again and again, the p99 of the others was 980 ms, with 1 MiB 170 to 200, and now it is 15
 # (`proxy.overflow`, `proxy.downstream`).
 CONNECTION_WINDOW_BYTES = 1024 * 1024
-# Over 1000 concurrent calls of one client fit on its one connection.
-STREAMS_MAX = 2048
+# Of one connection. A sidecar opens more connections where it needs more; a gRPC channel does not.
+STREAMS_MAX, APP_CALLER_STREAMS_MAX = 2048, 16_384
 HEADER_LIST_BYTES_MAX = 64 * 1024
 RESPONSE_HEADER_LIST_BYTES_MAX = 256 * 1024  # browsers and curl take no more than about this
 
 
 def ours(
-    client: bool, header_list_max: int = HEADER_LIST_BYTES_MAX, window: int = STREAM_WINDOW_BYTES
+    client: bool,
+    header_list_max: int = HEADER_LIST_BYTES_MAX,
+    window: int = STREAM_WINDOW_BYTES,
+    streams_max: int = STREAMS_MAX,
 ) -> dict[int, int]:
     """The settings that we announce; what is as the protocol has it need not be said."""
     if client:
         windows = {} if window == STREAM_WINDOW_BYTES else {INITIAL_WINDOW_SIZE: window}
         return {ENABLE_PUSH: 0, MAX_HEADER_LIST_SIZE: header_list_max, **windows}
     return {
-        MAX_CONCURRENT_STREAMS: STREAMS_MAX,
+        MAX_CONCURRENT_STREAMS: streams_max,
         MAX_HEADER_LIST_SIZE: header_list_max,
         ENABLE_CONNECT_PROTOCOL: 1,
     }

@@ -12,7 +12,6 @@ from weft.proxy_rules.usable import InvalidResource
 
 from ..config.snapshot import Snapshot
 from ..control_plane.identity import TlsContexts, tls_contexts
-from ..h2.outbox import HELD_BYTES_MAX
 from ..telemetry.sinks import Sinks
 from ..telemetry.stats import Telemetry
 from .sockets import Binder
@@ -52,9 +51,9 @@ def frame_switch(
     telemetry: Telemetry,
     sinks: Sinks,
     binder: Binder,
-    held_max: int = HELD_BYTES_MAX,
+    workers: int = 1,
 ) -> Switch:
-    """The real data path, in this process. `held_max` as `proxy.engine.Engine` has it."""
+    """The real data path, in this process, which is one of so many `workers`."""
     from ..gateways.roles import engine_for  # a supervisor of workers never needs it
 
     return engine_for(snapshot.role)(
@@ -65,7 +64,7 @@ def frame_switch(
         rng=random.Random(),
         sinks=sinks,
         binder=binder,
-        held_max=held_max,
+        workers=workers,
     )
 
 

@@ -16,7 +16,7 @@ from weft.kernel.errors import EnvironmentProblem, PortTaken
 
 from ..config.traffic import Address
 
-BACKLOG = 1024  # connections that wait to be accepted; a herd of callers reconnecting fits
+BACKLOG = 4096  # connections that wait to be accepted; a herd of callers reconnecting fits
 
 
 UNIX = "unix:"  # as an Address of a path begins

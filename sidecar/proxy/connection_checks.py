@@ -7,40 +7,90 @@ from weft.kernel.svid import UntrustedPeer
 
 from ..config.snapshot import Snapshot
 from ..control_plane.identity import TlsContexts
-from ..h2 import control
-from ..h2.connection import Connection
+from ..h2 import control, frames, probes
+from . import renewal
 from .downstream import Downstream
 from .peer import Peer, cluster_of
 from .upstream import Upstream
 
 DRAIN_FINALLY_S = 2  # a peer that answers no PING gets the second GOAWAY all the same
 GREETING_S = 10  # from the accepted connection to its SETTINGS
-CLOSING_S = 5  # for the last bytes to leave before the socket is cut
+CLOSING_S = 5  # of silence after our last byte has left, before the socket is cut
+PROBE_SHARE = 2 / 3  # of the time that a peer may be silent, before it is asked
+
+Proven = tuple[Downstream | Upstream, Peer]
 
 
-def second_passed(conn: Downstream | Upstream, wall: float) -> None:
+def second_passed(conn: Downstream | Upstream, wall: float, tls: TlsContexts, silence_max_s: float) -> None:
     """Limits and ends of one connection. `wall` is Unix seconds."""
     conn.age_s += 1
+    if isinstance(conn, Downstream):
+        conn.manager.watch(conn)
     if conn.closing:
-        conn.closing_s += 1
-        if conn.closing_s > CLOSING_S:
-            conn.abort()
-        return
-    if not conn.settled and conn.age_s > GREETING_S:
+        _close_on(conn)
+    elif not conn.settled and conn.age_s > GREETING_S:
+        conn.cut("no_greeting", seconds=GREETING_S)
+    else:
+        control.second_passed(conn)
+        if conn.proven is not None:
+            _check_certificates(conn, wall, tls)
+            _check_silence(conn, silence_max_s)
+        if isinstance(conn, Downstream):
+            _drain_on(conn)
+        if not conn.closing:
+            conn.on_second()
+
+
+def _close_on(conn: Downstream | Upstream) -> None:
+    """A reader may take as long as it likes over the last bytes. A peer in the mesh always reads."""
+    is_busy = conn.proven is None and (conn.heard or conn.unsent())
+    conn.closing_s = 0 if is_busy else conn.closing_s + 1
+    conn.heard = False
+    if conn.closing_s > CLOSING_S:
         conn.abort()
-        return
-    if (peer := conn.proven) is not None:
-        if wall >= peer.ends_at:
-            conn.abort()
-            return
+
+
+def _check_certificates(conn: Downstream | Upstream, wall: float, tls: TlsContexts) -> None:
+    problem = _take_renewal(conn, tls)
+    peer = conn.proven
+    assert peer is not None
+    if wall >= tls.not_after:
+        _cut_streams(conn, "certificate_expired", problem="the registry has not renewed our certificate")
+    elif wall >= peer.ends_at:
+        _cut_streams(conn, "certificate_expired", problem=problem or "the peer has proved no renewed one")
+    else:
+        if conn.streams and conn.peer_is_sidecar and peer.shown is not tls.svid:
+            payload = renewal.proof(tls.svid, peer.binding, client=conn.client)
+            conn.send(frames.header(len(payload), frames.RENEWAL, 0, 0) + payload)
+            conn.proven = replace(peer, shown=tls.svid)
         if wall >= peer.roll_at:
             leave(conn)
-    if isinstance(conn, Downstream):
-        _drain_on(conn)
-    if not control.second_passed(conn, probing=conn.proven is not None):
+
+
+def _take_renewal(conn: Downstream | Upstream, tls: TlsContexts) -> str:
+    """Why the peer's last proof fails. It is tried again each second, as its root may still be on the way."""
+    if conn.renewal and conn.proven is not None:
+        try:
+            conn.proven = renewal.renewed(conn.proven, conn.renewal, tls, client=not conn.client)
+        except UntrustedPeer as error:
+            return str(error)
+        conn.renewal = b""
+    return ""
+
+
+def _check_silence(conn: Downstream | Upstream, silence_max_s: float) -> None:
+    if conn.silent_s >= silence_max_s:
+        _cut_streams(conn, "peer_silent", seconds=conn.silent_s, setting="KeepAliveTimeout")
+    elif conn.silent_s >= int(silence_max_s * PROBE_SHARE):
+        probes.send(conn)
+
+
+def _cut_streams(conn: Downstream | Upstream, reason: str, **fields: object) -> None:
+    """The end of a connection without streams cuts no traffic."""
+    if conn.streams and not conn.closing:
+        conn.cut(reason, streams=len(conn.streams), **fields)
+    else:
         conn.abort()
-    elif not conn.closing:
-        conn.on_second()
 
 
 def _drain_on(conn: Downstream) -> None:
@@ -58,23 +108,27 @@ def leave(conn: Downstream | Upstream) -> None:
         conn.retire()
 
 
-def drop_revoked(connections: Iterable[tuple[Connection, Peer]], snapshot: Snapshot) -> None:
+def drop_revoked(connections: Iterable[Proven], snapshot: Snapshot) -> None:
     """Ends connections whose peer's leaf was revoked, or whose trust domain has no bundle any more."""
     for conn, peer in connections:
-        if peer.serial_key in snapshot.revoked or not snapshot.bundles.get(peer.identity.trust_domain):
-            conn.abort()
+        if peer.serial_key in snapshot.revoked:
+            _cut_streams(conn, "certificate_revoked")
+        elif not snapshot.bundles.get(peer.identity.trust_domain):
+            _cut_streams(conn, "untrusted", problem="its trust domain has no bundle any more")
 
 
-def drop_untrusted(connections: Iterable[tuple[Connection, Peer]], tls: TlsContexts) -> None:
+def drop_untrusted(connections: Iterable[Proven], tls: TlsContexts) -> None:
     """Ends connections whose peer would be refused today, or goes by another name."""
-    for conn, peer in connections:
+    for conn, _ in connections:
+        _take_renewal(conn, tls)
+        peer = conn.proven
+        assert peer is not None
         try:
             ends_at = tls.peer(peer.chain).not_after_unix_s
-        except UntrustedPeer:
-            conn.abort()
+        except UntrustedPeer as error:
+            _cut_streams(conn, "untrusted", problem=str(error))
             continue
         if cluster_of(peer.identity, tls) != peer.cluster:
-            conn.abort()
+            _cut_streams(conn, "untrusted", problem="its cluster has another name now")
         elif ends_at < peer.ends_at:  # the limit on a leaf's age has shrunk
-            assert isinstance(conn, Downstream | Upstream)
             conn.proven = replace(peer, roll_at=0.0, ends_at=ends_at)

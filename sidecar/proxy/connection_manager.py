@@ -9,22 +9,22 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
+from ..config.traffic import Address
 from ..errors import MalformedRequest
 from ..h2.block import Head
 from ..h2.errors import ErrorCode
 from ..h2.outbox import Outbox
-from ..h2.settings import HEADER_LIST_BYTES_MAX
+from ..h2.settings import APP_CALLER_STREAMS_MAX, HEADER_LIST_BYTES_MAX, STREAMS_MAX
 from ..policy.local_replies import LOCAL_REPLIES
 from ..telemetry.stats import Direction, Telemetry
 from . import max_forwards
+from .cuts import report_cut
 from .detect import DetectedProtocol, Sniffer
 from .downstream import PROMOTED, Downstream
 from .exchange import Plan
-from .pool import Pool
+from .pool import CONNECTIONS_MAX, Pool
 from .request_observer import RequestObserver
 
-# More would not be served well by one process; each holds about 40 kB.
-CONNECTIONS_MAX = 8192
 LOOK_S = 0.1  # how late it is noticed that a silent connection has gone
 _MALFORMED = LOCAL_REPLIES[MalformedRequest]._replace(reset_code=ErrorCode.PROTOCOL_ERROR)
 _GRPC = b"application/grpc"
@@ -44,7 +44,10 @@ class ConnectionManager:
         self.reads = PROMOTED  # fields that plans depend on: decoded into the head, whatever a caller does
         self.vouched: frozenset[bytes] = frozenset()  # fields that only we may set, also in trailers
         self.connections: set[Downstream] = set()
-        self.connections_max = CONNECTIONS_MAX
+        self.is_local = self.peer_kind == "app"  # guards against strangers do not apply to the application
+        self.connections_max = 0 if self.is_local else CONNECTIONS_MAX
+        self.streams_max = APP_CALLER_STREAMS_MAX if self.is_local else STREAMS_MAX  # of one connection
+        self.tcp_idle_s = 0.0  # of the streams of bytes that end here; 0: no limit
         self.header_list_max = HEADER_LIST_BYTES_MAX
         self.authority = b""  # of HTTP/1.0 requests, which need not say it, and of streams of bytes
         self.leaving = False  # the process ends: connections end once what they carry has, new ones too
@@ -63,8 +66,10 @@ class ConnectionManager:
 
     def admit(self, conn: Downstream) -> bool:
         """May this connection be served? Decided before a byte of it is read."""
-        if len(self.connections) >= self.connections_max:
+        if 0 < self.connections_max <= len(self.connections):
             self.counted.refuse("too_many")
+            limit = self.connections_max
+            report_cut(self.telemetry, "too_many_connections", limit=limit, setting="MaxInboundConnections")
             return False
         if not self.recognise(conn):
             return False
@@ -78,6 +83,16 @@ class ConnectionManager:
     def recognise(self, conn: Downstream) -> bool:
         """Who is it? On loopback nobody asks."""
         return True
+
+    def caller_of(self, conn: Downstream) -> str:
+        """For the log: the caller's service, or else its address."""
+        if conn.proven is not None:
+            return conn.proven.name
+        address = conn.aio.get_extra_info("peername") if conn.aio is not None else None
+        return str(Address(*address[:2])) if isinstance(address, tuple) else ""
+
+    def watch(self, conn: Downstream) -> None:
+        """A second has passed. Only an ingress limits how long a caller may take."""
 
     def lost(self, conn: Downstream) -> None:
         if conn in self.connections:

@@ -5,6 +5,8 @@ from weakref import WeakKeyDictionary
 
 import structlog
 
+from weft.kernel import open_files
+
 from ..telemetry.counters import CUTS
 from ..telemetry.stats import Telemetry
 
@@ -22,3 +24,7 @@ def report_cut(telemetry: Telemetry, reason: str, **fields: object) -> None:
     if reason not in logged_at or now - logged_at[reason] >= LOG_PAUSE_S:
         logged_at[reason] = now
         log.warning("traffic cut", reason=reason, **fields, total=count.value)
+
+
+def report_open_files(telemetry: Telemetry) -> None:
+    report_cut(telemetry, "open_files", limit=open_files.limit(), setting="LimitNOFILE, or ulimit -Hn")

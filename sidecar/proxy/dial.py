@@ -11,6 +11,7 @@ from weft.kernel.svid import UntrustedPeer
 from ..config.snapshot import Address
 from ..control_plane.identity import TlsContexts
 from .peer import Peer, prove
+from .socket_options import tune
 from .upstream import Upstream
 
 # Peers are told apart by SPIFFE id, never by name. Only gateways read the SNI; this one names nobody.
@@ -34,7 +35,8 @@ class PlainDialer:
         if address.path:
             await loop.create_unix_connection(lambda: upstream, address.path)
         else:
-            await loop.create_connection(lambda: upstream, address.host, address.port)
+            transport, _ = await loop.create_connection(lambda: upstream, address.host, address.port)
+            tune(transport.get_extra_info("socket"))
 
     def prove(self, transport: asyncio.BaseTransport) -> Peer | None:
         return None
@@ -49,7 +51,7 @@ class MtlsDialer:
         self._clock = clock
 
     async def dial(self, address: Address, upstream: Upstream) -> None:
-        await asyncio.get_running_loop().create_connection(
+        transport, _ = await asyncio.get_running_loop().create_connection(
             lambda: upstream,
             address.host,
             address.port,
@@ -57,6 +59,7 @@ class MtlsDialer:
             server_hostname=upstream.endpoint.sni or SERVER_NAME,
             ssl_shutdown_timeout=TLS_SHUTDOWN_S,
         )
+        tune(transport.get_extra_info("socket"))
 
     def prove(self, transport: asyncio.BaseTransport) -> Peer | None:
         peer = prove(transport, self._tls(), self._clock.wall())

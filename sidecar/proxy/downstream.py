@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from weft.kernel.histogram import FINE_BOUNDS_S
 
-from ..h2 import abuse, control, frames
+from ..h2 import abuse, control, frames, probes
 from ..h2.abuse import FAULT_COST, SPENT_COST
 from ..h2.block import Block
 from ..h2.connection import SHARED_TURN_S, TURN_S, Connection
@@ -17,13 +17,13 @@ from ..h2.errors import ConnectionFault, ErrorCode, HeaderListTooLarge, StreamFa
 from ..h2.flow import discard, park, pump
 from ..h2.frames import HEADERS
 from ..h2.outbox import Outbox
-from ..h2.settings import STREAMS_MAX
 from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
 from ..policy.normalize import without_fields
 from ..policy.timeouts import TIMEOUT
 from ..policy.timeouts import read as read_timeout
 from ..telemetry.stats import OUTCOME
 from . import attempts
+from .cuts import report_cut
 from .exchange import Exchange, Plan, answer, end_upstream, release_replay
 from .refusals import TOO_LARGE, refuse_unplanned
 
@@ -108,6 +108,9 @@ class Downstream(Connection, asyncio.Protocol):
         """A peer's sidecar calls for many."""
         return TURN_S if self.proven is None else SHARED_TURN_S
 
+    def report(self, reason: str, **fields: object) -> None:
+        report_cut(self.manager.telemetry, reason, caller=self.manager.caller_of(self), **fields)
+
     # --- asyncio -------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -120,7 +123,8 @@ class Downstream(Connection, asyncio.Protocol):
         self.set_shared_max()
         if self.proven is not None:
             self.abuse.thresholds = abuse.PEER
-        control.open_connection(self)
+        self.distant = not self.manager.is_local
+        control.open_connection(self, mesh=self.proven is not None, streams_max=self.manager.streams_max)
         self.outbox.flush()
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -207,7 +211,8 @@ class Downstream(Connection, asyncio.Protocol):
     def _begin_slowly(self, exchange: Exchange, plan: Plan, end: int) -> None:
         """Refuses a request, or sends one that is beyond what its caller may have among everybody's."""
         vain = end and exchange.block.head.content_length > 0
-        if plan.refusal is not None or self.draining == 2 or len(self.streams) >= STREAMS_MAX or vain:
+        is_full = len(self.streams) >= self.manager.streams_max
+        if plan.refusal is not None or self.draining == 2 or is_full or vain:
             self._refuse(exchange, plan)
             return
         if len(self.streams) >= self.grown:
@@ -262,6 +267,7 @@ class Downstream(Connection, asyncio.Protocol):
         size = head.size + FIELD_COST_BYTES * len(head.fields) + len(decoded.extra.wire)
         held = sum(self.large_heads.values()) + size
         if held > LARGE_HEADS_BYTES_MAX or self.outbox.full(size):
+            self.report("buffers_full", problem="too many open requests have large headers")
             self._charge()
             self.send(frames.rst_stream(sid, ErrorCode.REFUSED_STREAM))
             self.remember_reset(sid)
@@ -299,17 +305,20 @@ class Downstream(Connection, asyncio.Protocol):
             exchange = cast(Exchange, stream)
             end_upstream(exchange, ErrorCode.CANCEL)
             exchange.plan.series.refuse("held")
+            self.report("buffers_full", setting="MaxBufferedMB")
             self.abuse.resets += 1  # judged with its next one: here another connection is read
             self.reset_stream(exchange, ErrorCode.ENHANCE_YOUR_CALM)
 
     def _refuse(self, exchange: Exchange, plan: Plan) -> None:
-        if self.large_heads and (self.draining == 2 or len(self.streams) >= STREAMS_MAX):
+        is_full = len(self.streams) >= self.manager.streams_max
+        if self.large_heads and (self.draining == 2 or is_full):
             self._forget_head(exchange.sid)
         if self.draining == 2:  # above the last stream id of our GOAWAY: not processed, not answered
             self._charge()
             self.remember_reset(exchange.sid)
             return
-        if len(self.streams) >= STREAMS_MAX:
+        if is_full:
+            self.report("too_many_streams", limit=self.manager.streams_max)
             self._charge()
             self.send(frames.rst_stream(exchange.sid, ErrorCode.REFUSED_STREAM))
             self.remember_reset(exchange.sid)
@@ -330,10 +339,12 @@ class Downstream(Connection, asyncio.Protocol):
             self.remember_reset(sid)
             return
         if isinstance(fault, HeaderListTooLarge):
+            self.report("headers_too_large", setting="MaxRequestHeadersKB")
             refuse_unplanned(self, sid, TOO_LARGE)
             if not end:
                 self.send(frames.rst_stream(sid, ErrorCode.NO_ERROR))
         else:
+            self.report("malformed", problem=fault.reason)
             self.send(frames.rst_stream(sid, fault.code))
         self.remember_reset(sid)
 
@@ -399,7 +410,7 @@ class Downstream(Connection, asyncio.Protocol):
             self._forget_head(exchange.sid)
         exchange.peer = GONE
         if self.draining == 2 and not self.streams:
-            self.finish()
+            self._leave()
 
     def on_reset(self, stream: Stream, code: int) -> None:
         """The caller cancelled."""
@@ -440,6 +451,8 @@ class Downstream(Connection, asyncio.Protocol):
     def on_stream_fault(self, stream: Stream, code: ErrorCode, reason: str) -> None:
         # Where we hold too much for slow readers, whose DATA came last broke no rule.
         self._charge(1 if code == ErrorCode.ENHANCE_YOUR_CALM else FAULT_COST)
+        if code != ErrorCode.ENHANCE_YOUR_CALM:
+            self.report("malformed", problem=reason)
         self.set_shared_max()
         exchange = cast(Exchange, stream)
         end_upstream(exchange, ErrorCode.CANCEL)
@@ -470,11 +483,24 @@ class Downstream(Connection, asyncio.Protocol):
         code = ErrorCode.ENHANCE_YOUR_CALM if flood else ErrorCode.NO_ERROR
         if flood:
             self.manager.counted.refuse(code.name.lower())
+            self.report("flood", problem="too many streams reset")
         self.draining = 2
         self.final_sid = self.last_sid
         self.send(frames.goaway(self.last_sid, code))
         if not self.streams:
+            self._leave()
+
+    def _leave(self) -> None:
+        if self.abuse.resets > abuse.RESETS_MAX:
             self.finish()
+        else:
+            probes.finish_once_read(self)
+
+    def end_idle(self) -> None:
+        """Ends a connection that carries nothing."""
+        if self.finishing:
+            self.finish()
+        self.drain()
 
     # --- back-pressure -------------------------------------------------------------------------------
 

@@ -14,9 +14,8 @@ from .. import errors
 from ..config.admission import JwtProvider
 from ..config.snapshot import Snapshot, Target
 from ..control_plane.identity import TlsContexts
-from ..h2.connection import Connection
+from ..h2 import windows
 from ..h2.outbox import HELD_BYTES_MAX, Outbox
-from ..h2.settings import STREAMS_MAX
 from ..jwks.cache import KeySets
 from ..lifecycle.sockets import Binder, Sockets
 from ..telemetry.sinks import Sinks
@@ -25,6 +24,7 @@ from . import connection_checks
 from .app_health import AppHealth
 from .app_pools import AnyPool, AppPools
 from .connection_manager import ConnectionManager
+from .cuts import report_cut
 from .deadlines import expired
 from .dial import MtlsDialer, PlainDialer
 from .downstream import Downstream
@@ -37,7 +37,6 @@ from .internal_downstream import InternalDownstream
 from .listener_set import INBOUND, ListenerSet, Wanted
 from .mirror import MirrorSender
 from .outbound import OutboundManager
-from .peer import Peer
 from .peer_pool import PeerPool
 from .pool import Pool
 from .redirected import Redirected
@@ -64,22 +63,22 @@ class Engine:
         rng: random.Random,
         sinks: Sinks | None = None,
         binder: Binder | None = None,
-        held_max: int = HELD_BYTES_MAX,
+        workers: int = 1,
     ) -> None:
-        """`held_max` is octets that wait for flow control in this process."""
+        """This process is one of so many `workers`, which share the buffer budget."""
         self.snapshot = snapshot
         self._tls = tls
         self.telemetry = telemetry
         self._clock = clock
         self._rng = rng
+        self._workers = workers
         self.sinks = sinks or Sinks(telemetry, clock)
         self.sinks.changed = self._observe
         self._tasks = Tasks()
-        self.outbox = Outbox(clock.monotonic, asyncio.get_running_loop().call_soon, held_max)
+        self.outbox = Outbox(clock.monotonic, asyncio.get_running_loop().call_soon)
         self.outbox.relieve = self._relieve
         self.apps = AppPools(self._app_pool)
         self.app = self.apps.http2
-        self.app.pending_max = STREAMS_MAX  # what one caller may have open must find a place
         self._key_sets = KeySets(self._tasks, clock, rng.random, telemetry, self._judge_anew)
         self.inbound = InboundManager(
             self.outbox,
@@ -91,7 +90,7 @@ class Engine:
             keys=self._key_sets.of,
         )
         self._app_health = AppHealth(self.apps, self.outbox, self._tasks, self.inbound.app_is)
-        self._listeners = ListenerSet(binder or Sockets(), self._tasks)
+        self._listeners = ListenerSet(binder or Sockets(), self._tasks, telemetry)
         self.mirror = MirrorSender(self.outbox, telemetry, snapshot.identity.service)
         self.egress = EgressManager(
             self.outbox,
@@ -146,6 +145,8 @@ class Engine:
                 await asyncio.sleep(SETTLE_S)
                 for manager in list(self._managers()):
                     await manager.empty()
+        if streams := sum(len(conn.streams) for conn in self._downstreams()):
+            report_cut(self.telemetry, "drain_timeout", streams=streams, setting="--drain-timeout")
         await self.close()
 
     async def close(self) -> None:
@@ -167,6 +168,7 @@ class Engine:
     # --- configuration -------------------------------------------------------------------------------
 
     def _apply(self, snapshot: Snapshot) -> None:
+        self.outbox.held_max = (snapshot.held_bytes_max or HELD_BYTES_MAX) // self._workers
         policy = snapshot.inbound.app_policy
         self.apps.configure(snapshot.inbound.app, snapshot.inbound.app_protocol, policy.connect_timeout_s)
         self._app_health.configure(snapshot.inbound.app, policy.checks)
@@ -279,6 +281,7 @@ class Engine:
             PlainDialer(),
             outbox=self.outbox,
             tasks=self._tasks,
+            telemetry=self.telemetry,
             series=self.telemetry.pool(name),
             draw=self._rng.random,
             no_connection=refused,
@@ -298,6 +301,7 @@ class Engine:
             dialer,
             outbox=self.outbox,
             tasks=self._tasks,
+            telemetry=self.telemetry,
             series=series,
             draw=self._rng.random,
             no_connection=no_connection,
@@ -336,9 +340,10 @@ class Engine:
 
     def _tick(self) -> None:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
-        monotonic = self._clock.monotonic()
-        for conn in list(self._connections()):
-            connection_checks.second_passed(conn, self._clock.wall())
+        monotonic, wall = self._clock.monotonic(), self._clock.wall()
+        for conn in self._connections():
+            connection_checks.second_passed(conn, wall, self._tls, 30)
+        windows.forget_ended(self.outbox)
         for pool in self._pools():
             pool.second_passed(monotonic)
         self._leaving = {manager for manager in self._leaving if manager.connections}
@@ -386,12 +391,8 @@ class Engine:
         checkers = (checker.downstream for checker in self._health_checkers.values())
         return [self.mirror.downstream, *checkers, *self._app_health.downstreams()]
 
-    def _tls_connections(self) -> list[tuple[Connection, Peer]]:
-        proven: list[tuple[Connection, Peer]] = []
-        for conn in self._connections():
-            if conn.proven is not None:
-                proven.append((conn, conn.proven))
-        return proven
+    def _tls_connections(self) -> list[connection_checks.Proven]:
+        return [(conn, conn.proven) for conn in self._connections() if conn.proven is not None]
 
     def listening(self) -> dict[str, str]:
         """Where each listener is bound: "" is inbound, EGRESS the forward proxy, others by upstream."""

@@ -16,7 +16,7 @@ from ..h2.outbox import NEVER
 from ..h2.settings import STREAM_WINDOW_BYTES
 from ..h2.stream import CLOSED, GONE, RECV_DONE, SENT_DONE, Stream, no_connection
 from ..policy.header_edits import HeaderEditor
-from ..policy.local_replies import NOT_RESET, LocalReply
+from ..policy.local_replies import DEADLINE_EXCEEDED, NOT_RESET, LocalReply
 from ..policy.retry import RetryBudget
 from ..telemetry.stats import Series
 
@@ -30,6 +30,11 @@ if TYPE_CHECKING:
 
 # gRPC's PROTOCOL-HTTP2: grpc-message is percent-encoded, printable ASCII stays but for "%".
 _PRINTABLE = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
+_BREAKERS = {
+    "connections_full": "MaxConnections",
+    "pending_full": "MaxPendingRequests",
+    "requests_full": "MaxConcurrentRequests",
+}
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 
 
@@ -132,6 +137,8 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "") -> None:
     if exchange.state & SENT_DONE:  # the answer stands; only the rest of the request is not wanted
         exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
         return
+    if exchange.answered or how.reason in _BREAKERS:
+        _report(exchange, how, message or how.grpc_message)
     discard(exchange, exchange.conn.outbox)
     exchange.grpc_status = how.grpc_status
     exchange.reason = how.reason
@@ -150,6 +157,14 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "") -> None:
             exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
     else:
         exchange.conn.reset_stream(exchange, ErrorCode.INTERNAL_ERROR)
+
+
+def _report(exchange: Exchange, how: LocalReply, message: str) -> None:
+    """A circuit breaker refuses the request, or its response breaks off. gRPC deadlines are no cuts."""
+    if how.grpc_status != DEADLINE_EXCEEDED or not exchange.plan.grpc or exchange.request_state is not None:
+        setting = {"setting": _BREAKERS[how.reason]} if how.reason in _BREAKERS else {}
+        destination = exchange.plan.series.call.destination
+        exchange.conn.report(how.reason, destination=destination, problem=message, **setting)
 
 
 def _ending(exchange: Exchange, how: LocalReply, message: str) -> tuple[Field, ...]:

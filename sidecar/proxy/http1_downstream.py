@@ -33,10 +33,12 @@ from ..http1.hop import CONTINUE_S
 from ..http1.message import Message
 from ..http1.reader import Reader
 from ..http1.statuses import REASONS
+from . import small_reads
 from .dates import http_date
-from .downstream import WRITE_HIGH_BYTES, Downstream
+from .downstream import Downstream
 from .exchange import Exchange, end_upstream
 from .http1_half_closed import still_reads
+from .socket_options import reset_at_close
 from .written_frames import OPEN_WINDOW, written
 
 if TYPE_CHECKING:
@@ -49,10 +51,8 @@ if TYPE_CHECKING:
 WAITING_BYTES_MAX = 64 * 1024
 # Of a body whose answer was given before it had come: read and dropped, so that the answer arrives.
 DROPPED_BYTES_MAX = 1024 * 1024
-HEAD_S = 10  # for a head, from its first byte: who takes longer holds a connection and says nothing
-IDLE_S = 300  # between requests
-DRAIN_IDLE_S = 2  # and once we want to go: whoever asks often has asked by then, and was told
-BODY_SILENCE_S = 120  # within a body that we are ready to take
+WRITE_HIGH_BYTES = 16 * 1024  # the kernel is the buffer; thousands of connections may be stalled
+DRAIN_IDLE_S = 2  # between requests, once we want to go: whoever asks often has asked by then, and was told
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _pack = HEADER.pack
 # RST_STREAM before an answer: the status that stands for it.
@@ -76,6 +76,7 @@ class Http1Downstream(Downstream):
         self.asks_first = False  # the caller waits for 100, or an answer, before it sends the body
         self.answering = False  # the head of its answer is written
         self.chunked = False  # its answer goes in chunks
+        self.until_close = False  # only the end of the connection ends its answer
         self.complete = False  # all of its answer is written
         self.tunnel = False  # another protocol has taken over
         self.ended = False  # the caller has closed its side
@@ -149,13 +150,22 @@ class Http1Downstream(Downstream):
         except ConnectionFault as fault:
             self.fail(fault)
         if self.aio is not None and not self.closing:
-            self._hold_back(self.reader.waiting > WAITING_BYTES_MAX)
+            waiting = self.reader.waiting
+            self._hold_back(waiting > WAITING_BYTES_MAX and not self._lacks_head(waiting))
+
+    def _lacks_head(self, waiting: int) -> bool:
+        """Whether a head or trailers may still be incomplete. They can be larger than what else may wait."""
+        exchange = self.streams.get(self.sid)
+        is_wanted = self.message is None or (
+            self.receiving and exchange is not None and exchange.recv_window > 0
+        )
+        return is_wanted and waiting <= self.header_list_max + WAITING_BYTES_MAX
 
     def _hold_back(self, stop: bool) -> None:
         if stop != self.held_back and self.aio is not None:
             self.held_back = stop
             if stop:
-                self.aio.pause_reading()
+                small_reads.pause_reading(self.aio)
             else:
                 self.aio.resume_reading()
 
@@ -215,8 +225,16 @@ class Http1Downstream(Downstream):
 
     def _refuse_message(self, bad: BadMessage) -> None:
         self.manager.counted.refuse("malformed")
+        if bad.status in (414, 431):
+            self.report("headers_too_large", problem=bad.reason, setting="MaxRequestHeadersKB")
+        else:
+            self.report("malformed", problem=bad.reason)
+        self.refuse(bad.status, bad.reason)
+
+    def refuse(self, status: int, reason: str) -> None:
+        """Ends the request under way, and the connection."""
         self._end_exchange()
-        self._refuse_with(bad.status, bad.reason)
+        self._refuse_with(status, reason)
 
     def _end_exchange(self) -> None:
         for stream in list(self.streams.values()):
@@ -246,8 +264,8 @@ class Http1Downstream(Downstream):
 
     def fail(self, fault: ConnectionFault) -> None:
         self.manager.counted.refuse(fault.code.name.lower())
-        self._end_exchange()
-        self._refuse_with(400, fault.reason)
+        self.report("malformed", problem=fault.reason)
+        self.refuse(400, fault.reason)
 
     # --- answers -------------------------------------------------------------------------------------
 
@@ -283,6 +301,7 @@ class Http1Downstream(Downstream):
 
     def write(self, data: bytes) -> None:
         assert self.transport is not None
+        self.written += len(data)
         self.transport.write(data)
 
     def _open_windows(self) -> None:
@@ -325,7 +344,7 @@ class Http1Downstream(Downstream):
                 self.chunked = True
                 head += CHUNKED
             else:
-                self.last_one = True
+                self.last_one = self.until_close = True
         if message.upgrade or message.method == b"CONNECT":  # no tunnel: the request is over with its head
             self._send_on(b"", END_STREAM)
         if self.last_one or self.asks_first:  # the body may come or not
@@ -337,7 +356,7 @@ class Http1Downstream(Downstream):
 
     def _switch(self, message: Message, made: bytes) -> bytes:
         """From here on the connection is another protocol's."""
-        self.tunnel = self.receiving = self.last_one = True
+        self.tunnel = self.receiving = self.last_one = self.until_close = True
         self.reader.frame_tunnel()
         if message.method == b"CONNECT":
             return b"HTTP/1.1 200 OK\r\n\r\n"
@@ -388,13 +407,18 @@ class Http1Downstream(Downstream):
             self._advance()
             return
         if self.answering or self.tunnel:
-            if parts and self.transport is not None:
-                self.transport.write(b"".join(parts))
-            self.abort()
+            self._break_off(parts)
             return
         self._refuse_with(
             _RESET_STATUS.get(ErrorCode(code) if code < 14 else 13, 502), "the request was not served"
         )
+
+    def _break_off(self, parts: list[bytes]) -> None:
+        if parts and self.transport is not None:
+            self.transport.write(b"".join(parts))
+        if self.aio is not None and self.answering and self.until_close:
+            reset_at_close(self.aio)
+        self.abort()
 
     # --- ends ----------------------------------------------------------------------------------------
 
@@ -411,22 +435,19 @@ class Http1Downstream(Downstream):
     def drain_finally(self) -> None:
         """There is no second step."""
 
+    def end_idle(self) -> None:
+        self.finish()
+
     def on_second(self) -> None:
-        """Who says nothing in time goes."""
         self.waited_s += 1
         if self.ended and not self.tunnel and self.aio is not None and not still_reads(self.aio):
             self.abort()  # it has gone meanwhile
         elif self.message is None:
-            if self.reader.waiting and self.waited_s > HEAD_S:
-                self._refuse_with(408, "the head of the request did not come in time")
-            elif not self.reader.waiting and self.waited_s > (DRAIN_IDLE_S if self.draining else IDLE_S):
+            if self.draining and not self.reader.waiting and self.waited_s > DRAIN_IDLE_S:
                 self.finish()
         elif self.asks_first and not self.answering and self.waited_s > CONTINUE_S:
             self.asks_first = False
             self.write(_CONTINUE)
-        elif self.receiving and not self.tunnel and not self.held_back and self.silent_s > BODY_SILENCE_S:
-            self._end_exchange()
-            self._refuse_with(408, "the body of the request did not come in time")
 
     def resume_writing(self) -> None:
         super().resume_writing()

@@ -24,11 +24,12 @@ from ..policy.rate_limit import Limiter
 from ..policy.tokens import KeySet
 from ..telemetry.stats import Direction, Telemetry
 from .app_pools import AppPools
-from .connection_manager import CONNECTIONS_MAX, ConnectionManager, is_grpc
+from .connection_manager import ConnectionManager, is_grpc
 from .downstream import Downstream
 from .exchange import Exchange, Plan, answer
 from .inbound_filters import InboundFilters, MatchedFilters, said_anew
 from .peer import prove
+from .pool import CONNECTIONS_MAX
 
 _DENIED = LOCAL_REPLIES[CallerDenied]
 _NOT_PARSED = LOCAL_REPLIES[NotParsed]
@@ -89,8 +90,9 @@ class InboundManager(ConnectionManager):
         assert conn.aio is not None
         try:
             conn.proven = prove(conn.aio, self._tls(), self._clock.wall())
-        except UntrustedPeer:
+        except UntrustedPeer as error:
             self.counted.refuse("untrusted")
+            conn.report("untrusted", problem=str(error))
             return False
         conn.connects = True
         conn.verdict = self._authorizer.decide(conn.proven.identity, conn.proven.cluster)
@@ -186,7 +188,11 @@ class InboundManager(ConnectionManager):
         self._bytes_refused = inbound.parsed_only or http
         self._impose(inbound.admission)
         self._timeout_s = inbound.app_policy.request_timeout_s
-        self.connections_max = min(inbound.connections_max or CONNECTIONS_MAX, CONNECTIONS_MAX)
+        self.connections_max = inbound.connections_max or CONNECTIONS_MAX
+        self.tcp_idle_s = inbound.app_policy.tcp_idle_s
+        self.app.http2.limit(max(self.connections_max, CONNECTIONS_MAX))
+        self.app.http1.limit(self.connections_max, beside=self.app.tcp)
+        self.app.tcp.limit(self.connections_max, beside=self.app.http1)
         self.epoch = object()
         matchers = [matcher for _, matcher in (*self._limiters, *self._faults)]
         self.read(self._authorizer.reads | self.vouched | reads_of(matchers))

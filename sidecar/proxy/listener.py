@@ -9,9 +9,15 @@ from collections.abc import Callable
 
 from ..config.snapshot import Address
 from ..lifecycle.sockets import BACKLOG, Binder, Sockets, address_of
+from .socket_options import tune
 
 TLS_HANDSHAKE_S = 10.0
 TLS_SHUTDOWN_S = 1.0
+
+
+class Refused(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
 
 
 class Listener:
@@ -49,6 +55,7 @@ class Listener:
         loop = asyncio.get_running_loop()
         if self.address.path:
             return await loop.create_unix_server(self._accept, sock=bound.dup(), backlog=BACKLOG)
+        tune(bound)
         return await loop.create_server(
             self._accept,
             sock=bound.dup(),

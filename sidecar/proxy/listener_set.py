@@ -3,16 +3,20 @@
 import asyncio
 import ssl
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import NamedTuple
 
 import structlog
 
+from weft.kernel import open_files
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import PortTaken, WeftError
 
 from ..config.snapshot import Address
 from ..lifecycle.sockets import Binder
-from .listener import Listener
+from ..telemetry.stats import Telemetry
+from .cuts import report_open_files
+from .listener import Listener, Refused
 
 INBOUND = ""
 """The listener for other sidecars. It keeps its old address until the new one is bound."""
@@ -28,7 +32,8 @@ class Wanted(NamedTuple):
 
 
 class ListenerSet:
-    def __init__(self, binder: Binder, tasks: Tasks) -> None:
+    def __init__(self, binder: Binder, tasks: Tasks, telemetry: Telemetry) -> None:
+        self._telemetry = telemetry
         self._binder = binder
         self._tasks = tasks
         self._wanted: Mapping[str, Wanted] = {}
@@ -97,12 +102,12 @@ class ListenerSet:
 
     async def _listen(self, name: str, wanted: Wanted) -> None:
         if known := self._bound.get(name):
-            known.accept = wanted.accept
+            known.accept = partial(self._accept, wanted.accept)
             if known.tls is not wanted.tls:
                 await known.rotate(wanted.tls)
             if known.declared == wanted.address:
                 return
-        listener = Listener(wanted.address, wanted.accept, self._binder)
+        listener = Listener(wanted.address, partial(self._accept, wanted.accept), self._binder)
         await listener.start(wanted.tls)
         if known:
             known.close()
@@ -110,6 +115,13 @@ class ListenerSet:
             self._bound[name] = listener
         else:
             listener.close()
+
+    def _accept(self, accept: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
+        """At the limit itself, the event loop would drop connections without a word."""
+        if open_files.are_used_up():
+            report_open_files(self._telemetry)
+            return Refused()
+        return accept()
 
     def _not_bound(self, name: str, error: WeftError) -> None:
         """Logs each reason once."""

@@ -8,11 +8,12 @@ from weft.kernel.peers import qualified
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
 from weft.kernel.tls import peer_chain
+from weft.mesh_client.identity import Svid
 
 from ..control_plane.identity import TlsContexts
 
 # A connection is replaced when this share of the shorter certificate's remaining life has passed, so that
-# its streams have the rest to end in.
+# its streams have the rest to end in. Those that go on need a renewal (`renewal`).
 ROLL_AT = 0.75
 
 
@@ -25,8 +26,10 @@ class Peer:
     serial: int
     fingerprint: str  # SHA-256 of the leaf, hex
     roll_at: float  # when this connection should be replaced
-    ends_at: float  # when it must be over: the earlier end of the two leaves
+    ends_at: float  # when the peer's leaf ends
     cluster: str = ""  # our name for its cluster; "" is our own
+    binding: bytes = b""  # what only this connection has
+    shown: Svid | None = None  # the certificate of ours that the peer has seen last, if that is known
 
     @property
     def name(self) -> str:
@@ -50,11 +53,22 @@ def prove(transport: asyncio.BaseTransport, tls: TlsContexts, now: float) -> Pee
     # The transport keeps the certificate decoded as well, for which nobody asks: 1 kB a connection.
     (transport.get_extra_info("peercert") or {}).clear()
     proven = tls.peer(chain)
-    ends_at = min(proven.not_after_unix_s, tls.not_after)
-    fingerprint = hashlib.sha256(chain[0]).hexdigest()
-    roll_at = now + (ends_at - now) * ROLL_AT
-    cluster = cluster_of(proven.identity, tls)
-    return Peer(proven.identity, tuple(chain), proven.serial, fingerprint, roll_at, ends_at, cluster)
+    return Peer(
+        proven.identity,
+        tuple(chain),
+        proven.serial,
+        fingerprint_of(chain[0]),
+        roll_at=now + (min(proven.not_after_unix_s, tls.not_after) - now) * ROLL_AT,
+        ends_at=proven.not_after_unix_s,
+        cluster=cluster_of(proven.identity, tls),
+        # The client's Finished message. It is a MAC of the whole handshake, as no session is ever resumed.
+        binding=ssl_object.get_channel_binding("tls-unique") or b"",
+        shown=tls.svid if ssl_object.context in (tls.server, tls.client) else None,
+    )
+
+
+def fingerprint_of(leaf_der: bytes) -> str:
+    return hashlib.sha256(leaf_der).hexdigest()
 
 
 def cluster_of(identity: SpiffeId, tls: TlsContexts) -> str:

@@ -14,7 +14,7 @@ import structlog
 from weft.kernel.errors import Unavailable
 
 from ..config.traffic import NOWHERE, Address, Locality, Target
-from ..h2 import frames
+from ..h2 import probes
 from ..policy.peer_link import REDIAL_S, DirectPath, GatewaySet, Silence, judge_silence
 from ..policy.retry import NEVER_AGAIN
 from . import attempts
@@ -356,7 +356,7 @@ class PeerPool(Pool):
         endpoint = upstream.endpoint
         match judge_silence(upstream.silent_s, path.round_trip_s, self.connect_timeout_s):
             case Silence.PING:
-                upstream.send(frames.ping(b"weftLINK"))
+                probes.send(upstream)
             case Silence.REDIAL if not upstream.retired and not endpoint.removed:
                 self._suspect(endpoint, path.address)
                 self._probe(endpoint)
@@ -365,6 +365,8 @@ class PeerPool(Pool):
                 if not endpoint.all_conns():
                     why = f"{self._named(path.address)}: silent for {upstream.silent_s} s"
                     self._cut_off(endpoint, _DialFailure(why))
+            case Silence.CLOSE if upstream.streams:
+                upstream.cut("peer_silent", seconds=upstream.silent_s, setting="ConnectTimeout")
             case Silence.CLOSE:
                 upstream.abort()
 

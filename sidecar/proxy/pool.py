@@ -7,12 +7,14 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
+from weft.kernel import open_files
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
 from weft.kernel.svid import UntrustedPeer
 
 from .. import errors
 from ..config.traffic import NOWHERE, Address, HashPolicy, Locality, Target
+from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER, Outbox
 from ..h2.stream import GONE
 from ..policy.balance import least_request
@@ -20,9 +22,10 @@ from ..policy.balancers import HASHED, Balancer, balancer_for
 from ..policy.failover import Capacity
 from ..policy.host_set import HostSet
 from ..policy.instance_wait import PAUSE_S, InstanceWait
-from ..policy.local_replies import LOCAL_REPLIES
-from ..telemetry.stats import PoolSeries
+from ..policy.local_replies import LOCAL_REPLIES, UNAVAILABLE, LocalReply
+from ..telemetry.stats import PoolSeries, Telemetry
 from . import attempts, failover
+from .cuts import report_open_files
 from .endpoint import ConnectionGroup, Endpoint
 from .exchange import Exchange, answer, needs_half, waiting_half
 from .overflow import OverflowUpstream
@@ -32,11 +35,17 @@ from .upstream import Upstream
 if TYPE_CHECKING:
     from .dial import Dialer
 
-# Connections to one instance, per group: the first carries all until the SETTINGS_MAX_CONCURRENT_STREAMS
-# of the peer is reached; more would only thin out what one write and one TLS record carry.
-CONNECTIONS_PER_INSTANCE_MAX = 4
+# What an instance takes at once, unless `MaxInboundConnections` says otherwise.
+CONNECTIONS_MAX = 16_384
+# The first connection to an instance carries all until its SETTINGS_MAX_CONCURRENT_STREAMS is reached. Full
+# connections get another without a bound. Those that take nothing, as their socket is full, get no more than:
+BLOCKED_CONNECTIONS_MAX = 4
 SERVING_S = 0.001  # of sending what waited, before others have their turn: a head of 64 KiB takes 0.3 ms
 GIVE_WAY_LOOK = 64  # of the waiting requests, for one whose caller has more than its share
+
+
+# REFUSED_STREAM lets the caller's sidecar try another instance.
+_FULL = LocalReply(503, UNAVAILABLE, "weft: the instance is full", "instance_full", ErrorCode.REFUSED_STREAM)
 
 
 class Pool:
@@ -51,6 +60,7 @@ class Pool:
         *,
         outbox: Outbox,
         tasks: Tasks,
+        telemetry: Telemetry,
         series: PoolSeries,
         draw: Callable[[], float],
         no_connection: type[errors.RequestRefused] = errors.ConnectFailed,
@@ -58,6 +68,7 @@ class Pool:
         self.name = name
         self.dialer = dialer
         self.outbox = outbox
+        self.telemetry = telemetry
         self.series = series
         self.endpoints: dict[str, Endpoint] = {}
         self.live: list[Endpoint] = []
@@ -74,6 +85,8 @@ class Pool:
         self.pending_max = 1024
         self.connect_timeout_s = 5.0
         self._connections_max = 0
+        self._streams_max = 0  # open to the application, with those of `_beside`; 0: no limit
+        self._beside: Pool | None = None
         self._tasks = tasks
         self.unreachable = LOCAL_REPLIES[no_connection]  # the reply when no instance took a request
         self._balancer: Balancer | None = None  # None: the less loaded of two
@@ -122,6 +135,12 @@ class Pool:
         self._refresh()
         if is_lost and not self.live:
             self._instance_wait.told(now)
+
+    def limit(self, streams_max: int, beside: "Pool | None" = None) -> None:
+        """The application takes so many streams from this pool and the one `beside` it."""
+        self._streams_max, self._beside = streams_max, beside
+        if not self._returns:  # or the target says it
+            self.pending_max = max(streams_max, CONNECTIONS_MAX)
 
     def _remove(self, endpoint: Endpoint) -> None:
         endpoint.removed = True
@@ -357,7 +376,12 @@ class Pool:
     # --- connecting ----------------------------------------------------------------------------------
 
     def _connect_more(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        if group.connecting or endpoint.removed or len(group.conns) >= CONNECTIONS_PER_INSTANCE_MAX:
+        if group.connecting or endpoint.removed:
+            return
+        if sum(not upstream.room for upstream in group.conns) >= BLOCKED_CONNECTIONS_MAX:
+            return
+        if not self._room():
+            self._refuse_waiting(endpoint, group, 0)
             return
         if self._connections_max and self._carrying() >= self._connections_max:
             self.series.overflow("connections")
@@ -366,6 +390,28 @@ class Pool:
             return
         group.connecting = True
         self._tasks.spawn(self._connect(endpoint, group), f"connect to {endpoint.key} at {endpoint.address}")
+
+    def _room(self) -> int:
+        """How many more streams may be opened on new connections."""
+        if open_files.are_used_up():
+            return 0
+        if not self._streams_max:
+            return CONNECTIONS_MAX
+        return max(0, self._streams_max - self._in_use() - (self._beside._in_use() if self._beside else 0))
+
+    def _in_use(self) -> int:
+        return sum(endpoint.active for endpoint in self.endpoints.values())
+
+    def _refuse_waiting(self, endpoint: Endpoint, group: ConnectionGroup, served: int) -> None:
+        """No room will come soon, as open streams may last for days. The first `served` requests wait on."""
+        while len(group.pending) > served:
+            exchange = next(reversed(group.pending))
+            self._dequeue(exchange, endpoint)
+            if open_files.are_used_up():
+                report_open_files(self.telemetry)
+            else:
+                exchange.conn.report(_FULL.reason, limit=self._streams_max, setting="MaxInboundConnections")
+            answer(exchange, _FULL)
 
     def prepare(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         """The connection that carries all will soon be rolled: another one, so that nobody waits for it."""

@@ -10,11 +10,9 @@ from ..h2.outbox import Outbox
 from .endpoint import ConnectionGroup, Endpoint
 from .exchange import Exchange
 from .http1_upstream import Http1Upstream
-from .pool import Pool
+from .pool import CONNECTIONS_MAX, Pool
 from .upstream import Upstream
 
-# Connections to one application: each is a request being served by it, or idle for a few seconds.
-CONNECTIONS_MAX = 1024
 # Being opened at once: a backlog of 128 is what most servers have.
 CONNECTING_MAX = 64
 
@@ -26,6 +24,7 @@ class SingleStreamPool(Pool):
 
     def __init__(self, *args: Any, make: Make = Http1Upstream, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
+        self.pending_max = CONNECTIONS_MAX
         self._make = make
         self._open: set[Upstream] = set()
         self._connecting: list[Endpoint] = []  # once for each dial; an egress gateway has several
@@ -38,11 +37,17 @@ class SingleStreamPool(Pool):
     def _connect_more(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         connecting = self._connecting.count(endpoint)
         wanted = len(endpoint.pending) - connecting
-        room = min(CONNECTIONS_MAX - len(self._open), CONNECTING_MAX - connecting)
-        for _ in range(min(wanted, room)):
+        if wanted <= 0:
+            return
+        room = self._room()
+        self._refuse_waiting(endpoint, group, connecting + room)
+        for _ in range(min(wanted, room, CONNECTING_MAX - connecting)):
             self._connecting.append(endpoint)
             name = f"connect to {endpoint.key} at {endpoint.address}"
             self._tasks.spawn(self._connect(endpoint, group), name)
+
+    def _in_use(self) -> int:
+        return super()._in_use() + len(self._connecting)
 
     async def _connect(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         upstream = self._make(self.outbox, self, endpoint)
@@ -75,12 +80,8 @@ class SingleStreamPool(Pool):
             self.on_failed()
 
     def lost(self, upstream: Upstream) -> None:
-        was_full = len(self._open) >= CONNECTIONS_MAX
         self._open.discard(upstream)
         super().lost(upstream)
-        for other in list(self.endpoints.values()) if was_full else ():
-            if other is not upstream.endpoint:
-                self.serve(other)
 
     def connections(self) -> list[Upstream]:
         """All that are open, idle and busy."""

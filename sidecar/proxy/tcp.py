@@ -10,13 +10,16 @@ import asyncio
 from typing import TYPE_CHECKING, cast
 
 from ..h2.block import NO_EXTRA
+from ..h2.errors import ErrorCode
 from ..h2.fields import request_head, response_head
+from ..h2.stream import SENT_DONE, Stream
 from ..http1.message import Message
 from ..telemetry.counters import TCP_BYTES
 from ..telemetry.stats import CallLabels
-from .exchange import Exchange, Plan
+from .exchange import Exchange, Plan, end_upstream
 from .http1_downstream import Http1Downstream
 from .http1_upstream import Http1Upstream
+from .socket_options import reset_at_close
 
 if TYPE_CHECKING:
     from ..h2.outbox import Outbox
@@ -24,7 +27,6 @@ if TYPE_CHECKING:
     from .connection_manager import ConnectionManager
     from .endpoint import Endpoint
 
-IDLE_S = 3600  # without a byte either way, as Envoy's default
 _RAW = b"tcp"
 _OPENED = b"opened"
 _OK = Message(response_head(((b":status", b"200"),)), NO_EXTRA, b"1.1")
@@ -77,24 +79,22 @@ class TcpDownstream(Http1Downstream):
 
     def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
         """An answer of 200 is the stream's opening; any other is a refusal, and bytes have no word for it."""
-        if made[10:11] != b"2":
+        self.answering = self.until_close = made[10:11] == b"2"
+        if not self.answering:
             self.abort()
 
     def _cut(self, code: int, parts: list[bytes]) -> None:
-        if parts and self.transport is not None:
-            self.transport.write(b"".join(parts))
         if self.complete:
             self.finish()
         else:
-            self.abort()
+            self._break_off(parts)
 
     def drain(self) -> None:
         """It cannot be told: it ends when its owner ends it, or when the time to drain is over."""
         self.draining = 1
 
     def on_second(self) -> None:
-        if self.silent_s >= IDLE_S:
-            self.abort()
+        """The sidecar of the called service judges idleness."""
 
 
 class TcpUpstream(Http1Upstream):
@@ -127,11 +127,24 @@ class TcpUpstream(Http1Upstream):
     def write(self, data: bytes) -> None:
         if self.counts is not None:
             self.counts[0].value += len(data)
+        self.heard = True  # a byte in either direction ends the silence
         super().write(data)
+
+    def reset_stream(self, stream: Stream, code: int) -> None:
+        if not stream.state & SENT_DONE:
+            reset_at_close(self.aio)
+        super().reset_stream(stream, code)
 
     def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
         """The application knows nothing of it."""
 
     def on_second(self) -> None:
-        if not self.streams:
+        stream = self.streams.get(self.sid)
+        if stream is None:
             super().on_second()
+            return
+        exchange = cast(Exchange, stream.peer)
+        if 0 < exchange.conn.manager.tcp_idle_s <= self.silent_s:
+            exchange.conn.report("tcp_idle", seconds=self.silent_s, setting="TCPIdleTimeout")
+            end_upstream(exchange, ErrorCode.CANCEL)
+            exchange.conn.reset_stream(exchange, ErrorCode.CANCEL)

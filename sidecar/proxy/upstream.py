@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 from weft.kernel.errors import Unavailable
 
-from ..h2 import abuse, control, frames, settings
+from ..h2 import abuse, control, frames, probes, settings
 from ..h2.abuse import INFORMATIONAL_BYTES_MAX
 from ..h2.block import Field
 from ..h2.connection import LARGE_BLOCK_BYTES, Connection
@@ -21,6 +21,7 @@ from ..h2.outbox import NEVER, Outbox
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
 from . import attempts
+from .cuts import report_cut
 from .exchange import Exchange, release_replay
 from .peer_replies import attribute
 from .request_state import answered, shorten
@@ -77,6 +78,11 @@ class Upstream(Connection, asyncio.Protocol):
         """What reads heads from its peer, and what makes those that it sends."""
         return Decoder(requests=False, header_list_max=self.header_list_max), Encoder()
 
+    def report(self, reason: str, **fields: object) -> None:
+        report_cut(
+            self.pool.telemetry, reason, destination=self.pool.name, instance=self.endpoint.key, **fields
+        )
+
     # --- asyncio -------------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -87,7 +93,8 @@ class Upstream(Connection, asyncio.Protocol):
             self.closing = True
             aio.abort()
             return
-        control.open_connection(self)
+        self.distant = aio.get_extra_info("ssl_object") is not None
+        control.open_connection(self, mesh=self.proven is not None)
         self.outbox.flush()
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -207,6 +214,11 @@ class Upstream(Connection, asyncio.Protocol):
                 ended = stream.state & RECV_DONE  # RFC 9113 section 5.1: whatever it says
                 code = ErrorCode.STREAM_CLOSED if ended else ErrorCode.PROTOCOL_ERROR
                 self.on_stream_fault(stream, code, fault.reason)
+                return
+            size = decoded.head.size + len(decoded.extra.wire)
+            if size > settings.HEADER_LIST_BYTES_MAX and size > stream.peer.conn.peer_header_list_max:
+                # An older sidecar would end the connection, with all its streams.
+                self.on_stream_fault(stream, ErrorCode.CANCEL, "the caller takes no headers so large")
                 return
         head = decoded.head
         exchange: Exchange = stream.peer  # type: ignore[assignment]  # always; cast() costs 0.05 µs
@@ -381,9 +393,9 @@ class Upstream(Connection, asyncio.Protocol):
             self._leave()
 
     def _leave(self) -> None:
-        if not self.closing:
+        if not self.closing and not self.finishing:
             self.send(frames.goaway(0, ErrorCode.NO_ERROR))
-            self.finish()
+            probes.finish_once_read(self)
 
     # --- back-pressure -------------------------------------------------------------------------------
 

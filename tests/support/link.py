@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Literal
 
 from sidecar.config.snapshot import Address, EjectionPolicy
+from sidecar.proxy.connection_manager import ConnectionManager
 from sidecar.proxy.engine import Engine
 from tests.support.switch import Mesh, Plain, inbound_port, outbound_port
 from tests.support.waiting import soon
@@ -44,6 +45,13 @@ class Link:
         link = cls(mesh, plain.engine, app, plain.port, None)
         link._listener = plain
         return link
+
+    @property
+    def manager(self) -> ConnectionManager:
+        """The one that callers reach."""
+        if self._listener is not None:
+            return self._listener.manager
+        return self.engine.inbound if self.tls else self.engine.outbound["orders"]
 
     def without_alpn(self) -> ssl.SSLContext:
         """A caller's credentials, for a handshake that names no protocol."""

@@ -34,6 +34,7 @@ from sidecar.control_plane.identity import TlsContexts, tls_contexts
 from sidecar.proxy.downstream import Downstream
 from sidecar.proxy.engine import Engine
 from sidecar.proxy.outbound import OutboundManager
+from sidecar.telemetry.counters import CUTS
 from sidecar.telemetry.stats import Telemetry
 from tests.support.listener import close_listener
 from tests.support.pki import Domain
@@ -214,6 +215,21 @@ def inbound_port(engine: Engine) -> int:
 
 def outbound_port(engine: Engine, upstream: str = "orders") -> int:
     return int(engine.listening()[upstream].rpartition(":")[2])
+
+
+def cuts(engine: Engine | OutboundManager) -> dict[str, int]:
+    """By reason."""
+    return {labels[0]: it.value for labels, it in engine.telemetry.all_counts.get(CUTS, {}).items()}
+
+
+async def seconds_pass(seconds: int, *engines: Engine) -> None:
+    """The engines tick so often. What a tick sends is answered before the next."""
+    for _ in range(seconds):
+        for engine in engines:
+            engine._timer.cancel()
+            engine._tick()
+        for _ in range(8):
+            await asyncio.sleep(0)
 
 
 def with_rules(snapshot: Snapshot, *rules: Rule) -> Snapshot:

@@ -42,13 +42,13 @@ SCOPES = (
                 "The buffer budget",
                 "h2.outbox:HELD_BYTES_MAX",
                 "bytes",
-                "the caller that holds most loses its largest streams",
+                "the caller that holds most loses its largest streams; `MaxBufferedMB` sets another limit",
             ),
             Row(
-                "Connections per listener",
-                "proxy.connection_manager:CONNECTIONS_MAX",
+                "Connections of peers or of an ingress's clients; streams open to the application",
+                "proxy.pool:CONNECTIONS_MAX",
                 "count",
-                "closed; counted",
+                "refused; `MaxInboundConnections` sets another limit",
             ),
             Row(
                 "Connections that await protocol detection, per listener",
@@ -67,12 +67,6 @@ SCOPES = (
                 "gateways.relay:BUFFER_BYTES",
                 "bytes",
                 "the other end is not read",
-            ),
-            Row(
-                "HTTP/1.1 and TCP connections to the application",
-                "proxy.single_stream_pool:CONNECTIONS_MAX",
-                "count",
-                "requests wait",
             ),
             Row(
                 "Destinations outside the mesh with connections",
@@ -158,6 +152,12 @@ SCOPES = (
             ),
             Row("Streams", "h2.settings:STREAMS_MAX", "count", "REFUSED_STREAM"),
             Row(
+                "Streams of the own application",
+                "h2.settings:APP_CALLER_STREAMS_MAX",
+                "count",
+                "REFUSED_STREAM",
+            ),
+            Row(
                 "Dynamic tables, ours and the peer's, each", "h2.table:TABLE_SIZE_DEFAULT", "bytes", "evicted"
             ),
             Row(
@@ -193,7 +193,6 @@ SCOPES = (
                 "bytes",
                 "nothing more is read from the peer",
             ),
-            Row("Write buffer of a stalled peer", "h2.control:STUCK_BYTES_MAX", "bytes", "closed"),
         ),
     ),
     Scope(
@@ -204,6 +203,12 @@ SCOPES = (
                 "h2.settings:STREAM_WINDOW_BYTES",
                 "bytes",
                 "the sender's window is empty",
+            ),
+            Row(
+                "Further unread DATA, if the stream was fast on a long link",
+                "h2.windows:STREAM_GROWTH_BYTES_MAX",
+                "bytes",
+                "its window grows no more; all windows grow by 3/4 of the buffer budget at most",
             ),
             Row(
                 "Unread DATA of a new response to a caller with many requests",
@@ -255,6 +260,15 @@ SCOPES = (
                 "nothing more is read",
             ),
             Row(
+                "Write buffer",
+                "proxy.http1_downstream:WRITE_HIGH_BYTES",
+                "bytes",
+                "DATA waits on its stream, within the buffer budget",
+            ),
+            Row(
+                "Unsent in the kernel", "proxy.socket_options:UNSENT_BYTES", "bytes", "the write buffer fills"
+            ),
+            Row(
                 "Cached heads without their varying lines",
                 "http1.decoder:STABLE_MAX",
                 "count",
@@ -273,8 +287,8 @@ SCOPES = (
         "An instance that is called",
         (
             Row(
-                "Connections to it, shared and overflow each",
-                "proxy.pool:CONNECTIONS_PER_INSTANCE_MAX",
+                "Connections to it that take no streams, shared and overflow each",
+                "proxy.pool:BLOCKED_CONNECTIONS_MAX",
                 "count",
                 "requests wait",
             ),
@@ -332,6 +346,9 @@ NO_BUFFERS = frozenset(
         "h2.primitives:CONTINUATIONS_MAX",
         "h2.reader:UPDATES_MAX",
         "h2.settings:CONNECTION_WINDOW_BYTES",
+        "h2.windows:CONNECTION_GROWTH_BYTES_MAX",
+        "h2.windows:GROWS_FROM_BYTES",
+        "proxy.small_reads:READ_BYTES",
         "http1.decoder:LITERAL_BYTES",
         "http1.strict:CHUNK_EXCESS_BYTES_MAX",
         "http1.strict:CHUNK_LINE_BYTES_MAX",

@@ -217,17 +217,6 @@ async def test_a_port_changes_its_protocol_and_closes(edge):
         await asyncio.open_connection("127.0.0.1", edge.port)
 
 
-async def test_an_idle_http2_connection_ends(edge, monkeypatch):
-    monkeypatch.setattr("sidecar.gateways.ingress_manager.IDLE_S", 1)
-    async with calling(edge.port) as (reader, writer):
-        writer.write(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
-        await reader.readexactly(9)
-        (conn,) = edge.engines["edge"].ports[edge.port].connections
-        conn.on_second()
-        conn.on_second()
-        assert conn.draining
-
-
 async def test_an_ingress_gateway_maps_hosts_to_services(tmp_path):
     async with running_edge(tmp_path, "ingress-gateway") as edge:
 

@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from sidecar.h2 import abuse
-from sidecar.h2.control import STUCK_BYTES_MAX, STUCK_S, second_passed
+from sidecar.h2.control import second_passed
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import STREAM_WINDOW_BYTES
-from tests.support.switch import Plain
+from tests.support.switch import Plain, cuts
 from tests.support.waiting import until
 from tests.support.wire import (
     CONTINUATION,
@@ -113,27 +113,24 @@ async def test_a_block_that_is_never_finished(plain: Plain) -> None:
     conn = await until(lambda: plain.manager.connections and plain.conn, "the connection")
     await until(lambda: conn.partial is not None, "the block has begun")
     for _ in range(abuse.CONTINUATIONS_S + 1):
-        second_passed(conn, probing=False)
+        second_passed(conn)
     plain.engine.outbox.flush()
     await caller.goaway(CALM)
 
 
-async def test_who_reads_nothing_of_what_waits_is_cut(plain: Plain) -> None:
-    """Slow reads: the socket takes nothing for a minute, or control frames pile up behind it."""
+async def test_unsent_bytes_have_a_bound_but_no_time_limit(plain: Plain) -> None:
+    """Heads and control frames are not flow-controlled, so they pile up behind a full socket."""
     await plain.opened()
     conn = plain.conn
     stuck: Any = Stuck()
     real, conn.transport = conn.transport, stuck
     conn.pause_writing()
-    for _ in range(STUCK_S - 1):
-        assert second_passed(conn, probing=False)
-    assert not second_passed(conn, probing=False)
-    conn.stuck_s = 0
-    stuck.waits = 10
-    assert second_passed(conn, probing=False), "it read something"
-    stuck.waits = STUCK_BYTES_MAX + 1
-    assert not second_passed(conn, probing=False)
-    conn.transport = real
+    for _ in range(3600):
+        second_passed(conn)
+    assert not conn.closing
+    stuck.waits, stuck.abort = conn.outbox.held_max, real.abort
+    second_passed(conn)
+    assert conn.closing and cuts(plain.manager) == {"buffers_full": 1}
 
 
 class Stuck:

@@ -150,7 +150,7 @@ def test_who_is_restless_gets_little_time_and_is_calm_again_later() -> None:
     conn.data_received(ping)
     assert conn.waits
     conn.go_on()
-    second_passed(conn, probing=False)
+    second_passed(conn)
     conn.data_received(ping)
     assert not conn.waits
 

@@ -8,7 +8,6 @@ from unittest.mock import sentinel
 import pytest
 
 from sidecar.gateways import roles
-from sidecar.h2.outbox import HELD_BYTES_MAX
 from sidecar.lifecycle.serving import frame_switch
 from sidecar.worker import Worker
 from sidecar.workers.channel import Channel
@@ -28,7 +27,7 @@ def made(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
 
 def test_one_process_holds_all_that_a_sidecar_may(made: list[dict[str, Any]]) -> None:
     frame_switch(*PARTS)
-    assert made[0]["held_max"] == HELD_BYTES_MAX
+    assert made[0]["workers"] == 1
     assert [made[0][part.name] for part in PARTS] == list(PARTS)
 
 
@@ -38,4 +37,4 @@ async def test_a_worker_holds_its_part_of_it(made: list[dict[str, Any]]) -> None
         channel = Channel(ours)
         Worker(channel, 4, SystemClock())._serving._make_switch(*PARTS)
         channel.close()
-    assert made[0]["held_max"] == HELD_BYTES_MAX // 4
+    assert made[0]["workers"] == 4

@@ -6,7 +6,7 @@ from sidecar.h2 import abuse
 from sidecar.h2.connection import NO_LIMIT
 from sidecar.h2.errors import ErrorCode
 from sidecar.h2.settings import STREAMS_MAX
-from sidecar.proxy import downstream, pool, upstream
+from sidecar.proxy import downstream, upstream
 from sidecar.proxy.upstream import APP_STREAMS_MAX, PEER_RESETS_PER_S, PEER_RESETS_ROLL, RESETS_ROLL
 from tests.support.switch import Plain
 from tests.support.waiting import until
@@ -98,7 +98,7 @@ async def test_what_waits_is_not_sent_on_once_its_caller_has_gone(
     plain: Plain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(upstream, "APP_STREAMS_MAX", 1)
-    monkeypatch.setattr(pool, "CONNECTIONS_PER_INSTANCE_MAX", 1)
+    monkeypatch.setattr(plain.engine.app, "_connections_max", 1)
     caller, app, sid = await plain.opened()
     for number in range(1, 5):
         caller.headers(2 * number + 1, end=True)

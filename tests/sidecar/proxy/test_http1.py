@@ -209,15 +209,6 @@ async def test_a_slow_application_holds_the_upload_back() -> None:
         writer.close()
 
 
-async def test_slow_heads_and_idle_connections_go(there: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Slowloris: a head has a few seconds, however it drips."""
-    monkeypatch.setattr(http1_downstream, "HEAD_S", 0)
-    monkeypatch.setattr(http1_downstream, "IDLE_S", 1)
-    assert (await there.ask(b"GET / HTTP/1.1\r\nHost: ")).startswith(b"HTTP/1.1 408 ")
-    answer = await there.ask(GET + b"\r\n")  # kept alive, and nothing more is said
-    assert answer.startswith(b"HTTP/1.1 200")
-
-
 async def test_drain_answers_what_was_asked_and_takes_no_more() -> None:
     go = asyncio.Event()
 

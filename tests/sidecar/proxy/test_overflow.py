@@ -44,7 +44,7 @@ async def test_who_resets_much_is_apart_and_comes_back(plain: Plain) -> None:
     await apart.asked()
     conn = plain.conn
     for _ in range(2):
-        second_passed(conn, probing=False)
+        second_passed(conn)
         conn.on_second()
     caller.headers(1003, end=True)
     before = OVERFLOW_RESETS + 2

@@ -211,7 +211,7 @@ async def test_requests_queue_at_max_concurrent_streams(mesh: Mesh) -> None:
     """Four connections of two streams; the rest waits in order, and beyond the bound is refused."""
     app = await App((3, 2)).start()
     engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
-    engine.app.pending_max = 3
+    engine.app.pending_max, engine.app._connections_max = 3, 4
     caller = await dial(inbound_port(engine), ssl=mesh.tls("web").client)
     for sid in range(1, 17, 2):
         caller.headers(sid, end=True)

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from sidecar.h2.errors import ErrorCode
-from sidecar.h2.settings import STREAMS_MAX
-from sidecar.proxy.pool import CONNECTIONS_PER_INSTANCE_MAX
+from sidecar.h2.settings import APP_CALLER_STREAMS_MAX, SIDECAR, STREAMS_MAX
+from sidecar.proxy.pool import BLOCKED_CONNECTIONS_MAX
 from tests.support.link import Link
 from tests.support.waiting import soon, until
 from tests.support.wire import (
@@ -198,6 +198,7 @@ async def test_ids_that_we_choose_are_odd_and_grow(client: Link) -> None:
 async def test_streams_over_our_limit_are_refused(server: Link) -> None:
     """RFC 9113 section 5.1.2: REFUSED_STREAM, which is safe to send again; what is open goes on. A place is
     free again when a stream has ended."""
+    server.manager.streams_max = STREAMS_MAX
     caller, _, _ = await server.opened()
     caller.headers(3)
     repeated = caller.block(GRPC)
@@ -216,21 +217,20 @@ async def test_streams_over_our_limit_are_refused(server: Link) -> None:
 
 
 async def test_we_keep_to_the_limit_of_the_other_side(client: Link) -> None:
-    """RFC 9113 section 5.1.2: requests wait, and go on when a stream has ended or the setting rises."""
+    """RFC 9113 section 5.1.2: further requests get further connections, or wait until the setting rises."""
     client.app._values = ((3, 2),)
     caller = await client.caller()
-    count = 2 * CONNECTIONS_PER_INSTANCE_MAX + 5
-    for number in range(count):
+    for number in range(14):
         caller.headers(2 * number + 1, end=True)
-    await soon(lambda: client.app.requests() == count - 5, "as many requests as are allowed")
-    for app in client.app.wires:
-        await app.pinged()
-        assert len(app.requests()) == 2
-    app = client.app.wires[0]
-    app.headers(1, [(":status", "200"), ("grpc-status", "0")], end=True)
-    await soon(lambda: len(app.requests()) == 3, "another one")
+    await soon(lambda: client.app.requests() == 14, "all requests")
+    assert [len(app.requests()) for app in client.app.wires] == [2] * 7
+    client.app._values = ((3, 0),)
+    caller.headers(29, end=True)
+    app = await client.app.wire(7 + BLOCKED_CONNECTIONS_MAX - 1)
+    await app.pinged()
+    assert (client.app.requests(), len(client.app.wires)) == (14, 7 + BLOCKED_CONNECTIONS_MAX)
     app.send(settings((3, 100)))
-    await soon(lambda: client.app.requests() == count, "all of them")
+    await app.asked()
 
 
 async def test_priority_changes_nothing(link: Link) -> None:
@@ -300,7 +300,8 @@ async def test_what_comes_before_a_request(server: Link) -> None:
     await caller.pinged()
     kind, flags, sid, _ = caller.frames[0]
     assert (kind, flags, sid) == (SETTINGS, 0, 0)
-    assert dict(_announced(caller)) == {3: STREAMS_MAX, 6: 65_536, 8: 1}
+    own = {3: STREAMS_MAX, SIDECAR: 1} if server.tls else {3: APP_CALLER_STREAMS_MAX}
+    assert dict(_announced(caller)) == {**own, 6: 65_536, 8: 1}
 
 
 async def test_what_is_no_preface(server: Link) -> None:
@@ -324,7 +325,8 @@ async def test_what_we_begin_with_as_a_client(client: Link) -> None:
     push disabled."""
     _, app, _ = await client.opened()
     assert app.frames[0][0] == SETTINGS
-    assert dict(_announced(app)) == {2: 0, 6: 65_536}
+    mesh = {SIDECAR: 1} if client.engine.pools else {}
+    assert dict(_announced(app)) == {2: 0, 6: 262_144, **mesh}
 
 
 async def test_a_server_that_begins_with_something_else(client: Link) -> None:

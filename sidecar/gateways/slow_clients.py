@@ -1,0 +1,103 @@
+"""An ingress's time limits for its clients. Inside the mesh, back-pressure and silence have no limit."""
+
+from collections.abc import Iterator
+from typing import NamedTuple, cast
+
+from ..config.ingress import ClientTimeouts
+from ..errors import DeadlineExceeded
+from ..h2.stream import RECV_DONE
+from ..policy.local_replies import LOCAL_REPLIES
+from ..proxy.downstream import Downstream
+from ..proxy.exchange import Exchange, answer
+from ..proxy.http1_downstream import Http1Downstream
+
+LINGER_S = 30  # for a client that goes on sending after our last answer; nginx's `lingering_time`
+_TOO_SLOW = LOCAL_REPLIES[DeadlineExceeded]._replace(http_status=408)
+_HEAD, _IDLE, _BODY, _SEND, _TUNNEL, _LINGER = (
+    "RequestHeaders",
+    "Idle",
+    "RequestBody",
+    "Send",
+    "TunnelIdle",
+    "",
+)
+
+
+class _Wait(NamedTuple):
+    """The ingress waits for the client. `setting` names the limit, `exchange` is None for the connection."""
+
+    setting: str
+    exchange: Exchange | None
+    progress: object  # the wait begins anew when this changes
+
+
+class ClientWatch:
+    """How long the ingress has waited for one client."""
+
+    __slots__ = ("_waited_s",)
+
+    def __init__(self) -> None:
+        self._waited_s: dict[_Wait, int] = {}
+
+    def second_passed(self, conn: Downstream, timeouts: ClientTimeouts) -> None:
+        self._waited_s = {wait: self._waited_s.get(wait, -1) + 1 for wait in _waits(conn)}
+        for wait, waited_s in self._waited_s.items():
+            if 0 < _limit_s(wait, timeouts) <= waited_s:
+                _end(conn, wait)
+                if conn.closing:
+                    return
+
+
+def _limit_s(wait: _Wait, timeouts: ClientTimeouts) -> float:
+    return {
+        _HEAD: timeouts.head_s,
+        _IDLE: timeouts.idle_s,
+        _BODY: timeouts.body_s,
+        _SEND: timeouts.send_s,
+        _TUNNEL: timeouts.tunnel_idle_s,
+        _LINGER: LINGER_S,
+    }[wait.setting]
+
+
+def _waits(conn: Downstream) -> Iterator[_Wait]:
+    is_http1 = isinstance(conn, Http1Downstream)
+    unsent = conn.unsent()
+    if unsent and (conn.closing or not (is_http1 and cast(Http1Downstream, conn).tunnel)):
+        yield _Wait(_SEND, None, conn.written - unsent)
+    elif conn.closing:
+        yield _Wait(_LINGER, None, None)
+    elif isinstance(conn, Http1Downstream) and not conn.streams and conn.reader.waiting:
+        yield _Wait(_HEAD, None, conn.last_sid)
+    elif not conn.streams:
+        yield _Wait(_IDLE, None, conn.last_sid)
+    for exchange in cast(list[Exchange], [] if conn.closing else list(conn.streams.values())):
+        head = exchange.block.head
+        if head.protocol or head.method == b"CONNECT":
+            yield _Wait(_TUNNEL, exchange, (exchange.moved, exchange.peer.moved))
+        elif exchange.parked_bytes and not is_http1 and (exchange.window == 0 or conn.window == 0):
+            # Streams take turns where the connection's window is what they lack.
+            progress = conn.written if exchange.window else (exchange.parked_bytes, exchange.peer.moved)
+            yield _Wait(_SEND, exchange, progress)
+        elif _owes_body(exchange, is_http1):
+            yield _Wait(_BODY, exchange, exchange.moved)
+
+
+def _owes_body(exchange: Exchange, is_http1: bool) -> bool:
+    """An HTTP/2 request without a length may be a stream of gRPC, which is quiet as long as it likes."""
+    is_wanted = not exchange.state & RECV_DONE and not exchange.peer.parked_bytes
+    return is_wanted and (is_http1 or exchange.left > 0)
+
+
+def _end(conn: Downstream, wait: _Wait) -> None:
+    if wait.setting == _IDLE:  # this ends no traffic
+        conn.end_idle()
+        return
+    if wait.setting != _LINGER:
+        conn.report("slow_client", setting=f"ClientTimeouts.{wait.setting}")
+    if isinstance(conn, Http1Downstream) and wait.setting in (_HEAD, _BODY):
+        part = "head" if wait.setting == _HEAD else "body"
+        conn.refuse(408, f"the {part} of the request did not come in time")
+    elif wait.exchange is not None:
+        answer(wait.exchange, _TOO_SLOW, f"weft: the client exceeded ClientTimeouts.{wait.setting}")
+    else:
+        conn.abort()

@@ -1,0 +1,62 @@
+"""Probes show that a peer lives, how far away it is, and that it has read all that was sent before.
+
+A probe is a SETTINGS frame, which every peer must acknowledge (RFC 9113 section 6.5.3). A PING would do as
+well, but a gRPC server ends a quiet connection after three of them (gRFC A8).
+"""
+
+from typing import TYPE_CHECKING
+
+from . import frames
+from .settings import STREAM_WINDOW_BYTES
+
+if TYPE_CHECKING:
+    from .connection import Connection
+
+_PROBE = frames.settings({})
+
+
+def send(conn: "Connection") -> None:
+    """One probe is under way at a time."""
+    if conn.probed_at is None:
+        conn.send(_PROBE)
+        sent(conn)
+
+
+def sent(conn: "Connection") -> None:
+    conn.probed_at = conn.outbox.clock()
+    conn.probed_received = conn.received + conn.owed
+    conn.probed_written = conn.written + sum(map(len, conn.out))
+
+
+def measure(conn: "Connection") -> None:
+    """Keeps the round trip of a busy connection up to date, once a second."""
+    if not conn.measured:
+        conn.measured = True
+        send(conn)
+
+
+def answered(conn: "Connection") -> None:
+    """An answer that stood behind much DATA has measured the queue, so it may only lower the estimate."""
+    if conn.probed_at is None:
+        conn.abuse.said_nothing()
+        return
+    took_s = max(conn.outbox.clock() - conn.probed_at, 1e-6)
+    is_unqueued = conn.received + conn.owed - conn.probed_received <= STREAM_WINDOW_BYTES
+    if is_unqueued or took_s < conn.round_trip_s or not conn.round_trip_s:
+        conn.round_trip_s = took_s
+    conn.probed_at = None
+    if conn.finishing:
+        finish_once_read(conn, conn.probed_written)
+
+
+def finish_once_read(conn: "Connection", read: int = 0) -> None:
+    """Closes when the peer has read what was written; it is known to have `read` so many bytes.
+
+    The peer sends WINDOW_UPDATEs while it reads. A closed socket would answer them with a reset, and drop the
+    end of the last stream.
+    """
+    if conn.written + sum(map(len, conn.out)) - read <= STREAM_WINDOW_BYTES:
+        conn.finish()
+    else:
+        conn.finishing = True
+        send(conn)

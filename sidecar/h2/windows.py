@@ -1,0 +1,98 @@
+"""Receive windows that follow the bandwidth-delay product, as TCP's and QUIC's do.
+
+A sender moves at most one window in a round trip. So a window grows to a multiple of what passed in the last
+round trip. Only bytes that were written onward count, and a stalled stream passes none. HTTP/2 cannot take
+credit back, so a window shrinks by withholding the next credit.
+"""
+
+from typing import TYPE_CHECKING
+
+from . import probes
+from .errors import ConnectionFault, ErrorCode
+from .frames import window_update
+from .settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
+from .stream import RECV_DONE, Stream
+
+if TYPE_CHECKING:
+    from .connection import Connection
+    from .outbox import Outbox
+
+GAIN = 3  # round trips of data in a window; with fewer, TCP's recovery from a loss would starve
+GROWS_FROM_BYTES = 256 * 1024  # the sockets of a reader that never reads take less
+STREAM_GROWTH_BYTES_MAX = 32 * 1024 * 1024  # 1 Gbit/s at 250 ms
+CONNECTION_GROWTH_BYTES_MAX = 64 * 1024 * 1024
+GROWN_SHARE = 3 / 4  # of the buffer budget; the rest is for windows of the first size
+FREE_SHARE = 1 / 4  # of what is left of that, one step takes at most this
+
+
+class Growth:
+    """How far one window exceeds its first size, `first`."""
+
+    __slots__ = ("extra", "first", "passed", "since", "wanted")
+
+    def __init__(self, first: int, now: float) -> None:
+        self.first = first
+        self.extra = 0
+        self.wanted = 0  # what `extra` should be
+        self.since = now  # the measurement began
+        self.passed = 0
+
+    def credit(self, passed: int, now: float, round_trip_s: float, most: int) -> int:
+        """The increment for `passed` bytes. `extra` grows to `most` at most."""
+        self.passed += passed
+        elapsed_s = now - self.since
+        if elapsed_s >= round_trip_s:
+            needed = int(GAIN * self.passed * round_trip_s / elapsed_s) - self.first
+            self.wanted = max(needed, self.wanted // 2)
+            self.since, self.passed = now, 0
+        change = max(min(self.wanted, most) - self.extra, -passed)
+        self.extra += change
+        return passed + change
+
+
+def credit_stream(stream: Stream) -> None:
+    """Gives the sender credit for what the stream has passed on."""
+    conn, increment = stream.conn, stream.owed
+    stream.owed = 0
+    if conn.distant:
+        probes.measure(conn)
+        if conn.round_trip_s and stream.credited >= GROWS_FROM_BYTES:
+            increment = _resized(stream, increment)
+    if increment:
+        conn.send(window_update(stream.sid, increment))
+        stream.recv_window += increment
+        stream.credited += increment
+
+
+def _resized(stream: Stream, passed: int) -> int:
+    conn, outbox = stream.conn, stream.conn.outbox
+    now = outbox.clock()
+    growth = outbox.growths.get(stream)
+    if growth is None:
+        growth = outbox.growths[stream] = Growth(STREAM_WINDOW_BYTES, now)
+    free = int(outbox.held_max * GROWN_SHARE) - outbox.grown - outbox.held
+    most = growth.extra + int(free * FREE_SHARE) if not stream.peer.parked_bytes else growth.extra
+    increment = growth.credit(passed, now, conn.round_trip_s, max(0, min(most, STREAM_GROWTH_BYTES_MAX)))
+    outbox.grown += increment - passed
+    return increment
+
+
+def credit_connection(conn: "Connection") -> None:
+    """Gives the connection's window back, whatever became of the bytes. Its growth costs no memory."""
+    increment, conn.owed = conn.owed, 0
+    if increment > CONNECTION_WINDOW_BYTES + (conn.growth.extra if conn.growth else 0):
+        raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA over the connection window")
+    conn.received += increment
+    if conn.distant and conn.round_trip_s:
+        now = conn.outbox.clock()
+        if conn.growth is None:
+            conn.growth = Growth(CONNECTION_WINDOW_BYTES // 2, now)  # the other half waits for its credit
+        increment = conn.growth.credit(increment, now, conn.round_trip_s, CONNECTION_GROWTH_BYTES_MAX)
+    if increment:
+        conn.send(window_update(0, increment))
+
+
+def forget_ended(outbox: "Outbox") -> None:
+    """Frees the budget of streams that receive no more."""
+    for stream in [it for it in outbox.growths if it.state & RECV_DONE]:
+        outbox.grown -= outbox.growths.pop(stream).extra

@@ -1,0 +1,76 @@
+"""Proves a renewed certificate on an open connection, so that its streams outlive the first certificate.
+
+TLS 1.3 has no renegotiation. A sidecar sends its new chain in a RENEWAL frame, with a signature by the new
+key. The signature covers the connection's own handshake and the sender's role. It is worthless on any other
+connection, so whoever holds a stolen old key cannot pass on the proof of the rightful owner.
+
+The payload is a series of parts, each after a length of two bytes: the signature, then the chain in DER.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import lru_cache
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from weft.kernel.svid import UntrustedPeer
+from weft.mesh_client.identity import Svid
+
+from ..control_plane.identity import TlsContexts
+from .peer import Peer, fingerprint_of
+
+_CONTEXT = b"weft certificate renewal 1\0"
+_ECDSA = ec.ECDSA(hashes.SHA256())
+
+
+def proof(svid: Svid, binding: bytes, *, client: bool) -> bytes:
+    """The payload of a RENEWAL frame. `client`: the sender opened the connection."""
+    signature = _key_of(svid.key_pem).sign(_signed(binding, client, svid.chain_der[0]), _ECDSA)
+    return b"".join(len(part).to_bytes(2) + part for part in (signature, *svid.chain_der))
+
+
+def renewed(peer: Peer, payload: bytes, tls: TlsContexts, *, client: bool) -> Peer:
+    """The peer under its new certificate. `client`: it opened the connection. Raises UntrustedPeer."""
+    signature, *chain = _parts(payload)
+    proven = tls.peer(chain)
+    if proven.identity != peer.identity:
+        raise UntrustedPeer(f"the renewed certificate of {peer.identity} names {proven.identity}")
+    key = x509.load_der_x509_certificate(chain[0]).public_key()
+    if not peer.binding or not isinstance(key, ec.EllipticCurvePublicKey):
+        raise UntrustedPeer("the renewed certificate cannot be bound to the connection")
+    try:
+        key.verify(signature, _signed(peer.binding, client, chain[0]), _ECDSA)
+    except InvalidSignature as error:
+        raise UntrustedPeer("the peer did not sign this connection with its renewed key") from error
+    return replace(
+        peer,
+        chain=tuple(chain),
+        serial=proven.serial,
+        fingerprint=fingerprint_of(chain[0]),
+        ends_at=proven.not_after_unix_s,
+    )
+
+
+def _signed(binding: bytes, client: bool, leaf_der: bytes) -> bytes:
+    return _CONTEXT + (b"client\0" if client else b"server\0") + len(binding).to_bytes(2) + binding + leaf_der
+
+
+def _parts(payload: bytes) -> Sequence[bytes]:
+    parts, at = [], 0
+    while at < len(payload):
+        start = at + 2
+        at = start + int.from_bytes(payload[at:start])
+        parts.append(payload[start:at])
+    if not parts or at != len(payload):
+        raise UntrustedPeer("the proof of the renewed certificate is malformed")
+    return parts
+
+
+@lru_cache(maxsize=1)
+def _key_of(key_pem: bytes) -> ec.EllipticCurvePrivateKey:
+    key = serialization.load_pem_private_key(key_pem, None)
+    assert isinstance(key, ec.EllipticCurvePrivateKey)
+    return key

@@ -1,0 +1,30 @@
+"""The limit on open files. A shell's soft limit of 1,024 would bound the connections of a process."""
+
+import os
+import resource
+
+FILES_MAX = 1 << 20  # Linux's default for fs.nr_open
+SPARE_FILES = 64  # for the registry, the state directory and the logs
+
+
+def raise_limit() -> None:
+    """Raises the soft limit to the hard one."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    wanted = FILES_MAX if hard == resource.RLIM_INFINITY else min(hard, FILES_MAX)
+    if soft != resource.RLIM_INFINITY and soft < wanted:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def limit() -> int:
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return FILES_MAX if soft == resource.RLIM_INFINITY else soft
+
+
+def are_used_up() -> bool:
+    """Whether only the spare files are left. The kernel gives out the lowest free number."""
+    try:
+        lowest = os.eventfd(0)
+    except OSError:
+        return True
+    os.close(lowest)
+    return lowest >= limit() - SPARE_FILES
