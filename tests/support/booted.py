@@ -19,6 +19,7 @@ rm -rf "$1/work" && mkdir -p "$1/upper" "$1/work" "$1/root"
 mount -t overlay overlay -o volatile,lowerdir="$0",upperdir="$1/upper",workdir="$1/work" "$1/root"
 shift && exec "$@"
 """
+_ENTER_GROUPS = 'for group in $0; do mkdir -p $group; echo $$ > $group/cgroup.procs; done; exec "$@"'
 
 
 def require() -> None:
@@ -34,16 +35,20 @@ def require() -> None:
 class Booted:
     """What it changes in `tree` is gone with it, or kept in `disk` for a reboot. `close` ends everything."""
 
-    def __init__(self, tree: Path, log: Path, disk: Path | None = None) -> None:
+    def __init__(self, tree: Path, log: Path, disk: Path | None = None, name: str = "") -> None:
+        """With a `name`, it has that host name and control groups of its own, so others may run beside it."""
         shutil.rmtree(tree / "var/log/journal", ignore_errors=True)  # of another run in this tree
         mount, root = [], ["--volatile=overlay", "-D", str(tree)]
         if disk:
             mount = ["unshare", "--mount", "sh", "-ec", _MOUNT, str(tree), str(disk)]
             root = ["--link-journal=no", "-D", str(disk / "root")]
         self._log = log
+        self._groups = [it / f"weft-{os.getpid()}-{name}" for it in _our_groups()] if name else []
+        named = [f"--machine=weft-{os.getpid()}-{name}", f"--hostname={name}"] if name else []
         self._command = [
+            "sh", "-ec", _ENTER_GROUPS, " ".join(map(str, self._groups)),
             *mount, "systemd-nspawn", "--quiet", "--register=no", "--keep-unit", "--private-network",
-            *root, "--boot", "--console=pipe",
+            *root, *named, "--boot", "--console=pipe",
         ]  # fmt: skip
         self._boot()
 
@@ -57,7 +62,7 @@ class Booted:
                 self._command, stdout=output, stderr=output, stdin=subprocess.DEVNULL
             )
         try:
-            self._init = self._first_process()
+            self.init = self._first_process()
             self._wait_for_boot()
         except BaseException:
             self.close()
@@ -65,7 +70,7 @@ class Booted:
 
     def run(self, *command: str, check: bool = True, stdin: str = "") -> str:
         """What it prints, in the container."""
-        words = ["nsenter", "-t", str(self._init), "-a", *command]
+        words = ["nsenter", "-t", str(self.init), "-a", *command]
         done = subprocess.run(words, capture_output=True, text=True, input=stdin, timeout=120)
         assert not check or done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
         return done.stdout.strip()
@@ -92,6 +97,16 @@ class Booted:
             except subprocess.TimeoutExpired:
                 self._nspawn.kill()
                 self._nspawn.wait()
+        for group in self._groups:
+            for folder, _, _ in os.walk(group, topdown=False):
+                Path(folder).rmdir()
+
+    def power_off(self) -> None:
+        """All its processes end at once."""
+        if self._nspawn.poll() is None:
+            os.kill(self.init, signal.SIGKILL)
+            self._nspawn.wait()
+        self.close()
 
     def _first_process(self) -> int:
         end = time.monotonic() + BOOT_S
@@ -113,6 +128,16 @@ class Booted:
                 return
             time.sleep(0.2)
         raise AssertionError(f"systemd is {state!r} after {BOOT_S:g} s")
+
+
+def _our_groups() -> list[Path]:
+    """This process's control groups, in the hierarchies that systemd manages."""
+    root = Path("/sys/fs/cgroup")
+    ours = dict(line.split(":", 2)[1:] for line in Path("/proc/self/cgroup").read_text().splitlines())
+    mounts = {root: "", root / "unified": "", root / "systemd": "name=systemd"}
+    return [
+        Path(f"{mount}{ours[name]}") for mount, name in mounts.items() if (mount / "cgroup.procs").exists()
+    ]
 
 
 def _is_init(process: int) -> bool:

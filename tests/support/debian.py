@@ -8,6 +8,15 @@ from pathlib import Path
 from tests.support.sources import PROJECT
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
+_ADD = """
+export DEBIAN_FRONTEND=noninteractive LANG=C.UTF-8 LC_ALL=C.UTF-8
+printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
+apt-get update -qq
+apt-get install -qq --no-install-recommends -o Dpkg::Options::=--force-unsafe-io "$@"
+apt-get clean
+rm -f /etc/systemd/system/multi-user.target.wants/* /etc/systemd/system/timers.target.wants/* /etc/init.d/*
+echo '127.0.0.1 localhost' > /etc/hosts && : > /etc/resolv.conf
+"""
 
 
 def make_tree(tree: Path) -> None:
@@ -18,6 +27,16 @@ def make_tree(tree: Path) -> None:
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
     (tree / "usr/bin/python").symlink_to("python3")
+
+
+def add_packages(tree: Path, packages: list[str]) -> None:
+    """None of their units starts, now or at a boot."""
+    for name in ("hosts", "resolv.conf"):  # apt reaches its mirror as it does outside
+        (tree / "etc" / name).unlink(missing_ok=True)
+        shutil.copy(f"/etc/{name}", tree / "etc")
+    command = ["unshare", "--pid", "--fork", "--kill-child", "chroot", tree, "sh", "-ec", _ADD, "add"]
+    done = subprocess.run([*command, *packages], capture_output=True, text=True)
+    assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
 
 
 def install_weft(tree: Path) -> None:

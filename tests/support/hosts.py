@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.support import slow_link
+from tests.support.booted import Booted
 from tests.support.sources import PROJECT
 
 PREFIX = "10.0.0"  # the addresses of the docs
@@ -55,19 +56,21 @@ class Host:
 
     def power_on(self) -> None:
         """With the files that it had. Nothing runs yet."""
-        command = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
-        self._holder, self._pid = _held([*command, "sh", "-c", _BOOT, "boot", str(self._folder), self.name])
+        self._pid = self._boot()
+        self.has_power = True
         self._lan.plug(self._port, self._pid)
         self.run(f"ip addr add {self.address}/24 dev eth0 && ip link set eth0 address {self._mac} up")
 
     def power_off(self) -> None:
         """All its processes end at once, and nobody hears of it."""
-        if self._holder.poll() is None:
-            self._lan.run("ip", "link", "delete", self._port)  # first, or its kernel closes each connection
-        self._holder.kill()  # its child goes with it, and the namespace with that
-        self._holder.wait()
-        assert self._holder.stdout is not None
-        self._holder.stdout.close()
+        if self.has_power:
+            self.has_power = False
+            try:
+                self._lan.run(
+                    "ip", "link", "delete", self._port
+                )  # first, or its kernel closes each connection
+            finally:
+                self._halt()
         for process in self._started:
             process.wait()
         self._started.clear()
@@ -130,6 +133,10 @@ class Host:
         inside = f"install -D -m {mode:o} /dev/stdin {path}"
         subprocess.run(self._shell(inside), cwd="/", env=_environment(), input=text.encode(), check=True)
 
+    def path(self, inside: str) -> Path:
+        """Where we read a file of the machine, while it has power. Absolute links lead astray."""
+        return Path(f"/proc/{self._pid}/root{inside}")
+
     def said(self) -> str:
         """What started commands printed."""
         return self._output.read_text() if self._output.exists() else ""
@@ -159,6 +166,18 @@ class Host:
                 self.heal()
         self._lan.run("ip", "link", "delete", bridge)
 
+    def _boot(self) -> int:
+        """Its first process."""
+        command = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
+        self._holder, pid = _held([*command, "sh", "-c", _BOOT, "boot", str(self._folder), self.name])
+        return pid
+
+    def _halt(self) -> None:
+        self._holder.kill()  # its child goes with it, and the namespace with that
+        self._holder.wait()
+        assert self._holder.stdout is not None
+        self._holder.stdout.close()
+
     @property
     def _output(self) -> Path:
         return self._folder / "output"
@@ -166,6 +185,21 @@ class Host:
     def _shell(self, typed: str) -> list[str]:
         enter = ["nsenter", "--target", str(self._pid), "--all", "--root", "--wd"]
         return [*enter, "bash", "-c", f"cd && {typed}"]
+
+
+class BootedHost(Host):
+    """A machine whose root is a Debian tree. It boots systemd, which starts its enabled units."""
+
+    def __init__(self, lan: "Lan", number: int, name: str, folder: Path, tree: Path) -> None:
+        self._tree = tree
+        super().__init__(lan, number, name, folder)
+
+    def _boot(self) -> int:
+        self._booted = Booted(self._tree, self._folder / "console", self._folder, self.name)
+        return self._booted.init
+
+    def _halt(self) -> None:
+        self._booted.power_off()
 
 
 class Lan:
@@ -177,9 +211,9 @@ class Lan:
         self._holder, self._pid = _held(["unshare", "--net", "--fork", "--kill-child", "sh", "-c", _SWITCH])
         self._hosts: list[Host] = []
 
-    def host(self, name: str) -> Host:
-        number = len(self._hosts) + 1
-        made = Host(self, number, name, self._folder / name)
+    def host(self, name: str, tree: Path | None = None) -> Host:
+        place = (self, len(self._hosts) + 1, name, self._folder / name)
+        made = BootedHost(*place, tree) if tree else Host(*place)
         self._hosts.append(made)
         return made
 
