@@ -1,0 +1,99 @@
+"""The proving ground: other people's programs in a mesh of booted hosts, judged by what their clients saw."""
+
+import argparse
+import contextlib
+import os
+import random
+import shutil
+import signal
+import sys
+import tempfile
+from collections import Counter
+from pathlib import Path
+
+from tests.proving import chain, image, judges
+from tests.proving.mesh import Mesh
+from tests.proving.record import Record
+from tests.proving.scene import Scene, Step, load_all
+from tests.support import peers
+from tests.support.hosts import Lan
+
+PROGRAMS = ("debootstrap", "systemd-nspawn", "go")
+
+
+def main() -> int:
+    scenes = {it.name: it for it in load_all()}
+    parser = argparse.ArgumentParser("python -m tests.proving", description=__doc__)
+    parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
+    parser.add_argument("--minutes", type=float, default=10)
+    parser.add_argument("--scenes", default="", help=f"some of {','.join(scenes)}; default: all")
+    parser.add_argument("--steps", default="", help="a fixed chain, joined by commas; or `all`")
+    options = parser.parse_args()
+    names = options.scenes.split(",") if options.scenes else list(scenes)
+    chosen = [it for it in scenes.values() if it.always or it.name in names]
+    steps = {step.name: step for scene in chosen for step in scene.steps}
+    fixed = [] if options.steps in ("", "all") else options.steps.split(",")
+    if unknown := [it for it in names if it not in scenes] + [it for it in fixed if it not in steps]:
+        parser.error(f"unknown: {unknown}; scenes: {', '.join(scenes)}; their steps: {', '.join(steps)}")
+    if missing := [peers.DEBIAN_PACKAGES[it] for it in PROGRAMS if not peers.find(it)]:
+        parser.error(f"first run: apt-get install {' '.join(missing)}")
+    if os.geteuid() != 0:
+        parser.error("booting hosts needs root")
+
+    again = " ".join(f"{name.upper()}={value}" for name, value in vars(options).items() if value != "")
+    print(f"make proving {again}")
+    drawn = [it for it in steps.values() if options.steps == "all" or not it.allowance.kept]
+    logs = Path(tempfile.mkdtemp(prefix="weft-proving-"))
+    record = prove(options, chosen, [steps[it] for it in fixed], drawn, logs)
+    report(record)
+    if findings := judges.findings(record):
+        print("", *findings, "", sep="\n")
+        print(f"FAILED with seed {options.seed}, after: {', '.join(it.name for it in record.steps)}")
+        print(f"logs: {logs}\nagain: make proving {again}")
+        return 1
+    shutil.rmtree(logs)
+    print(f"\nall {len(judges.JUDGES)} judges are content")
+    return 0
+
+
+def prove(
+    options: argparse.Namespace, scenes: list[Scene], fixed: list[Step], drawn: list[Step], logs: Path
+) -> Record:
+    image.CACHE.mkdir(parents=True, exist_ok=True)
+    with (
+        tempfile.TemporaryDirectory(prefix="run-", dir=image.CACHE) as folder,
+        contextlib.closing(Lan(Path(folder))) as lan,
+    ):
+        image.make(Path(folder, "tree"), load_all())
+        mesh = Mesh(lan, Path(folder, "tree"))
+        run = chain.Run(mesh, scenes, options.seed)
+        try:
+            print(f"starting {', '.join(it.name for it in scenes)}; logs go to {logs}")
+            run.start()
+            run.walk(fixed or chain.draw(options.seed, drawn), options.minutes * 60, is_fixed=bool(fixed))
+            run.finish()
+        finally:
+            run.record.journals = {it.name: mesh.journal(it) for it in mesh.hosts if it.has_power}
+            for host, journal in run.record.journals.items():
+                (logs / f"{host}.journal").write_text(journal)
+            for log in mesh.front.path("/var/log").glob("*.jsonl"):
+                shutil.copy(log, logs)
+    return run.record
+
+
+def report(record: Record) -> None:
+    kinds = ("connection", "call", "refusal", "failure", "wrong")
+    print(f"\n{'client':22}", *(f"{it:>11}" for it in kinds), " longest pause")
+    for client, log in record.logs.items():
+        counts = Counter(it.kind for it in log)
+        pause_s = max((int(it.text) for it in log if it.kind == "pause"), default=0)
+        print(
+            f"{client.name:22}", *(f"{counts[it]:11}" for it in kinds), f"{pause_s:12} s" if pause_s else ""
+        )
+
+
+if __name__ == "__main__":
+    os.environ["PATH"] += ":/usr/sbin:/sbin"
+    sys.stdout.reconfigure(line_buffering=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # the hosts end with the run
+    sys.exit(main())

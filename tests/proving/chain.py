@@ -1,0 +1,112 @@
+"""One run: starts the scenes, takes the steps, and keeps the record."""
+
+import subprocess
+import time
+from collections.abc import Iterable, Iterator
+from random import Random
+
+from tests.proving import gauges, judges
+from tests.proving.mesh import CALLER, Mesh, each
+from tests.proving.record import Record, Taken
+from tests.proving.scene import CODE, Allowance, Client, Function, Scene, Step
+
+REST_S = 3.0  # between steps
+ENDING_S = 120.0  # for the clients' last calls; longer than their units wait
+
+
+def draw(seed: int, steps: list[Step]) -> Iterator[Step]:
+    """Without end. Each step comes once before any comes again."""
+    chance = Random(seed)
+    while True:
+        yield from chance.sample(steps, len(steps))
+
+
+class Run:
+    def __init__(self, mesh: Mesh, scenes: list[Scene], seed: int) -> None:
+        self.record = Record()
+        self._mesh = mesh
+        self._scenes = scenes
+        self._seed = seed
+        self._called = [it for it in scenes if it.port and not it.always]
+        self._clients = [client for scene in scenes for client in scene.clients]
+
+    def start(self) -> None:
+        mesh = self._mesh
+        mesh.form()
+        each(self._start_scene, self._scenes)
+        upstreams = " ".join(f"--upstream {it.name}={it.port}" for it in self._called)
+        mesh.front.run(f"weft enable {CALLER} {upstreams} --token-file services.token")
+        mesh.until(lambda: not mesh.ailments(), "the new mesh is whole")
+        self.record.began = time.monotonic()
+        each(self._start_client, self._clients)
+        mesh.until(lambda: all(gauges.log(mesh, it) for it in self._clients), "all clients run")
+
+    def walk(self, steps: Iterable[Step], for_s: float, *, is_fixed: bool) -> None:
+        """Ends at the first finding. A fixed chain takes all its steps, and lasts at least `for_s`."""
+        end = time.monotonic() + for_s
+        for step in steps:
+            if self._rest() or (time.monotonic() > end and not is_fixed):
+                return
+            self._take(step.name, step.take, step.allowance)
+        while not self._rest() and time.monotonic() < end:
+            pass
+
+    def finish(self) -> None:
+        mesh, record = self._mesh, self.record
+        units = " ".join(f"client-{it.name}" for it in self._clients)
+        mesh.front.run(f"systemctl stop {units}", timeout_s=ENDING_S)
+        record.is_over = True
+        self._observe()
+        self._take("read-figures", self._read_figures, Allowance(), must_heal=False)
+        for scene in self._scenes:
+            if scene.finish:
+                self._take(f"finish-{scene.name}", scene.finish, Allowance(), must_heal=False)
+
+    def _start_scene(self, scene: Scene) -> None:
+        if scene.start:
+            scene.start(self._mesh)
+        if scene in self._called:
+            self._mesh.weft(f"intention create {CALLER} {scene.name}")
+            self._mesh.until(lambda: self._mesh.is_passing(scene.name), f"{scene.name} is healthy")
+
+    def _start_client(self, client: Client) -> None:
+        typed = f"env PYTHONPATH={CODE} python3 -m tests.proving.client {client.scene} {client.name}"
+        self._mesh.start(self._mesh.front, f"client-{client.name}", f"{typed} >> {gauges.log_path(client)}")
+
+    def _take(self, name: str, take: Function, allowance: Allowance, *, must_heal: bool = True) -> None:
+        taken = Taken(name, time.monotonic(), time.monotonic(), allowance)
+        print(f"{taken.began - self.record.began:6.0f} s  {name}")
+        self._mesh.chance.seed(f"{self._seed}/{len(self.record.steps)}")
+        self.record.steps.append(taken)
+        try:
+            take(self._mesh)
+        except (AssertionError, subprocess.SubprocessError) as error:
+            taken.error = str(error)
+        taken.ended = time.monotonic()
+        while must_heal and not taken.error and (ailments := self._mesh.ailments()):
+            if time.monotonic() > taken.ended + judges.HEALS_WITHIN_S:
+                taken.ailments = ailments
+                return
+            time.sleep(1)
+        if must_heal:  # the next step must not hide in this one's allowance
+            time.sleep(max(0.0, taken.ended + allowance.for_s - time.monotonic()))
+
+    def _rest(self) -> list[str]:
+        time.sleep(REST_S)
+        self._observe()
+        for host in self._mesh.hosts:
+            for key, amount in gauges.usage(host) if host.has_power else ():
+                self.record.usage.setdefault(key, []).append(amount)
+        return judges.findings(self.record)
+
+    def _observe(self) -> None:
+        self.record.now = time.monotonic()
+        self.record.logs = {it: gauges.log(self._mesh, it) for it in self._clients}
+
+    def _read_figures(self, mesh: Mesh) -> None:
+        end = time.monotonic() + judges.HEALS_WITHIN_S
+        while True:  # the sidecar hears a moment later that a client has gone
+            self.record.figures = gauges.figures(mesh, self._called)
+            if time.monotonic() > end or not any(it.active for it in self.record.figures.values()):
+                return
+            time.sleep(1)

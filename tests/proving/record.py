@@ -1,0 +1,47 @@
+"""What happened in a run. The judges see nothing else."""
+
+from dataclasses import dataclass, field
+
+from tests.proving.scene import Allowance, Client
+
+
+@dataclass(frozen=True)
+class Event:
+    """A line of a client's log."""
+
+    at: float
+    kind: str  # start, connection, call, pause, refusal, miss, failure, wrong, end
+    text: str = ""
+
+
+@dataclass
+class Taken:
+    """A step of the chain."""
+
+    name: str
+    began: float
+    ended: float
+    allowance: Allowance = field(default_factory=Allowance)
+    error: str = ""  # a command failed, or what the step waited for did not come
+    ailments: list[str] = field(default_factory=list)  # what was still wrong when the time to heal was over
+
+
+@dataclass(frozen=True)
+class Figures:
+    """What the clients' sidecar has counted for one scene."""
+
+    started: int
+    errors: int
+    active: int
+
+
+@dataclass
+class Record:
+    began: float = 0.0
+    now: float = 0.0
+    is_over: bool = False  # the clients were told to end, and had the time
+    steps: list[Taken] = field(default_factory=list)
+    logs: dict[Client, list[Event]] = field(default_factory=dict)
+    figures: dict[str, Figures] = field(default_factory=dict)
+    usage: dict[tuple[str, str], list[int]] = field(default_factory=dict)  # by user and resource
+    journals: dict[str, str] = field(default_factory=dict)

@@ -1,0 +1,97 @@
+"""What a file in scenes/ declares: its programs, their clients, and its steps.
+
+Hosts import a scene too, to run its clients. So a scene imports a client's library inside that client.
+"""
+
+import importlib
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+CODE = "/opt/proving"  # where a host has tests/proving
+PAUSE_S = 300.0  # of a reader that pauses, unless the run ends before
+EVERY_SCENE = "*"
+Function = Callable[..., Any]
+
+
+@dataclass(frozen=True)
+class Allowance:
+    """The calls that a step may cost, from its start until `for_s` after its end."""
+
+    scenes: tuple[str, ...] = ()
+    for_s: float = 0.0
+    kept: bool = False  # also the connections that clients keep
+
+
+@dataclass(frozen=True)
+class Client:
+    scene: str
+    name: str
+    keeps: bool = False  # one connection, from start to end
+    barred: bool = False  # it must never get in
+    counted: str = (
+        "connection"  # the event that is one request to Weft; "call" if HTTP calls share a connection
+    )
+    pauses: bool = False  # for PAUSE_S, in the middle of an answer
+
+
+@dataclass(frozen=True)
+class Step:
+    name: str
+    take: Function
+    allowance: Allowance
+
+
+@dataclass
+class Scene:
+    """One service, named as its file. Clients reach it at `port` of their own host."""
+
+    name: str
+    port: int = 0
+    packages: tuple[str, ...] = ()
+    always: bool = False  # SCENES cannot leave it out
+    start: Function | None = None
+    finish: Function | None = None
+    clients: dict[Client, Function] = field(default_factory=dict)
+    steps: list[Step] = field(default_factory=list)
+
+    def starts(self, function: Function) -> Function:
+        """`function(mesh)` starts the programs."""
+        self.start = function
+        return function
+
+    def finishes(self, function: Function) -> Function:
+        """`function(mesh)` runs when the clients have ended."""
+        self.finish = function
+        return function
+
+    def client(self, **traits: Any) -> Callable[[Function], Function]:
+        """`function(log)` runs on the clients' host, and again after each failure."""
+
+        def add(function: Function) -> Function:
+            self.clients[Client(self.name, _named(function), **traits)] = function
+            return function
+
+        return add
+
+    def step(self, *costs: str, **terms: Any) -> Callable[[Function], Function]:
+        """`function(mesh)` is a procedure, or a fault and its end. It may cost calls of these scenes."""
+
+        def add(function: Function) -> Function:
+            self.steps.append(Step(_named(function), function, Allowance(costs, **terms)))
+            return function
+
+        return add
+
+
+def load(name: str) -> Scene:
+    return importlib.import_module(f"tests.proving.scenes.{name}").scene
+
+
+def load_all() -> list[Scene]:
+    return [load(path.stem) for path in sorted(Path(__file__).parent.glob("scenes/*.py"))]
+
+
+def _named(function: Function) -> str:
+    return function.__name__.replace("_", "-")

@@ -1,0 +1,91 @@
+// The health service of grpc-go, and two clients of it: `grpc_go serve|check|watch ADDRESS`.
+//
+// A client prints "connected" for each connection and "ok" for each answer. Its first failure ends it.
+// After each answer it reads a line, and it ends with its input.
+package main
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"log"
+	"math/rand"
+	"net"
+	"os"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/health"
+	pb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/metadata"
+)
+
+var input = bufio.NewScanner(os.Stdin)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		log.Fatal(err)
+	}
+	return value
+}
+
+func serve(address string) {
+	server, status := grpc.NewServer(), health.NewServer()
+	pb.RegisterHealthServer(server, status)
+	go func() {
+		for turn := 0; ; turn++ {
+			status.SetServingStatus("flapping", pb.HealthCheckResponse_ServingStatus(1+turn%2))
+			time.Sleep(time.Second)
+		}
+	}()
+	log.Fatal(server.Serve(must(net.Listen("tcp", address))))
+}
+
+func connect(address string) pb.HealthClient {
+	dial := func(context.Context, string) (net.Conn, error) {
+		connection, err := net.Dial("tcp", address)
+		if err == nil {
+			fmt.Println("connected")
+		}
+		return connection, err
+	}
+	plain := grpc.WithTransportCredentials(insecure.NewCredentials())
+	return pb.NewHealthClient(must(grpc.NewClient(address, plain, grpc.WithContextDialer(dial))))
+}
+
+func answered(isRight bool) bool {
+	fmt.Println(map[bool]string{true: "ok", false: "wrong"}[isRight])
+	return input.Scan()
+}
+
+func check(client pb.HealthClient) {
+	for goesOn := true; goesOn; {
+		deadline := 20*time.Second + time.Duration(rand.Int63n(int64(10*time.Second)))
+		ctx, cancel := context.WithTimeout(context.Background(), deadline)
+		ctx = metadata.AppendToOutgoingContext(ctx, "x-request-id", fmt.Sprint(rand.Int63()))
+		answer := must(client.Check(ctx, &pb.HealthCheckRequest{}))
+		cancel()
+		goesOn = answered(answer.Status == pb.HealthCheckResponse_SERVING)
+	}
+}
+
+func watch(client pb.HealthClient) {
+	stream := must(client.Watch(context.Background(), &pb.HealthCheckRequest{Service: "flapping"}))
+	last := pb.HealthCheckResponse_UNKNOWN
+	for goesOn := true; goesOn; {
+		status := must(stream.Recv()).Status
+		goesOn, last = answered(status != last), status
+	}
+}
+
+func main() {
+	switch address := os.Args[2]; os.Args[1] {
+	case "serve":
+		serve(address)
+	case "check":
+		check(connect(address))
+	case "watch":
+		watch(connect(address))
+	}
+}

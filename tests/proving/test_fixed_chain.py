@@ -1,0 +1,22 @@
+"""The short chain of CI. It outlasts the first certificates, and its readers pause for more than a minute."""
+
+import subprocess
+import sys
+
+import pytest
+
+from tests.support import booted
+from tests.support.sources import PROJECT
+
+pytestmark = [pytest.mark.long, pytest.mark.heavy, pytest.mark.peer("go")]
+STEPS = "rotate-root,reload-nginx,rotate-gunicorn-log,kill-leader,restart-agent"
+
+
+def test_all_judges_are_content() -> None:
+    booted.require()
+    command = [sys.executable, "-m", "tests.proving", "--seed=1", "--minutes=1.25", f"--steps={STEPS}"]
+    with subprocess.Popen(command, cwd=PROJECT) as run:
+        try:
+            assert run.wait() == 0
+        finally:
+            run.terminate()  # it ends its hosts

@@ -1,0 +1,144 @@
+"""Each judge is content with a sound record, and objects to one that is spoilt."""
+
+from itertools import islice
+
+import pytest
+
+from tests.proving import chain
+from tests.proving.judges import findings
+from tests.proving.record import Event, Figures, Record, Taken
+from tests.proving.scene import EVERY_SCENE, Allowance, Client, load_all
+
+FEED = Client("redis", "feed", keeps=True)
+POSTS = Client("gunicorn", "posts")
+DOWNLOAD = Client("nginx", "download", pauses=True)
+THIEF = Client("intruders", "thief", barred=True)
+# Recorded with a sidecar that cut each connection when its first certificate ended, and shortened.
+CUT_FEED = """0 start; 0.4 connection; 1.6 call; 44.1 call
+45.1 failure ConnectionError: Connection closed by server.
+46.1 connection; 48.1 call; 49.1 end"""
+
+
+def log(text: str) -> list[Event]:
+    lines = (line.split(maxsplit=2) for line in text.replace(";", "\n").splitlines())
+    return [Event(float(at), *rest) for at, *rest in lines]
+
+
+def ended(client: Client, text: str, *steps: Taken, **more) -> Record:
+    events = log(text)
+    return Record(now=events[-1].at, is_over=True, logs={client: events}, steps=list(steps), **more)
+
+
+def fault(began: float, until: float, *scenes: str, **terms) -> Taken:
+    return Taken("fault", began, until, Allowance(scenes, **terms))
+
+
+def test_a_cut_feed_is_a_finding() -> None:
+    assert findings(ended(FEED, CUT_FEED)) == [
+        "clients truth: feed at 45 s: ConnectionError: Connection closed by server. (and 1 more)"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("step", "is_excused"),
+    [
+        (fault(40, 42, "redis", for_s=5, kept=True), True),
+        (fault(40, 50, EVERY_SCENE, kept=True), True),
+        (fault(40, 50, "redis"), False),
+        (fault(40, 50, "nginx", kept=True), False),
+        (fault(30, 35, "redis", for_s=5, kept=True), False),
+        (fault(47, 50, "redis", kept=True), False),
+    ],
+)
+def test_an_allowance_holds_for_its_scenes_its_time_and_its_kind(step: Taken, is_excused: bool) -> None:
+    assert (not findings(ended(FEED, CUT_FEED, step))) == is_excused
+
+
+@pytest.mark.parametrize(
+    ("client", "text", "finding"),
+    [
+        (FEED, "0 start; 1 connection; 2 call; 3 connection; 4 call; 5 end", "it connected again"),
+        (POSTS, "0 start; 1 call; 61 call; 62 end", "no answer for 60 s"),
+        (POSTS, "0 start; 1 call", "its last call never ended"),
+        (POSTS, "0 start; 1 end", "no call succeeded"),
+        (THIEF, "0 start; 1 refusal; 2 call curl; 3 end", "no stays no: thief got in at 2 s"),
+        (THIEF, "0 start; 1 miss; 3 end", "no stays no: thief was never refused"),
+    ],
+)
+def test_a_log_shows(client: Client, text: str, finding: str) -> None:
+    (found,) = findings(ended(client, text))
+    assert finding in found
+
+
+def test_a_call_that_hangs_shows_while_the_run_goes_on() -> None:
+    record = Record(now=60, logs={POSTS: log("0 start; 1 call")})
+    assert findings(record) == ["clients truth: posts at 1 s: no answer for 59 s"]
+    record.steps.append(fault(10, 40, "gunicorn"))
+    assert not findings(record)
+
+
+@pytest.mark.parametrize(("client", "event"), [(POSTS, "wrong got 1"), (THIEF, "call")])
+def test_nothing_excuses_a_wrong_byte_or_an_intruder(client: Client, event: str) -> None:
+    assert findings(ended(client, f"0 start; 1 call; 2 {event}; 3 end", fault(0, 9, EVERY_SCENE, kept=True)))
+
+
+def test_a_paused_reader_learns_late_of_a_cut() -> None:
+    text = "0 start; 300 pause 300; 301 failure reset; 310 call; 311 end"
+    assert not findings(ended(DOWNLOAD, text, fault(50, 60, "nginx", kept=True)))
+    assert findings(ended(DOWNLOAD, text, fault(50, 310, "nginx"))), "its connection was open already"
+
+
+@pytest.mark.parametrize(
+    ("figures", "finding"),
+    [
+        (Figures(started=2, errors=0, active=0), None),
+        (Figures(started=3, errors=1, active=0), None),
+        (Figures(started=1, errors=0, active=0), "counts 1 requests"),
+        (Figures(started=4, errors=0, active=0), "counts 4 requests"),
+        (Figures(started=3, errors=2, active=0), "counts 2 errors"),
+        (Figures(started=2, errors=0, active=1), "counts 1 open requests"),
+    ],
+)
+def test_figures_agree_with_the_logs(figures: Figures, finding: str | None) -> None:
+    text = "0 start; 1 connection; 1 call; 2 failure 503; 3 connection; 3 call; 4 end"
+    found = findings(ended(POSTS, text, fault(1, 2, "gunicorn"), figures={"gunicorn": figures}))
+    assert [finding in it for it in found] == [True] if finding else not found
+
+
+def test_a_step_must_work_and_the_mesh_must_heal() -> None:
+    steps = [Taken("cut", 0, 1, ailments=["s2 does not vote"]), Taken("stop", 2, 3, error="in production")]
+    assert findings(Record(steps=steps)) == [
+        "it heals: 90 s after cut: s2 does not vote",
+        "it heals: stop failed: in production",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("samples", "grows"),
+    [
+        ([20, 30, 40, 50, 60, 70], True),
+        ([20, 21, 90, 90, 22, 90], False),
+        ([20, 60, 60, 60, 60, 60], False),
+        ([20, 200], False),
+    ],
+)
+def test_a_leak_is_growth_and_a_peak_or_a_start_is_none(samples: list[int], grows: bool) -> None:
+    assert bool(findings(Record(usage={("sidecar", "open files"): samples}))) == grows
+
+
+def test_a_traceback_is_a_finding() -> None:
+    line = '{"event":"background task failed","exception":"Traceback (most recent call last):\\n  File'
+    (found,) = findings(Record(journals={"s1": "all is well", "s2": line}))
+    assert found.startswith("nothing grows: the journal of s2")
+
+
+def test_a_seed_repeats_its_chain_and_the_chain_has_every_step() -> None:
+    steps = [step for scene in load_all() for step in scene.steps]
+    one, same, other = (list(islice(chain.draw(seed, steps), len(steps))) for seed in (1, 1, 2))
+    assert one == same != other
+    assert len({it.name for it in one}) == len(steps)
+
+
+def test_each_client_has_a_name_of_its_own() -> None:
+    names = [client.name for scene in load_all() for client in scene.clients]
+    assert len(set(names)) == len(names)
