@@ -24,11 +24,11 @@ NAME_BYTES_MAX = 64
 STABLE_MAX = 64
 STABLE_BYTES_MAX = 4096
 # A message cannot be framed, routed or authorised by what comes after its body (RFC 9110 section 6.5.1).
-_NO_TRAILERS = frozenset(
+NO_TRAILERS = frozenset(
     (
         *(b"authorization", b"connection", b"content-encoding", b"content-length", b"content-range"),
         *(b"content-type", b"cookie", b"host", b"keep-alive", b"max-forwards", b"te", b"trailer"),
-        *(b"transfer-encoding", b"upgrade", b"x-forwarded-client-cert"),
+        *(b"proxy-connection", b"transfer-encoding", b"upgrade", b"x-forwarded-client-cert"),
     )
 )
 
@@ -46,6 +46,7 @@ class Decoder:
         "_section",
         "list_max",
         "memo",
+        "requests",
         "trailer_memo",
     )
 
@@ -59,6 +60,7 @@ class Decoder:
     ) -> None:
         """`authority` stands for the Host that HTTP/1.0 may leave out; `list_max` is octets, of a head as it
         came and of its fields as RFC 9113 counts them."""
+        self.requests = requests
         self.list_max = list_max
         self._promoted = promoted
         self._section = Section(request_head if requests else response_head, list_max)
@@ -92,7 +94,7 @@ class Decoder:
         message = self._by_stable.get(stable) or self._decode_stable(stable)
         if literals:
             if message.head.size + sum([LITERAL_BYTES + len(x) for x in literals]) > self.list_max:
-                raise BadMessage(f"the fields are over {self.list_max} bytes", 431)
+                raise self._too_large()
             message = message.beside(extra_of(b"".join(literals)))
         else:
             self._section.keep_block(raw, message)
@@ -106,6 +108,8 @@ class Decoder:
         differs from the last one in a trace id, against 17.
         """
         lines, literals = raw.split(b"\r\n"), []
+        if len(lines) * LITERAL_BYTES > self.list_max:  # before thousands of them are read
+            raise self._too_large()
         names = self._names
         kept = [lines[0]]
         for line in lines[1:]:
@@ -121,9 +125,10 @@ class Decoder:
             kept.append(line)
         if not literals:
             return raw, literals
-        if len(lines) > strict.FIELDS_MAX:
-            raise BadMessage(f"more than {strict.FIELDS_MAX} fields", 431)
         return b"\r\n".join(kept), literals
+
+    def _too_large(self) -> BadMessage:
+        return BadMessage(f"the fields are over {self.list_max} bytes", 431)
 
     def _name(self, name: bytes) -> bytes:
         """The beginning of a literal of that name, or b"" where it belongs to the head."""
@@ -144,7 +149,7 @@ class Decoder:
         except StreamFault as fault:
             raise BadMessage(fault.reason) from None
         if message.head.size > self.list_max:
-            raise BadMessage(f"the fields are over {self.list_max} bytes", 431)
+            raise self._too_large()
         if len(raw) <= STABLE_BYTES_MAX:
             if len(self._by_stable) >= STABLE_MAX:
                 self._by_stable.clear()
@@ -152,8 +157,10 @@ class Decoder:
         return message
 
     def _decode_trailers(self, raw: bytes) -> Message:
+        if len(raw) + raw.count(b"\n") * LITERAL_BYTES > self.list_max:
+            raise self._too_large()
         fields = tuple([(name.lower(), value) for name, value in read_trailers(raw)])
-        if any(name in _NO_TRAILERS for name, _ in fields):
+        if any(name in NO_TRAILERS for name, _ in fields):
             raise BadMessage("a field that cannot stand in trailers")
         try:
             return Message(trailers_head(fields), NO_EXTRA, b"1.1")
@@ -261,7 +268,7 @@ def _response(raw: bytes) -> tuple[list[Field], Message]:
     status, version, fields = read_response(raw)
     found = sort(fields)
     message = Message(_UNMADE, NO_EXTRA, version)
-    message.keep_alive = keeps_alive(version, found.options)
+    message.keep_alive = keeps_alive(version, found.options) and found.keep_alive_s != 0
     message.keep_alive_s = found.keep_alive_s
     if status == 101:  # RFC 8441 section 5: on the other side of the bridge it is a 200
         message.upgrade = found.upgrade.strip(b" \t").lower()
@@ -269,6 +276,8 @@ def _response(raw: bytes) -> tuple[list[Field], Message]:
             raise BadMessage("101 without upgrade")
         return [(b":status", b"200"), *found.passed], message
     _frame(message, found)
+    if status in (204, 304) and (message.chunked or message.length > 0):
+        message.keep_alive = False  # a body may follow all the same, and would answer the next request
     head: list[Field] = [(b":status", b"%d" % status), *found.passed]
     if message.length >= 0 and status >= 200 and status != 204:
         head.append((b"content-length", b"%d" % message.length))

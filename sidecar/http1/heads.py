@@ -30,6 +30,8 @@ def read_request(raw: bytes) -> tuple[bytes, bytes, bytes, Fields]:
     """Method, target, version ("1.1") and fields of a whole head. Raises BadMessage."""
     check_head(raw)
     method, target, version = request_line(raw).split(b" ")
+    if method != b"CONNECT":  # any token is a method (RFC 9110 section 9.1), but llhttp has a list
+        raw = b"GET" + raw[len(method) :]
     return method, target, version[5:], _fields(raw, httptools.HttpRequestParser)
 
 
@@ -53,8 +55,6 @@ def _fields(raw: bytes, parser: "type[httptools.HttpRequestParser | httptools.Ht
         parser(sink).feed_data(raw)
     except httptools.HttpParserUpgrade:
         pass  # the head is over, and what follows would be another protocol's
-    except httptools.HttpParserInvalidMethodError:
-        raise BadMessage("the method is not one of HTTP's", 501) from None
     except httptools.HttpParserError as error:
         raise BadMessage(f"the head is malformed ({str(error)[:80].lower()})") from None
     if not sink.whole:

@@ -1,5 +1,6 @@
 """Fields that speak of one connection (RFC 9110 section 7.6.1): read here, never passed on."""
 
+import re
 from typing import NamedTuple
 
 from ..h2.names import is_volatile
@@ -16,8 +17,7 @@ HOP_BY_HOP = frozenset(
 # Naming these in Connection would make the next hop read another message, or another sender.
 _NOT_TO_BE_NAMED = frozenset((b"host", b"content-length", b"transfer-encoding", b"x-forwarded-client-cert"))
 _OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
-TOKENS_MAX = 16  # of one Connection field; three are common
-KEEP_ALIVE_S_MAX = 3600
+_match_timeout = re.compile(rb'timeout *= *"?([0-9]{1,9})(?:\.[0-9]*)?"?').fullmatch
 # An application may ignore that a body waits for its 100 (RFC 9110 section 10.1.1). Most callers go on after
 # a second, and some never do: after so long the body is sent, and its caller told to send it.
 CONTINUE_S = 1
@@ -33,7 +33,7 @@ class ClassifiedFields(NamedTuple):
     hosts: list[bytes]
     upgrade: bytes
     expect: bytes
-    keep_alive_s: int
+    keep_alive_s: int  # -1: not said
     te_trailers: bool
 
 
@@ -53,7 +53,7 @@ def sort(fields: Fields) -> ClassifiedFields:
         upgrade=b",".join(values.get(b"upgrade", [])) if b"upgrade" in options else b"",
         expect=b",".join(value.lower() for name, value in lower if name == b"expect"),
         keep_alive_s=_timeout(values.get(b"keep-alive", [])),
-        te_trailers=b"trailers" in _tokens(values.get(b"te", [])),
+        te_trailers=b"trailers" in tokens(values.get(b"te", [])),
     )
 
 
@@ -65,22 +65,25 @@ def keeps_alive(version: bytes, options: frozenset[bytes]) -> bool:
 
 
 def _options(values: list[bytes]) -> frozenset[bytes]:
-    tokens = _tokens(values)
-    if len(tokens) > TOKENS_MAX:
-        raise BadMessage("connection names too many fields")
-    options = frozenset(token for token in tokens if token)
-    if options & _NOT_TO_BE_NAMED or any(map(is_volatile, options)):
+    options = frozenset(filter(None, tokens(values)))
+    if not all(map(may_be_named, options)):
         raise BadMessage("connection names a field that belongs to the message")
     return options
 
 
-def _tokens(values: list[bytes]) -> list[bytes]:
+def may_be_named(name: bytes) -> bool:
+    """Whether Connection may declare the field to be the connection's."""
+    return name not in _NOT_TO_BE_NAMED and not is_volatile(name)
+
+
+def tokens(values: list[bytes]) -> list[bytes]:
+    """The members of the lists, in lower case."""
     return [token.strip(b" \t").lower() for value in values for token in value.split(b",")]
 
 
 def _timeout(values: list[bytes]) -> int:
-    for part in (part for value in values for part in value.split(b",")):
-        name, _, number = part.strip(b" \t").partition(b"=")
-        if name.lower() == b"timeout" and number.isdigit() and len(number) <= 6:
-            return min(int(number), KEEP_ALIVE_S_MAX)
-    return 0
+    for value in values:
+        for part in tokens(value.split(b";")):
+            if found := _match_timeout(part):
+                return int(found[1])
+    return -1

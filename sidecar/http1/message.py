@@ -17,7 +17,7 @@ class Message(Block):
         self.length = -1  # content-length; -1: not given
         self.chunked = False
         self.keep_alive = False  # the peer leaves the connection open after this message
-        self.keep_alive_s = 0  # as its Keep-Alive field says; 0: not said
+        self.keep_alive_s = -1  # as its Keep-Alive field says; -1: not said
         self.expects = False  # its sender waits for 100 before it sends the body
         self.upgrade = b""  # the protocol asked for, or switched to
 

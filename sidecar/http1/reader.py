@@ -7,11 +7,11 @@ buffer, so that whoever reads slowly is not sent on.
 
 from enum import Enum
 
-from . import strict
-from .decoder import Decoder
+from . import lenient, strict
+from .decoder import NO_TRAILERS, Decoder
 from .errors import BadMessage
 from .message import Message
-from .strict import CHUNK_EXCESS_BYTES_MAX, CHUNK_LINE_BYTES_MAX, TRAILERS_BYTES_MAX
+from .strict import CHUNK_EXCESS_BYTES_MAX, CHUNK_LINE_BYTES_MAX
 
 # What framing each chunk may cost without counting as excess: an honest size line and two line ends.
 _CHUNK_FREE_BYTES = 16
@@ -27,7 +27,8 @@ class Framing(Enum):
 
 
 class Reader:
-    """One direction of one connection."""
+    """One direction of one connection. Of responses it takes what `lenient` can read, and `raw` and
+    `trailers` then hold the regular form. With a subclass for them, a request took 3 % longer."""
 
     __slots__ = (
         "_decoder",
@@ -35,6 +36,7 @@ class Reader:
         "_framing",
         "_in_chunk",
         "_left",
+        "_lenient",
         "_scanned",
         "at",
         "buffer",
@@ -44,6 +46,7 @@ class Reader:
 
     def __init__(self, decoder: Decoder) -> None:
         self._decoder = decoder
+        self._lenient = not decoder.requests
         self.buffer = b""
         self.at = 0  # what stands before it was taken
         self.raw = b""  # octets of the last head, as the decoder's memo knows them
@@ -81,16 +84,31 @@ class Reader:
             at = self.at = at + 2
         end = buffer.find(b"\r\n\r\n", max(at, self._scanned - 3))
         if end < 0:
-            self._scanned = len(buffer)
-            strict.check_beginning(buffer[at:], self._decoder.list_max)
-            return None
+            return self._unfinished_head(at)
         end += 4
         if end - at > self._decoder.list_max:
-            raise strict.too_long(buffer[at:end], self._decoder.list_max)
+            return self._refused_head(at, strict.too_long(buffer[at:end], self._decoder.list_max))
         self.raw = raw = buffer[at:end]
         self.at = end
         self._scanned = 0
-        return self._decoder.memo.get(raw) or self._decoder.decode(raw)  # type: ignore[return-value]
+        try:
+            return self._decoder.memo.get(raw) or self._decoder.decode(raw)  # type: ignore[return-value]
+        except BadMessage as bad:
+            return self._refused_head(at, bad)
+
+    def _unfinished_head(self, at: int) -> Message | None:
+        """No CR LF CR LF ends the head that begins at `at`."""
+        if self._lenient:
+            return self._irregular_head(at)
+        self._scanned = len(self.buffer)
+        strict.check_beginning(self.buffer[at:], self._decoder.list_max)
+        return None
+
+    def _refused_head(self, at: int, bad: BadMessage) -> Message | None:
+        if not self._lenient:
+            raise bad
+        self._scanned = 0  # it may have ended earlier, at a bare LF
+        return self._irregular_head(at)
 
     def frame_request(self, message: Message) -> bool:
         """What follows the head is the body of a request. Whether there is any."""
@@ -140,6 +158,8 @@ class Reader:
 
     def whole_at_end(self) -> bool:
         """The connection has ended. Was the message that was being read one that ends so?"""
+        if self._lenient and self._framing is Framing.CHUNKED and not self._in_chunk:
+            return lenient.is_last_chunk(self.buffer, self.at) is not None
         return self._framing is Framing.CLOSE
 
     def _chunks(self, limit: int) -> tuple[bytes, bool]:
@@ -157,20 +177,27 @@ class Reader:
                 taken += len(piece)
                 continue
             if self._in_chunk:
-                line_end = buffer[self.at : self.at + 2]
-                if line_end != b"\r\n"[: len(line_end)]:
-                    raise BadMessage("a chunk is longer than its size")
-                if len(line_end) < 2:
+                if buffer[self.at : self.at + 2] == b"\r\n":
+                    self.at += 2
+                elif not self._odd_chunk_end():
                     break
-                self.at += 2
                 self._in_chunk = False
-            size = self._chunk_size()
+            size = self._response_chunk_size() if self._lenient else self._chunk_size()
             if size is None:
                 break
             if not size:
                 return b"".join(pieces), True
             self._left, self._in_chunk = size, True
         return b"".join(pieces), False
+
+    def _odd_chunk_end(self) -> bool:
+        """No CR LF follows the chunk. Whether another line end was taken; False: more is needed."""
+        if self._lenient and self.buffer[self.at : self.at + 1] == b"\n":
+            self.at += 1
+            return True
+        if self.buffer[self.at : self.at + 2] not in (b"", b"\r"):
+            raise BadMessage("a chunk is longer than its size")
+        return False
 
     def _chunk_size(self) -> int | None:
         """Takes a size line, and after the last one the trailers. None: more is needed."""
@@ -198,11 +225,58 @@ class Reader:
         if buffer[at : at + 2] == b"\r\n":
             self.at = at + 2
             return True
-        end = buffer.find(b"\r\n\r\n", at, at + TRAILERS_BYTES_MAX)
+        most = self._decoder.list_max
+        end = buffer.find(b"\r\n\r\n", at, at + most)
         if end < 0:
-            if len(buffer) - at >= TRAILERS_BYTES_MAX:
-                raise BadMessage(f"the trailers are over {TRAILERS_BYTES_MAX} bytes", 431)
+            if len(buffer) - at >= most:
+                raise BadMessage(f"the trailers are over {most} bytes", 431)
             return False
         self.trailers = buffer[at : end + 4]
         self.at = end + 4
+        return True
+
+    # --- responses -----------------------------------------------------------------------------------
+
+    def _irregular_head(self, at: int) -> Message | None:
+        buffer, most = self.buffer, self._decoder.list_max
+        self.at = at = len(buffer) - len(buffer[at:].lstrip(b"\r\n"))
+        lenient.check_beginning(buffer[at : at + 5])
+        found = lenient.find_empty_line(buffer, max(at, self._scanned - 3), at + most)
+        if found is None:
+            if len(buffer) - at >= most:
+                raise strict.too_long(buffer[at:], most)
+            self._scanned = len(buffer)
+            return None
+        self.raw = lenient.head(buffer[at : found.end()])
+        self.at, self._scanned = found.end(), 0
+        return self._decoder.decode(self.raw)
+
+    def _response_chunk_size(self) -> int | None:
+        buffer, at, most = self.buffer, self.at, self._decoder.list_max
+        end = buffer.find(b"\n", at, at + most)
+        if end < 0:
+            if len(buffer) - at >= most:
+                raise BadMessage(f"the line of a chunk size is over {most} bytes")
+            return None
+        found = lenient.match_chunk_line(buffer, at, end)
+        if found is None:
+            raise BadMessage("a chunk size is malformed")
+        size = int(found[1], 16)
+        if size:
+            self.at = end + 1
+            return size
+        return 0 if self._response_trailers(end + 1) else None
+
+    def _response_trailers(self, at: int) -> bool:
+        buffer, most = self.buffer, self._decoder.list_max
+        if buffer[at : at + 2] == b"\r\n":
+            self.at = at + 2
+            return True
+        found = lenient.find_empty_line(buffer, at - 1, at + most)
+        if found is None:
+            if len(buffer) - at >= most:
+                raise BadMessage(f"the trailers are over {most} bytes")
+            return False
+        self.trailers = lenient.trailers(buffer[at : found.end()], NO_TRAILERS)
+        self.at = found.end()
         return True

@@ -9,19 +9,15 @@ import re
 from .errors import BadMessage
 
 HEAD_BYTES_MAX = 64 * 1024  # as SETTINGS_MAX_HEADER_LIST_SIZE says on the other side of the bridge
-FIELDS_MAX = 128  # of one head; Envoy's default is 100
-LENGTH_DIGITS_MAX = 18  # below 2**63: no message is longer
-CHUNK_SIZE_DIGITS_MAX = 16
-CHUNK_LINE_BYTES_MAX = 256  # a size and its extensions, which nobody uses
+CHUNK_LINE_BYTES_MAX = 256  # a size and its extensions, in a request. A signature of S3 takes about 90.
 # Octets that carry nothing, over what honest framing needs, in one chunked body: a peer that sends chunks of
 # one octet with long extensions would make us read 256 octets for one (CVE-2023-39326).
 CHUNK_EXCESS_BYTES_MAX = 16 * 1024
-TRAILERS_BYTES_MAX = 16 * 1024
 
 _is_request_line = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [!-~\x80-\xff]+ HTTP/1\.[01]").fullmatch
 _is_status_line = re.compile(rb"HTTP/1\.[01] [1-9][0-9]{2}(?: [\t -~\x80-\xff]*)?").fullmatch
 _is_chunk_line = re.compile(rb"([0-9A-Fa-f]{1,16})(?:[ \t]*;[\t -~\x80-\xff]*)?").fullmatch
-_is_length = re.compile(rb"[0-9]{1,18}").fullmatch
+_is_length = re.compile(rb"[0-9]{1,18}").fullmatch  # below 2**63: no message is longer
 
 
 def check_head(raw: bytes) -> None:
@@ -33,8 +29,6 @@ def check_head(raw: bytes) -> None:
         raise BadMessage("NUL in the head of a message")
     if b"\r\n " in raw or b"\r\n\t" in raw:
         raise BadMessage("a field is folded over two lines")
-    if lines - 2 > FIELDS_MAX:
-        raise BadMessage(f"more than {FIELDS_MAX} fields", 431)
 
 
 def check_beginning(raw: bytes, head_bytes_max: int = HEAD_BYTES_MAX) -> None:

@@ -6,6 +6,7 @@
 from typing import TYPE_CHECKING, cast
 
 from ..errors import UpstreamLost
+from ..h2 import frames
 from ..h2.block import Head
 from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER
@@ -13,8 +14,9 @@ from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..policy import failures
 from ..policy.failover import BUDGET_LOOK_S, BUDGET_WAIT_S, says_gone
 from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
-from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
+from .cuts import report_cut
 from .exchange import Exchange, answer, needs_half, waiting_half
 from .failover import has_refuge
 from .request_state import RequestState, request_state_of, schedule, wait
@@ -147,7 +149,14 @@ def _stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, code
 
 def malformed(upstream: "Upstream", exchange: Exchange, detail: str) -> None:
     """The response broke the protocol. The connection has reset its stream."""
+    report_malformed(upstream, exchange, detail)
     _settle(exchange, upstream.endpoint, Failure(FailureKind.MALFORMED, upstream.pool.name, detail))
+
+
+def report_malformed(upstream: "Upstream", exchange: Exchange, problem: str) -> None:
+    """Counts and logs a broken response. Health checks and mirrors have no caller who loses anything."""
+    if (manager := getattr(exchange.conn, "manager", None)) is not None:
+        report_cut(manager.telemetry, "malformed_response", destination=upstream.pool.name, problem=problem)
 
 
 def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -> bool:
@@ -216,7 +225,7 @@ def _settle(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -
     if decision.acquitted:
         exchange.endpoint = None
     if decision.reply is not None:
-        answer(exchange, decision.reply)
+        (_explain if failure.kind is FailureKind.MALFORMED else answer)(exchange, decision.reply)
     elif decision.action is Action.PASS_ON:
         exchange.grpc_status = failures.grpc_status_of(failure)
         exchange.conn.reset_stream(exchange, failure.reset_code)
@@ -228,6 +237,31 @@ def _settle(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -
             wait(exchange, request_state, delay_s)
         else:
             send_again(exchange, request_state, attempt.other or endpoint)
+
+
+def _explain(exchange: Exchange, reply: LocalReply) -> None:
+    """As `answer`, with the reply's message as the body where one can be sent at once."""
+    conn, plan, text = exchange.conn, exchange.plan, f"{reply.grpc_message}\n".encode()
+    begun = exchange.answered or exchange.state & SENT_DONE or exchange.parked is not None
+    if begun or plan.grpc or plan.head_only or min(exchange.window, conn.window) < len(text):
+        answer(exchange, reply)
+        return
+    plan.series.refuse(reply.reason)
+    exchange.http_status, exchange.reason = reply.http_status, reply.reason
+    fields = (
+        (b":status", b"%d" % reply.http_status),
+        (b"content-type", b"text/plain"),
+        (b"content-length", b"%d" % len(text)),
+        (b"x-weft-reason", reply.reason.encode()),
+    )
+    conn.write_block(exchange.sid, conn.encoder.encode(fields), 0)
+    conn.window -= len(text)
+    conn.send(frames.header(len(text), frames.DATA, frames.END_STREAM, exchange.sid) + text)
+    exchange.state |= SENT_DONE
+    if exchange.state == CLOSED:
+        conn.closed(exchange)
+    else:
+        conn.reset_stream(exchange, ErrorCode.NO_ERROR)
 
 
 def _blame(endpoint: "Endpoint | None", http_status: int | None) -> None:

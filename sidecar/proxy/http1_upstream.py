@@ -8,6 +8,7 @@ from ..h2.connection import PAUSED
 from ..h2.errors import ConnectionFault, ErrorCode
 from ..h2.flow import discard, pump
 from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX, HEADER, HEADERS, WINDOW_UPDATE
+from ..h2.settings import RESPONSE_HEADER_LIST_BYTES_MAX
 from ..h2.stream import CLOSED, RECV_DONE, Stream
 from ..http1 import declined_upgrade, websocket
 from ..http1.decoder import Decoder
@@ -16,6 +17,7 @@ from ..http1.errors import BadMessage
 from ..http1.hop import CONTINUE_S
 from ..http1.message import Message
 from ..http1.reader import Reader
+from . import attempts
 from .exchange import Exchange
 from .upstream import WRITE_HIGH_BYTES, Upstream
 from .written_frames import OPEN_WINDOW, written
@@ -29,7 +31,7 @@ if TYPE_CHECKING:
 
 # An application that says nothing keeps connections at least so long (Node's default is 5 s): we leave first.
 IDLE_S = 4
-WAITING_BYTES_MAX = 64 * 1024
+WAITING_BYTES_MAX = 64 * 1024  # of a response that its caller is not ready for
 _pack = HEADER.pack
 
 
@@ -60,7 +62,8 @@ class Http1Upstream(Upstream):
 
     def codec(self) -> "tuple[h2_decoder.Decoder, h2_encoder.Encoder]":
         """Whole heads are its blocks (`http1.decoder`)."""
-        return Decoder(requests=False), RequestEncoder()  # type: ignore[return-value]  # they have the same face
+        decoder = Decoder(requests=False, list_max=RESPONSE_HEADER_LIST_BYTES_MAX)
+        return decoder, RequestEncoder()  # type: ignore[return-value]  # they have the same face
 
     # --- asyncio -------------------------------------------------------------------------------------
 
@@ -118,13 +121,18 @@ class Http1Upstream(Upstream):
             self._malformed(sid, fault.reason)
         if self.closing or self.transport is None:
             return
-        stop = self.reader.waiting > WAITING_BYTES_MAX
+        stop = self.reader.waiting > WAITING_BYTES_MAX and not self._needs_more()
         if stop != self.held_back:
             self.held_back = stop
             if stop:
                 self.aio.pause_reading()
             else:
                 self.aio.resume_reading()
+
+    def _needs_more(self) -> bool:
+        """Whether what waits is an unfinished head, chunk line or trailer section. The reader bounds them."""
+        stream = self.streams.get(self.sid)
+        return stream is not None and stream.recv_window > 0 and not stream.state & RECV_DONE
 
     def _malformed(self, sid: int, reason: str) -> None:
         stream = self.streams.get(sid)
@@ -137,10 +145,12 @@ class Http1Upstream(Upstream):
         """Takes the head of the answer, or of an interim one. False: it is not there yet."""
         message = self.reader.head()
         if message is None:
+            if self.ended and self.reader.waiting:
+                raise BadMessage("the connection ended within the head")
             if self.ended:
                 self.abort()  # `connection_lost` says what becomes of the exchange
             return False
-        exchange = cast(Exchange, stream.peer)
+        exchange: Exchange = stream.peer  # type: ignore[assignment]  # always; cast() costs 0.05 µs
         raw = self.reader.raw
         if message.upgrade:
             self._switched(stream, message, raw)
@@ -153,7 +163,7 @@ class Http1Upstream(Upstream):
         self.headed = True
         bodiless = exchange.plan.head_only or message.head.status in (204, 304)
         more = self.reader.frame_response(message, bodiless)
-        self.keep_alive = message.keep_alive and not self.reader.whole_at_end()
+        self.keep_alive = message.keep_alive and (message.length >= 0 or message.chunked or bodiless)
         if message.keep_alive_s:
             self.idle_max_s = max(1, message.keep_alive_s - 1)
         if self.deaf:
@@ -209,7 +219,9 @@ class Http1Upstream(Upstream):
             if not self.ended:
                 return False
             if not self.reader.whole_at_end():
-                self.abort()  # cut off in the middle
+                exchange = cast(Exchange, stream.peer)
+                attempts.report_malformed(self, exchange, "the connection ended within the body")
+                self.abort()
                 return False
             ended = True
         if ended:

@@ -156,3 +156,29 @@ def test_101_is_a_200_on_the_other_side() -> None:
     )
     assert (message.head.status, message.upgrade) == (200, b"websocket")
     assert message.head.value(b"sec-websocket-accept") == b"x"
+
+
+@pytest.mark.parametrize("method", [b"MKCOL", b"VERSION-CONTROL", b"BAN", b"DESCRIBE", b"PRI", b"m.1"])
+def test_any_token_is_a_method(method: bytes) -> None:
+    """RFC 9110 section 9.1."""
+    assert Decoder(requests=True).decode(method + b" / HTTP/1.1\r\nHost: a\r\n\r\n").head.method == method
+
+
+def test_only_their_size_limits_fields_and_trailers() -> None:
+    names = [b"x-%d" % number for number in range(500)]
+    fields = b"".join(name + b": 1\r\n" for name in names)
+    head = b"PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\nConnection: %b\r\n" % b",".join(
+        names[:50]
+    )
+    trailers = b"A: %b\r\n\r\n" % (b"a" * 40_000)
+    ((message, _, read),) = _requests(head + fields + b"\r\n0\r\n" + trailers, 1000)
+    assert message.head.value(b"x-499") == b"1" and read == trailers
+
+
+@pytest.mark.parametrize(
+    ("said", "seconds"),
+    [(b"max=9, Timeout = 7", 7), (b'timeout="2.5";max=1', 2), (b"timeout=0", 0), (b"timeout=x", -1)],
+)
+def test_the_timeout_of_keep_alive(said: bytes, seconds: int) -> None:
+    message, *_ = _response(OK + b"Content-Length: 0\r\nKeep-Alive: %b\r\n\r\n" % said)
+    assert (message.keep_alive_s, message.keep_alive) == (seconds, seconds != 0)

@@ -83,7 +83,6 @@ REFUSED = {
     "http_1_2": b"GET / HTTP/1.2\r\nHost: a\r\n\r\n",
     "a_lower_case_version": b"GET / http/1.1\r\nHost: a\r\n\r\n",
     "a_method_that_is_none": b"G@T / HTTP/1.1\r\nHost: a\r\n\r\n",
-    "a_method_nobody_knows": b"SMUGGLE / HTTP/1.1\r\nHost: a\r\n\r\n",
     "connection_that_names_host": b"GET / HTTP/1.1\r\nHost: a\r\nConnection: close, host\r\n\r\n",
     "connection_that_names_content_length": POST
     + b"Connection: content-length\r\nContent-Length: 1\r\n\r\na",
@@ -140,14 +139,26 @@ def test_trailers_that_cannot_be(name: str) -> None:
 
 RESPONSES_REFUSED = {
     "content_length_beside_chunked": OK + LENGTH + TE + b"\r\n",
-    "two_content_lengths": b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\nContent-Length: 5\r\n\r\nhello",
-    "a_folded_field": b"HTTP/1.1 200 OK\r\nA: b\r\n c\r\n\r\n",
-    "a_bare_lf": b"HTTP/1.1 200 OK\nA: b\r\n\r\n",
+    "two_content_lengths": OK + LENGTH + b"Content-Length: 4\r\n\r\nhello",
+    "a_list_of_content_lengths": OK + b"Content-Length: 5, 4\r\n\r\nhello",
+    "an_empty_content_length": OK + b"Content-Length:\r\n\r\nhello",
+    "a_folded_content_length": OK + b"Content-Length: 1\r\n 2\r\n\r\nhello",
+    "chunked_twice": OK + TE + TE + b"\r\n",
+    "another_coding": OK + b"Transfer-Encoding: gzip, chunked\r\n\r\n",
+    "a_folded_first_field": OK + b" A: b\r\n\r\n",
+    "a_field_without_a_colon": OK + b"A\r\n\r\n",
+    "a_bare_cr": OK + b"A: b\rContent-Length: 0\r\n\r\n",
+    "nul_in_a_value": OK + b"A: b\0\r\n\r\n",
+    "a_head_without_end": OK + b"A: " + b"a" * 66_000,
+    "another_protocol": b"SSH-2.0-OpenSSH\r\n",
+    "a_chunk_size_with_a_space_inside": OK + TE + b"\r\n1 0\r\n",
+    "a_chunk_size_without_end": OK + TE + b"\r\n1;" + b"a" * 66_000,
+    "a_chunk_longer_than_its_size": OK + TE + b"\r\n1\r\nab\r\n",
+    "trailers_without_end": OK + TE + b"\r\n0\r\nA: " + b"a" * 66_000,
     "no_version": b"HTTP 200 OK\r\n\r\n",
     "no_status": b"HTTP/1.1 OK\r\n\r\n",
     "a_status_below_100": b"HTTP/1.1 099 OK\r\n\r\n",
     "101_without_upgrade": b"HTTP/1.1 101 Switching Protocols\r\n\r\n",
-    "chunked_in_http_1_0": b"HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
 }
 
 
@@ -169,10 +180,10 @@ def test_limits() -> None:
         (b"GET /" + b"a" * 66_000, 414),
         (b"GET /" + b"a" * 66_000 + b" HTTP/1.1\r\nHost: a\r\n\r\n", 414),
         (b"GET / HTTP/1.1\r\nHost: a\r\nA: " + b"a" * 66_000, 431),
-        (b"GET / HTTP/1.1\r\nHost: a\r\n" + b"A: b\r\n" * 200 + b"\r\n", 431),
+        (b"GET / HTTP/1.1\r\nHost: a\r\n" + b"A: b\r\n" * 2100 + b"\r\n", 431),
     ):
         with pytest.raises(BadMessage) as refused:
             _read(data)
         assert refused.value.status == status
     with pytest.raises(BadMessage):
-        _read(CHUNKED + b"0\r\nA: " + b"a" * 20_000)
+        _read(CHUNKED + b"0\r\nA: " + b"a" * 66_000)

@@ -114,7 +114,6 @@ async def _given(answer: bytes) -> bytes:
 async def test_answers_that_break() -> None:
     """Before the head: 502. Behind it: the caller sees its answer cut off, never a whole one."""
     for answer in (
-        b"HTTP/1.1 200 OK\nContent-Length: 2\n\nok",
         b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
         b"SSH-2.0-OpenSSH\r\n\r\n",
         b"HTTP/1.1 101 X\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n",

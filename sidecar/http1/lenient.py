@@ -1,0 +1,95 @@
+"""Responses that break RFC 9112 but have only one reading, rewritten as they should have been.
+
+The sidecar frames each response anew, so no later reader meets what was forgiven here. The strict decoder
+judges the rewritten head. Requests are never rewritten.
+"""
+
+import re
+
+from .errors import BadMessage
+from .heads import Fields
+from .hop import may_be_named, tokens
+
+find_empty_line = re.compile(rb"\n\r?\n").search
+# Spaces around the size are Apache's and IIS's padding. Nobody reads extensions.
+match_chunk_line = re.compile(rb"[ \t]*([0-9A-Fa-f]{1,64})[ \t]*(?:;[^\r\n]*)?\r?").fullmatch
+# Where the connection ends after it, only an empty line is missing.
+is_last_chunk = re.compile(rb"[ \t]*0+[ \t]*(?:;[^\r\n]*)?\r?\n\r?").fullmatch
+_match_status_line = re.compile(
+    rb"HTTP/1\.([0-9])[ \t]+([1-9][0-9]{2})(?:[ \t][^\r]*)?", re.IGNORECASE
+).fullmatch
+_BLANK = b" \t"
+
+
+def check_beginning(raw: bytes) -> None:
+    """A server of another protocol may never send an empty line. Raises BadMessage."""
+    if not b"HTTP/".startswith(raw[:5].upper()):
+        raise BadMessage("the response does not begin with a status line of HTTP/1.1")
+
+
+def head(raw: bytes) -> bytes:
+    """A whole head in its regular form. Raises BadMessage."""
+    first, *lines = _lines(raw)
+    found = _match_status_line(first)
+    if not found:
+        raise BadMessage("the status line is malformed")
+    minor, status = min(found[1], b"1"), found[2]
+    fields = _fields(lines)
+    options = [it for it in _take(fields, b"connection") if may_be_named(it)]
+    lengths = {it.lstrip(b"0") or it[:1] for it in _take(fields, b"content-length")}
+    codings = [it for it in _take(fields, b"transfer-encoding") if it not in (b"", b"identity")]
+    if status == b"101":
+        options.append(b"upgrade")
+    if status in (b"204", b"304") and (codings or len(lengths) > 1):  # a body may follow all the same
+        codings, lengths = [], set()
+        options.append(b"close")
+    if codings and minor == b"0":  # RFC 9112 section 6.1: the connection ends after it
+        minor = b"1"
+        options.append(b"close")
+    if len(lengths) > 1:
+        raise BadMessage("content-length is given with different values")
+    if codings and lengths:
+        raise BadMessage("content-length beside transfer-encoding")
+    fields += [(b"content-length", it) for it in lengths]
+    fields += [(b"transfer-encoding", it) for it in codings]
+    fields.append((b"connection", b",".join(options)))
+    return b"HTTP/1.%b %b \r\n%b" % (minor, status, _section(fields))
+
+
+def trailers(raw: bytes, forbidden: frozenset[bytes]) -> bytes:
+    """A trailer section in its regular form, without the `forbidden` names; b"" if no field is left. Raises
+    BadMessage."""
+    fields = [field for field in _fields(_lines(raw)) if field[0] not in forbidden]
+    return _section(fields) if fields else b""
+
+
+def _lines(raw: bytes) -> list[bytes]:
+    """Without their ends (RFC 9112 section 2.2), and without the empty line."""
+    return raw.replace(b"\r\n", b"\n").split(b"\n")[:-2]
+
+
+def _fields(lines: list[bytes]) -> Fields:
+    """Unfolded, and without white space before the colon, as RFC 9112 sections 5.1 and 5.2 ask of a proxy."""
+    folded: list[tuple[bytes, list[bytes]]] = []
+    for line in lines:
+        if line.startswith((b" ", b"\t")):
+            if not folded:
+                raise BadMessage("the first field begins with white space")
+            folded[-1][1].append(line.strip(_BLANK))
+            continue
+        name, colon, value = line.partition(b":")
+        if not colon:
+            raise BadMessage("a field has no colon")
+        folded.append((name.rstrip(_BLANK).lower(), [value.strip(_BLANK)]))
+    return [(name, b" ".join(filter(None, parts))) for name, parts in folded]
+
+
+def _take(fields: Fields, name: bytes) -> list[bytes]:
+    """Removes the fields of that name. Returns the members of their lists."""
+    values = [value for field, value in fields if field == name]
+    fields[:] = [field for field in fields if field[0] != name]
+    return tokens(values)
+
+
+def _section(fields: Fields) -> bytes:
+    return b"".join(b"%b: %b\r\n" % field for field in fields) + b"\r\n"

@@ -1,0 +1,97 @@
+"""Irregular responses with only one reading."""
+
+import pytest
+
+from sidecar.http1.decoder import Decoder
+from sidecar.http1.message import Message
+from sidecar.http1.reader import Reader
+
+OK = b"HTTP/1.1 200 OK\r\n"
+REST = b"A: b c\r\nContent-Length: 5\r\n\r\nhello"
+CHUNKED = OK + b"A: b c\r\nTransfer-Encoding: chunked\r\n\r\n"
+# Each says 200, "a: b c" and "hello".
+IRREGULAR = {
+    "a folded field": OK + b"A: b\r\n \t c\r\nContent-Length: 5\r\n\r\nhello",
+    "a folded length": OK + b"A: b c\r\nContent-Length:\r\n\t5\r\n\r\nhello",
+    "a folded cookie": OK + b"Set-Cookie: a=1;\r\n Secure\r\n" + REST,
+    "bare LF": b"HTTP/1.1 200 OK\nA: b c\nContent-Length: 5\n\nhello",
+    "mixed line ends": OK + b"A: b c\nContent-Length: 5\n\r\nhello",
+    "empty lines first": b"\r\n\r\n\n" + OK + REST,
+    "no reason": b"HTTP/1.1 200\r\n" + REST,
+    "a padded status": b"HTTP/1.1  200  OK\r\n" + REST,
+    "a later minor version": b"HTTP/1.2 200 OK\r\n" + REST,
+    "a space before the colon": OK + b"A : b c\r\nContent-Length\t: 5\r\n\r\nhello",
+    "equal lengths": OK + b"Content-Length: 05\r\n" + REST,
+    "a list of equal lengths": OK + b"A: b c\r\nContent-Length: 5, 5\r\n\r\nhello",
+    "identity": OK + b"Transfer-Encoding: identity\r\n" + REST,
+    "connection names the length": OK + b"Connection: Content-Length, Date\r\n" + REST,
+    "many fields": OK + b"".join(b"X-%d: 1\r\n" % number for number in range(500)) + REST,
+    "chunks in HTTP/1.0": CHUNKED.replace(b"1.1", b"1.0") + b"5\r\nhello\r\n0\r\n\r\n",
+    "padded sizes": CHUNKED + b"2   \r\nhe\r\n  3\t\r\nllo\r\n0 \r\n\r\n",
+    "leading zeros": CHUNKED + b"0" * 30 + b"5\r\nhello\r\n" + b"0" * 30 + b"\r\n\r\n",
+    "chunks with bare LF": CHUNKED + b"2\nhe\n3\r\nllo\n0\n\n",
+    "long extensions": CHUNKED
+    + b"".join(b"1;%b\r\n%c\r\n" % (b"x" * 5000, it) for it in b"hello")
+    + b"0\r\n\r\n",
+    "irregular trailers": CHUNKED + b"5\r\nhello\r\n0\r\nX-Sum : 1\n 2\n\n",
+    "a length in the trailers": CHUNKED + b"5\r\nhello\r\n0\r\nContent-Length: 5\r\n\r\n",
+}
+
+
+def _read(data: bytes, step: int) -> tuple[Message, bytes, Reader]:
+    """The first response, fed `step` octets at a time."""
+    reader = Reader(Decoder(requests=False))
+    message, body = None, b""
+    for at in range(0, len(data), step):
+        reader.feed(data[at : at + step])
+        if message is None:
+            if (message := reader.head()) is None:
+                continue
+            reader.frame_response(message, message.head.status in (204, 304))
+        piece, ended = reader.body(1 << 20)
+        body += piece
+        if ended:
+            return message, body, reader
+    raise AssertionError("the response has not ended")
+
+
+@pytest.mark.parametrize("step", [1, 7, 100_000])
+@pytest.mark.parametrize("name", IRREGULAR)
+def test_an_irregular_response_is_read_to_its_end(name: str, step: int) -> None:
+    message, body, reader = _read(IRREGULAR[name], step)
+    assert (message.head.status, message.head.value(b"a"), body) == (200, b"b c", b"hello")
+    assert not reader.waiting
+    assert message.keep_alive is (name != "chunks in HTTP/1.0")
+
+
+@pytest.mark.parametrize("distance", [0, 70_000])
+def test_a_head_ends_at_its_first_empty_line(distance: int) -> None:
+    body = b"a" * distance + b"B: c\r\n\r\n"
+    message, read, _ = _read(b"HTTP/1.1 200 OK\nContent-Length: %d\n\n%b" % (len(body), body), 100_000)
+    assert read == body and message.head.value(b"b") is None
+
+
+def test_trailers_keep_the_fields_that_may_stand_there() -> None:
+    *_, reader = _read(CHUNKED + b"0\r\nContent-Type: a/b\r\nX-Sum : 1\n 2\n\n", 100)
+    assert reader.trailers == b"x-sum: 1 2\r\n\r\n"
+
+
+@pytest.mark.parametrize("status", [b"204", b"304"])
+@pytest.mark.parametrize(
+    "framing",
+    [b"Content-Length: 5", b"Transfer-Encoding: chunked", b"Content-Length: 5\nTransfer-Encoding: chunked"],
+)
+def test_a_body_that_must_not_come_ends_the_connection(status: bytes, framing: bytes) -> None:
+    message, body, _ = _read(b"HTTP/1.1 %b X\r\n%b\r\n\r\n" % (status, framing), 100)
+    assert not body and not message.keep_alive
+
+
+@pytest.mark.parametrize(
+    ("end", "whole"), [(b"0\r\n", True), (b"0", False), (b"", False), (b"0\r\nA: b\r\n", False)]
+)
+def test_a_connection_may_end_after_the_last_chunk(end: bytes, whole: bool) -> None:
+    reader = Reader(Decoder(requests=False))
+    reader.feed(CHUNKED + b"5\r\nhello\r\n" + end)
+    reader.frame_response(reader.head(), False)
+    assert reader.body(100) == (b"hello", False)
+    assert reader.whole_at_end() is whole
