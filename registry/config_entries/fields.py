@@ -19,6 +19,7 @@ JSON_DEPTH_MAX = 16  # of an opaque object
 OPAQUE_ITEMS_MAX = 1024  # in all of an opaque object
 INTEGER_MAX = 2**31 - 1
 PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
+STREAM_FIELDS_LEVEL = 24  # idle limits, client timeouts, the buffer budget, KeepSlashes
 
 Check = Callable[[str, str], None]  # value and path; raises InvalidEntry
 
@@ -137,6 +138,12 @@ def duration(name: str, doc: str, most_ms: int = DAY_MS) -> Any:
         ),
         0,
     )
+
+
+def optional_duration(name: str, doc: str) -> Any:
+    """As `duration`, but 0 differs from absent, which is None."""
+    spec = spec_of(duration(name, doc))
+    return field(replace(spec, read=lambda value, path: None if value == "" else spec.read(value, path)))
 
 
 def _nanoseconds(value: object, path: str) -> int:
@@ -320,6 +327,11 @@ def since_peering(made: Any) -> Any:
         return made.default if _is_empty(value) else spec.read(value, path)
 
     return field(replace(spec, read=take, level=PEERING_FIELDS_LEVEL), made.default)
+
+
+def since_streams(made: Any) -> Any:
+    """A field that servers before STREAM_FIELDS_LEVEL do not know."""
+    return field(replace(spec_of(made), level=STREAM_FIELDS_LEVEL), made.default)
 
 
 def _is_empty(value: object) -> bool:

@@ -13,8 +13,10 @@ from .ingress_parts import (
     INLINE_CERTIFICATE,
     NO_SDS,
     BackendLimits,
+    ClientTimeouts,
     ListenerTls,
     check_edits,
+    client_timeouts,
     host,
     plain_host,
     trusted_proxies,
@@ -107,6 +109,7 @@ class IngressListener:
         "Services", IngressService, "The services; exactly one for `tcp`.", most=SERVICES_MAX
     )
     tls: GatewayTls | None = nested("TLS", GatewayTls, "Overrides the gateway's TLS settings.")
+    timeouts: ClientTimeouts | None = client_timeouts("Overrides the gateway's limits.")  # noqa: RUF009
 
     @property
     def is_tcp(self) -> bool:
@@ -144,6 +147,7 @@ class IngressGateway(Entry):
     tls: GatewayTls | None = nested("TLS", GatewayTls, "TLS settings for all listeners.")
     defaults: BackendLimits | None = nested("Defaults", BackendLimits, "Limits for calls to each service.")
     trusted_proxies: tuple[str, ...] = trusted_proxies()
+    timeouts: ClientTimeouts | None = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
 
     def check(self, path: str) -> None:
         for at, it in enumerate(self.listeners):
@@ -175,6 +179,7 @@ class ApiListener:
     max_request_headers_kb: int = integer(
         "MaxRequestHeadersKB", "Size limit for a request's headers.", 0, HEADERS_KB_MAX
     )
+    timeouts: ClientTimeouts | None = client_timeouts("Overrides the gateway's limits.")  # noqa: RUF009
 
     @property
     def is_tcp(self) -> bool:
@@ -209,6 +214,7 @@ class ApiGateway(Entry):
     tls: GatewayTls | None = nested("TLS", GatewayTls, "TLS settings for all listeners.")
     defaults: BackendLimits | None = nested("Defaults", BackendLimits, "Limits for calls to each service.")
     trusted_proxies: tuple[str, ...] = trusted_proxies()
+    timeouts: ClientTimeouts | None = client_timeouts("Time limits for slow clients.")  # noqa: RUF009
     ext_authz: None = unsupported("ExtAuthz", "use JWT filters and intentions")
     status: None = derived("Status", "Says what takes effect. Ignored in writes.")
 
@@ -236,6 +242,9 @@ class ApiGateway(Entry):
             self._of_port(it) == self._of_port(other),
             path, "Port", f"{shared}; give both the same TLS settings and MaxRequestHeadersKB",
         )  # fmt: skip
+        refuse_unless(
+            it.timeouts == other.timeouts, path, "Port", f"{shared}; give both the same ClientTimeouts"
+        )
 
     def _of_port(self, it: ApiListener) -> object:
         """The settings that apply before a request has named its host."""

@@ -10,7 +10,7 @@ from weft.kernel.peers import qualified
 
 from . import checks
 from .errors import InvalidEntry
-from .fields import nested, objects, tenancy, text, texts, unsupported
+from .fields import nested, objects, optional_duration, since_streams, tenancy, text, texts, unsupported
 from .matching import HeaderEdits
 from .peer_name import check_peer_name
 from .schema import refuse_unless
@@ -112,6 +112,30 @@ class ListenerTls:
     def check(self, path: str) -> None:
         twice = (self.min_version and self.tls_min_version) or (self.max_version and self.tls_max_version)
         refuse_unless(not twice, path, "", "gives a version under both of its names; leave one out")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClientTimeouts:
+    """Guards against slow clients. The attributes are named as in the proxies' contract."""
+
+    head_ms: int | None = optional_duration(
+        "RequestHeaders", "Time limit for a request's headers; 10s by default."
+    )
+    idle_ms: int | None = optional_duration("Idle", "Time limit between requests; 5m by default.")
+    body_ms: int | None = optional_duration(
+        "RequestBody", "The longest pause within a request's body; 2m by default."
+    )
+    send_ms: int | None = optional_duration(
+        "Send", "The longest time in which a client takes nothing of a response; 1m by default."
+    )
+    tunnel_idle_ms: int | None = optional_duration(
+        "TunnelIdle",
+        "Time limit with no data in either direction, for TCP connections and WebSockets; none by default.",
+    )
+
+
+def client_timeouts(doc: str) -> Any:
+    return since_streams(nested("ClientTimeouts", ClientTimeouts, f"{doc} `0s` turns one off."))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

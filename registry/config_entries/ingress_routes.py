@@ -17,6 +17,7 @@ from .fields import (
     integers,
     nested,
     objects,
+    since_streams,
     tenancy,
     text,
     texts,
@@ -141,6 +142,12 @@ class Filters(HeaderFilters):
     retry: RetryFilter | None = nested("RetryFilter", RetryFilter, "Overrides the service's retries.")
     timeout: TimeoutFilter | None = nested("TimeoutFilter", TimeoutFilter, "Overrides its time limits.")
     jwt: JwtRequirement | None = nested("JWT", JwtRequirement, "A JWT that requests must carry.")
+    keep_slashes: bool = since_streams(
+        flag(
+            "KeepSlashes",
+            "The gateway passes `%2F`, `%5C` and `//` in paths. The service's own rules still apply.",
+        )
+    )
     ext_proc: None = unsupported("ExtProc", "there is no Envoy here")
     ext_authz: None = unsupported("ExtAuthz", "use JWT filters and intentions")
 
@@ -172,6 +179,7 @@ class HttpRule:
             rewrite=own.rewrite or wide.rewrite,
             retry=own.retry or wide.retry,
             timeout=own.timeout or wide.timeout,
+            keep_slashes=own.keep_slashes or wide.keep_slashes,
         )
 
     @property

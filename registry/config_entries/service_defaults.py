@@ -5,12 +5,14 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from weft.kernel.peers import qualified
+from weft.proxy_rules.inbound import BUFFERED_MB_MAX, BUFFERED_MB_MIN, SILENCE_MS_MIN
 from weft.proxy_rules.targets import CONNECT_TIMEOUT_MS_MAX
 
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry
 from .fields import (
+    DAY_MS,
     duration,
     flag,
     integer,
@@ -21,6 +23,7 @@ from .fields import (
     optional_integer,
     pattern,
     since_peering,
+    since_streams,
     tenancy,
     text,
     unsupported,
@@ -54,7 +57,7 @@ class Limits:
         "MaxConnections", "Connections to all instances together; no limit by default.", 0, 1_000_000
     )
     max_pending: int = integer(
-        "MaxPendingRequests", "Requests waiting for a connection; 1024 by default.", 0, 65_536
+        "MaxPendingRequests", "Requests waiting for a connection; 16384 by default.", 0, 65_536
     )
     max_requests: int = integer(
         "MaxConcurrentRequests", "Requests active at once; no limit by default.", 0, 1_000_000
@@ -251,7 +254,9 @@ class ServiceDefaults(Entry):
     )
     max_inbound_connections: int = integer(
         "MaxInboundConnections",
-        "Connections from other sidecars to each instance; 0 is no limit.",
+        "Open TCP connections, WebSockets and HTTP/1.1 requests that each instance takes; 16384 by default. "
+        "A full instance refuses more at once. It also limits the connections from other sidecars, "
+        "and the clients of each port of an ingress gateway.",
         0,
         1_000_000,
     )
@@ -266,6 +271,45 @@ class ServiceDefaults(Entry):
         "Size limit for request headers in KiB; 64 by default. Larger requests get 431.",
         0,
         1024,
+    )
+    local_keep_alive_ms: int = since_streams(
+        integer(
+            "LocalKeepAliveMs",
+            "How long the sidecar keeps an idle HTTP/1.1 connection to the application; 1000 by default. "
+            "Keep it below the application's own limit.",
+            0,
+            DAY_MS,
+        )
+    )
+    tcp_idle_timeout_ms: int = since_streams(
+        duration(
+            "TCPIdleTimeout",
+            "Ends a TCP connection to this service that has no data in either direction for so long; "
+            "no limit by default.",
+        )
+    )
+    keep_alive_timeout_ms: int = since_streams(
+        duration(
+            "KeepAliveTimeout",
+            "How long this service's sidecars or gateways keep a connection to a sidecar that answers "
+            f"nothing; 30s by default, and at least {SILENCE_MS_MIN // 1000}s.",
+        )
+    )
+    max_buffered_mb: int = since_streams(
+        integer(
+            "MaxBufferedMB",
+            "MiB that each sidecar or gateway of this service buffers for slow readers; "
+            f"256 by default, and at least {BUFFERED_MB_MIN}.",
+            0,
+            BUFFERED_MB_MAX,
+        )
+    )
+    keep_slashes: bool = since_streams(
+        flag(
+            "KeepSlashes",
+            "Passes `%2F`, `%5C` and `//` in paths to this service, also where rules read the path. "
+            "Overrides the `mesh` entry.",
+        )
     )
     upstreams: Upstreams | None = nested(
         "UpstreamConfig", Upstreams, "Settings for this service's upstreams."
@@ -285,6 +329,13 @@ class ServiceDefaults(Entry):
     destination: None = unsupported("Destination", "use a terminating-gateway or egress entry")
     balance_inbound: None = unsupported("BalanceInboundConnections", _ENVOY)
     envoy_extensions: None = unsupported("EnvoyExtensions", _ENVOY)
+
+    def check(self, path: str) -> None:
+        for name, value, least, told in (
+            ("KeepAliveTimeout", self.keep_alive_timeout_ms, SILENCE_MS_MIN, f"{SILENCE_MS_MIN // 1000}s"),
+            ("MaxBufferedMB", self.max_buffered_mb, BUFFERED_MB_MIN, BUFFERED_MB_MIN),
+        ):
+            refuse_unless(not 0 < value < least, path, name, f"must be at least {told}, or 0 for the default")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

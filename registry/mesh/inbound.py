@@ -59,6 +59,12 @@ def settle(proxy: pb.Proxy, state: State, service: str) -> None:
         proxy.local_connect_timeout_ms = own.local_connect_timeout_ms
         proxy.local_request_timeout_ms = own.local_request_timeout_ms
         proxy.max_request_headers_kb = own.max_request_headers_kb
+        proxy.local_keep_alive_ms = own.local_keep_alive_ms
+        proxy.tcp_idle_timeout_ms = own.tcp_idle_timeout_ms
+        proxy.keep_alive_timeout_ms = own.keep_alive_timeout_ms
+        proxy.max_buffered_mb = own.max_buffered_mb
+        if own.keep_slashes:
+            proxy.normalization.keep_slashes = True
         proxy.app_checks.extend(filter(None, map(health_check, own.health_checks)))
         proxy.rate_limits.extend(_instance_level(own.rate_limits))
     limits, faults = (
@@ -80,7 +86,7 @@ def _settle_mesh(proxy: pb.Proxy, state: State) -> None:
     )
     if isinstance(mesh, Mesh) and mesh.http and mesh.http.incoming and mesh.http.incoming.normalization:
         said = mesh.http.incoming.normalization
-        proxy.normalization.CopyFrom(
+        proxy.normalization.MergeFrom(
             pb.PathNormalization(
                 disabled=said.disabled,
                 merge_slashes=said.merge_slashes,

@@ -4,12 +4,16 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from weft.proxy_rules.routes import ALL
+from weft.proxy_rules.targets import PENDING_DEFAULT
 
 from .plan import Json, Level, Plan
 from .source import Field
 
 PENDING_REQUESTS_MAX = 65_536  # what the registry takes
-OTHER_DEFAULTS = "By default, Weft ejects an instance after 5 failures in a row, and lets 1024 requests wait."
+OTHER_DEFAULTS = (
+    "By default, Weft ejects an instance after 5 failures in a row, "
+    f"and lets {PENDING_DEFAULT} requests wait."
+)
 Weighted = Sequence[tuple[int, Json]]  # relative weights, each with the fields of a split
 
 

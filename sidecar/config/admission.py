@@ -161,6 +161,7 @@ class PathPolicy:
     merge_slashes: bool = False
     escaped_slashes: EscapedSlashes = EscapedSlashes.UNSAID
     underscored: UnderscoreAction = UnderscoreAction.ALLOW
+    keep_slashes: bool = False  # %2F, %5C and "//" go on, whatever `merge_slashes` and `escaped_slashes` say
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ class IngressRule:
     route: Route  # its splits name upstreams
     jwt: tuple[Requirement, ...] = ()  # all must hold
     refusal: str = ""  # why no token can satisfy the rule
+    keep_slashes: bool = False  # as in `PathPolicy`, for the requests that it takes
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
 
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from .admission import Admission, Permission, Requirement
@@ -43,6 +44,8 @@ __all__ = [
     "Upstream",
 ]
 
+KEEP_ALIVE_TIMEOUT_S = 30.0
+
 
 @dataclass(frozen=True, slots=True)
 class Rule:
@@ -65,7 +68,7 @@ class AppPolicy:
     request_timeout_s: float = 0.0  # for an answer as a whole; 0: no limit
     checks: tuple[HealthCheck, ...] = ()  # while one of them fails, peers are sent elsewhere
     tcp_idle_s: float = 0.0  # a TCP connection without a byte in either direction ends; 0: no limit
-    keep_alive_s: float = 1.0  # of an idle HTTP/1.1 connection: we close it before gunicorn does, at 2 s
+    keep_alive_s: float = KEEP_ALIVE_MS_DEFAULT / 1000  # of an idle HTTP/1.1 connection
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +83,7 @@ class Inbound:
     parsed_only: bool = False  # rules read requests: bytes that do not parse are refused, never spliced
     admission: Admission = field(default_factory=Admission)
     app_policy: AppPolicy = AppPolicy()
-    connections_max: int = 0  # from peers; 0: as many as the process takes
+    connections_max: int = 0  # open connections or requests of peers; 0: the default
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +151,7 @@ class Snapshot:
     signing_key_id: bytes = b""  # of the root that signs our leaves now; b"" where the registry does not say
     locality: Locality = NOWHERE  # of this instance
     header_list_max: int = HEADER_LIST_BYTES_MAX  # of a request, as RFC 9113 counts it
+    keep_alive_timeout_s: float = KEEP_ALIVE_TIMEOUT_S  # of a mesh connection whose peer answers nothing
     held_bytes_max: int = 0  # the buffer budget of all workers together; 0: the default
     egress: Egress | None = None  # None: there is no forward proxy
     transparent: Address | None = None  # the listener for redirected connections

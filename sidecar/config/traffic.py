@@ -9,6 +9,7 @@ from enum import Enum
 
 from weft.kernel.peers import qualified
 from weft.kernel.spiffe import SpiffeId
+from weft.proxy_rules.targets import PENDING_DEFAULT
 
 
 class Protocol(Enum):
@@ -153,7 +154,7 @@ class Target:
     ejection: EjectionPolicy = field(default_factory=EjectionPolicy)
     connect_timeout_s: float = 5.0
     connections_max: int = 0  # circuit breakers; 0: not limited
-    pending_max: int = 1024
+    pending_max: int = PENDING_DEFAULT
     requests_max: int = 0
     failover: tuple[str, ...] = ()  # target ids
     by_locality: bool = False  # instances of our zone first, then of our region, then the others

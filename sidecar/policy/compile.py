@@ -12,7 +12,7 @@ from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.usable import NOTHING, ByKind, by_kind, usable
 from weft.proxy_rules.usable_outbound import Resources
 
-from ..config.snapshot import Address, Snapshot, TelemetryPolicy
+from ..config.snapshot import KEEP_ALIVE_TIMEOUT_S, Address, Snapshot, TelemetryPolicy
 from ..config.traffic import PeerDomain
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from .egress import egress_of
@@ -60,6 +60,7 @@ def compile_snapshot(resources: Resources, index: int, last: Snapshot | None = N
         signing_key_id=bundles[proxy.trust_domain].signing_key_id,
         locality=locality_of(proxy.locality),
         header_list_max=proxy.max_request_headers_kb * 1024 or HEADER_LIST_BYTES_MAX,
+        keep_alive_timeout_s=proxy.keep_alive_timeout_ms / 1000 or KEEP_ALIVE_TIMEOUT_S,
         held_bytes_max=proxy.max_buffered_mb << 20,
         source=source,
         problems=problems,

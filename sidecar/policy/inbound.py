@@ -93,6 +93,7 @@ def _path_policy(said: mesh_pb2.PathNormalization) -> PathPolicy:
         said.merge_slashes,
         _SLASHES[said.escaped_slashes],
         _UNDERSCORED[said.underscored_headers],
+        said.keep_slashes,
     )
 
 

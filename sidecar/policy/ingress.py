@@ -61,4 +61,4 @@ def _rule(said: mesh_pb2.Ingress.Rule, snapshot: Snapshot) -> IngressRule:
         if not known:
             return IngressRule(hosts, route, refusal=f"provider {asked[0].provider} is missing")
         requirements.append(known)
-    return IngressRule(hosts, route, tuple(requirements))
+    return IngressRule(hosts, route, tuple(requirements), keep_slashes=said.keep_slashes)

@@ -15,12 +15,12 @@ from ..h2.block import Field, Head
 from ..h2.fields import request_head
 from .admit import is_strict
 from .detours import NO_GUARDS, DetourFinder, Detours, Guard, Guards
-from .header_edits import editor_of
+from .header_edits import editor_of, rewritten
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .match import Matcher
 from .multi_value import OnAmbiguity
 from .normalize import read_once, readings
-from .paths import AmbiguousPath
+from .paths import AmbiguousPath, refuse_hidden_segment, slash_spellings
 from .permissions import RequestAuthorizer, RequestVerdict, Verifiers, reads_path
 from .routing import RouteRule
 
@@ -55,13 +55,14 @@ def host_of(head: Head) -> str | None:
 class Rule(RouteRule):
     """A rule with its guard, and the request editor of each split."""
 
-    __slots__ = ("editors", "guards", "reads")
+    __slots__ = ("editors", "guards", "keeps_slashes", "reads")
 
     def __init__(self, said: IngressRule) -> None:
         route = said.route
         super().__init__(route)
         self.editors = [editor_of(route.request_headers, it.request_headers) for it in self.splits]
         self.reads = self.matcher.reads.union(*(it.names for it in self.editors if it))
+        self.keeps_slashes = said.keep_slashes
         self.guards = NO_GUARDS
         if said.jwt or said.refusal:
             # A header that is sent twice must not lead past this rule to an open one.
@@ -81,6 +82,10 @@ class _VirtualHost(NamedTuple):
     rules: list[Rule]
     strict: bool  # it matters how a path is spelled
 
+    def position(self, head: Head) -> int:
+        """Of the first rule that matches; beyond the last if none does."""
+        return next((at for at, it in enumerate(self.rules) if it.matcher.matches(head)), len(self.rules))
+
 
 class IngressRouter:
     """The rules of one port. `reads` are the header names that it reads or drops."""
@@ -88,7 +93,9 @@ class IngressRouter:
     def __init__(
         self, port: IngressPort, admission: Admission, verifiers: Verifiers, detours: Mapping[str, Detours]
     ) -> None:
-        self._paths = admission.paths
+        self._paths = replace(admission.paths, keep_slashes=False)
+        self._keeping = replace(admission.paths, keep_slashes=True)
+        self._all_keep = admission.paths.keep_slashes
         self._verifiers = verifiers
         self._detours = {name: DetourFinder(it) for name, it in detours.items()}
         self.vouched = vouched_for(it.forward_header for it in admission.providers.values())
@@ -100,6 +107,7 @@ class IngressRouter:
         by_host: dict[str, list[Rule]] = {}
         for said in rules:
             rule = Rule(said)
+            rule.keeps_slashes |= self._all_keep
             self.reads |= rule.reads
             for host in said.hosts:
                 by_host.setdefault(host, []).append(rule)
@@ -120,16 +128,28 @@ class IngressRouter:
         if found is None:
             return Routed(head, refusal=_because(NoRoute, "the gateway does not serve this host"))
         try:
-            head = read_once(head, self._paths, strict=found.strict)
-            taking = [
-                next((it for it in found.rules if it.matcher.matches(each)), None) for each in readings(head)
-            ]
-            rules = list(filter(None, taking))
-            if len(rules) < len(taking):
+            head = self._with_slashes(head, found) or read_once(head, self._paths, strict=found.strict)
+            taking = [found.position(it) for it in readings(head)]
+            if len(found.rules) in taking:
                 return Routed(head, refusal=LOCAL_REPLIES[NoRoute])
+            rules = [found.rules[it] for it in taking]
             return self._admit(rules[0], rules[0].guards | rules[-1].guards, head, wall, client)
         except AmbiguousPath as error:
             return Routed(head, refusal=_because(AmbiguousRequest, str(error)))
+
+    def _with_slashes(self, head: Head, host: _VirtualHost) -> Head | None:
+        """The request with its escaped slashes and "//", if its rule keeps them. Raises AmbiguousPath."""
+        if self._paths.disabled or not any(it.keeps_slashes for it in host.rules) or not _spellings(head):
+            return None
+        head = read_once(head, self._keeping, strict=host.strict)
+        for each in readings(head):
+            at = host.position(each)
+            if at == len(host.rules) or not host.rules[at].keeps_slashes:
+                return None
+            others = (request_head(rewritten(each.fields, it)) for it in _spellings(each))
+            if any(host.position(it) < at for it in others):  # `//admin` must not pass the rule of `/admin`
+                raise AmbiguousPath("another route takes the path if its slashes are read as one")
+        return head
 
     def _admit(
         self, rule: Rule, guards: Guards, head: Head, wall: float, client: tuple[Field, ...]
@@ -179,7 +199,14 @@ class IngressRouter:
             path = dict(fields)[b":path"]
             if b".." in (it.partition(b";")[0] for it in re.split(rb"/|%3B", path.partition(b"?")[0])):
                 raise AmbiguousPath("the rewritten path has a dot segment")
+            if rule.keeps_slashes and _spellings(head):
+                refuse_hidden_segment(path.partition(b"?")[0])
         return fields
+
+
+def _spellings(head: Head) -> list[bytes]:
+    path, question, query = head.path.decode("latin-1").partition("?")
+    return [(it + question + query).encode("latin-1") for it in slash_spellings(path)]
 
 
 def _limits_paths(rule: Rule) -> bool:
@@ -189,8 +216,7 @@ def _limits_paths(rule: Rule) -> bool:
 
 
 def _because(error: type[RequestRefused], reason: str) -> LocalReply:
-    reply = LOCAL_REPLIES[error]
-    return reply._replace(grpc_message=f"{reply.grpc_message} ({reason})")
+    return LOCAL_REPLIES[error].because(reason)
 
 
 def as_used_by(upstream: Upstream, rule: Route, split: Split, vouched: frozenset[bytes]) -> Upstream:

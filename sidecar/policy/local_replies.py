@@ -31,6 +31,11 @@ class LocalReply(NamedTuple):
     reset_code: int = NOT_RESET
     fields: tuple[tuple[bytes, bytes], ...] = ()  # more of an answer that is not gRPC's
 
+    def because(self, why: str) -> "LocalReply":
+        """With the cause in its gRPC message. A caller without gRPC learns only why it was ambiguous."""
+        detail = ((b"x-weft-detail", why.encode()),) if self.reason == "ambiguous" else ()
+        return self._replace(grpc_message=f"{self.grpc_message} ({why})", fields=(*self.fields, *detail))
+
 
 LOCAL_REPLIES: Mapping[type[errors.RequestRefused], LocalReply] = MappingProxyType(
     {

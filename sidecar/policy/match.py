@@ -16,6 +16,7 @@ from weft.proxy_rules.paths import sendable_path
 from ..config.traffic import HeaderMatch, HttpMatch, QueryMatch, TextKind
 from ..h2.block import Head
 from .multi_value import NOT, OnAmbiguity, Test, header_fits, lines, parameter_fits
+from .paths import slash_spellings
 
 # --- from the wire -----------------------------------------------------------------------------------
 
@@ -89,6 +90,8 @@ def _terms(match: HttpMatch, on_ambiguity: OnAmbiguity) -> Iterator[Term]:
         yield Term(f"method is {_any_of(sorted(match.methods))}", _method_test(match.methods, on_ambiguity))
     if (path := _path_test(match, on_ambiguity)) is not None:
         told, test = path
+        if on_ambiguity is OnAmbiguity.HOLDS:
+            test = _in_any_spelling(test)
         yield Term(told, lambda head, _: test(head.path.partition(b"?")[0].decode("latin-1")))
     for header in match.headers:
         yield _header_term(header, on_ambiguity)
@@ -166,6 +169,10 @@ def _path_test(match: HttpMatch, on_ambiguity: OnAmbiguity) -> tuple[str, Test] 
     # Applications undo all escapes, so `/a%3Ab` is `/a:b` to them.
     decoded = test if kind is TextKind.REGEX else _test(kind, unquote(text), any_case)
     return told, lambda path: test(path) or (("%" in path or "%" in text) and decoded(unquote(path)))
+
+
+def _in_any_spelling(test: Test) -> Test:
+    return lambda path: any(map(test, slash_spellings(path) or (path,)))
 
 
 def _grpc_test(service: str, method: str) -> Test:

@@ -2,12 +2,13 @@
 
 RFC 3986 section 6.2.2: escapes of unreserved characters are undone, others get capital digits, dot segments
 are followed. What two readers could understand in two ways is refused where rules depend on the path: escaped
-dots and slashes, "//", "\\", escapes that are none, octets that should have been escaped.
+dots and slashes, "//", "\\", escapes that are none, octets that should have been escaped. KeepSlashes
+lets escaped slashes and "//" through; rules that deny then also judge the `slash_spellings`.
 """
 
 import re
 
-from weft.proxy_rules.paths import PARAMETERS
+from weft.proxy_rules.paths import HIDDEN_SEGMENT, ODD_SLASH, PARAMETERS, SLASH
 
 from ..config.admission import EscapedSlashes, PathPolicy
 
@@ -22,6 +23,11 @@ _ESCAPED_DOTS = re.compile(rb"/(?:\.?%2[Ee]|%2[Ee]\.)(?:%2[Ee])?(?=/|$)").search
 # "..;" is ".." to servers that know parameters of segments.
 _DOTS_WITH_PARAMETER = re.compile(rb"/\.{1,2}(?:;|%3B)").search
 _PARAMETERS = re.compile(PARAMETERS.encode())
+_HIDDEN_SEGMENT = re.compile(HIDDEN_SEGMENT.encode()).search
+_ODD_SLASH = re.compile(ODD_SLASH).search
+_SLASH_RUNS = re.compile(f"{SLASH}+")
+_AUTHORITY = re.compile(r"\A//+[^/]*")  # parsers of URLs take `//a/b` for the path `/b` of the host `a`
+_REMEDY = "KeepSlashes in the service's service-defaults allows it"
 
 
 class AmbiguousPath(ValueError):
@@ -43,9 +49,27 @@ def normalised(target: bytes, policy: PathPolicy, strict: bool) -> bytes:
     path = _unescaped(path, policy, strict)
     if strict and _DOTS_WITH_PARAMETER(path):
         raise AmbiguousPath("a dot segment has a parameter")
-    if policy.merge_slashes:
+    if policy.merge_slashes and not policy.keep_slashes:
         path = re.sub(rb"/{2,}", b"/", path)
-    return _without_dots(path) + question + query
+    path = _without_dots(path)
+    if strict and policy.keep_slashes:
+        refuse_hidden_segment(path)
+    return path + question + query
+
+
+def refuse_hidden_segment(path: bytes) -> None:
+    """Raises AmbiguousPath. `path` has no query."""
+    if _HIDDEN_SEGMENT(path):
+        raise AmbiguousPath("an escaped slash marks a dot segment or ends a parameter")
+
+
+def slash_spellings(path: str) -> tuple[str, ...]:
+    """What applications make of a path with escaped slashes or "//", itself included. Empty: it has none."""
+    if not _ODD_SLASH(path):
+        return ()
+    whole = (path, _AUTHORITY.sub("", path) or "/")
+    spelt = (each for it in whole for each in (it, re.sub("//+", "/", it), _SLASH_RUNS.sub("/", it)))
+    return tuple(dict.fromkeys(spelt))
 
 
 def without_parameters(target: bytes) -> bytes:
@@ -61,12 +85,12 @@ def _refuse_ambiguous(path: bytes, policy: PathPolicy) -> None:
         raise AmbiguousPath("the path has an octet that is not ASCII and not escaped")
     if b"\\" in path:
         raise AmbiguousPath("the path has a backslash")
-    if b"//" in path and not policy.merge_slashes:
-        raise AmbiguousPath("the path has an empty segment")
+    if b"//" in path and not (policy.merge_slashes or policy.keep_slashes):
+        raise AmbiguousPath(f"the path has an empty segment; {_REMEDY}")
 
 
 def _unescaped(path: bytes, policy: PathPolicy, strict: bool) -> bytes:
-    slashes = policy.escaped_slashes
+    slashes = EscapedSlashes.KEEP if policy.keep_slashes else policy.escaped_slashes
     reject = slashes is EscapedSlashes.REJECT or (strict and slashes is EscapedSlashes.UNSAID)
 
     def one(escape: re.Match[bytes]) -> bytes:
@@ -78,7 +102,7 @@ def _unescaped(path: bytes, policy: PathPolicy, strict: bool) -> bytes:
         octet = int(digits, 16)
         if octet in _SLASHES:
             if reject:
-                raise AmbiguousPath("a slash is escaped")
+                raise AmbiguousPath(f"a slash is escaped; {_REMEDY}")
             if slashes is EscapedSlashes.UNESCAPE:
                 return b"/"
         elif octet == _NUL and strict:

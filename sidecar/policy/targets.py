@@ -2,7 +2,7 @@
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.proxy_rules.targets import RING_SIZE_DEFAULT, RING_SIZE_MAX
+from weft.proxy_rules.targets import PENDING_DEFAULT, RING_SIZE_DEFAULT, RING_SIZE_MAX
 
 from ..config.traffic import (
     NOWHERE,
@@ -26,7 +26,6 @@ _BALANCES: dict[int, str] = {
 }
 _DEFAULT = EjectionPolicy()
 _CONNECT_TIMEOUT_S = 5.0
-_PENDING = 1024
 
 
 def target_of(said: mesh_pb2.Target, endpoints: mesh_pb2.Endpoints) -> Target:
@@ -44,7 +43,7 @@ def target_of(said: mesh_pb2.Target, endpoints: mesh_pb2.Endpoints) -> Target:
         ejection=_ejection(said.ejection),
         connect_timeout_s=said.connect_timeout_ms / 1000 or _CONNECT_TIMEOUT_S,
         connections_max=said.max_connections,
-        pending_max=said.max_pending_requests or _PENDING,
+        pending_max=said.max_pending_requests or PENDING_DEFAULT,
         requests_max=said.max_requests,
         failover=tuple(dict.fromkeys(it for it in said.failover if it != said.id)),
         by_locality=said.prioritize_by_locality,

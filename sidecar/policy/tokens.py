@@ -14,7 +14,7 @@ from weft.proxy_rules.key_sets import Key, keys_of
 from ..config.admission import Claim, JwtProvider, TokenLocation, TokenSource
 from ..h2.block import Field, Head
 
-TOKEN_BYTES_MAX = 16 * 1024
+TOKEN_BYTES_MAX = 16 * 1024  # of a remembered token; a longer one is checked each time
 MEMO_MAX = 256  # tokens whose proof is remembered, per provider; a signature costs 30 to 100 µs to check
 _UNCHECKED = ("exp", "nbf", "iat", "aud", "iss", "sub", "jti")  # by the library, which asks its own clock
 _SIGNATURE_ONLY: Any = dict.fromkeys((f"verify_{claim}" for claim in _UNCHECKED), False)
@@ -105,6 +105,8 @@ class Verifier:
         return TokenResult(name, f"there is no token of {name}")
 
     def _proof(self, token: str) -> TokenResult:
+        if len(token) > TOKEN_BYTES_MAX:
+            return self._checked(token)
         known = self._memo.get(token)
         if known is None:
             known = self._checked(token)
@@ -175,8 +177,6 @@ def _key_id(token: str) -> str | None:
     """What the token says of its key, "" where that is nothing; None where it is no token."""
     import jwt
 
-    if len(token) > TOKEN_BYTES_MAX:
-        return None
     try:
         return str(jwt.get_unverified_header(token).get("kid") or "")
     except (jwt.PyJWTError, ValueError, RecursionError):

@@ -14,6 +14,10 @@ from .values import DAY_MS, PPM_MAX, Unusable, at_most, count, require
 
 ANY_SERVICE = "*"
 HEADERS_KB_MAX = 1024  # one caller may have a head of that size in memory
+BUFFERED_MB_MAX = 65_536  # a larger number is a mistaken unit
+BUFFERED_MB_MIN = 16  # workers share it
+SILENCE_MS_MIN = 3000  # of a peer: it takes a PING, and time for the answer
+KEEP_ALIVE_MS_DEFAULT = 1000  # towards the application: gunicorn closes an idle connection after 2 s
 APP_CHECKS_MAX = 16
 LIMITS_MAX = 512  # each is matched with each new head
 FAULTS_MAX = 256
@@ -54,7 +58,10 @@ def check_serving(said: pb.Proxy) -> None:
     """How it reads requests and uses the application."""
     values.protocol(said.app_protocol)
     at_most(said, max_inbound_connections=CONNECTIONS_MAX, max_request_headers_kb=HEADERS_KB_MAX)
-    at_most(said, local_connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX)
+    at_most(said, local_connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, max_buffered_mb=BUFFERED_MB_MAX)
+    require(not 0 < said.max_buffered_mb < BUFFERED_MB_MIN, f"max_buffered_mb is below {BUFFERED_MB_MIN}")
+    silence_ms = said.keep_alive_timeout_ms
+    require(not 0 < silence_ms < SILENCE_MS_MIN, f"keep_alive_timeout_ms is below {SILENCE_MS_MIN}")
     paths = said.normalization
     values.known("normalization", paths.escaped_slashes, paths.EscapedSlashes.values())
     values.known("normalization", paths.underscored_headers, paths.UnderscoredHeaders.values())

@@ -13,6 +13,7 @@ FAILOVER_MAX = 128  # targets in one list
 WEIGHT_MAX = 65_535  # as in Consul
 CONNECTIONS_MAX = 1_000_000  # of a circuit breaker: a larger number limits nothing
 PENDING_MAX = 65_536  # requests in one queue
+PENDING_DEFAULT = 16_384  # all that an instance takes may arrive before the first connection is up
 FAILURES_MAX = 10_000
 REQUESTS_MAX = 1_000_000  # that a rate is taken of
 RING_SIZE_DEFAULT, RING_SIZE_MAX = 1024, 8 * 1024 * 1024  # as in Envoy

@@ -4,6 +4,7 @@ The result has no private keys. `identity.certificate_keys` adds them on the way
 """
 
 from collections.abc import Iterator
+from dataclasses import asdict
 
 from weft.kernel.peers import split_qualified
 from weft.pb.mesh.v1 import mesh_pb2 as pb
@@ -21,12 +22,19 @@ from ...config_entries.ingress_gateways import (
     TlsSettings,
     tls_settings,
 )
-from ...config_entries.ingress_parts import ANY, CIPHER_SUITES, BackendLimits, plain_host
+from ...config_entries.ingress_parts import (
+    ANY,
+    CIPHER_SUITES,
+    Backend,
+    BackendLimits,
+    ClientTimeouts,
+    plain_host,
+)
 from ...config_entries.ingress_routes import TcpRoute
 from ...config_entries.matching import JwtRequirement
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.schema import canonical_json, show
-from ...config_entries.service_defaults import Limits, UpstreamConfig
+from ...config_entries.service_defaults import Limits, ServiceDefaults, UpstreamConfig
 from ..inbound import jwt_provider
 from ..matching import edits_of, jwt_of
 from ..settings import merged
@@ -86,6 +94,7 @@ class _Builder:
         self._ingress.trusted_proxies.extend(entry.trusted_proxies)
         for listener, services in listed_services(self._state, entry):
             port = self._port(listener.port, listener.is_tcp, tls_settings(entry.tls, listener.tls))
+            _set_timeouts(port, entry.timeouts, listener.timeouts)
             rules = port.listeners.add(host=ANY).rules
             for name, it in services.items():
                 self._use(name, entry.defaults, it)
@@ -95,7 +104,8 @@ class _Builder:
                     response_headers=edits_of(it.response_headers),
                 )
                 hosts = it.hosts or [ANY if listener.is_tcp else f"{name}.ingress.*"]
-                rules.add(hosts=dict.fromkeys(map(plain_host, hosts)), route=route)
+                keeps = self._keeps_slashes(Backend(name=name))
+                rules.add(hosts=dict.fromkeys(map(plain_host, hosts)), route=route, keep_slashes=keeps)
 
     def add_api_gateway(self, entry: ApiGateway) -> None:
         self._ingress.trusted_proxies.extend(entry.trusted_proxies)
@@ -103,6 +113,7 @@ class _Builder:
         for listener in entry.listeners:
             port = self._port(listener.port, listener.is_tcp, tls_settings(entry.tls, listener.tls))
             port.max_request_headers_kb = listener.max_request_headers_kb
+            _set_timeouts(port, entry.timeouts, listener.timeouts)
             rules: list[pb.Ingress.Rule] = []
             for route in attached(routes, entry.name, listener):
                 rules += self._rules(route, listener)
@@ -120,8 +131,14 @@ class _Builder:
         default, override = (it.jwt if it else None for it in (listener.default, listener.override))
         for at, rule in enumerate(route.rules):
             jwts = [self._jwt(it) for it in (override, None if rule.jwts else default, *rule.jwts) if it]
+            keeps = rule.settings.keep_slashes or all(map(self._keeps_slashes, rule.services))
             for made in routes_of_rule(f"{route.name}/{at}", rule):
-                yield pb.Ingress.Rule(hosts=hosts, route=made, jwt=filter(None, jwts))
+                yield pb.Ingress.Rule(hosts=hosts, route=made, jwt=filter(None, jwts), keep_slashes=keeps)
+
+    def _keeps_slashes(self, backend: Backend) -> bool:
+        """The defaults of a peer's service are not known here."""
+        own = None if backend.peer else self._read(ServiceDefaults.KIND, backend.name)
+        return isinstance(own, ServiceDefaults) and own.keep_slashes
 
     def _jwt(self, requirement: JwtRequirement) -> pb.JwtRequirement | None:
         """The requirement keeps naming a missing provider, of which the gateway then accepts no token."""
@@ -149,6 +166,12 @@ class _Builder:
     def _read(self, kind: str, name: str) -> Entry | None:
         self._keys.add(watch_config_entry(kind, name))
         return get_config(self._state, kind, name)
+
+
+def _set_timeouts(port: pb.Ingress.Port, *said: ClientTimeouts | None) -> None:
+    """The later over the earlier."""
+    for it in filter(None, said):
+        port.client_timeouts.MergeFrom(pb.Ingress.ClientTimeouts(**asdict(it)))
 
 
 def _tls(tls: TlsSettings | None) -> pb.Ingress.Tls | None:

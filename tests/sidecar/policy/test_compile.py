@@ -34,7 +34,7 @@ def test_numbers_not_set_take_the_defaults() -> None:
     orders = compile_snapshot(make.all_resources(), 1).targets[ORDERS]
     assert orders.ejection == EjectionPolicy()
     assert orders.balance == "least_request"
-    assert (orders.connect_timeout_s, orders.pending_max) == (5.0, 1024)
+    assert (orders.connect_timeout_s, orders.pending_max) == (5.0, 16_384)
 
 
 def test_numbers_set_are_taken() -> None:

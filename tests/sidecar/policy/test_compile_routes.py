@@ -56,7 +56,7 @@ def test_all_that_a_target_says_is_taken() -> None:
     assert (target.ring_size_min, target.ring_size_max, target.choice_count) == (2048, 4096, 3)
     assert (target.ejection.interval_s, target.ejection.failure_percent) == (1.0, 50)
     assert target.ejection.success_rate_stdevs == 1.9
-    assert (target.connections_max, target.requests_max, target.pending_max) == (4, 100, 1024)
+    assert (target.connections_max, target.requests_max, target.pending_max) == (4, 100, 16_384)
     assert target.failover == (STOCK,)  # not itself
     assert (target.by_locality, target.slow_start_s, target.panic_percent) == (True, 30.0, 30)
     assert target.health_check == HealthCheck(ProbeKind.HTTP, "/health", 2.0)

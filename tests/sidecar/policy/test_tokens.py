@@ -82,7 +82,6 @@ FORGED = {
     "a key id that is not there": token(headers={"kid": "gone"}),
     "an algorithm of another kind of key": jwt.encode({"iss": "idp"}, "s" * 64, "HS512"),
     "a critical extension": token(headers={"crit": ["exp2"], "exp2": 1}),
-    "too long": token({"x": "y" * TOKEN_BYTES_MAX}),
     "no token": "a.b.c",
     "two of them": f"{token()}, Bearer {token()}",
     "not ASCII": "é.é.é",
@@ -99,6 +98,10 @@ def test_what_is_forged_proves_nothing(case: str) -> None:
 def test_no_octets_break_the_verifier(first: bytes, second: bytes, third: bytes) -> None:
     parts = (base64.urlsafe_b64encode(it).rstrip(b"=").decode() for it in (first, second, third))
     assert trouble(".".join(parts))
+
+
+def test_a_token_may_be_as_long_as_the_headers() -> None:
+    assert not trouble(token({"roles": "y" * TOKEN_BYTES_MAX}))
 
 
 def test_issuer_and_audience() -> None:

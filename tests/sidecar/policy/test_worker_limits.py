@@ -18,7 +18,7 @@ def test_bounds_are_divided_and_rounded_up_and_nothing_else_changes() -> None:
     assert part.inbound.connections_max == 3
     assert [(it.per_second, it.burst) for it in part.inbound.admission.limits] == [(7.5, 2.5), (0.25, 1.0)]
     target = part.targets[target_id("orders")]
-    assert (target.connections_max, target.requests_max, target.pending_max) == (1, 25, 256)
+    assert (target.connections_max, target.requests_max, target.pending_max) == (1, 25, 4096)
     retry = part.upstreams["orders"].routes[0].retry
     assert isinstance(retry, RetryPolicy) and (retry.budget_min, retry.budget_percent) == (1, 10)
     assert part.upstreams["orders"].listen == whole.upstreams["orders"].listen

@@ -458,6 +458,7 @@ class Proxy(_message.Message):
     TCP_IDLE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     LOCAL_KEEP_ALIVE_MS_FIELD_NUMBER: _builtins.int
     MAX_BUFFERED_MB_FIELD_NUMBER: _builtins.int
+    KEEP_ALIVE_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     instance_key: _builtins.str
     """"<datacenter>/<node>/<service id>" """
     service: _builtins.str
@@ -495,6 +496,8 @@ class Proxy(_message.Message):
     """How long an idle HTTP/1.1 connection to the application is kept. 0: the default."""
     max_buffered_mb: _builtins.int
     """MiB that may wait for slow readers, in all workers together. 0: the default."""
+    keep_alive_timeout_ms: _builtins.int
+    """How long a connection to another proxy is kept while that one answers nothing. 0: the default."""
     @_builtins.property
     def normalization(self) -> Global___PathNormalization: ...
     @_builtins.property
@@ -551,10 +554,11 @@ class Proxy(_message.Message):
         tcp_idle_timeout_ms: _builtins.int = ...,
         local_keep_alive_ms: _builtins.int = ...,
         max_buffered_mb: _builtins.int = ...,
+        keep_alive_timeout_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["locality", b"locality", "normalization", b"normalization", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["app_address", b"app_address", "app_checks", b"app_checks", "app_port", b"app_port", "app_protocol", b"app_protocol", "app_socket_path", b"app_socket_path", "datacenter", b"datacenter", "draining", b"draining", "faults", b"faults", "instance_key", b"instance_key", "keep_alive_timeout_ms", b"keep_alive_timeout_ms", "left_out", b"left_out", "local_connect_timeout_ms", b"local_connect_timeout_ms", "local_keep_alive_ms", b"local_keep_alive_ms", "local_request_timeout_ms", b"local_request_timeout_ms", "locality", b"locality", "max_buffered_mb", b"max_buffered_mb", "max_inbound_connections", b"max_inbound_connections", "max_request_headers_kb", b"max_request_headers_kb", "normalization", b"normalization", "protocol", b"protocol", "public_address", b"public_address", "public_port", b"public_port", "rate_limits", b"rate_limits", "service", b"service", "service_id", b"service_id", "spiffe_id", b"spiffe_id", "tcp_idle_timeout_ms", b"tcp_idle_timeout_ms", "telemetry", b"telemetry", "transparent_port", b"transparent_port", "trust_domain", b"trust_domain"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -630,10 +634,15 @@ class PathNormalization(_message.Message):
     MERGE_SLASHES_FIELD_NUMBER: _builtins.int
     ESCAPED_SLASHES_FIELD_NUMBER: _builtins.int
     UNDERSCORED_HEADERS_FIELD_NUMBER: _builtins.int
+    KEEP_SLASHES_FIELD_NUMBER: _builtins.int
     disabled: _builtins.bool
     merge_slashes: _builtins.bool
     escaped_slashes: Global___PathNormalization.EscapedSlashes.ValueType
     underscored_headers: Global___PathNormalization.UnderscoredHeaders.ValueType
+    keep_slashes: _builtins.bool
+    """%2F, %5C and "//" go on as they came, whatever `merge_slashes` and `escaped_slashes` say. A rule that
+    denies also holds where they are read as one "/". A proxy that does not know this field goes on refusing.
+    """
     def __init__(
         self,
         *,
@@ -641,10 +650,11 @@ class PathNormalization(_message.Message):
         merge_slashes: _builtins.bool = ...,
         escaped_slashes: Global___PathNormalization.EscapedSlashes.ValueType = ...,
         underscored_headers: Global___PathNormalization.UnderscoredHeaders.ValueType = ...,
+        keep_slashes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["disabled", b"disabled", "escaped_slashes", b"escaped_slashes", "merge_slashes", b"merge_slashes", "underscored_headers", b"underscored_headers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["disabled", b"disabled", "escaped_slashes", b"escaped_slashes", "keep_slashes", b"keep_slashes", "merge_slashes", b"merge_slashes", "underscored_headers", b"underscored_headers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1942,7 +1952,7 @@ class Target(_message.Message):
     """of least request; 0: 2"""
     connect_timeout_ms: _builtins.int
     max_connections: _builtins.int
-    """Circuit breakers. 0: the default of max_pending_requests is 1024, of the others none."""
+    """Circuit breakers. 0: the default of max_pending_requests is 16384, of the others none."""
     max_pending_requests: _builtins.int
     max_requests: _builtins.int
     """active at once"""
@@ -2383,8 +2393,11 @@ class Ingress(_message.Message):
         ROUTE_FIELD_NUMBER: _builtins.int
         JWT_FIELD_NUMBER: _builtins.int
         REFUSES_FIELD_NUMBER: _builtins.int
+        KEEP_SLASHES_FIELD_NUMBER: _builtins.int
         refuses: _builtins.bool
         """The rule refuses what it matches, because its route cannot be obeyed."""
+        keep_slashes: _builtins.bool
+        """as in `PathNormalization`, for the requests that this rule takes"""
         @_builtins.property
         def hosts(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
         @_builtins.property
@@ -2402,10 +2415,11 @@ class Ingress(_message.Message):
             route: Global___Route | None = ...,
             jwt: _abc.Iterable[Global___JwtRequirement] | None = ...,
             refuses: _builtins.bool = ...,
+            keep_slashes: _builtins.bool = ...,
         ) -> None: ...
         _HasFieldArgType: _TypeAlias = _typing.Literal["route", b"route"]  # noqa: Y015
         def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "jwt", b"jwt", "refuses", b"refuses", "route", b"route"]  # noqa: Y015
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["hosts", b"hosts", "jwt", b"jwt", "keep_slashes", b"keep_slashes", "refuses", b"refuses", "route", b"route"]  # noqa: Y015
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,115 @@
+"""The settings for long and large traffic, from a config entry to the snapshot of a proxy."""
+
+from dataclasses import replace
+
+import orjson
+import pytest
+
+from registry.catalog.cross_table.entries import NEWEST_FIELD_LEVEL, set_config_entry
+from registry.catalog.schema import COMMAND_VERSION
+from registry.catalog.tables.credentials import HOLDERS_LEVEL
+from registry.config_entries.errors import InvalidEntry
+from registry.config_entries.kinds import decoded, encoded, entry_of
+from sidecar.config.ingress import ClientTimeouts
+from tests.registry.mesh.clusters import HOME, Site
+from tests.registry.mesh.test_gateways import Gateway
+from tests.support.catalog import service, stamp
+from tests.support.ingress import gateway, listener, route, rule
+
+OFF = {"ClientTimeouts": {"Send": "0s"}}
+INGRESS = {"Kind": "ingress-gateway", "Name": "edge"}
+
+
+def port(number, **more):
+    return {"Port": number, "Protocol": "http", "Services": [{"Name": "orders"}], **more}
+
+
+def read(said):
+    return entry_of(orjson.loads(orjson.dumps(said)))
+
+
+def defaults(**fields):
+    return {"Kind": "service-defaults", "Name": "web", **fields}
+
+
+def test_service_defaults_reach_the_snapshot():
+    site = Site("east")
+
+    def settings():
+        found = site.sidecar()
+        app = found.inbound.app_policy
+        return app.tcp_idle_s, app.keep_alive_s, found.held_bytes_max, found.inbound.connections_max
+
+    assert settings() == (0, 1, 0, 0)
+    assert site.sidecar().targets[HOME].pending_max >= 10_000, "WebSockets that connect at once"
+    said = defaults(TCPIdleTimeout="1h", LocalKeepAliveMs=50, MaxBufferedMB=32, MaxInboundConnections=10**6)
+    site.put("service-defaults", "web", **said)
+    assert settings() == (3600, 0.05, 32 * 1024 * 1024, 10**6)
+    assert site.sidecar().keep_alive_timeout_s == 30
+    site.put("service-defaults", "web", KeepAliveTimeout="3s")
+    assert site.sidecar().keep_alive_timeout_s == 3
+
+
+@pytest.mark.parametrize("said", [{"KeepAliveTimeout": "2s"}, {"MaxBufferedMB": 15}])
+def test_trap_43_what_no_proxy_obeys_is_refused(said):
+    with pytest.raises(InvalidEntry, match="must be at least"):
+        read(defaults(**said))
+
+
+@pytest.mark.parametrize("kind", ["ingress-gateway", "api-gateway"])
+def test_a_listener_overrides_the_client_timeouts_of_its_gateway(kind):
+    site = Site("east")
+    site.world.register(service("edge", kind=kind))
+    edge = Gateway(site, "edge")
+
+    def timeouts(own, **wide):
+        made = port if kind == "ingress-gateway" else lambda at, **more: listener(at, Name=f"l{at}", **more)
+        site.put(kind, "edge", Listeners=[made(80), made(81, **own)], **wide)
+        return [it.client_timeouts for it in edge.role().ports]
+
+    assert timeouts({}) == [ClientTimeouts(10, 300, 120, 60, 0)] * 2
+    said = {"RequestHeaders": "1s", "Idle": "2s", "RequestBody": "3s", "Send": "4s", "TunnelIdle": "5s"}
+    wide = ClientTimeouts(1, 2, 3, 4, 5)
+    assert timeouts(OFF, ClientTimeouts=said) == [wide, replace(wide, send_s=0)]
+
+
+def test_listeners_of_one_port_have_the_same_client_timeouts():
+    with pytest.raises(InvalidEntry, match="give both the same ClientTimeouts"):
+        read(gateway(listener(80), listener(80, Name="other", Hostname="a.test", **OFF)))
+
+
+def test_a_gateway_hears_that_a_service_keeps_slashes():
+    site = Site("east")
+    site.world.register(service("edge", kind="ingress-gateway"))
+    site.put("ingress-gateway", "edge", Listeners=[port(80)])
+    edge = Gateway(site, "edge")
+    for keeps in (False, True):
+        site.put("service-defaults", KeepSlashes=keeps)
+        assert edge.role().ports[0].listeners[0].rules[0].keep_slashes is keeps
+
+
+@pytest.mark.parametrize(
+    "said",
+    [
+        defaults(TCPIdleTimeout="1m"),
+        defaults(LocalKeepAliveMs=1),
+        defaults(MaxBufferedMB=16),
+        defaults(KeepAliveTimeout="1m"),
+        defaults(KeepSlashes=True),
+        INGRESS | OFF,
+        INGRESS | {"Listeners": [port(80, **OFF)]},
+        gateway(listener(80), **OFF),
+        gateway(listener(80, **OFF)),
+        route(rule(KeepSlashes=True)),
+    ],
+)
+def test_trap_37_no_older_server_gets_a_new_field(said):
+    entry = read(said)
+    assert decoded(encoded(entry)) == entry
+    assert HOLDERS_LEVEL < set_config_entry(stamp(), encoded(entry)).version == NEWEST_FIELD_LEVEL
+    assert NEWEST_FIELD_LEVEL <= COMMAND_VERSION
+
+
+def test_an_entry_without_them_keeps_its_level():
+    entry = entry_of(defaults(KeepSlashes=False, TCPIdleTimeout="0s", MaxInboundConnections=1))
+    assert set_config_entry(stamp(), encoded(entry)).version == entry.LEVEL
