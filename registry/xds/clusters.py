@@ -12,9 +12,11 @@ from weft.pb.vendor.envoy.v3.cluster_pb2 import (
     Cluster,
     LoadBalancingPolicy,
     OutlierDetection,
+    UpstreamConnectionOptions,
 )
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment, Endpoint
-from weft.proxy_rules.targets import RING_POINTS_MAX
+from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
+from weft.proxy_rules.targets import PENDING_DEFAULT, RING_POINTS_MAX
 
 from ..catalog.rules import is_ip
 from ..mesh.targets import EJECTION_FAILURES, NEVER
@@ -28,11 +30,18 @@ from .planes import Plane
 CONNECTION_MS_MAX = 30 * 60_000  # Envoy checks a certificate only in the handshake
 HEADERS_MAX = 2048  # the sidecar limits only their size; Envoy's default is 100
 UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
+WINDOW_BYTES_MAX = 2**31 - 1  # of a connection: two paused streams would use up Envoy's default
+KEEPALIVE_S, PROBE_S, PROBES = 60, 10, 9  # of TCP: they find a vanished peer where nothing is sent
 # The sidecar's defaults, where those of xDS differ.
 EJECTED_PERCENT = 50
 CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
 
 _ROUND_ROBIN = extension("load_balancing_policies.round_robin.v3.RoundRobin")
+_KEEPALIVE = UpstreamConnectionOptions(
+    tcp_keepalive=core_pb2.TcpKeepalive(
+        keepalive_time=uint(KEEPALIVE_S), keepalive_interval=uint(PROBE_S), keepalive_probes=uint(PROBES)
+    )
+)
 _POLICIES = {
     pb.Target.BALANCE_ROUND_ROBIN: Cluster.ROUND_ROBIN,
     pb.Target.BALANCE_RANDOM: Cluster.RANDOM,
@@ -68,13 +77,21 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
 
 def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
     at = Endpoint(address=address(proxy.app_address, proxy.app_port, proxy.app_socket_path))
-    for name in (APP_CLUSTER, APP_HTTP2_CLUSTER):
+    for name, idle_ms, most in (
+        (APP_CLUSTER, proxy.local_keep_alive_ms or KEEP_ALIVE_MS_DEFAULT, proxy.max_inbound_connections),
+        (APP_HTTP2_CLUSTER, 0, 0),
+    ):
+        # Beyond `max_connections`, Envoy would queue requests instead of refusing them.
+        limits = pb.Target(max_requests=most, max_pending_requests=UNLIMITED)
         made = Cluster(
             name=name,
             connect_timeout=duration(proxy.local_connect_timeout_ms),
             load_assignment=ClusterLoadAssignment(cluster_name=name),
-            circuit_breakers=_breakers(pb.Target()),
-            typed_extension_protocol_options=_protocol(http2=name == APP_HTTP2_CLUSTER, in_mesh=False),
+            circuit_breakers=_breakers(limits),
+            typed_extension_protocol_options=_protocol(
+                http2=name == APP_HTTP2_CLUSTER, in_mesh=False, idle_ms=idle_ms
+            ),
+            upstream_connection_options=None if proxy.app_socket_path else _KEEPALIVE,
         )
         if proxy.app_port or proxy.app_socket_path:
             made.load_assignment.endpoints.add().lb_endpoints.add(endpoint=at)
@@ -104,6 +121,7 @@ def _envoy_cluster(
         circuit_breakers=_breakers(target, retry),
         outlier_detection=_ejection(target, len(hosts)),
         typed_extension_protocol_options=_protocol(http2=True, in_mesh=True),
+        upstream_connection_options=_KEEPALIVE,
         transport_socket=tls.envoy_client(target),
         health_checks=[_health_check(target)] if target.HasField("health_check") else [],
         ignore_health_on_host_removal=True,
@@ -125,12 +143,16 @@ def _envoy_cluster(
     return made
 
 
-def _protocol(*, http2: bool, in_mesh: bool) -> dict[str, Any]:
+def _protocol(*, http2: bool, in_mesh: bool, idle_ms: int = 0) -> dict[str, Any]:
+    """`idle_ms` is for a connection without requests; 0 is Envoy's hour."""
     options = upstream_http_pb2.HttpProtocolOptions()
     common, version = options.common_http_protocol_options, options.explicit_http_config
     common.max_headers_count.value = HEADERS_MAX
+    if idle_ms:
+        common.idle_timeout.FromMilliseconds(idle_ms)
     if http2:
         version.http2_protocol_options.allow_connect = in_mesh
+        version.http2_protocol_options.initial_connection_window_size.value = WINDOW_BYTES_MAX
     else:
         version.http_protocol_options.enable_trailers = True
     if in_mesh:
@@ -223,7 +245,7 @@ def _breakers(target: pb.Target, retry: pb.RetryPolicy | None = None) -> Circuit
     """Envoy keeps a retry budget for each cluster, not for each route."""
     limits = CircuitBreakers.Thresholds(
         max_connections=uint(target.max_connections or UNLIMITED),
-        max_pending_requests=uint(target.max_pending_requests),
+        max_pending_requests=uint(target.max_pending_requests or PENDING_DEFAULT),
         max_requests=uint(target.max_requests or UNLIMITED),
         max_retries=uint(UNLIMITED),
     )

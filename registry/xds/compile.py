@@ -43,6 +43,8 @@ def compile_xds(
     context.note_ignored(
         f"service {proxy.service}",
         HealthChecks=proxy.app_checks,
+        KeepAliveTimeout=proxy.keep_alive_timeout_ms,
+        MaxBufferedMB=proxy.max_buffered_mb,
         AccessLogs=telemetry.access_log_ppm or telemetry.access_log_errors,
         Tracing=telemetry.otlp_endpoint,
     )

@@ -15,7 +15,7 @@ from weft.proxy_rules.headers import CALLER, REBASING, spellings
 
 from . import tls
 from .callers import revocation_rules
-from .clusters import CONNECTION_MS_MAX, HEADERS_MAX, application_clusters
+from .clusters import CONNECTION_MS_MAX, HEADERS_MAX, UNLIMITED, WINDOW_BYTES_MAX, application_clusters
 from .context import Context
 from .header_copies import BARE_PATH, COPIER, PATH_STRIPPER, PATH_STRIPPING, copier_config, copies
 from .inbound_filters import IDLE_FILTERS, filter_configs
@@ -38,7 +38,10 @@ from .names import APP_CLUSTER, APP_HTTP2_CLUSTER, PUBLIC_LISTENER
 from .routes import limited_action, routes_name, upstream_routes
 from .tokens import token_filters, withheld_headers
 
-STREAM_MS_MAX = 24 * 3600_000  # Envoy authorises a stream only when it begins
+# A PING makes TCP find a caller that has vanished. A listener's own keep-alives would be socket options,
+# which a running Envoy refuses to change. The time-out is long, so that a caller may be stopped for a while.
+PING_MS, PING_TIMEOUT_MS = 60_000, 3600_000
+FRAMES_MAX = 1 << 20  # that wait on one connection; Envoy's 10,000 are one answer on each of as many streams
 HANDSHAKE_MS_MAX = 10_000
 # As in the sidecar.
 HEADERS_KB = 64
@@ -79,7 +82,11 @@ def _manager(proxy: pb.Proxy, routes: str, *filters: HttpFilter) -> HttpConnecti
     made.server_header_transformation = made.PASS_THROUGH
     made.max_request_headers_kb.value = proxy.max_request_headers_kb or HEADERS_KB
     made.common_http_protocol_options.max_headers_count.value = HEADERS_MAX
-    made.http2_protocol_options.allow_connect = True
+    http2 = made.http2_protocol_options
+    http2.allow_connect = True
+    http2.max_concurrent_streams.value = UNLIMITED  # a gRPC channel would queue its calls beyond 1,024
+    http2.initial_connection_window_size.value = WINDOW_BYTES_MAX
+    http2.max_outbound_frames.value = FRAMES_MAX
     made.upgrade_configs.add(upgrade_type="websocket")
     return made
 
@@ -122,10 +129,14 @@ def _public_manager(context: Context) -> HttpConnectionManager:
     made.set_current_client_cert_details.uri = True
     paths, common = context.proxy.normalization, made.common_http_protocol_options
     common.max_connection_duration.FromMilliseconds(CONNECTION_MS_MAX)
-    common.max_stream_duration.FromMilliseconds(STREAM_MS_MAX)
+    made.http2_protocol_options.connection_keepalive.CopyFrom(
+        core_pb2.KeepaliveSettings(interval=duration(PING_MS), timeout=duration(PING_TIMEOUT_MS))
+    )
     common.headers_with_underscores_action = _UNDERSCORES.get(paths.underscored_headers, common.ALLOW)
     if not paths.disabled:
         made.normalize_path.value = True
+        made.path_with_escaped_slashes_action = made.KEEP_UNCHANGED
+    if not (paths.disabled or paths.keep_slashes):
         made.merge_slashes = paths.merge_slashes
         made.path_with_escaped_slashes_action = _SLASHES.get(paths.escaped_slashes, made.KEEP_UNCHANGED)
     return made
@@ -144,6 +155,8 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         context.intentions
     ):
         tunnel.route.upgrade_configs.add(upgrade_type="CONNECT").connect_config.SetInParent()
+        if proxy.tcp_idle_timeout_ms:
+            tunnel.route.idle_timeout.FromMilliseconds(proxy.tcp_idle_timeout_ms)
     else:  # trap 14
         tunnel.direct_response.status = 403
     speaks_http2 = proxy.app_protocol in (pb.PROTOCOL_HTTP2, pb.PROTOCOL_GRPC)
@@ -185,6 +198,8 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
     )
     if upstream.protocol != pb.PROTOCOL_TCP:
         manager = _manager(proxy, made.name)
+        # By default, Envoy drops the end of a connection's last response if the reader pauses for a second.
+        manager.delayed_close_timeout.CopyFrom(NO_TIMEOUT)
         manager.http_protocol_options.CopyFrom(
             core_pb2.Http1ProtocolOptions(
                 accept_http_10=True, default_host_for_http_10=upstream.name, enable_trailers=True
@@ -197,6 +212,7 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
             cluster=upstream.default_target,
             tunneling_config=TcpProxy.TunnelingConfig(hostname=upstream.name),
             max_connect_attempts=uint(2),
+            idle_timeout=NO_TIMEOUT,  # an hour by default; the service's own proxy has its TCPIdleTimeout
         )
         made.filter_chains.add(name="tcp", filters=[network_filter("tcp_proxy", tunnel)])
     if upstream.protocol == pb.PROTOCOL_UNSPECIFIED:

@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.matcher_pb2 import RegexMatcher, StringMatcher
 from weft.pb.vendor.envoy.v3.route_pb2 import HeaderMatcher
-from weft.proxy_rules.paths import sendable_path
+from weft.proxy_rules.paths import SLASH, sendable_path
 
 from .planes import Plane
 
@@ -21,6 +21,7 @@ _TOKEN = re.compile(
     r"|\\(?P<special>[^\w./~-])|\\.|(?P<plain>[^\w./~+*?()|^$-]|[^\0-\x7f])",
     re.DOTALL,
 )
+_SLASH_OR_TOKEN = re.compile(rf"(?P<slash>\\?/)|{_TOKEN.pattern}", re.DOTALL)
 _TRANSPORT_HEADERS = ("host", "te", "content-type")
 
 
@@ -75,19 +76,22 @@ def path_matcher(plane: Plane, match: pb.HttpMatch) -> StringMatcher | None:
     return regex(closed(match.path_regex)) if match.path_regex else None
 
 
-def decoded_path_matcher(match: pb.HttpMatch) -> StringMatcher | None:
+def decoded_path_matcher(match: pb.HttpMatch, *, keep_slashes: bool = False) -> StringMatcher | None:
     """Tests the path as an application reads it, with all escapes undone. None: `path_matcher` does as well.
 
     Envoy cannot undo the escapes, so the pattern takes both spellings of each literal character.
+    With `keep_slashes`, a slash also stands for several, and for their escapes.
     """
 
     def both(token: re.Match[str]) -> str:
+        if token["slash"]:
+            return f"(?:{SLASH}+)" if keep_slashes else token[0]
         char = token["special"] or token["plain"]
         return f"(?:{token[0]}|(?i:{quote(char, safe='')}))" if char else token[0]
 
     text = match.path_exact or match.path_prefix
     pattern = closed(match.path_regex) or literal(unquote(text), ignore_case=match.case_insensitive)
-    spelt = _TOKEN.sub(both, pattern)
+    spelt = _SLASH_OR_TOKEN.sub(both, pattern)
     return regex(spelt + (".*" if match.path_prefix else "")) if spelt != pattern or "%" in text else None
 
 

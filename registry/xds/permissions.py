@@ -12,6 +12,7 @@ from itertools import groupby
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.matcher_pb2 import PathMatcher, StringMatcher
 from weft.pb.vendor.envoy.v3.rbac_pb2 import Permission
+from weft.proxy_rules.paths import HIDDEN_SEGMENT
 
 from .conditions import Condition, all_of, any_of, negated
 from .context import Context
@@ -32,7 +33,7 @@ from .tokens import has_token
 
 # Spellings that an application may read as another path, and that Envoy's normalisation can leave.
 _AMBIGUOUS = (
-    r"//|\\",
+    r"\\",
     r"/\.\.?(?:;|%3[Bb])",  # a dot segment with a parameter
     r"%.?(?:[^0-9A-Fa-f]|$)|%00",
     r"(?i:%(?:2[DE]|3[0-9]|[46][1-9A-F]|[57][0-9A]|5F|7E))",  # an escape of an unreserved character
@@ -75,8 +76,14 @@ def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
     if not paths or policy.disabled or not context.is_envoy:
         return True
     ambiguous = list(_AMBIGUOUS)
-    if policy.escaped_slashes == policy.ESCAPED_SLASHES_UNSPECIFIED:
-        ambiguous.append(_ESCAPED_SLASH)
+    if policy.keep_slashes:
+        ambiguous.append(HIDDEN_SEGMENT)
+        if any(not it.allow and path_matcher(context.plane, it.match) for it in rule.permissions):
+            ambiguous.append("^//")  # parsers of URLs take `//a/b` for the path `/b` of the host `a`
+    else:
+        ambiguous.append("//")
+        if policy.escaped_slashes == policy.ESCAPED_SLASHES_UNSPECIFIED:
+            ambiguous.append(_ESCAPED_SLASH)
     if any("%" in it.exact + it.prefix + it.safe_regex.regex for it in paths):
         ambiguous.append(_LOWER_CASE_ESCAPE)
     return all_of(_path(regex("[!-~]*")), negated(_path(regex(f".*(?:{'|'.join(ambiguous)}).*"))))
@@ -114,7 +121,9 @@ class _Translator:
         if not can_run(self.context.plane, match.path_regex):
             terms.append(self._undecided(f"run the pattern {match.path_regex!r}", in_doubt))
         elif path := path_matcher(self.context.plane, match):
-            decoded = decoded_path_matcher(match) if in_doubt and self.context.is_envoy else None
+            keeps = self.context.proxy.normalization.keep_slashes
+            is_strict = in_doubt and self.context.is_envoy
+            decoded = decoded_path_matcher(match, keep_slashes=keeps) if is_strict else None
             terms.append(any_of(*map(self.path, filter(None, (path, decoded)))))
         if match.methods and self.context.is_envoy:
             terms.append(Permission(header=method_matcher(match, ignore_case=in_doubt)))

@@ -117,9 +117,10 @@ class Machine:
         self.server, self.agent, self.processes, self.folder = server, agent, processes, folder
         self._instances = []
 
-    def add(self, service_id, upstream="", **config):
-        """Registers an instance that may call its upstream."""
+    def add(self, service_id, upstream="", port=0, **config):
+        """Registers an instance that may call its upstream. `port` is that of another application."""
         instance = Instance(self, service_id, upstream, config)
+        instance.definition["Port"] = port or instance.definition["Port"]
         self._instances.append(instance)
         instance.register()
         if upstream:

@@ -12,9 +12,13 @@ from tests.registry.xds.random_entries import random_view
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment
+from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager
+from weft.pb.vendor.envoy.v3.listener_pb2 import Listener
 from weft.pb.vendor.envoy.v3.rbac_filter_pb2 import RBACPerRoute
 from weft.pb.vendor.envoy.v3.route_pb2 import RouteConfiguration
+from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
 from weft.pb.vendor.envoy.v3.tls_pb2 import UpstreamTlsContext
+from weft.pb.vendor.envoy.v3.upstream_http_pb2 import HttpProtocolOptions
 
 ASKED = ("orders", "orders:80", SERVER_LISTENER_TEMPLATE % "[::]:21000")
 FAULT = {"Name": "f", "Percent": 5, "Abort": {"HTTPStatus": 503}, "EndsAt": "1970-01-01T00:01:00Z"}
@@ -64,6 +68,22 @@ def test_intentions_limits_and_faults_drain_no_listener(east):
     east.put("service-rate-limits", "web", Limits=[{"Name": "all", "RequestsPerSecond": 1}])
     east.put("service-faults", "web", Faults=[FAULT])
     assert [kind for kind, found in xds(east).resources.items() if found != before[kind]] == [ROUTE]
+
+
+def test_envoy_has_no_limit_that_only_a_long_wait_would_show(east):
+    east.put("service-defaults", "web", LocalKeepAliveMs=1500)
+    made = xds(east).resources
+    chains = Listener.FromString(made[LISTENER]["upstream.orders"]).filter_chains
+    manager = HttpConnectionManager.FromString(chains[0].filters[0].typed_config.value)
+    tunnel = TcpProxy.FromString(chains[1].filters[0].typed_config.value)
+    assert tunnel.HasField("idle_timeout") and not tunnel.idle_timeout.ToSeconds()
+    assert manager.http2_protocol_options.max_concurrent_streams.value >= 10_000
+    for cluster in map(Cluster.FromString, made[CLUSTER].values()):
+        assert cluster.upstream_connection_options.tcp_keepalive.keepalive_time.value
+        assert cluster.circuit_breakers.thresholds[0].max_pending_requests.value >= 10_000
+    (options,) = Cluster.FromString(made[CLUSTER]["local_app"]).typed_extension_protocol_options.values()
+    common = HttpProtocolOptions.FromString(options.value).common_http_protocol_options
+    assert common.idle_timeout.ToMilliseconds() == 1500
 
 
 def test_go_learns_a_new_target_before_a_call_can_reach_it(east):

@@ -74,5 +74,8 @@ def test_envoy_accepts_the_configuration(seed, tmp_path):
 
 def test_the_validation_reaches_into_routes(tmp_path):
     view = random_view(0)
-    next(it for it in view if it.name == "upstream/orders").upstream.routes[0].match.path_regex = "["
+    upstream = next(it for it in view if it.name == "upstream/orders").upstream
+    upstream.ClearField("protocol")  # a TCP upstream has no routes
+    upstream.routes[0].ClearField("match")
+    upstream.routes[0].match.path_regex = "["
     assert "missing ]" in _complaint(view, tmp_path)
