@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.listening import listeners
 
 from ..config.traffic import Address, HealthCheck, ProbeKind
 from ..h2.outbox import Outbox
@@ -79,6 +80,8 @@ class AppHealth:
         pool = self._app.http2 if check.kind is ProbeKind.GRPC else self._app.http
         endpoint = _only(pool)
         if check.kind is ProbeKind.TCP:
+            if _is_seen_listening(endpoint.address):
+                return True
             with contextlib.suppress(OSError):  # TimeoutError is one
                 _, writer = await connect(endpoint.address, check.timeout_s)
                 writer.close()
@@ -93,6 +96,13 @@ class AppHealth:
             self.trouble = trouble
             (log.warning if trouble else log.info)(trouble or "application healthy")
             self._changed(trouble)
+
+
+def _is_seen_listening(address: Address) -> bool:
+    """Spares the application a connection that says nothing."""
+    if address.host not in ("127.0.0.1", "::1") or address.path:
+        return False
+    return any(it.takes(address.host) and not it.is_full for it in listeners(address.port))
 
 
 def _only(pool: Pool) -> Endpoint:

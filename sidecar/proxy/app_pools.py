@@ -5,6 +5,8 @@ from collections.abc import Callable, Sequence
 from typing import Protocol as Shape
 from typing import TypeVar
 
+import structlog
+
 from ..config.snapshot import Address, Protocol
 from ..h2 import frames, settings
 from ..h2.block import Head
@@ -17,6 +19,8 @@ from .tcp import TcpUpstream
 PROBE_S = 1.0
 AnyPool = TypeVar("AnyPool", bound=Pool)
 _SPEAKS_HTTP2 = (Protocol.HTTP2, Protocol.GRPC)
+
+log = structlog.get_logger(__name__)
 
 
 class PoolFactory(Shape):
@@ -57,6 +61,11 @@ class AutoProtocolPool(SingleStreamPool):
             self._connect_failed(endpoint, endpoint, str(error) or type(error).__name__)
         else:
             self._asking = False
+            if protocol is Protocol.HTTP:
+                log.info(
+                    "the application was asked with `PRI *` and speaks HTTP/1.1; "
+                    'Protocol = "http" in its service-defaults spares it the question'
+                )
             pool = self.decided(protocol)
             for exchange in list(endpoint.pending):
                 self._dequeue(exchange, endpoint)

@@ -77,10 +77,11 @@ async def test_streams_that_are_open_go_on(service: Service) -> None:
     assert (await calls.wire.over(sid)).data == b"late"
 
 
-async def test_a_connection_can_be_the_question_and_all_checks_must_pass(service: Service) -> None:
+async def test_a_listener_can_be_the_answer_and_all_checks_must_pass(service: Service) -> None:
     service.app.answer = health([True], ProbeKind.HTTP, 0)
     service.change(app_policy=AppPolicy(checks=(check(), check(ProbeKind.TCP))))
-    await until(lambda: len(service.app.seen) > 3 and len(service.app.wires) > 3, "both are asked")
+    await until(lambda: len(service.app.seen) > 3, "it is asked")
+    assert len(service.app.wires) == 1, "the TCP check needs no connection"
     assert service.engine.trouble() == ""
     service.app.close()
     await until(lambda: "tcp" in service.engine.trouble(), "it is gone")

@@ -1,0 +1,69 @@
+"""Finds the listeners of a TCP port without connecting (sock_diag(7)).
+
+A connection that says nothing is an error to many servers: MariaDB logs a warning for each.
+"""
+
+import socket
+import struct
+from collections.abc import Iterator
+from typing import NamedTuple
+
+_SOCK_DIAG, _BY_FAMILY, _DUMP_REQUEST, _LISTENING, _V6_ONLY = 4, 20, 0x301, 1 << 10, 11
+_REQUEST = struct.Struct("=IHH8xBBxxI2s46x")
+_HEADER = struct.Struct("=IH10x")  # length, type
+_SOCKET = struct.Struct("=4x2s2x16s32xII8x")  # port, address, connections that wait, backlog
+_ATTRIBUTE = struct.Struct("=HH")  # length, type
+_ANSWER_BYTES = 32_768  # the most that the kernel sends at once
+
+
+class Listener(NamedTuple):
+    host: str
+    is_dual_stack: bool
+    is_full: bool  # its backlog is, so a connection would hang
+
+    def takes(self, host: str) -> bool:
+        """Whether it gets connections to `host`, an address of this machine."""
+        if ":" in host:
+            return self.host in (host, "::")
+        return self.host in (host, "0.0.0.0") or (self.host == "::" and self.is_dual_stack)
+
+
+def listeners(port: int) -> list[Listener]:
+    """Empty also where the kernel does not tell. So only a connection can prove that nobody listens."""
+    try:
+        return [it for family in (socket.AF_INET, socket.AF_INET6) for it in _listeners(family, port)]
+    except OSError:
+        return []
+
+
+def _listeners(family: int, port: int) -> Iterator[Listener]:
+    for reply in _dump(family, port):
+        found, address, waiting, backlog = _SOCKET.unpack_from(reply)
+        if int.from_bytes(found) == port:
+            host = socket.inet_ntop(family, address[:4] if family == socket.AF_INET else address)
+            is_dual_stack = dict(_attributes(reply[_SOCKET.size :])).get(_V6_ONLY) == b"\0"
+            yield Listener(host.removeprefix("::ffff:"), is_dual_stack, waiting > backlog)
+
+
+def _dump(family: int, port: int) -> Iterator[bytes]:
+    asked = (family, socket.IPPROTO_TCP, _LISTENING, port.to_bytes(2))
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
+        kernel.send(_REQUEST.pack(_REQUEST.size, _BY_FAMILY, _DUMP_REQUEST, *asked))
+        while replies := kernel.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT):
+            while replies:
+                length, kind = _HEADER.unpack_from(replies)
+                if kind != _BY_FAMILY:  # the end, or an error
+                    return
+                yield replies[_HEADER.size : length]
+                replies = replies[_aligned(length) :]
+
+
+def _attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
+    while data:
+        length, kind = _ATTRIBUTE.unpack_from(data)
+        yield kind, data[_ATTRIBUTE.size : length]
+        data = data[_aligned(length) :]
+
+
+def _aligned(length: int) -> int:
+    return (length + 3) & ~3
