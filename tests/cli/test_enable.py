@@ -1,5 +1,6 @@
 """The files that `weft enable` and `weft join` write: names are checked, and text stays text."""
 
+import shlex
 import sys
 import tomllib
 from pathlib import Path
@@ -63,6 +64,19 @@ def test_a_refusal_is_one_line_and_writes_nothing(machine, capsys, words):
 def test_upstreams_are_quoted_where_systemd_needs_it(machine, upstreams, written):
     assert run(["enable", "web", *(f"--upstream={it}" for it in upstreams)]) == 0
     assert (machine / "weft/services/web.env").read_text().splitlines()[0] == f"WEFT_UPSTREAM={written}"
+
+
+def test_the_unit_reads_the_tags_metadata_and_checks_that_were_given(machine, monkeypatch):
+    flags = ("--tag=a", "--tag=b", "--meta=team=it's us", "--meta=v=1", "--check-http=/up?a", "--check-grpc")
+    assert run(["enable", "web", "--port=9001", *flags]) == 0
+    for line in (machine / "weft/services/web.env").read_text().splitlines():
+        monkeypatch.setenv(*" ".join(shlex.split(line)).split("=", 1))
+    given = {}
+    monkeypatch.setattr("weft.cli.sidecar.run_instance", lambda *it: given.update(it[-1]))
+    assert run(["sidecar", "--service", "web"]) == 0
+    wanted = {"port": 9001, "tag": ("a", "b"), "meta": {"team": "it's us", "v": "1"}}
+    wanted |= {"check_http": "/up?a", "check_grpc": "*"}
+    assert {name: given[name] for name in wanted} == wanted
 
 
 @pytest.mark.parametrize("server", ['a"]', "a\\", "\U0001f600", "[::1]:8501"], ids=ascii)

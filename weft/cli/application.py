@@ -21,6 +21,7 @@ from .child_process import SIGNALLED, Child, own_groups, reap, signal_group, sta
 from .terminal import Terminal, is_interactive
 
 LOOK_S = 0.05  # between two looks at processes that are ending
+FOLLOW_S = 0.5  # for a filter such as tee to write the last output
 KILLED_S = 5.0  # for killed processes to go; one that waits for a dead disk never does
 FORWARDED = (
     *(signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGWINCH),
@@ -99,8 +100,11 @@ class Application:
         await self._exited.wait()
         return self._process.returncode
 
-    def left_behind(self) -> list[str]:
-        """The names of the processes that still run."""
+    async def left_behind(self) -> list[str]:
+        """The names of the processes that do not follow the first one by themselves."""
+        ends = time.monotonic() + FOLLOW_S
+        while self._processes() and time.monotonic() < ends:  # noqa: ASYNC110 - not all are our children
+            await asyncio.sleep(LOOK_S)
         return sorted({it.name for it in self._processes()})
 
     async def stop(self) -> int:

@@ -1,13 +1,15 @@
 """`weft enable`: a service of this machine joins the mesh, now and at each boot."""
 
+import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from . import systemd_units
 from .api_client import may_take_address
-from .instance_options import instance_of
+from .check_options import check_options, meta_option, port_option
+from .instance_options import checks_of, instance_of
 from .options import one_word
 from .output import say
 from .redirect_options import service_name
@@ -28,11 +30,7 @@ SERVICE = "weft-service@.service"
 
 @click.command(epilog=EPILOG)
 @click.argument("service", metavar="NAME")
-@click.option(
-    "--port",
-    type=click.IntRange(1, 65535),
-    help="The program's port. Without it, the service receives no calls.",
-)
+@port_option("The program's port. Without it, the service receives no calls.")
 @click.option(
     "--upstream",
     multiple=True,
@@ -40,9 +38,12 @@ SERVICE = "weft-service@.service"
     help="Let the program call the service NAME at 127.0.0.1:PORT. NAME@PEER is a service of a peered "
     "cluster. May be given more than once.",
 )
+@click.option("--tag", multiple=True, help="A tag for the instance. May be repeated.")
+@meta_option
+@check_options
 @may_take_address
 def command(
-    service: str, port: int | None, upstream: tuple[str, ...], connect: "Callable[[], ApiClient]"
+    service: str, upstream: tuple[str, ...], connect: "Callable[[], ApiClient]", **given: Any
 ) -> None:
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
 
@@ -54,18 +55,33 @@ def command(
     service_name(service, "NAME")
     upstream = tuple(one_word(it, "--upstream") for it in upstream)  # spaces divide WEFT_UPSTREAM
     api = connect()
-    given = {"port": port, "upstream": upstream, "id": "", "address": "", "tag": ()}
-    instance = instance_of(api, service, given)
+    said = _variables(given) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
+    instance = instance_of(api, service, given | {"upstream": upstream, "id": "", "address": ""})
     for name in (part for it in instance.upstreams for part in it.service.split("@")):
         service_name(name, "--upstream")
     systemd_units.require()
     systemd_units.install(SERVICE)
-    said = {"WEFT_PORT": str(port or ""), "WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
     environment, token = files_of(service)
     systemd_units.write(environment, systemd_units.environment_file(said), 0o644)
     systemd_units.write(token, f"{token_text(api.token, 'token') or 'anonymous'}\n")
     systemd_units.start(unit_of(service))
     say(f"Enabled: {service}, as {instance.id}")
+
+
+def _variables(given: dict[str, Any]) -> dict[str, str]:
+    """Raises UsageError for what the unit would refuse, or read otherwise."""
+    checks_of(given)
+    meta = shlex.join(f"{key}={value}" for key, value in given["meta"].items())
+    if not meta.isprintable():
+        raise click.BadParameter("write it without line breaks and control characters", param_hint="--meta")
+    grpc = given["check_grpc"]
+    return {
+        "WEFT_PORT": str(given["port"] or ""),
+        "WEFT_TAG": " ".join(one_word(it, "--tag") for it in given["tag"]),
+        "WEFT_META": meta,
+        "WEFT_CHECK_HTTP": given["check_http"] or "",
+        "WEFT_CHECK_GRPC": "" if grpc is None else one_word(grpc, "--check-grpc") or "*",
+    }
 
 
 def unit_of(service: str) -> str:

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from .api_client import takes_address
+from .check_options import port_option
 from .gateway_certificate import certificate
 from .instance_options import supervise
 from .options import host_option
@@ -15,7 +16,6 @@ if TYPE_CHECKING:
     from .api_client import ApiClient
 
 INSIDE_PORT, OUTSIDE_PORT, EGRESS_PORT = 8443, 8444, 8445
-_PORT = click.IntRange(1, 65535)
 _OPTIONS = (
     click.option(
         "--service",
@@ -62,9 +62,7 @@ def _role(function: Callable[..., Any]) -> click.Command:
 
 
 @_role
-@click.option(
-    "--port", type=_PORT, default=INSIDE_PORT, show_default=True, help="The inside listener's port."
-)
+@port_option("The inside listener's port.", default=[INSIDE_PORT], show_default=True)
 @click.option(
     "--wan-address",
     default="",
@@ -104,7 +102,7 @@ def ingress(api: "ApiClient", is_api: bool, **given: Any) -> int:
 
 
 @_role
-@click.option("--port", type=_PORT, default=EGRESS_PORT, show_default=True, help="The port for sidecars.")
+@port_option("The port for sidecars.", default=[EGRESS_PORT], show_default=True)
 def egress(api: "ApiClient", **given: Any) -> int:
     """Carry calls to services outside the mesh.
 

@@ -1,22 +1,24 @@
 """The service instance that a command registers, and the API calls that keep it registered."""
 
 import socket
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import urlsplit
 
 import orjson
 
 from ..kernel.credential import Credential
-from ..kernel.errors import EnvironmentProblem, Unavailable
+from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.limits import SIDECAR_PORTS
 from ..kernel.peers import split_qualified
 from ..kernel.transparent import TRANSPARENT
 from .api_client import ApiClient, ApiError
 from .drain import REASON, with_sidecars
+from .local_lock import lock
 from .options import is_loopback
 
 TTL_S = 15
+EXPIRED = "TTL expired"  # the output of a check that nobody has told for so long
 ENDING_S = 5.0  # for a registry to answer who ends
 GONE_AFTER = "1m"  # the least that is allowed: an instance that was killed leaves the catalog by itself
 
@@ -51,6 +53,8 @@ class Instance:
     kind: str = ""  # of a gateway
     redirect_port: int = 0  # not 0: the proxy is transparent
     caught: tuple[tuple[str, str], ...] = ()  # real `IP:PORT`, service
+    meta: tuple[tuple[str, str], ...] = ()
+    local_address: str = ""  # where the sidecar finds the application, if not on 127.0.0.1
 
     @property
     def check_id(self) -> str:
@@ -63,6 +67,8 @@ class Instance:
         if self.redirect_port:
             settings = {"OutboundListenerPort": self.redirect_port, "Addresses": dict(self.caught)}
             sidecar["Proxy"] |= {"Mode": TRANSPARENT, "TransparentProxy": settings}
+        if self.local_address:
+            sidecar["Proxy"]["LocalServiceAddress"] = self.local_address
         if self.address:
             sidecar |= {"Address": self.address, "Port": self.sidecar_port}
         elif self.sidecar_port:
@@ -73,6 +79,7 @@ class Instance:
             "Port": self.port,
             "Address": self.address,
             "Tags": list(self.tags),
+            "Meta": dict(self.meta),
             "Check": {
                 "CheckID": self.check_id,
                 "Name": "Application",
@@ -90,6 +97,37 @@ class Registration:
     def __init__(self, api: ApiClient, instance: Instance) -> None:
         self._api = api
         self.instance = instance
+
+    @property
+    def name(self) -> str:
+        """Of the instance, among all that this machine runs for any registry."""
+        return f"{self._api.registry.replace('//localhost:', '//127.0.0.1:')} {self.instance.id}"
+
+    def seems_alive(self) -> bool:
+        """Whether the checks of an earlier registration show that it still runs. False without an answer."""
+        instance, api = self.instance, self._api.anew(ENDING_S)
+        sidecar_id = f"service:{instance.id}-sidecar-proxy:1"
+        asked = " or ".join(
+            f"CheckID == {orjson.dumps(it).decode()}" for it in (instance.check_id, sidecar_id)
+        )
+        try:
+            checks = api.get("/v1/agent/checks", filter=asked)
+            own = checks.get(instance.check_id, {})
+            if own.get("Type") != "ttl" or own["Output"] == EXPIRED:
+                return False
+            if not instance.kind:
+                return bool(checks.get(sidecar_id, {}).get("Status") == "passing")
+            # Nothing checks a gateway's listener. At our own address, the lock has shown that none runs.
+            address = api.get(f"/v1/agent/service/{instance.id}")["Address"]
+            return bool(own["Status"] == "passing" and address != instance.address)
+        except WeftError:
+            return False
+
+    def move_application(self, local_address: str) -> None:
+        """Tells the sidecar where the application listens. The credential stays."""
+        moved = replace(self.instance, local_address=local_address)
+        self._api.call("PUT", "/v1/agent/service/register", {}, moved.definition())
+        self.instance = moved
 
     def make(self) -> Credential:
         """Registers it, also where it is registered already; an earlier credential ends."""
@@ -156,8 +194,10 @@ def free_port(address: str) -> int:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             try:
                 probe.bind((address, port))
-                return port
             except OSError:
                 continue
+        if held := lock(f"sidecar port {address} {port}"):  # against a command that starts at the same time
+            held.detach()
+            return port
     first, last = SIDECAR_PORTS[0], SIDECAR_PORTS[-1]
     raise EnvironmentProblem(f"no port of {address} from {first} to {last} is free for the sidecar")

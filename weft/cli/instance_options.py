@@ -3,22 +3,27 @@
 import os
 import pwd
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 import click
 from click.decorators import FC
 
 from .api_client import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
+from .check_options import check_options, grpc_service, http_target, meta_option, port_option, require_port
 from .options import host_option, pair
 from .redirect_options import caught_addresses, listener_options
 
 if TYPE_CHECKING:
     from ..redirect.holder import Holder
     from .api_client import ApiClient
+    from .application_check import Checks
     from .instance import Instance, Upstream
 
-INSTANCE_OPTIONS = ("port", "upstream", "id", "address", "sidecar_port", "tag", "redirect_port", "catch")
+INSTANCE_OPTIONS = (
+    *("port", "upstream", "id", "address", "sidecar_port", "tag", "meta"),
+    *("check_http", "check_grpc", "redirect_port", "catch"),
+)
 """Those that go with `--service`."""
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
 _PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
@@ -27,13 +32,9 @@ _SECRET = re.compile(r"(WEFT|CONSUL)_.*(TOKEN|KEY|CREDENTIAL|AUTH|LOGIN|JOIN_FIL
 
 
 def instance_options(function: FC) -> FC:
-    options = (
+    options: tuple[Callable[[FC], FC], ...] = (
         click.option("--service", metavar="NAME", help="Register an instance of this service."),
-        click.option(
-            "--port",
-            type=click.IntRange(1, 65535),
-            help="The application's local port. Without it, the instance receives no calls.",
-        ),
+        port_option("The application's local port. Without it, the instance receives no calls."),
         click.option(
             "--upstream",
             multiple=True,
@@ -59,6 +60,8 @@ def instance_options(function: FC) -> FC:
             "machine.  [default: from 21000]",
         ),
         click.option("--tag", multiple=True, help="A tag for the instance. May be repeated."),
+        meta_option,
+        check_options,
     )
     function = listener_options(function)
     for option in reversed(options):
@@ -91,7 +94,7 @@ def supervise(
     from .sidecar_options import sidecar_flags
 
     logs.configure(given["log_level"], style=given["log_format"])
-    ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", *INSTANCE_OPTIONS)}
+    ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
     inherited = without_working_directory(below(os.environ))
     for_application = _without_secrets(below(os.environ), given["pass_token"]) if user else below(os.environ)
     program = None
@@ -107,8 +110,19 @@ def supervise(
         drain_s=given["drain_timeout"],
         ready_file=given["ready_file"],
         state_dir=given["state_dir"],
+        checks=checks_of(given),
     )
     return asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
+
+
+def checks_of(given: Mapping[str, Any]) -> "Checks":
+    """Raises UsageError."""
+    from .application_check import Checks
+
+    http, grpc = given.get("check_http"), given.get("check_grpc")
+    require_port(given.get("port"), http, grpc)
+    path, port = ("", 0) if http is None else http_target(http)
+    return Checks(path, port, None if grpc is None else grpc_service(grpc))
 
 
 def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict[str, str]:
@@ -123,6 +137,12 @@ def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "In
 
     if given.get("catch") and not given["redirect_port"]:
         raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
+    upstreams = tuple(map(_upstream, given["upstream"]))
+    ports = [it for it in (given["port"], *(upstream.port for upstream in upstreams)) if it]
+    if twice := [it for it in ports if ports.count(it) > 1]:
+        raise click.UsageError(
+            f"port {twice[0]} is given twice; the application and each upstream need their own"
+        )
     address = own_address(api.registry)
     parts = (service, socket.gethostname() if address else "", str(given["port"] or ""))
     address = given["address"] or address
@@ -132,8 +152,9 @@ def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "In
         port=given["port"] or 0,
         address=address,
         sidecar_port=given.get("sidecar_port") or (free_port(address) if address else 0),
-        upstreams=tuple(map(_upstream, given["upstream"])),
+        upstreams=upstreams,
         tags=given["tag"],
+        meta=tuple(given.get("meta", {}).items()),
         redirect_port=given.get("redirect_port") or 0,
         caught=tuple(caught_addresses(given.get("catch", ())).items()),
     )

@@ -1,20 +1,21 @@
 """Supervises the processes of one service instance: its sidecar and, optionally, its application.
 
 The supervisor registers the instance, starts the sidecar, waits for the upstreams and starts the application.
-It then reports to the registry whether the application accepts connections. On a signal, it drains the
+It then reports to the registry whether the application is ready. On a signal, it drains the
 instance, stops both processes and deregisters. It restarts a sidecar that dies. When the application exits,
 it stops everything.
 """
 
 import asyncio
 import contextlib
+import itertools
 import os
 import signal
 import sys
 import tempfile
 import time
 from collections.abc import Coroutine, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,8 +28,10 @@ from ..kernel.files import write_private
 from ..kernel.programs import ourselves
 from .api_client import ApiError
 from .application import FORWARDED, Application, Program
+from .application_check import LOOPBACK, Checks, Verdict, check, listens
 from .child_process import Child, reap
 from .instance import TTL_S, Registration
+from .instance_claim import Claim
 from .sidecar_options import SUPERVISOR_VARIABLE
 from .upstream_readiness import unanswered
 
@@ -38,7 +41,7 @@ if TYPE_CHECKING:
 LOOK_S = 0.25  # between two looks at what is not there yet
 WATCH_S = 1.0  # and at an application that is well
 REPORT_S = TTL_S / 3
-CONNECT_S = 1.0
+STARTS_MAX = 3  # of a sidecar that has never served
 AGAIN_S = 1.0  # before a registry is asked again, or a sidecar that has died is started
 UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
 NOTICE_S = 1.0  # for callers, also those of peers, to hear that a gateway leaves
@@ -58,6 +61,7 @@ class SupervisorSettings:
     drain_s: float
     ready_file: Path | None
     state_dir: Path | None
+    checks: Checks
 
 
 class InstanceSupervisor:
@@ -68,6 +72,8 @@ class InstanceSupervisor:
         self._registration = registration
         self._plan = plan
         self._tasks = Tasks()
+        self._claim = Claim(registration)
+        self._is_ours = False  # the id, and the state directory
         self._sidecar: Child | None = None
         self._application = Application(plan.application) if plan.application else None
         self._hurried = asyncio.Event()
@@ -84,7 +90,7 @@ class InstanceSupervisor:
             loop.add_signal_handler(forwarded, self._forward, forwarded)
         if os.getpid() == 1:
             loop.add_signal_handler(signal.SIGCHLD, reap)  # until the application takes this over
-        with tempfile.TemporaryDirectory(prefix="weft-") as folder:
+        with tempfile.TemporaryDirectory(prefix="weft-") as folder, contextlib.closing(self._claim):
             self._folder = Path(folder)
             self._spawn(self._begin(), "start")
             try:
@@ -130,6 +136,9 @@ class InstanceSupervisor:
     # --- start ---
 
     async def _begin(self) -> None:
+        if not await self._claim.take():
+            self._plan = replace(self._plan, state_dir=None)
+        self._is_ours = True
         await self._register()
         self._spawn(self._keep_sidecar(), "sidecar")
         while not await asyncio.to_thread(self._ready.exists):  # noqa: ASYNC110 - another process makes it
@@ -141,11 +150,13 @@ class InstanceSupervisor:
             await self._await_upstreams()
             if self._over.done():
                 return
-            self._application.start(is_job=not self._registration.instance.port)
+            self._application.start(
+                is_job=not self._registration.instance.port, held=self._claim.for_application
+            )
             self._spawn(self._watch_application(self._application), "application")
         else:
             if self._registration.instance.kind and not self._is_from_cache:
-                await self._is_told(is_well=True)
+                await self._is_told(Verdict(is_well=True))
             self._announce()  # a unit that waits for us may be the program itself
         self._spawn(self._report(), "health")
 
@@ -189,8 +200,11 @@ class InstanceSupervisor:
         return True
 
     async def _keep_sidecar(self) -> None:
-        while True:
-            flags = ("--credential", str(self._credential), "--ready-file", str(self._ready))
+        flags = ["--credential", str(self._credential), "--ready-file", str(self._ready)]
+        if self._plan.state_dir is not None:
+            flags.append(f"--state-dir={self._plan.state_dir}")
+        has_served = False
+        for starts in itertools.count(1):
             self._sidecar = Child(
                 (*ourselves(), "sidecar", *self._plan.sidecar, *flags),
                 {**self._plan.environment, SUPERVISOR_VARIABLE: str(os.getpid())},
@@ -199,6 +213,9 @@ class InstanceSupervisor:
                 raise EnvironmentProblem("the sidecar rejected its settings; see the line above")
             if self._registration.instance.kind and not self._announced and not self._is_from_cache:
                 raise EnvironmentProblem("the gateway did not start; see the line above")
+            has_served = has_served or self._ready.exists()
+            if not has_served and starts >= STARTS_MAX and not self._is_from_cache:
+                raise EnvironmentProblem("the sidecar did not start; see the line above")
             self._ready.unlink(missing_ok=True)
             log.error("the sidecar has ended; it is started again")
             await asyncio.sleep(AGAIN_S)
@@ -220,7 +237,7 @@ class InstanceSupervisor:
         if self._over.done():
             return code
         log.info("the application has ended", exit_code=code)
-        if left := ", ".join(application.left_behind()):
+        if left := ", ".join(await application.left_behind()):
             problem = f"{application.name} has exited and left {left} in the background"
             remedy = "start a daemon with the option that keeps it in the foreground"
             if code == 0 and await self._is_daemon():
@@ -231,30 +248,31 @@ class InstanceSupervisor:
 
     async def _is_daemon(self) -> bool:
         """Whether the processes that are left are the service itself, and not helpers of one that is done."""
-        return bool(self._registration.instance.port) and (
-            not self._announced or await self._takes_connections()
-        )
+        port = self._registration.instance.port
+        return bool(port) and (not self._announced or (await listens(port)).is_well)
 
     async def _report(self) -> None:
-        """Tells the registry whether the application takes connections: at once where that has changed, and
-        often enough to be believed."""
-        told: bool | None = None
+        """Tells the registry whether the application is ready: at once where that has changed, and often
+        enough to be believed."""
+        told = seen = None
         told_at = 0.0
         while True:
-            is_well = await self._takes_connections()
-            now = time.monotonic()
-            is_news = is_well != told or now - told_at >= REPORT_S
-            if is_news and await self._is_told(is_well):
-                if is_well and not self._announced:
+            verdict = await self._verdict()
+            if verdict != seen and not verdict.is_well and (verdict.host or verdict.is_mistake):
+                log.warning("the application is not ready", reason=verdict.note)
+            seen, now = verdict, time.monotonic()
+            if (verdict != told or now - told_at >= REPORT_S) and await self._is_told(verdict):
+                if verdict.is_well and not self._announced:
                     self._announce()
-                told, told_at = is_well, now
-            await asyncio.sleep(WATCH_S if is_well else LOOK_S)
+                told, told_at = verdict, now
+            await asyncio.sleep(WATCH_S if verdict.is_well or verdict.host else LOOK_S)
 
-    async def _is_told(self, is_well: bool) -> bool:
-        port = self._registration.instance.port
-        note = f"port {port} takes {'connections' if is_well else 'none'}" if port else ""
+    async def _is_told(self, verdict: Verdict) -> bool:
+        registration = self._registration
         try:
-            await asyncio.to_thread(self._registration.tell, is_well, note)
+            if verdict.host and verdict.host != (registration.instance.local_address or LOOPBACK[0]):
+                await asyncio.to_thread(registration.move_application, verdict.host)
+            await asyncio.to_thread(registration.tell, verdict.is_well, verdict.note)
         except ApiError as error:
             log.warning("the registry does not take the instance's health", reason=str(error))
             if error.status == 404 and self._sidecar is not None:  # it has forgotten the instance
@@ -265,19 +283,11 @@ class InstanceSupervisor:
             return False
         return True
 
-    async def _takes_connections(self) -> bool:
-        port = self._registration.instance.port
-        if self._registration.instance.kind:
-            return await asyncio.to_thread(self._ready.exists)
-        if not port:
-            return True
-        for host in ("127.0.0.1", "::1"):
-            with contextlib.suppress(OSError, TimeoutError):
-                async with asyncio.timeout(CONNECT_S):
-                    _, writer = await asyncio.open_connection(host, port)
-                writer.close()
-                return True
-        return False
+    async def _verdict(self) -> Verdict:
+        instance = self._registration.instance
+        if instance.kind:
+            return Verdict(await asyncio.to_thread(self._ready.exists))
+        return await check(instance.port, self._plan.checks) if instance.port else Verdict(is_well=True)
 
     def _announce(self) -> None:
         self._announced = True
@@ -336,6 +346,8 @@ class InstanceSupervisor:
         await self._stop_application()
         if self._sidecar is not None:
             await self._stop_sidecar(self._sidecar)
+        if not self._is_ours:
+            return
         self._credential.unlink(missing_ok=True)
         try:
             await asyncio.to_thread(self._registration.remove)

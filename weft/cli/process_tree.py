@@ -1,7 +1,6 @@
 """The processes below this one, as /proc shows them (proc_pid_status(5))."""
 
 import contextlib
-import ctypes
 import os
 import signal
 from collections import defaultdict
@@ -23,6 +22,8 @@ class Process:
 
 def adopt_orphans() -> None:
     """Makes this process the parent of each descendant that loses its own, as PID 1 is."""
+    import ctypes
+
     ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 

@@ -10,9 +10,11 @@ from ..kernel.errors import ConfigError
 from ..kernel.files import read_text
 from . import name_completion
 from .api_client import ApiClient, about, takes_address
+from .check_options import check_options, grpc_service, http_target, meta_option, port_option, require_port
 from .output import say, show, show_result, takes_format
 
 Body = dict[str, Any]
+CHECK_INTERVAL = "1s"  # as under `weft run`
 
 
 @click.group()
@@ -24,9 +26,11 @@ def command() -> None:
 @click.argument("file", type=click.Path(path_type=Path), required=False)
 @click.option("--name", default="", help="The service's name.")
 @click.option("--id", "service_id", default="", help="The instance's id.  [default: the name]")
-@click.option("--port", type=click.IntRange(1, 65535), help="The application's port.")
+@port_option("The application's port.")
 @click.option("--address", default="", help="The application's address.  [default: the node's address]")
 @click.option("--tag", "tags", multiple=True, help="A tag for the instance. May be repeated.")
+@meta_option
+@check_options
 @click.option("--sidecar", is_flag=True, help="Also register a sidecar. The agent picks its port.")
 @click.option(
     "--credential",
@@ -46,18 +50,24 @@ def register(
     port: int | None,
     address: str,
     tags: tuple[str, ...],
+    meta: dict[str, str],
+    check_http: str | None,
+    check_grpc: str | None,
     sidecar: bool,
     credential: Path | None,
 ) -> None:
     """Register the services and checks of FILE (HCL or JSON), or one service from options."""
     from registry.local_services.definition_shapes import place_of
 
+    require_port(port, check_http, check_grpc)
     options: dict[str, Any] = {
         "Name": name,
         "ID": service_id,
         "Port": port,
         "Address": address,
         "Tags": list(tags),
+        "Meta": meta,
+        "Checks": _checks(address or "127.0.0.1", port, check_http, check_grpc),
         "Connect": {"SidecarService": {}} if sidecar else None,
     }
     given = {key: value for key, value in options.items() if value}
@@ -75,6 +85,17 @@ def register(
         if done:
             lines = (f"Registered: {it.get('Service') or 'check ' + it['Check']}" for it in done)
             show_result(form, done if done[1:] else done[0], *lines)
+
+
+def _checks(address: str, port: int | None, http: str | None, grpc: str | None) -> list[Body]:
+    host = f"[{address}]" if ":" in address else address
+    checks = []
+    if http is not None:
+        path, other_port = http_target(http)
+        checks.append({"HTTP": f"http://{host}:{other_port or port}{path}"})
+    if grpc is not None:
+        checks.append({"GRPC": f"{host}:{port}/{grpc_service(grpc)}".removesuffix("/")})
+    return [it | {"Interval": CHECK_INTERVAL} for it in checks]
 
 
 def _register(api: ApiClient, kind: str, body: Body, credential: Path | None) -> Body:

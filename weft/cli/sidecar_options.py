@@ -78,9 +78,9 @@ def sidecar_options(function: FC) -> FC:
 
 
 def sidecar_flags(given: Mapping[str, Any]) -> Iterator[str]:
-    """The same as a command line, but for the ready file."""
+    """The same as a command line, but for the ready file and the state directory."""
     for address in given["registry"]:
         yield f"--registry={address}"
-    for name in ("admin_address", "state_dir", "workers", "drain_timeout", "log_level", "log_format"):
+    for name in ("admin_address", "workers", "drain_timeout", "log_level", "log_format"):
         if given[name] is not None:
             yield f"--{name.replace('_', '-')}={given[name]}"

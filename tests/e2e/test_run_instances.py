@@ -1,0 +1,181 @@
+"""`weft run` and the registry: who holds an id, and when an instance is ready."""
+
+import signal
+import socket
+import sys
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from tests.support.dev import running_dev
+from tests.support.processes import free_port, sidecar_port_flag
+from tests.support.servers import eventually
+from tests.support.supervised import behind, server, started
+from weft.cli import instance_claim
+from weft.cli.api_client import ApiClient
+from weft.cli.instance import Instance, Registration
+from weft.kernel.errors import EnvironmentProblem
+
+pytestmark = pytest.mark.long
+WEFT = (sys.executable, "-m", "weft")
+
+
+@pytest.fixture(scope="module")
+def dev():
+    with running_dev() as dev:
+        yield dev
+
+
+def run(dev, service, program, *flags):
+    ours = ("--http-addr", dev.http, "--service", service, "--drain-timeout=0", sidecar_port_flag())
+    return [*WEFT, "run", *ours, *flags, "--", *program]
+
+
+def refusal(command):
+    with started(command) as (process, output):
+        said = output.whole()
+        assert process.wait(60) == 1, said
+    return said.splitlines()
+
+
+def greeting(port):
+    with socket.create_connection(("127.0.0.1", port), timeout=30) as connection:
+        connection.sendall(b"\0\0\0\0")
+        return connection.recv(100)
+
+
+def ids(dev, service):
+    return {it["ServiceID"] for it in dev.ok("GET", f"/v1/catalog/service/{service}")}
+
+
+def test_a_second_run_of_a_job_has_an_id_of_its_own(dev, tmp_path):
+    def job():
+        return started(run(dev, "job", server(), f"--state-dir={tmp_path}"))
+
+    with job() as (_, first):
+        first.expect("begun")
+        credential = (tmp_path / "credential").read_bytes()
+        with job() as (_, second):
+            second.expect("begun")
+            assert len(ids(dev, "job")) == 2
+        assert ids(dev, "job") == {"job"}
+        assert (tmp_path / "credential").read_bytes() == credential
+    assert not ids(dev, "job")
+
+
+def test_a_second_service_is_refused_until_the_first_is_killed(dev, tmp_path):
+    port = free_port()
+    lingers = f"trap 'until [ -e {tmp_path}/go ]; do sleep 0.1; done; exit' TERM; \"$@\" & wait"
+    command = run(
+        dev, "twice", behind(lingers, server("127.0.0.1", port)), f"--port={port}", "--stop-timeout=60"
+    )
+    with started(command) as (first, output):
+        output.expect("in service")
+        assert refusal(command) == [
+            f"weft: twice-{port} already runs as process {first.pid}; stop it, or give another --id"
+        ]
+        assert ids(dev, "twice") == {f"twice-{port}"}
+        first.kill()
+        output.expect("stopped by SIGTERM")
+        with started(command) as (_, again):
+            again.expect("waiting for the application of a killed supervisor")
+            (tmp_path / "go").touch()
+            again.expect("in service")
+
+
+async def test_an_instance_that_only_the_registry_knows_of_keeps_its_id_while_it_lives(dev, monkeypatch):
+    """As one in another container, whose locks nobody here sees."""
+    monkeypatch.setattr(instance_claim, "RELEASE_S", 0.0)
+    monkeypatch.setattr(instance_claim, "EXPIRY_S", 0.0)
+    instance = Instance("remote", "remote", free_port(), sidecar_port=free_port())
+    first = Registration(ApiClient(dev.http), instance)
+
+    async def id_of(second):
+        registration = Registration(ApiClient(dev.http), second)
+        with closing(instance_claim.Claim(registration)) as claim:
+            await claim.take()
+        return registration.instance.id
+
+    with socket.create_server(("127.0.0.1", instance.sidecar_port)):
+        first.make()
+        first.tell(True, "")
+        eventually(first.seems_alive, "its checks pass", 30)
+        with pytest.raises(EnvironmentProblem, match="remote already runs elsewhere"):
+            await id_of(instance)
+        assert (await id_of(replace(instance, port=0))).startswith("remote-")
+    eventually(lambda: not first.seems_alive(), "its sidecar is missed", 30)
+    assert await id_of(instance) == "remote"
+
+
+def test_a_second_gateway_is_refused_and_reload_signals_spare_the_first(dev):
+    command = [
+        *WEFT,
+        "gateway",
+        "egress",
+        "--http-addr",
+        dev.http,
+        f"--port={free_port()}",
+        "--drain-timeout=0",
+    ]
+    with started(command) as (first, output):
+        output.expect("in service")
+        (line,) = refusal(command)
+        assert "already runs" in line
+        first.send_signal(signal.SIGHUP)
+        first.send_signal(signal.SIGUSR2)
+        output.expect("signal ignored")
+        first.terminate()
+        assert "started again" not in output.whole()
+        assert first.wait(60) == 0
+
+
+def test_a_taken_port_ends_the_run_with_its_cause(dev):
+    with socket.create_server(("127.0.0.1", port := free_port())):
+        (line,) = refusal(run(dev, "caller", ["true"], f"--upstream=db={port}"))
+        assert f"--upstream db={port}: 127.0.0.1:{port} is taken" in line
+        said = refusal(run(dev, "caller", ["true"], f"--sidecar-port={port}"))
+        assert f"127.0.0.1:{port} is taken" in said[-2]
+    assert not ids(dev, "caller")
+
+
+def test_an_application_on_ipv6_loopback_is_reached_and_never_probed(dev):
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        pytest.skip("this machine has no ::1")
+    port, upstream = free_port(), free_port()
+    with started(run(dev, "six", server("::1", port), f"--port={port}", "--meta=team=a b")) as (
+        process,
+        output,
+    ):
+        output.expect("in service")
+        before = output.text.count("connection\n")
+        assert dev.passing("six")[0]["Service"]["Meta"] == {"team": "a b"}
+        with started(run(dev, "client", server(), f"--upstream=six={upstream}")) as (_, client):
+            client.expect("begun")
+            assert greeting(upstream) == b"hello\n"
+        process.terminate()
+        assert output.whole().count("connection\n") == before + 1
+        assert "started again" not in output.text
+
+
+def test_an_http_check_decides_whether_the_instance_is_healthy(dev, tmp_path):
+    port = free_port()
+    program = [sys.executable, "-m", "http.server", "-b", "127.0.0.1", "-d", str(tmp_path), str(port)]
+    with started(run(dev, "checked", program, f"--port={port}", "--check-http=/ready")) as (_, output):
+        output.expect("GET /ready: 404")
+        assert not dev.passing("checked")
+        (tmp_path / "ready").touch()
+        eventually(lambda: dev.passing("checked"), "it is healthy", 30)
+        (tmp_path / "ready").unlink()
+        eventually(lambda: not dev.passing("checked"), "it is not healthy", 30)
+
+
+def test_a_registration_from_options_has_checks_and_metadata(dev):
+    flags = ("--name=plain", f"--port={free_port()}", "--meta=a=1", "--check-http=/ready", "--check-grpc")
+    with started([*WEFT, "services", "register", "--http-addr", dev.http, *flags]) as (process, output):
+        assert process.wait(60) == 0, output.whole()
+    (found,) = dev.ok("GET", "/v1/health/service/plain")
+    assert found["Service"]["Meta"] == {"a": "1"}
+    assert {it["Type"] for it in found["Checks"] if it["ServiceID"]} == {"http", "grpc"}

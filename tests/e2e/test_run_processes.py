@@ -1,0 +1,216 @@
+"""`weft run` as a supervisor: signals, process trees, standard input and the terminal."""
+
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import termios
+from pathlib import Path
+
+import pytest
+
+from tests.support.dev import running_dev
+from tests.support.processes import free_port, sidecar_port_flag
+from tests.support.servers import eventually
+from tests.support.supervised import behind, server, shell_in_terminal, started
+
+pytestmark = pytest.mark.long
+NO_EXEC = '"$@"; echo done'
+
+
+@pytest.fixture(scope="module")
+def dev():
+    with running_dev() as dev:
+        yield dev
+
+
+@pytest.fixture
+def run(dev):
+    def command(program, *flags):
+        ours = ("--http-addr", dev.http, "--service", f"app{free_port()}", "--drain-timeout=0")
+        return [sys.executable, "-m", "weft", "run", *ours, sidecar_port_flag(), *flags, "--", *program]
+
+    return command
+
+
+@pytest.mark.parametrize(
+    ("shell", "script"),
+    [
+        ("sh", 'exec "$@"'),
+        ("sh", NO_EXEC),
+        ("bash", f"trap 'echo end' EXIT; {NO_EXEC}"),
+        ("sh", f"setsid {NO_EXEC}"),
+    ],
+)
+def test_signals_reach_the_server_behind_any_start_script(run, shell, script):
+    with started(run(behind(script, server(), shell))) as (process, output):
+        output.expect("begun")
+        for name in ("SIGHUP", "SIGUSR1", "SIGUSR2", "SIGQUIT", "SIGWINCH", "SIGTTIN"):
+            process.send_signal(signal.Signals[name])
+            output.expect(name)
+        process.terminate()
+        output.expect("stopped by SIGTERM")
+        assert process.wait(60) == 0
+
+
+def test_a_reload_signal_spares_the_workers(run):
+    script = "sleep 600 & trap 'echo reloaded' HUP; trap 'kill $!; wait $!; echo worker $?' USR1; echo begun"
+    with started(run(["sh", "-c", f"{script}; while :; do sleep 0.1; done"])) as (process, output):
+        output.expect("begun")
+        process.send_signal(signal.SIGHUP)
+        output.expect("reloaded")
+        process.send_signal(signal.SIGUSR1)
+        output.expect(f"worker {128 + signal.SIGTERM}")
+
+
+def test_nohup_protects_an_application_without_a_handler(run):
+    program = ["sh", "-c", "trap 'echo alive' USR1; echo begun; while :; do sleep 0.1; done"]
+    with started(["nohup", *run(program)]) as (process, output):
+        output.expect("begun")
+        process.send_signal(signal.SIGHUP)
+        process.send_signal(signal.SIGUSR1)
+        output.expect("alive")
+
+
+def test_the_stop_signal_can_be_chosen(run):
+    with started(run(behind(NO_EXEC, server()), "--stop-signal", "int")) as (process, output):
+        output.expect("begun")
+        process.terminate()
+        output.expect("stopped by SIGINT")
+        assert process.wait(60) == 0
+
+
+def test_a_failed_stop_shows_behind_a_start_script(run):
+    with started(run(behind(NO_EXEC, server())), env=os.environ | {"CODE": "3"}) as (process, output):
+        output.expect("begun")
+        process.terminate()
+        assert process.wait(60) == 3
+
+
+DEAF = behind(NO_EXEC, ["sh", "-c", "trap 'echo asked' TERM; echo begun; while :; do sleep 0.1; done"])
+
+
+def test_what_outlasts_the_stop_timeout_is_killed(run):
+    with started(run(DEAF, "--stop-timeout", "0.2")) as (process, output):
+        output.expect("begun")
+        process.terminate()
+        assert "--stop-timeout" in output.whole()
+        assert process.wait(60) == 128 + signal.SIGKILL
+
+
+def test_a_second_signal_ends_the_drain_and_only_a_third_kills(run):
+    with started(run(DEAF, "--stop-timeout=1h", "--drain-timeout=3600", f"--port={free_port()}")) as (
+        process,
+        output,
+    ):
+        output.expect("begun")
+        process.terminate()
+        output.expect("takes no new requests")
+        process.terminate()
+        output.expect("asked")
+        process.terminate()
+        assert process.wait(60) == 128 + signal.SIGKILL
+
+
+def test_standard_input_and_other_descriptors_are_passed_on(run):
+    command = behind('echo piped | "$@" 3<<END\nthird\nEND', run(["sh", "-c", "cat; cat <&3; exit 4"]))
+    done = subprocess.run(command, stdout=subprocess.PIPE, timeout=60)
+    assert (done.stdout, done.returncode) == (b"piped\nthird\n", 4)
+
+
+@pytest.mark.parametrize(("has_port", "code"), [(True, 1), (False, 0)])
+def test_a_daemon_that_forks_is_named_and_stopped(run, tmp_path, has_port, code):
+    port = free_port()
+    script = f'setsid "$@" >{tmp_path}/log & until grep -qs begun {tmp_path}/log; do sleep 0.1; done'
+    flags = [f"--port={port}"] if has_port else []
+    with started(run(behind(script, server("127.0.0.1", port)), *flags)) as (process, output):
+        assert output.whole().count("keeps it in the foreground") == 1
+        assert process.wait(60) == code
+    assert "stopped by SIGTERM" in (tmp_path / "log").read_text()
+
+
+def test_a_program_that_a_script_started_before_weft_is_left_alone(run):
+    command = behind('setsid sleep 600 >/dev/null 2>&1 & echo $!; exec "$@"', run(["true"]))
+    pid = int(subprocess.check_output(command, timeout=60))
+    try:
+        assert Path(f"/proc/{pid}/stat").read_text().split()[2] == "S"
+    finally:
+        os.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("is_first", [False, True])
+def test_orphans_do_not_stay_zombies(run, is_first):
+    namespace = ["unshare", "--pid", "--fork", "--mount-proc", "--kill-child"] if is_first else []
+    if is_first and (not shutil.which("unshare") or subprocess.run([*namespace, "true"]).returncode):
+        pytest.skip("a PID namespace needs root")
+    script = "pid=$(sleep 0.1 >/dev/null & echo $!); while [ -e /proc/$pid ]; do sleep 0.1; done; exit 5"
+    assert subprocess.run([*namespace, *run(["sh", "-c", script])], timeout=60).returncode == 5
+
+
+# --- in a terminal ---
+
+PROMPT = """
+import os, signal, sys
+def say(text): os.write(1, f"{text}\\n".encode())
+signal.signal(signal.SIGINT, lambda *_: say("cancelled"))
+signal.signal(signal.SIGWINCH, lambda *_: say(f"columns {os.get_terminal_size(1).columns}"))
+signal.signal(signal.SIGCONT, lambda *_: say("continued"))
+say("begun")
+for line in open("/dev/tty"):
+    say(f"got {line.strip()}")
+sys.exit(6)
+"""
+
+
+@pytest.fixture
+def prompt(tmp_path):
+    (tmp_path / "prompt.py").write_text(PROMPT)
+    return [sys.executable, "-IS", str(tmp_path / "prompt.py")]
+
+
+def answers(terminal, word):
+    terminal.type(f"{word}\n")
+    terminal.expect(f"got {word}")
+
+
+@pytest.mark.parametrize("before", ["", "true | "])
+def test_an_interactive_program_has_the_terminal_and_its_keys(run, prompt, before):
+    with shell_in_terminal() as terminal:
+        terminal.type(f"{before}{shlex.join(run(prompt))}\n")
+        terminal.expect("begun")
+        answers(terminal, "one")
+        terminal.type("\x03")
+        terminal.expect("cancelled")
+        termios.tcsetwinsize(terminal.descriptor, (30, 99))
+        terminal.expect("columns 99")
+        terminal.type("\x1a")
+        terminal.expect("Stopped")
+        terminal.type("bg\n")
+        terminal.expect("Stopped")  # as it reads the terminal
+        terminal.type("fg\n")
+        answers(terminal, "two")
+        terminal.type("\x04")
+        terminal.expect("ready>")
+        terminal.type("echo code $?\n")
+        terminal.expect("code 6")
+
+
+def test_a_service_in_a_terminal_is_suspended_as_a_whole_and_ctrl_c_stops_it_in_order(run, tmp_path):
+    (tmp_path / "start").write_text(f"echo $$ >{tmp_path}/pid; exec {shlex.join(server())}")
+
+    def state():
+        return Path(f"/proc/{int((tmp_path / 'pid').read_text())}/stat").read_text().split()[2]
+
+    with shell_in_terminal() as terminal:
+        terminal.type(shlex.join(run(["sh", f"{tmp_path}/start"], f"--port={free_port()}")) + "\n")
+        terminal.expect("begun")
+        terminal.type("\x1a")
+        terminal.expect("Stopped")
+        eventually(lambda: state() == "T", "the application is suspended", 30)
+        terminal.type("fg\n")
+        eventually(lambda: state() != "T", "the application runs again", 30)
+        terminal.type("\x03")
+        terminal.expect("stopped by SIGTERM")
+        terminal.expect("ready>")

@@ -1,0 +1,137 @@
+"""How `weft run` judges an application, and the options that say how."""
+
+import asyncio
+import select
+import socket
+from concurrent.futures import ThreadPoolExecutor
+
+import grpc
+import pytest
+from grpc_health.v1 import health, health_pb2, health_pb2_grpc
+
+from tests.support.processes import free_port
+from weft import cli
+from weft.cli import application_check
+from weft.cli.application_check import Checks, check
+from weft.cli.instance_options import checks_of
+
+
+def listening(host, **how):
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        return socket.create_server((host, free_port()), family=family, **how)
+    except (OSError, ValueError):
+        pytest.skip(f"this machine has no {host}")
+
+
+@pytest.mark.parametrize(
+    ("bound", "is_dual_stack", "host"),
+    [
+        ("127.0.0.1", False, "127.0.0.1"),
+        ("0.0.0.0", False, "127.0.0.1"),
+        ("::", True, "127.0.0.1"),
+        ("::ffff:127.0.0.1", True, "127.0.0.1"),
+        ("::", False, "::1"),
+        ("::1", False, "::1"),
+    ],
+)
+async def test_a_listener_is_found_without_a_connection(bound, is_dual_stack, host):
+    with listening(bound, dualstack_ipv6=is_dual_stack) as server:
+        verdict = await check(server.getsockname()[1], Checks())
+        assert (verdict.is_well, verdict.host) == (True, host)
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
+
+
+async def test_a_connection_decides_where_the_kernel_shows_no_listener(monkeypatch):
+    monkeypatch.setattr(application_check, "listeners", lambda _port: [])
+    with listening("127.0.0.1") as server:
+        port = server.getsockname()[1]
+        assert (await check(port, Checks())).is_well
+    assert not (await check(port, Checks())).is_well
+
+
+async def test_a_listener_on_another_address_is_named():
+    with listening("127.0.0.2") as server:
+        verdict = await check(server.getsockname()[1], Checks())
+    assert not verdict.is_well
+    assert "listens on 127.0.0.2:" in verdict.note
+
+
+async def test_an_application_that_accepts_no_more_is_not_well():
+    with listening("127.0.0.1", backlog=0) as server, socket.create_connection(server.getsockname()):
+        await asyncio.to_thread(select.select, [server], [], [], 30)
+        assert "backlog is full" in (await check(server.getsockname()[1], Checks())).note
+
+
+@pytest.mark.parametrize(
+    ("response", "is_well", "note"),
+    [
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok", True, "200"),
+        (b"HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.0 204 No Content\r\n\r\n", True, "204"),
+        (b"HTTP/1.1 503 Busy\r\n\r\n", False, "503"),
+        (b"HTTP/1.1 302 Found\r\nLocation: /login\r\n\r\n", False, "302"),
+        (b"-ERR\r\n\r\n", False, "the response is not HTTP/1.1"),
+        (b"", False, "no response on the connection"),
+    ],
+)
+async def test_an_http_check_passes_on_2xx(response, is_well, note):
+    async def answer(reader, writer):
+        assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"GET /ready HTTP/1.1\r\n")
+        writer.write(response)
+        writer.close()
+
+    async with await asyncio.start_server(answer, "127.0.0.1", port := free_port()):
+        with listening("127.0.0.1") as main:
+            verdict = await check(main.getsockname()[1], Checks("/ready", port))
+    assert (verdict.is_well, verdict.note) == (is_well, f"GET /ready: {note}")
+
+
+async def test_a_grpc_check_asks_for_the_server_or_one_service():
+    states = health.HealthServicer()
+    states.set("shop", health_pb2.HealthCheckResponse.NOT_SERVING)
+    with ThreadPoolExecutor(1) as threads:
+        server = grpc.server(threads)
+        health_pb2_grpc.add_HealthServicer_to_server(states, server)
+        port = server.add_insecure_port(f"127.0.0.1:{free_port()}")
+        server.start()
+        try:
+            found = [await check(port, Checks(grpc_service=it)) for it in ("", "shop", "other")]
+        finally:
+            server.stop(None).wait()
+    assert [it.is_well for it in found] == [True, False, False]
+    assert [it.note.split()[-1] for it in found] == ["SERVING", "NOT_SERVING", "NOT_FOUND"]
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"),
+    [("/a?b=1", ("/a?b=1", 0)), (":81/a", ("/a", 81)), ("http://localhost:81", ("/", 81))],
+)
+def test_an_http_check_is_a_path_and_perhaps_a_port(text, wanted):
+    assert checks_of({"port": 1, "check_http": text}) == Checks(*wanted)
+
+
+@pytest.mark.parametrize(
+    ("words", "cause"),
+    [
+        ("run --service a --port 1 --port 2 -- true", "--port is given more than once"),
+        ("sidecar --service a --port 1 --port 2", "--port is given more than once"),
+        ("enable a --port 1 --port 2", "--port is given more than once"),
+        ("gateway egress --port 1 --port 2", "--port is given more than once"),
+        ("services register --name a --port 1 --port 2", "--port is given more than once"),
+        ("run --service a --port 1 --upstream b=1 -- true", "port 1 is given twice"),
+        ("run --service a --check-grpc -- true", "need --port"),
+        ("run --service a --port 1 --check-http ready -- true", "write /PATH"),
+        ("run --service a --meta b -- true", "write KEY=VALUE"),
+        ("run --service a --stop-signal END -- true", "is no signal"),
+        ("run --service a --stop-timeout nan -- true", "--stop-timeout"),
+        ("sidecar --credential f --check-grpc", "goes with --service"),
+    ],
+)
+def test_a_mistake_gets_one_line(words, cause, capsys, monkeypatch):
+    monkeypatch.setenv("WEFT_HTTP_ADDR", f"127.0.0.1:{free_port()}")
+    monkeypatch.setattr("weft.kernel.logs.configure", lambda *_, **__: None)
+    assert cli.run(words.split()) == 2
+    (line,) = capsys.readouterr().err.splitlines()
+    assert cause in line

@@ -1,0 +1,35 @@
+"""Locks between the processes of one network namespace, whatever their users and folders."""
+
+import contextlib
+import errno
+import hashlib
+import socket
+import struct
+
+_PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
+
+
+def lock(name: str) -> socket.socket | None:
+    """None if another process has it. The kernel frees it with its last descriptor, also after SIGKILL."""
+    held = socket.socket(socket.AF_UNIX)
+    try:
+        held.bind(_address(name))
+        held.listen()
+    except OSError as error:
+        if error.errno == errno.EADDRINUSE:
+            held.close()
+            return None
+    return held  # where a sandbox forbids the name, it locks nothing
+
+
+def holder(name: str) -> int:
+    """The id of the process that took the lock; 0 if that is unknown."""
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as asking:
+        asking.setblocking(False)
+        asking.connect(_address(name))
+        return int(_PEER.unpack(asking.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER.size))[0])
+    return 0
+
+
+def _address(name: str) -> str:
+    return "\0weft-lock-" + hashlib.sha256(name.encode(errors="replace")).hexdigest()
