@@ -85,6 +85,11 @@ def test_the_agent_reads_the_servers_that_were_given(machine, server):
     assert tomllib.loads((machine / "weft/agent.toml").read_text()) == {"server": [server]}
 
 
+def test_the_agent_reads_the_datacenter_that_was_given(machine):
+    assert run(["join", "s1", "--token-file", "f", "--datacenter", "west"]) == 0
+    assert tomllib.loads((machine / "weft/agent.toml").read_text())["datacenter"] == "west"
+
+
 def installed_in(folder: Path, monkeypatch) -> None:
     folder.mkdir()
     (folder / "weft").touch()

@@ -32,7 +32,14 @@ TOKEN_FILE, SETTINGS_FILE = systemd_units.SETTINGS / "join-token", systemd_units
 @click.option(
     "--node-name", default="", callback=datacenter_name, metavar="NAME", help="[default: the host name]"
 )
-def command(servers: tuple[str, ...], token_file: Path, node_name: str) -> None:
+@click.option(
+    "--datacenter",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="The servers' datacenter.  [default: dc1]",
+)
+def command(servers: tuple[str, ...], token_file: Path, node_name: str, datacenter: str) -> None:
     """Join this machine to the cluster of SERVER, with the agent as a systemd unit.
 
     One server is enough, because the agent learns the others from it. The command writes /etc/weft/agent.toml
@@ -46,7 +53,8 @@ def command(servers: tuple[str, ...], token_file: Path, node_name: str) -> None:
     text = read_token(token_file)
     JoinText.parse(text)
     systemd_units.require()
-    lines = [f"server = {_listed(servers)}"] + ([f"node_name = {_quoted(node_name)}"] if node_name else [])
+    named = {"node_name": node_name, "datacenter": datacenter}
+    lines = [f"server = {_listed(servers)}", *(f"{key} = {_quoted(it)}" for key, it in named.items() if it)]
     systemd_units.write(TOKEN_FILE, f"{text}\n")
     systemd_units.write(SETTINGS_FILE, "\n".join(lines) + "\n", 0o644)
     systemd_units.install(AGENT)
