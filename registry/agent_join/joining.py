@@ -36,6 +36,7 @@ log = structlog.get_logger(__name__)
 TIMEOUT_S = 15.0  # an election, and a little
 ANSWER_BYTES_MAX = 1024 * 1024
 HTTPS_PORT = 8501
+HOSTNAME_MISMATCH = 62  # X509_V_ERR_HOSTNAME_MISMATCH
 
 
 class Joiner:
@@ -101,6 +102,8 @@ class Joiner:
         except BodyTooLarge as error:
             raise ServersAway(f"{server}: {error}") from None
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
+            if getattr(error.__cause__, "verify_code", 0) == HOSTNAME_MISMATCH:
+                raise NotOurServer(f"{server} is not {self._name}: give the servers' --datacenter") from None
             raise ServersAway(f"{server} does not answer ({error or type(error).__name__})") from None
 
     def _request(self, key: ec.EllipticCurvePrivateKey) -> pb.JoinRequest:

@@ -86,6 +86,15 @@ async def test_trap_3_to_send_our_root_along_is_not_to_be_vouched_for_by_it(tmp_
         assert stranger.heard == b""
 
 
+async def test_a_server_of_another_datacenter_is_told_apart_from_a_silent_one(tmp_path: Path) -> None:
+    async with Stranger().running() as server:
+        text = JoinText("0" * 16, "s" * 43, (pin(server.root),))
+        joiner = Joiner((server.address,), text, "vm-1", "west", MembershipFiles(tmp_path), lambda: 0.5)
+        with pytest.raises(NotOurServer, match="--datacenter"):
+            await joiner._ask(server.address, ec.generate_private_key(ec.SECP256R1()))
+        assert server.heard == b""
+
+
 async def test_systemd_is_told_why_an_agent_has_not_joined(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
