@@ -11,8 +11,9 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
 from ..acl.caller import EVERYBODY
-from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, is_maintenance
+from ..catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, is_maintenance
 from ..catalog.tables.nodes import watch_node
+from ..catalog.tables.services import watch_service
 from ..errors import CommandRefused
 from ..replica.port import Log
 from . import alias
@@ -121,8 +122,14 @@ class CheckRunner:
         self.sync()
         running = self._running[row.id]
         running.renewed.set()
-        if running.tracker.observe(Outcome(status, output[:OUTPUT_CHARS_MAX]), self._clock.monotonic()):
+        if self._is_news(running, Outcome(status, output[:OUTPUT_CHARS_MAX])):
             await self._write(running)
+
+    def _is_news(self, running: _Running, outcome: Outcome) -> bool:
+        """Compares with the stored status: a registration may have put an older one back."""
+        if stored := self._log.view()[CHECKS].get((running.check.node, running.check.id)):
+            running.tracker.written_status = stored.status
+        return running.tracker.observe(outcome, self._clock.monotonic())
 
     async def _write(self, running: _Running) -> None:
         status, output = running.tracker.status, running.tracker.output
@@ -133,7 +140,7 @@ class CheckRunner:
         """Takes a verdict in; answers whether the log knows what it should."""
         bounded = replace(outcome, output=outcome.output[:OUTPUT_CHARS_MAX])
         before = running.tracker.status
-        if not running.tracker.observe(bounded, self._clock.monotonic()):
+        if not self._is_news(running, bounded):
             return True
         try:
             await self._write(running)
@@ -190,7 +197,9 @@ class CheckRunner:
             view = self._log.view()
             outcome, keys = alias.follow(view, running.check, may)
             written = await self._observe(running, outcome)
-            await self._log.wait(keys, view.index, ALIAS_RECHECK_S if written else RETRY_S)
+            check = running.check
+            own = watch_service(check.service_name) if check.service_id else watch_node(check.node)
+            await self._log.wait((*keys, own), view.index, ALIAS_RECHECK_S if written else RETRY_S)
 
     async def _follow_elsewhere(self, running: _Running, look: Elsewhere) -> None:
         while True:

@@ -43,6 +43,23 @@ async def test_a_service_that_stays_critical_is_removed_when_its_definition_says
         await runner.close()
 
 
+async def test_a_status_that_a_registration_has_overwritten_is_written_again(client: Client) -> None:
+    """A registration carries the status that it read, which may be older than the runner's last write."""
+    sidecar = {"SidecarService": {"Check": {"AliasService": "web"}}}
+    await client.register({"Name": "web", "Check": {"TTL": "1h", "Status": PASSING}, "Connect": sidecar})
+    agent, alias = client.registry.agent, "service:web-sidecar-proxy"
+
+    async def alias_passes() -> bool:
+        return agent.check(alias).status == PASSING
+
+    await until(alias_passes, "the alias passes")
+    await agent.set_status(agent.check(alias), CRITICAL, "")
+    await until(alias_passes, "the alias passes again")
+    await agent.set_status(agent.check("service:web"), CRITICAL, "")
+    await client.put("/v1/agent/check/pass/service:web")
+    assert agent.check("service:web").status == PASSING
+
+
 async def test_case_heartbeat_older_than_ttl_is_critical_at_the_start(tmp_path: Path) -> None:
     async with running_registry(data_dir=tmp_path) as client:
         for name, ttl in (("short", "30s"), ("long", "1h")):
