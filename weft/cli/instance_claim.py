@@ -59,12 +59,14 @@ class Claim:
         name = self._registration.name
         if not self._lock(name):
             return f"as process {pid}" if (pid := holder(name)) else "on this machine"
-        if not (held := self._lock(f"{name} application")):
-            if is_job:
-                return "without its supervisor"
-            log.warning("waiting for the application of a killed supervisor to stop")
-            while not (held := self._lock(f"{name} application")):  # noqa: ASYNC110 - its tether has it
-                await asyncio.sleep(LOOK_S)
+        begun, is_told = time.monotonic(), False
+        while not (held := self._lock(f"{name} application")):  # its tether has the lock
+            if not is_told and time.monotonic() - begun > RELEASE_S:
+                if is_job:
+                    return "without its supervisor"
+                log.warning("waiting for the application of a killed supervisor to stop")
+                is_told = True
+            await asyncio.sleep(LOOK_S)
         self.for_application = (held.fileno(),)
         is_alive = self._registration.seems_alive
         if await _lasts(is_alive, RELEASE_S):

@@ -10,7 +10,7 @@ import signal
 import sys
 import time
 
-LOOK_S = 0.05
+LOOK_S = 0.1
 
 
 def main(group: int, number: int, timeout_s: float) -> None:
@@ -20,10 +20,22 @@ def main(group: int, number: int, timeout_s: float) -> None:
     with contextlib.suppress(ProcessLookupError):
         os.killpg(group, number)
         os.killpg(group, signal.SIGCONT)
-        while time.monotonic() < ends:
+        while time.monotonic() < ends and _states(group) != {b"Z"}:  # an init may be slow to reap
             time.sleep(LOOK_S)
             os.killpg(group, 0)
         os.killpg(group, signal.SIGKILL)
+
+
+def _states(group: int) -> set[bytes]:
+    from pathlib import Path  # only now: the wait before should cost little memory
+
+    states = set()
+    for path in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError, ValueError):
+            state, _, its_group, *_ = (path / "stat").read_bytes().rpartition(b")")[2].split()
+            if int(its_group) == group:
+                states.add(state)
+    return states
 
 
 if __name__ == "__main__":
