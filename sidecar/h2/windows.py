@@ -30,19 +30,21 @@ class Growth:
 
     __slots__ = ("extra", "first", "passed", "since", "wanted")
 
-    def __init__(self, first: int, now: float) -> None:
+    def __init__(self, first: int) -> None:
         self.first = first
         self.extra = 0
         self.wanted = 0  # what `extra` should be
-        self.since = now  # the measurement began
+        self.since = float("-inf")  # when the measurement began
         self.passed = 0
 
     def credit(self, passed: int, now: float, round_trip_s: float, most: int) -> int:
         """The increment for `passed` bytes. `extra` grows to `most` at most."""
         self.passed += passed
         elapsed_s = now - self.since
-        if elapsed_s >= round_trip_s:
-            needed = int(GAIN * self.passed * round_trip_s / elapsed_s) - self.first
+        needed = int(GAIN * self.passed * round_trip_s / max(elapsed_s, round_trip_s)) - self.first
+        if elapsed_s < round_trip_s:
+            self.wanted = max(needed, self.wanted)
+        else:
             self.wanted = max(needed, self.wanted // 2)
             self.since, self.passed = now, 0
         change = max(min(self.wanted, most) - self.extra, -passed)
@@ -69,7 +71,7 @@ def _resized(stream: Stream, passed: int) -> int:
     now = outbox.clock()
     growth = outbox.growths.get(stream)
     if growth is None:
-        growth = outbox.growths[stream] = Growth(STREAM_WINDOW_BYTES, now)
+        growth = outbox.growths[stream] = Growth(STREAM_WINDOW_BYTES)
     free = int(outbox.held_max * GROWN_SHARE) - outbox.grown - outbox.held
     most = growth.extra + int(free * FREE_SHARE) if not stream.peer.parked_bytes else growth.extra
     increment = growth.credit(passed, now, conn.round_trip_s, max(0, min(most, STREAM_GROWTH_BYTES_MAX)))
@@ -86,7 +88,7 @@ def credit_connection(conn: "Connection") -> None:
     if conn.distant and conn.round_trip_s:
         now = conn.outbox.clock()
         if conn.growth is None:
-            conn.growth = Growth(CONNECTION_WINDOW_BYTES // 2, now)  # the other half waits for its credit
+            conn.growth = Growth(CONNECTION_WINDOW_BYTES // 2)  # the other half waits for its credit
         increment = conn.growth.credit(increment, now, conn.round_trip_s, CONNECTION_GROWTH_BYTES_MAX)
     if increment:
         conn.send(window_update(0, increment))
