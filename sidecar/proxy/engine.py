@@ -342,7 +342,7 @@ class Engine:
         self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick)
         monotonic, wall = self._clock.monotonic(), self._clock.wall()
         for conn in self._connections():
-            connection_checks.second_passed(conn, wall, self._tls, 30)
+            connection_checks.second_passed(conn, wall, self._tls, self.snapshot.keep_alive_timeout_s)
         windows.forget_ended(self.outbox)
         for pool in self._pools():
             pool.second_passed(monotonic)

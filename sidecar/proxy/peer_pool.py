@@ -365,10 +365,8 @@ class PeerPool(Pool):
                 if not endpoint.all_conns():
                     why = f"{self._named(path.address)}: silent for {upstream.silent_s} s"
                     self._cut_off(endpoint, _DialFailure(why))
-            case Silence.CLOSE if upstream.streams:
-                upstream.cut("peer_silent", seconds=upstream.silent_s, setting="ConnectTimeout")
             case Silence.CLOSE:
-                upstream.abort()
+                upstream.give_up_unanswered()
 
     @staticmethod
     def _is_heard(upstream: Upstream) -> bool:

@@ -121,6 +121,20 @@ class Upstream(Connection, asyncio.Protocol):
         if not exchange.state & RECV_DONE:
             self._reset_after(exchange, ErrorCode.NO_ERROR)
 
+    def give_up_unanswered(self) -> None:
+        """The link is silent. Answered streams, such as a database's, wait for it until KeepAliveTimeout."""
+        self.retire()
+        unanswered = [stream for stream in self.streams.values() if not stream.headed]
+        if unanswered:
+            self.report("peer_silent", seconds=self.silent_s, setting="ConnectTimeoutMs")
+        if len(unanswered) == len(self.streams):
+            self.abort()
+            return
+        for stream in unanswered:
+            self.send(frames.rst_stream(stream.sid, ErrorCode.CANCEL))
+            self.remember_reset(stream.sid)
+            attempts.connection_lost(self, stream)
+
     @property
     def was_idle(self) -> bool:
         """Whether the peer may have closed the connection as idle, without a word. HTTP/2 has GOAWAY."""

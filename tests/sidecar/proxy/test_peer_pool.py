@@ -10,6 +10,7 @@ from tests.support.border import WEST, Border, served_by
 from tests.support.scripted import serves, silent, status_of
 from tests.support.switch import NOWHERE
 from tests.support.waiting import until
+from tests.support.wire import HEAD_OK
 
 RETRY = RetryPolicy(2, frozenset((RetryOn.UNAVAILABLE,)))
 TOUCHY = EjectionPolicy(consecutive_failures=1, max_percent=100)
@@ -84,15 +85,37 @@ async def test_a_silent_gateway_is_replaced_without_a_request(border: Border) ->
     assert await calls.status() == "0"
 
 
-async def test_an_idle_connection_is_pinged_and_stays(border: Border) -> None:
+async def test_an_idle_connection_is_probed_and_stays(border: Border) -> None:
     _, target = await west(border)
     await (await border.call(target)).make()
     (conn,) = border.web.pools[WEST].endpoints[target.instances[0].key].conns
     for _ in range(4):
         border.tick()
         border.tick()
-        await until(lambda: conn.heard, "the PING is answered")
+        await until(lambda: conn.heard, "the probe is answered")
     assert not conn.retired
+
+
+async def test_an_answered_stream_survives_a_silence_that_fails_a_waiting_call(border: Border) -> None:
+    asked = []
+    (peer,) = await border.instances(border.west, 1, lambda wire, sid: asked.append((wire, sid)))
+    caller = (await border.call(await border.imported([peer.port]))).wire
+    caller.headers(1, end=True)
+    caller.headers(3, end=True)
+    await until(lambda: len(asked) == 2, "both calls arrive")
+    (app, watch), (_, late) = asked
+    app.headers(watch, HEAD_OK)
+    await until(lambda: caller.heard(1).blocks, "the watch begins")
+    for relay in border.relays:
+        relay.flowing.clear()
+    for _ in range(20):
+        border.tick()
+    assert status_of(await caller.over(3)) == "14"
+    app.headers(late, HEAD_OK)
+    app.data(watch, b"still here")
+    for relay in border.relays:
+        relay.flowing.set()
+    await until(lambda: caller.heard(1).data == b"still here", "the watch goes on")
 
 
 async def test_a_cut_link_fails_calls_at_once_and_heals_by_itself(border: Border) -> None:
