@@ -399,6 +399,7 @@ class Http1Downstream(Downstream):
             else:
                 self.finish()
         self.message = None
+        self.answering = False
         self.waited_s = 0
 
     def _cut(self, code: int, parts: list[bytes]) -> None:
