@@ -161,7 +161,7 @@ class InboundManager(ConnectionManager):
         if underscored is UnderscoreAction.ALLOW or not any(b"_" in literal.name for literal in extra):
             return None
         if underscored is UnderscoreAction.REJECT:
-            return _reasoned(_AMBIGUOUS, "a header has '_' in its name")
+            return _AMBIGUOUS.because("a header has '_' in its name")
         exchange.block = said_anew(exchange.block, lambda name: b"_" not in name)
         return None
 
@@ -237,12 +237,8 @@ class InboundManager(ConnectionManager):
 def _answer_to(arrived: AdmissionResult) -> LocalReply | None:
     if arrived.refused is None:
         return None
-    return _reasoned(_ANSWERS[arrived.refused], arrived.reason)
+    return _ANSWERS[arrived.refused].because(arrived.reason)
 
 
 def denial(reason: str) -> LocalReply:
-    return _reasoned(_DENIED, reason)
-
-
-def _reasoned(how: LocalReply, reason: str) -> LocalReply:
-    return how._replace(grpc_message=f"{how.grpc_message} ({reason})")
+    return _DENIED.because(reason)

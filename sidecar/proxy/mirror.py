@@ -98,7 +98,7 @@ class MirrorSender:
     def _begin(self, gathered: "_BufferedRequest") -> None:
         outbox, pool = self._outbox, gathered.pool
         outbox.held -= gathered.size
-        if pool.series.pending >= pool.pending_max // 2 or not pool.live:
+        if pool.series.pending >= min(pool.pending_max // 2, UNDER_WAY_MAX) or not pool.live:
             gathered.counters.dropped.value += 1
             return
         copy = self.downstream.exchange(self._plan(gathered), gathered.block, gathered.body, outbox.clock())

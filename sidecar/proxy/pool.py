@@ -11,6 +11,7 @@ from weft.kernel import open_files
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
 from weft.kernel.svid import UntrustedPeer
+from weft.proxy_rules.targets import PENDING_DEFAULT
 
 from .. import errors
 from ..config.traffic import NOWHERE, Address, HashPolicy, Locality, Target
@@ -82,7 +83,7 @@ class Pool:
         self.hash: HashPolicy = ()  # what its instances are chosen by
         self.requests = 0  # under way; counted only where they are limited
         self.requests_max = 0
-        self.pending_max = 1024
+        self.pending_max = PENDING_DEFAULT
         self.connect_timeout_s = 5.0
         self._connections_max = 0
         self._streams_max = 0  # open to the application, with those of `_beside`; 0: no limit
@@ -140,7 +141,7 @@ class Pool:
         """The application takes so many streams from this pool and the one `beside` it."""
         self._streams_max, self._beside = streams_max, beside
         if not self._returns:  # or the target says it
-            self.pending_max = max(streams_max, CONNECTIONS_MAX)
+            self.pending_max = max(streams_max, PENDING_DEFAULT)
 
     def _remove(self, endpoint: Endpoint) -> None:
         endpoint.removed = True

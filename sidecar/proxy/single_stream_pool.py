@@ -10,7 +10,7 @@ from ..h2.outbox import Outbox
 from .endpoint import ConnectionGroup, Endpoint
 from .exchange import Exchange
 from .http1_upstream import Http1Upstream
-from .pool import CONNECTIONS_MAX, Pool
+from .pool import Pool
 from .upstream import Upstream
 
 # Being opened at once: a backlog of 128 is what most servers have.
@@ -24,7 +24,6 @@ class SingleStreamPool(Pool):
 
     def __init__(self, *args: Any, make: Make = Http1Upstream, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.pending_max = CONNECTIONS_MAX
         self._make = make
         self._open: set[Upstream] = set()
         self._connecting: list[Endpoint] = []  # once for each dial; an egress gateway has several

@@ -60,6 +60,7 @@ async def test_trap_14_the_setting_of_a_route_does_not_weaken_intentions(edge):
     assert await seen(edge) == PATHS
     await edge.write(denying_admin())
     assert set(await seen(edge, PATHS + ADMIN)) == {400}
+    assert "KeepSlashes" in (await edge.get(PATHS[0])).headers["x-weft-detail"]
     await edge.write(KEEPS)
     assert await seen(edge, ADMIN) == (403,) * 6 + (400,) * 4
 
