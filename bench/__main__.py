@@ -23,16 +23,18 @@ from . import (
     results,
     run,
     start,
+    streams,
 )
 from .processes import end_on_signals
 from .workloads import WORKLOADS
 
 _REGISTRY, _API, _IDLE, _MIRRORS = "registry", "registry-api", "W5", "mirrors"
-_GATEWAYS, _FEATURES, _START = "gateways", "features", "start"
-_PARTS = (*WORKLOADS, _IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _REGISTRY, _API)
+_GATEWAYS, _FEATURES, _START, _STREAMS = "gateways", "features", "start", "streams"
+_PARTS = (*WORKLOADS, _IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _STREAMS, _REGISTRY, _API)
 _PART, _SIDE = click.Choice(_PARTS), click.Choice(list(run.PAIRS))
 _FEATURE_PAIRS_PER_ROUND = 3  # of short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
+_STREAM_ROUNDS_MAX = 3  # the link decides the rates
 _MIRROR_PAIRS_PER_S = 42  # of windows: a p99 needs 200,000 requests of each kind, so --rounds 5 --seconds 6
 
 
@@ -58,6 +60,8 @@ def main(only: tuple[str, ...], wanted: tuple[str, ...], rounds: int, seconds: f
             _mirrors(int(rounds * seconds * _MIRROR_PAIRS_PER_S))
         if _GATEWAYS in (only or [_GATEWAYS]) and not wanted:
             _gateways(rounds, seconds)
+        if _STREAMS in only:  # it needs a network namespace
+            _streams(min(rounds, _STREAM_ROUNDS_MAX))
         if _REGISTRY in (only or [_REGISTRY]) and not wanted:
             _registry(rounds, seconds)
         if {_REGISTRY, _API} & set(only or [_API]) and not wanted:
@@ -109,6 +113,13 @@ def _gateways(rounds: int, seconds: float) -> None:
     table = gateways.markdown(found, report.measured(about))
     click.echo(table)
     _publish(_GATEWAYS, found, about, table)
+
+
+def _streams(rounds: int) -> None:
+    about = results.about(_command(), "curl", rounds, envoy.version())
+    found = streams.measure(rounds, click.echo)
+    click.echo(table := streams.markdown(found, report.measured(about)))
+    _publish(_STREAMS, found, about, table)
 
 
 def _registry(rounds: int, seconds: float) -> None:
