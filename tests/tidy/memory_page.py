@@ -17,6 +17,9 @@ Every buffer and cache of a sidecar has a limit. This page is generated from the
 
 The rows do not add up. Data for slow readers, bodies kept for retries and large headers share one buffer
 budget, shown in the first row. With `--workers N`, each worker gets 1/N of that budget.
+
+A sidecar takes about 50 MB, and 10 kB more for each open TCP connection or WebSocket. A stalled stream takes up to 200 kB, or its
+grown window. [Benchmarks](benchmarks.md#large-distant-and-stalled-streams) has the measurements.
 """
 
 
@@ -123,7 +126,12 @@ SCOPES = (
                 "count",
                 "the cache is cleared",
             ),
-            Row("A token", "policy.tokens:TOKEN_BYTES_MAX", "bytes", "refused"),
+            Row(
+                "A cached JWT",
+                "policy.tokens:TOKEN_BYTES_MAX",
+                "bytes",
+                "a longer one is checked for each request",
+            ),
         ),
     ),
     Scope(
@@ -245,8 +253,6 @@ SCOPES = (
                 "bytes",
                 "431; `MaxRequestHeadersKB` sets another limit",
             ),
-            Row("Its fields", "http1.strict:FIELDS_MAX", "count", "431"),
-            Row("A trailer section", "http1.strict:TRAILERS_BYTES_MAX", "bytes", "400"),
             Row(
                 "Requests that wait behind the one being served",
                 "proxy.http1_downstream:WAITING_BYTES_MAX",
@@ -352,10 +358,7 @@ NO_BUFFERS = frozenset(
         "http1.decoder:LITERAL_BYTES",
         "http1.strict:CHUNK_EXCESS_BYTES_MAX",
         "http1.strict:CHUNK_LINE_BYTES_MAX",
-        "http1.strict:CHUNK_SIZE_DIGITS_MAX",
-        "http1.strict:LENGTH_DIGITS_MAX",
         "proxy.detect:LINE_BYTES_MAX",
-        "http1.hop:TOKENS_MAX",
         "proxy.overflow:UNREAD_BYTES",
         "proxy.downstream:FIELD_COST_BYTES",
         "proxy.downstream:LARGE_HEADS_BYTES_CALM",
