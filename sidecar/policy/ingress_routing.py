@@ -139,7 +139,7 @@ class IngressRouter:
 
     def _with_slashes(self, head: Head, host: _VirtualHost) -> Head | None:
         """The request with its escaped slashes and "//", if its rule keeps them. Raises AmbiguousPath."""
-        if self._paths.disabled or not any(it.keeps_slashes for it in host.rules) or not _spellings(head):
+        if self._paths.disabled or not _spellings(head) or not any(it.keeps_slashes for it in host.rules):
             return None
         head = read_once(head, self._keeping, strict=host.strict)
         for each in readings(head):
