@@ -136,6 +136,8 @@ class Connection(RequestHandler):
     def _stalls(self, now: float) -> bool:
         """Whether it is owed something, and takes next to nothing of it."""
         assert self._wire is not None
+        if self._wire.get_extra_info("socket") is None:  # a TLS transport has closed, and is about to say so
+            return False
         may_owe = self._paused or self._wire.is_closing() or self._wire.get_write_buffer_size()
         if not may_owe and not self._is_tls:  # a TLS transport hides what waits beneath it
             self._sent_at = None

@@ -94,3 +94,23 @@ def test_a_client_that_reads_steadily_gets_it_all(loop: Any, over: str, tls: ssl
     with asyncio.Runner(loop_factory=loop) as runner:
         counts = runner.run(asked(tls if over == "TLS" else None, reading_steadily))
     assert counts[Limit.SLOW_READER] == 0
+
+
+@pytest.mark.parametrize("loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+def test_the_sweep_may_meet_a_tls_connection_at_each_step_of_its_end(
+    loop: Any, tls: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A TLS transport loses its socket one turn of the loop before its protocol hears of it."""
+    taken: list[Any] = []
+    take = Connections.take
+    monkeypatch.setattr(Connections, "take", lambda self, it: taken.append(it) or take(self, it))
+
+    async def sweeping(limits: Limits, reader: asyncio.StreamReader) -> None:
+        await reader.read(1)
+        taken[0].abort()
+        while limits.connections.total:
+            assert taken[0].overdue(0.0) is None
+            await asyncio.sleep(0)
+
+    with asyncio.Runner(loop_factory=loop) as runner:
+        runner.run(asked(tls, sweeping))
