@@ -275,8 +275,8 @@ class ServiceDefaults(Entry):
     local_keep_alive_ms: int = since_streams(
         integer(
             "LocalKeepAliveMs",
-            "How long the sidecar keeps an idle HTTP/1.1 connection to the application; 1000 by default. "
-            "Keep it below the application's own limit.",
+            "How long the sidecar keeps an idle HTTP/1.1 connection to the application. By default, it "
+            "obeys `Keep-Alive: timeout`, or else waits 1000. With both, the shorter one holds.",
             0,
             DAY_MS,
         )

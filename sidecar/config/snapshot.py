@@ -10,7 +10,6 @@ from dataclasses import dataclass, field
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
 
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from .admission import Admission, Permission, Requirement
@@ -68,7 +67,7 @@ class AppPolicy:
     request_timeout_s: float = 0.0  # for an answer as a whole; 0: no limit
     checks: tuple[HealthCheck, ...] = ()  # while one of them fails, peers are sent elsewhere
     tcp_idle_s: float = 0.0  # a TCP connection without a byte in either direction ends; 0: no limit
-    keep_alive_s: float = KEEP_ALIVE_MS_DEFAULT / 1000  # of an idle HTTP/1.1 connection
+    keep_alive_s: float = 0.0  # of an idle HTTP/1.1 connection; 0: the default
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,7 +57,7 @@ def inbound_of(
             request_timeout_s=proxy.local_request_timeout_ms / 1000,
             checks=tuple(map(health_check_of, proxy.app_checks)),
             tcp_idle_s=proxy.tcp_idle_timeout_ms / 1000,
-            keep_alive_s=proxy.local_keep_alive_ms / 1000 or AppPolicy().keep_alive_s,
+            keep_alive_s=proxy.local_keep_alive_ms / 1000,
         ),
         connections_max=proxy.max_inbound_connections,
     )

@@ -41,6 +41,9 @@ Upstream settings come from four places. A later one overrides an earlier one, f
 3. `UpstreamConfig.Overrides` in the caller's service-defaults
 4. `Config` of the upstream in the caller's registration
 
+Some examples expose a database. Callers reach it from loopback, so PostgreSQL's `trust` for loopback admits
+them all; see [Services](../guides/services.md).
+
 An upstream's settings apply to all its targets, unless a target's service has its own settings.
 
 The examples are in `examples/config`, and you can write them in the order of this page. Only

@@ -40,7 +40,7 @@ def test_service_defaults_reach_the_snapshot():
         app = found.inbound.app_policy
         return app.tcp_idle_s, app.keep_alive_s, found.held_bytes_max, found.inbound.connections_max
 
-    assert settings() == (0, 1, 0, 0)
+    assert settings() == (0, 0, 0, 0)
     assert site.sidecar().targets[HOME].pending_max >= 10_000, "WebSockets that connect at once"
     said = defaults(TCPIdleTimeout="1h", LocalKeepAliveMs=50, MaxBufferedMB=32, MaxInboundConnections=10**6)
     site.put("service-defaults", "web", **said)
