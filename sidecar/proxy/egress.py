@@ -38,7 +38,7 @@ LOGGED_MAX = 1024  # refused destinations that are named in the log, until the r
 _HTTP_PORT = 80
 _DENIED = LOCAL_REPLIES[EgressDenied]
 _MALFORMED = LOCAL_REPLIES[MalformedRequest]
-_FULL = LOCAL_REPLIES[RequestsFull]
+_FULL = LOCAL_REPLIES[RequestsFull].because(f"the forward proxy serves {POOLS_MAX} destinations at once")
 
 log = structlog.get_logger(__name__)
 

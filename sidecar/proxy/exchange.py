@@ -162,7 +162,8 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "") -> None:
 def _report(exchange: Exchange, how: LocalReply, message: str) -> None:
     """A circuit breaker refuses the request, or its response breaks off. gRPC deadlines are no cuts."""
     if how.grpc_status != DEADLINE_EXCEEDED or not exchange.plan.grpc or exchange.request_state is not None:
-        setting = {"setting": _BREAKERS[how.reason]} if how.reason in _BREAKERS else {}
+        is_breaker = how.reason in _BREAKERS and how is not exchange.plan.refusal
+        setting = {"setting": _BREAKERS[how.reason]} if is_breaker else {}
         destination = exchange.plan.series.call.destination
         exchange.conn.report(how.reason, destination=destination, problem=message, **setting)
 

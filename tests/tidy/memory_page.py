@@ -18,8 +18,9 @@ Every buffer and cache of a sidecar has a limit. This page is generated from the
 The rows do not add up. Data for slow readers, bodies kept for retries and large headers share one buffer
 budget, shown in the first row. With `--workers N`, each worker gets 1/N of that budget.
 
-A sidecar takes about 50 MB, and 10 kB more for each open TCP connection or WebSocket. A stalled stream takes up to 200 kB, or its
-grown window. [Benchmarks](benchmarks.md#large-distant-and-stalled-streams) has the measurements.
+A sidecar takes about 50 MB, and 10 kB more for each open TCP connection or WebSocket. A stalled stream takes
+up to 200 kB, or its grown window. [Benchmarks](benchmarks.md#large-distant-and-stalled-streams) has the
+measurements.
 """
 
 
