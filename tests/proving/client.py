@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import os
 import signal
 import subprocess
 import sys
@@ -28,10 +29,14 @@ class Log:
         return not self._is_ending
 
     def write(self, kind: str, text: str = "") -> None:
-        print(json.dumps({"at": time.monotonic(), "kind": kind, "text": text[-400:]}), flush=True)
+        line = json.dumps({"at": time.monotonic(), "kind": kind, "text": text[:400]})
+        os.write(1, f"{line}\n".encode())  # whole, also from a library's thread
 
     def connected(self) -> None:
         self.write("connection")
+
+    def failed(self, error: Exception) -> None:
+        self.write("failure", f"{type(error).__name__}: {' '.join(str(error).split())}")
 
     def answered(self, got: object, right: object) -> None:
         if got == right:
@@ -78,7 +83,7 @@ def main(scene: str, name: str) -> None:
         try:
             function(log)
         except Exception as error:
-            log.write("failure", f"{type(error).__name__}: {' '.join(str(error).split())}")
+            log.failed(error)
             log.goes_on(1)
     log.write("end")
 

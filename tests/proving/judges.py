@@ -95,8 +95,8 @@ def _mishaps(record: Record, client: Client, log: list[Event]) -> Iterator[tuple
             is_first_connection = False
     if record.is_over and not has_ended:
         yield record.now, "its last call never ended"
-    elif record.is_over and not client.barred and not any(it.kind == "call" for it in log):
-        yield record.now, "no call succeeded"
+    elif record.is_over and not client.barred and not any(it.kind in ("call", "failure") for it in log):
+        yield record.now, "it made no call"
 
 
 def _allowed_s(record: Record, client: Client, since: float, until: float, *, kept: bool) -> float:

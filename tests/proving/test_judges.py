@@ -60,7 +60,7 @@ def test_an_allowance_holds_for_its_scenes_its_time_and_its_kind(step: Taken, is
         (FEED, "0 start; 1 connection; 2 call; 3 connection; 4 call; 5 end", "it connected again"),
         (POSTS, "0 start; 1 call; 61 call; 62 end", "no answer for 60 s"),
         (POSTS, "0 start; 1 call", "its last call never ended"),
-        (POSTS, "0 start; 1 end", "no call succeeded"),
+        (POSTS, "0 start; 1 end", "it made no call"),
         (THIEF, "0 start; 1 refusal; 2 call curl; 3 end", "no stays no: thief got in at 2 s"),
         (THIEF, "0 start; 1 miss; 3 end", "no stays no: thief was never refused"),
     ],

@@ -42,10 +42,23 @@ def restart_postgres(mesh):
 
 @scene.client(keeps=True)
 def postgres_pool(log):
+    import psycopg
     from psycopg_pool import ConnectionPool
 
-    settings = {"min_size": 1, "max_lifetime": float("inf"), "configure": lambda _: log.connected()}
-    with ConnectionPool(DATABASE, **settings) as pool:
+    class Logged(psycopg.Connection):
+        """The pool connects and retries in silence."""
+
+        @classmethod
+        def connect(cls, *address, **options):
+            try:
+                connection = super().connect(*address, **options)
+            except psycopg.Error as error:
+                log.failed(error)
+                raise
+            log.connected()
+            return connection
+
+    with ConnectionPool(DATABASE, connection_class=Logged, min_size=1, max_lifetime=float("inf")) as pool:
         while log.goes_on(random.uniform(0, 1)):
             sent = random.randbytes(random.randrange(20_000))
             with pool.connection() as connection:
