@@ -64,7 +64,7 @@ def prove(
         tempfile.TemporaryDirectory(prefix="run-", dir=image.CACHE) as folder,
         contextlib.closing(Lan(Path(folder))) as lan,
     ):
-        image.make(Path(folder, "tree"), load_all())
+        image.make(Path(folder, "tree"))
         mesh = Mesh(lan, Path(folder, "tree"))
         run = chain.Run(mesh, scenes, options.seed)
         try:

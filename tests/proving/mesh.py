@@ -51,7 +51,8 @@ class Mesh:
             host.write("/etc/weft/server/servers.join", keys["servers.join"])
         self.weft("ca config --leaf-ttl 60s", at=first)
         each(self._start_server, self.servers[1:])
-        each(self._join, [self.back, self.front])
+        join = f"weft join {first.address} --datacenter {DATACENTER} --token-file agents.join"
+        each(lambda host: host.run(join), [self.back, self.front])
 
     def weft(self, typed: str, at: Host | None = None, check: bool = True) -> str:
         """The operator's command."""
@@ -149,12 +150,6 @@ class Mesh:
             "/etc/weft/server.toml", f'bind = "{host.address}"\ndatacenter = "{DATACENTER}"\n{more}', 0o644
         )
         host.run("systemctl enable --now weft-server")
-
-    def _join(self, host: Host) -> None:
-        # `weft join` cannot name a datacenter, and its agent would expect dc1.
-        drop_in = f"[Service]\nEnvironment=WEFT_DATACENTER={DATACENTER}\n"
-        host.write("/etc/systemd/system/weft-agent.service.d/datacenter.conf", drop_in, 0o644)
-        host.run(f"weft join {self.servers[0].address} --token-file agents.join")
 
 
 def each(function: Callable[[Any], Any], items: list[Any]) -> list[Any]:
