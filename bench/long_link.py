@@ -1,4 +1,4 @@
-"""A long, narrow link in front of a port of 127.0.0.1, for kernels without netem.
+"""A long, narrow link in front of ports of 127.0.0.1, for kernels without netem.
 
 `python -m bench.long_link` carries the packets, in a network namespace of the benchmark's own. nftables
 sends them into a TUN device. This program hands each back after its delay, with the addresses swapped.
@@ -22,10 +22,10 @@ _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
 
 
 @contextmanager
-def before(port: int) -> Iterator[None]:
-    """New connections to the port cross the link."""
+def before(*ports: int) -> Iterator[None]:
+    """New connections to the ports cross the link."""
     rules = f"""table ip link {{
-      chain out {{ type nat hook output priority -100; tcp dport {port} dnat to {_FAR}; }}
+      chain out {{ type nat hook output priority -100; tcp dport {{ {", ".join(map(str, ports))} }} dnat to {_FAR}; }}
       chain post {{ type nat hook postrouting priority 100; oifname {_DEVICE} snat to {_NEAR}; }}
       chain pre {{ type nat hook prerouting priority -100; iifname {_DEVICE} dnat to 127.0.0.1; }}
     }}"""

@@ -97,13 +97,13 @@ def _pair(
 
 
 def start_with_ingress(stack: ExitStack, directory: Path, backend_port: int) -> tuple[Pair, int]:
-    """An HTTP/1.1 pair, and the port of an ingress gateway to its callee."""
+    """An HTTP/1.1 pair, and the port of an ingress gateway to its callee. That listens on all addresses."""
     http, port = _registry(stack, directory), free_port()
     allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": "*", "Action": "allow"}]}
     listener = {"Port": port, "Protocol": "http", "Services": [{"Name": CALLEE, "Hosts": ["*"]}]}
     ingress = {"Kind": "ingress-gateway", "Name": "edge"}
     pair = _pair(stack, directory, http, backend_port, True, [allowed, ingress | {"Listeners": [listener]}])
-    credential = _register(http, directory, ingress | {"Proxy": {"Config": {"bind_address": "127.0.0.1"}}})
+    credential = _register(http, directory, ingress | {"Proxy": {"Config": {"bind_address": "0.0.0.0"}}})
     run_gateway(stack, directory, credential).wait_until(listening(port), "it listened")
     return pair, port
 

@@ -59,15 +59,14 @@ def _rates(where: str, rounds: int) -> Json:
             "weft": (weft.port, weft.peer_port) if where == _BETWEEN else (ingress, ingress),
             "envoy": (other.port, other.peer_port if where == _BETWEEN else other.port),
         }
+        stack.enter_context(long_link.before(*(delayed for _, delayed in ports.values())))
+        protocol = ["--http2-prior-knowledge"] if where == _HTTP2 else []
         found: Json = {}
         for direction, options in (("download", []), ("upload", ["-T", str(upload), "-H", "Expect:"])):
             seen: dict[str, list[float]] = {name: [] for name in ports}
             for _ in range(rounds):
-                for name, (port, delayed) in ports.items():
-                    with long_link.before(delayed):
-                        seen[name].append(
-                            _transfer(port, [*options, *["--http2-prior-knowledge"][: where == _HTTP2]])
-                        )
+                for name, (port, _) in ports.items():
+                    seen[name].append(_transfer(port, options + protocol))
             found[direction] = {name: round(median(rates), 1) for name, rates in seen.items()}
         return found
 
