@@ -48,7 +48,7 @@ class TlsDialer(PlainDialer):
         except (ssl.SSLError, UnicodeError) as error:
             self._log("TLS to the service failed; check CAFile and SNI", error)
             raise ssl.SSLError(0, str(error)) from error
-        tune(transport.get_extra_info("socket"))
+        tune(transport.get_extra_info("socket"), tls=True)
 
     def _context(self) -> ssl.SSLContext:
         tls = self._tls

@@ -10,6 +10,7 @@ from ..policy.local_replies import LOCAL_REPLIES
 from ..proxy.downstream import Downstream
 from ..proxy.exchange import Exchange, answer
 from ..proxy.http1_downstream import Http1Downstream
+from ..proxy.socket_options import unacknowledged
 
 LINGER_S = 30  # for a client that goes on sending after our last answer; nginx's `lingering_time`
 _TOO_SLOW = LOCAL_REPLIES[DeadlineExceeded]._replace(http_status=408)
@@ -63,7 +64,7 @@ def _waits(conn: Downstream) -> Iterator[_Wait]:
     is_http1 = isinstance(conn, Http1Downstream)
     unsent = conn.unsent()
     if unsent and (conn.closing or not (is_http1 and cast(Http1Downstream, conn).tunnel)):
-        yield _Wait(_SEND, None, conn.written - unsent)
+        yield _Wait(_SEND, None, conn.written - unsent - unacknowledged(conn.aio))
     elif conn.closing:
         yield _Wait(_LINGER, None, None)
     elif isinstance(conn, Http1Downstream) and not conn.streams and conn.reader.waiting:

@@ -36,7 +36,7 @@ class PlainDialer:
             await loop.create_unix_connection(lambda: upstream, address.path)
         else:
             transport, _ = await loop.create_connection(lambda: upstream, address.host, address.port)
-            tune(transport.get_extra_info("socket"))
+            tune(transport.get_extra_info("socket"), tls=False)
 
     def prove(self, transport: asyncio.BaseTransport) -> Peer | None:
         return None
@@ -59,7 +59,7 @@ class MtlsDialer:
             server_hostname=upstream.endpoint.sni or SERVER_NAME,
             ssl_shutdown_timeout=TLS_SHUTDOWN_S,
         )
-        tune(transport.get_extra_info("socket"))
+        tune(transport.get_extra_info("socket"), tls=True)
 
     def prove(self, transport: asyncio.BaseTransport) -> Peer | None:
         peer = prove(transport, self._tls(), self._clock.wall())

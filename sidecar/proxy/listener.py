@@ -55,7 +55,7 @@ class Listener:
         loop = asyncio.get_running_loop()
         if self.address.path:
             return await loop.create_unix_server(self._accept, sock=bound.dup(), backlog=BACKLOG)
-        tune(bound)
+        tune(bound, tls=tls is not None)
         return await loop.create_server(
             self._accept,
             sock=bound.dup(),

@@ -2,15 +2,17 @@
 
 import asyncio
 import contextlib
+import fcntl
 import socket
 import struct
+import sys
+import termios
+from ipaddress import ip_address
 
-# The kernel would take megabytes for a reader that has stopped. The stream would seem to drain, and on a
-# shared connection those bytes would stand before every other stream's.
+# On loopback the kernel would take megabytes for an application that reads nothing, and the stream would seem
+# to drain. A long link needs those megabytes, to stay busy while this process waits for the processor.
 UNSENT_BYTES = 64 * 1024
-_OPTIONS = (
-    (socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES),
-    # A quiet connection lives as long as its other end does. One that has vanished ends after two minutes.
+_KEEPALIVE = (  # a quiet connection lives as long as its other end does, and two minutes more
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
@@ -19,12 +21,23 @@ _OPTIONS = (
 _NO_LINGER = struct.pack("ii", 1, 0)
 
 
-def tune(tcp: socket.socket | None) -> None:
+def tune(tcp: socket.socket | None, *, tls: bool) -> None:
     """Accepted sockets inherit the options of the listening one."""
     if tcp is not None:
         with contextlib.suppress(OSError):  # it is closed already
-            for option in _OPTIONS:
+            for option in _KEEPALIVE:
                 tcp.setsockopt(*option)
+            if not tls and ip_address(tcp.getsockname()[0]).is_loopback:
+                tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+
+
+def unacknowledged(transport: asyncio.BaseTransport | None) -> int:
+    """Bytes in the kernel that the other end has not taken yet."""
+    tcp = transport.get_extra_info("socket") if transport is not None else None
+    with contextlib.suppress(OSError, ValueError):  # it is closed already
+        if tcp is not None:
+            return int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    return 0
 
 
 def reset_at_close(transport: asyncio.BaseTransport) -> None:

@@ -273,7 +273,10 @@ SCOPES = (
                 "DATA waits on its stream, within the buffer budget",
             ),
             Row(
-                "Unsent in the kernel", "proxy.socket_options:UNSENT_BYTES", "bytes", "the write buffer fills"
+                "Unsent in the kernel, on loopback",
+                "proxy.socket_options:UNSENT_BYTES",
+                "bytes",
+                "the write buffer fills",
             ),
             Row(
                 "Cached heads without their varying lines",
