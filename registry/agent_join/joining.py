@@ -143,7 +143,9 @@ async def discover_root(server: str, pins: Sequence[bytes]) -> str:
         async with asyncio.timeout(TIMEOUT_S):
             _, writer = await asyncio.open_connection(parts.hostname, parts.port or HTTPS_PORT, ssl=looking)
         try:
-            chain = peer_chain(writer.get_extra_info("ssl_object"))
+            if (tls := writer.get_extra_info("ssl_object")) is None:
+                raise ConnectionResetError("it closed the connection")
+            chain = peer_chain(tls)
         finally:
             writer.transport.abort()
     except (OSError, TimeoutError) as error:

@@ -27,7 +27,8 @@ async def probe_h2ping(definition: CheckDefinition, reach: AddressPolicy) -> Out
         target.address, target.port, ssl=context, server_hostname=name if context else None
     )
     try:
-        if context and writer.get_extra_info("ssl_object").selected_alpn_protocol() != "h2":
+        tls = writer.get_extra_info("ssl_object")  # None also once the peer has closed
+        if tls and tls.selected_alpn_protocol() != "h2":
             return Outcome(CRITICAL, f"H2PING {definition.h2ping}: the server offers no HTTP/2 (ALPN h2)")
         writer.write(PREFACE + _frame(_SETTINGS) + _frame(_PING, 0, OPAQUE))
         return await _acknowledged(definition.h2ping, reader, writer)
