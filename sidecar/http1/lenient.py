@@ -10,13 +10,17 @@ from .errors import BadMessage
 from .heads import Fields
 from .hop import may_be_named, tokens
 
-find_empty_line = re.compile(rb"\n\r?\n").search
-# Spaces around the size are Apache's and IIS's padding. Nobody reads extensions.
-match_chunk_line = re.compile(rb"[ \t]*([0-9A-Fa-f]{1,64})[ \t]*(?:;[^\r\n]*)?\r?").fullmatch
+# A file in Windows' text mode turns CR LF into CR CR LF.
+find_empty_line = re.compile(rb"\n\r{0,2}\n").search
+_split_lines = re.compile(rb"\r{0,2}\n").split
+# Spaces around the size are Apache's and IIS's padding. Nobody reads extensions or remarks.
+match_chunk_line = re.compile(
+    rb"[ \t]*([0-9A-Fa-f]{1,64})[ \t]*(?:(?:;|[ \t][G-Zg-z(])[^\r\n]*)?\r?"
+).fullmatch
 # Where the connection ends after it, only an empty line is missing.
 is_last_chunk = re.compile(rb"[ \t]*0+[ \t]*(?:;[^\r\n]*)?\r?\n\r?").fullmatch
 _match_status_line = re.compile(
-    rb"HTTP/1\.([0-9])[ \t]+([1-9][0-9]{2})(?:[ \t][^\r]*)?", re.IGNORECASE
+    rb"HTTP/([12]\.[0-9])[ \t]+([1-9][0-9]{2})(?:[ \t][^\r]*)?", re.IGNORECASE
 ).fullmatch
 _BLANK = b" \t"
 
@@ -33,7 +37,7 @@ def head(raw: bytes) -> bytes:
     found = _match_status_line(first)
     if not found:
         raise BadMessage("the status line is malformed")
-    minor, status = min(found[1], b"1"), found[2]
+    minor, status = b"0" if found[1] == b"1.0" else b"1", found[2]
     fields = _fields(lines)
     options = [it for it in _take(fields, b"connection") if may_be_named(it)]
     lengths = {it.lstrip(b"0") or it[:1] for it in _take(fields, b"content-length")}
@@ -65,7 +69,7 @@ def trailers(raw: bytes, forbidden: frozenset[bytes]) -> bytes:
 
 def _lines(raw: bytes) -> list[bytes]:
     """Without their ends (RFC 9112 section 2.2), and without the empty line."""
-    return raw.replace(b"\r\n", b"\n").split(b"\n")[:-2]
+    return _split_lines(raw)[:-2]
 
 
 def _fields(lines: list[bytes]) -> Fields:
