@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from .block import Field, Head, Kind
 from .errors import ErrorCode, StreamFault
-from .names import CONNECTION_SPECIFIC, READ_ALWAYS
+from .names import CONNECTION_SPECIFIC, READ_ALWAYS, UPGRADE
 
 FIELD_OVERHEAD_BYTES = 32  # RFC 9113 section 6.5.2, RFC 7541 section 4.1
 CONTENT_LENGTH_DIGITS_MAX = 18  # below 2**63: no message is longer
@@ -76,6 +76,10 @@ def request_head(fields: tuple[Field, ...]) -> Head:
     if not _is_path(head.path) and (head.path, head.method) != (b"*", b"OPTIONS"):
         raise malformed("the request has no valid :path")
     head.authority = _authority(pseudo, special)
+    if head.content_length == 0 and (protocol := head.value(UPGRADE)) is not None:
+        if not _is_protocol(protocol) or protocol.lower() == b"h2c":
+            raise malformed("the request asks for an upgrade that cannot be served")
+        head.protocol, head.content_length = protocol, -1  # DATA is the tunnel's
     return head
 
 

@@ -69,9 +69,13 @@ TRACE_CONTEXT = frozenset(
     )
 )
 
+# Extended CONNECT stands for a GET (RFC 8441). An upgrade by another method keeps its method and names its
+# protocol here, so every proxy judges the true method, also one that does not know this field.
+UPGRADE = b"x-weft-upgrade"
+
 # The decoder keeps these in the head whatever their representation: validation or the switch reads them.
 READ_ALWAYS = CONNECTION_SPECIFIC | {
-    b"content-length", b"grpc-retry-pushback-ms", b"grpc-status", b"host", b"te"
+    b"content-length", b"grpc-retry-pushback-ms", b"grpc-status", b"host", b"te", UPGRADE
 }  # fmt: skip
 
 

@@ -9,7 +9,7 @@ from ..h2.block import NO_EXTRA, Block, Field, Head, extra_of
 from ..h2.errors import StreamFault
 from ..h2.fields import is_name, is_value, request_head, response_head, trailers_head
 from ..h2.memos import Section
-from ..h2.names import READ_ALWAYS, is_sensitive, is_volatile
+from ..h2.names import READ_ALWAYS, UPGRADE, is_sensitive, is_volatile
 from ..h2.primitives import encode_raw
 from . import strict, websocket
 from .errors import BadMessage
@@ -237,17 +237,21 @@ def _expect(message: Message, found: ClassifiedFields) -> None:
 
 
 def _upgrade(message: Message, found: ClassifiedFields) -> None:
-    """RFC 9110 section 7.8: what is not a GET without a body, or asks for h2c, goes on without it."""
-    token = found.upgrade.strip(b" \t").lower()
-    plain = message.method == b"GET" and not message.chunked and message.length <= 0
-    if plain and message.version == b"1.1" and token != b"h2c" and websocket.is_token(token):
-        message.upgrade = token
+    """RFC 9110 section 7.8: what has a body, or asks for h2c, goes on without it."""
+    asked = found.upgrade.strip(b" \t")
+    token = asked.lower()
+    if not token or message.chunked or message.length > 0 or message.method in (b"HEAD", b"CONNECT"):
+        return
+    if message.method != b"GET" and token.startswith(b"tls/"):  # an offer that Apache's client always makes
+        return
+    if message.version == b"1.1" and token != b"h2c" and websocket.is_token(token):
+        message.upgrade = token if token == websocket.WEBSOCKET else asked
 
 
 def _request_fields(message: Message, found: ClassifiedFields, authority: bytes, path: bytes) -> list[Field]:
     if message.method == b"CONNECT":
         fields = [(b":method", b"CONNECT"), (b":authority", authority)]
-    elif message.upgrade:  # RFC 8441
+    elif message.upgrade and message.method == b"GET":  # RFC 8441
         fields = [(b":method", b"CONNECT"), (b":protocol", message.upgrade), (b":scheme", b"http")]
         fields += [(b":path", path), (b":authority", authority)]
     else:
@@ -259,7 +263,10 @@ def _request_fields(message: Message, found: ClassifiedFields, authority: bytes,
         fields.append((b"expect", found.expect))
     if found.te_trailers:
         fields.append((b"te", b"trailers"))
-    if message.length >= 0 and not message.upgrade:
+    if message.upgrade:
+        if message.method != b"GET":  # with this length, a proxy that sees no upgrade passes no bytes
+            fields += [(UPGRADE, message.upgrade), (b"content-length", b"0")]
+    elif message.length >= 0:
         fields.append((b"content-length", b"%d" % message.length))
     return fields
 

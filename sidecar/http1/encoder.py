@@ -6,6 +6,7 @@ is known only when the block is written, so that is left to `finish_*`, told by 
 """
 
 from ..h2.block import NO_EXTRA, TRACE_BYTES, TRACE_ON_WIRE, Extra, Field
+from ..h2.names import UPGRADE
 from . import declined_upgrade, websocket
 from .statuses import REASONS
 
@@ -14,7 +15,7 @@ HAS_DATE = 0x02
 INFORMATIONAL = 0x04
 BODILESS = 0x08  # by the status: 204, 304
 TRAILERS = 0x10
-TUNNEL = 0x20  # CONNECT, in either form
+TUNNEL = 0x20  # CONNECT, or an upgrade
 LENGTHLESS = 0x40  # a request whose method says that without a body there is no need to say so
 UNSWITCHED = 0x80  # a successful answer that opens no tunnel
 EXPECTS = 0x80  # a request whose body waits for 100
@@ -24,7 +25,7 @@ MEMO_BYTES_MAX = 64 * 1024
 
 _BODY_IS_USUAL = frozenset((b"POST", b"PUT", b"PATCH"))
 _DROPPED = frozenset(
-    (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b"host")
+    (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b"host", UPGRADE)
 )
 _INTERPRETED = _DROPPED.union(
     (b"content-length", b"cookie", b"date", b"expect", b"te", declined_upgrade.STATUS, websocket.ACCEPT)
@@ -152,7 +153,11 @@ class RequestEncoder(Encoder):
             authority = next((value for name, value in fields if name == b"host"), b"")
         protocol = pseudo.get(b":protocol")
         if protocol is not None:
-            lines = [b"GET %b HTTP/1.1\r\nhost: %b\r\n" % (pseudo[b":path"], authority)]
+            method = b"GET"
+        elif method != b"CONNECT" and (b"content-length", b"0") in fields:
+            protocol = next((value for name, value in fields if name == UPGRADE), None)
+        if protocol is not None:
+            lines = [b"%b %b HTTP/1.1\r\nhost: %b\r\n" % (method, pseudo[b":path"], authority)]
             lines.append(b"connection: Upgrade\r\nupgrade: %b\r\n" % protocol)
             return TUNNEL, lines
         if method == b"CONNECT":

@@ -3,7 +3,7 @@
 import re
 from typing import NamedTuple
 
-from ..h2.names import is_volatile
+from ..h2.names import UPGRADE, is_volatile
 from .errors import BadMessage
 from .heads import Fields
 
@@ -11,7 +11,7 @@ from .heads import Fields
 HOP_BY_HOP = frozenset(
     (
         *(b"connection", b"keep-alive", b"proxy-connection", b"proxy-authenticate", b"te"),
-        *(b"transfer-encoding", b"upgrade", b"http2-settings"),
+        *(b"transfer-encoding", b"upgrade", b"http2-settings", UPGRADE),
     )
 )
 # Naming these in Connection would make the next hop read another message, or another sender.

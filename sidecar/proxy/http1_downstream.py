@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from ..h2 import encoder as h2_encoder
     from ..h2.outbox import Outbox
     from .connection_manager import ConnectionManager
+    from .upstream import Upstream
 
 # Bytes of requests that wait behind the one being served. Above it nothing more is read.
 WAITING_BYTES_MAX = 64 * 1024
@@ -179,6 +180,24 @@ class Http1Downstream(Downstream):
         tunnel = message.upgrade != b"" or message.method == b"CONNECT"
         self.receiving = not tunnel and self.reader.frame_request(message)
         self.on_block(sid, self.reader.raw, 0 if self.receiving or tunnel else END_STREAM)
+        if tunnel and not self._may_switch(message):
+            self._end_request()
+
+    def _may_switch(self, message: Message) -> bool:
+        """Envoy and older sidecars take an upgrade by another method than GET for an ordinary request."""
+        if message.method in (b"GET", b"CONNECT"):
+            return True
+        exchange = self.streams.get(self.sid)
+        if exchange is None or exchange.state & RECV_DONE:
+            return False
+        there = cast("Upstream | None", exchange.peer.conn)  # None: it waits for a connection
+        return there is None or there.proven is None or there.peer_is_sidecar
+
+    def _end_request(self) -> None:
+        """It asked for a tunnel, and gets none."""
+        exchange = self.streams.get(self.sid)
+        if exchange is not None and not exchange.state & RECV_DONE:
+            self._send_on(b"", END_STREAM)
 
     def _forward(self) -> bool:
         """Passes a piece of the body on. False: none is there, or there is no room for it."""
@@ -330,6 +349,7 @@ class Http1Downstream(Downstream):
                 # how to say it (`http1.declined_upgrade`).
                 or (message.upgrade != b"" and not end and not marks & (UNSWITCHED | HAS_LENGTH))
             )
+            switched = switched and self._may_switch(message)
             parts.append(self._switch(message, made) if switched else self._frame(message, made, end))
 
     def _frame(self, message: Message, made: bytes, end: int) -> bytes:
@@ -346,7 +366,7 @@ class Http1Downstream(Downstream):
             else:
                 self.last_one = self.until_close = True
         if message.upgrade or message.method == b"CONNECT":  # no tunnel: the request is over with its head
-            self._send_on(b"", END_STREAM)
+            self._end_request()
         if self.last_one or self.asks_first:  # the body may come or not
             self.last_one = True
             head += CLOSE
@@ -449,6 +469,8 @@ class Http1Downstream(Downstream):
         elif self.asks_first and not self.answering and self.waited_s > CONTINUE_S:
             self.asks_first = False
             self.write(_CONTINUE)
+        elif self.message.upgrade and not self.answering and not self._may_switch(self.message):
+            self._end_request()  # it has waited for its connection
 
     def resume_writing(self) -> None:
         super().resume_writing()
