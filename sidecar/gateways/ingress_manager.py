@@ -24,6 +24,7 @@ from ..proxy.detect import DetectedProtocol
 from ..proxy.downstream import Downstream
 from ..proxy.exchange import Exchange, Plan, answer
 from ..proxy.http1_downstream import Http1Downstream
+from ..proxy.late_callers import AwaitedRequest
 from ..proxy.listener import Refused
 from ..proxy.outbound import OutboundManager
 from ..proxy.pool import CONNECTIONS_MAX
@@ -113,6 +114,8 @@ class IngressManager(ConnectionManager):
         return self.protocol_for(None) if self.port.is_tcp else self.sniff(self._choose)
 
     def _choose(self, found: DetectedProtocol) -> asyncio.Protocol:
+        if found is DetectedProtocol.SILENT:
+            return AwaitedRequest(self.outbox, self, self._choose)
         return self.protocol_for(found.value)
 
     def protocol_for(self, alpn: str | None) -> asyncio.Protocol:

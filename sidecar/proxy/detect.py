@@ -10,25 +10,27 @@ from ..h2.frames import PREFACE
 
 # Of a line that has not ended: what begins so for so long is one of HTTP/1.1.
 LINE_BYTES_MAX = 16 * 1024
-# A client that is silent for so long waits for the server to begin: SMTP, MySQL, SSH.
+# A client that is silent for so long may wait for the server to begin: SMTP, MySQL, SSH.
 SILENCE_S = 1.0
-# Connections that have said nothing yet, of one listener.
-SNIFFING_MAX = 4096
 
-_METHODS = (
-    rb"GET|HEAD|POST|PUT|DELETE|CONNECT|OPTIONS|TRACE|PATCH|PROPFIND|REPORT|SEARCH|QUERY|PURGE|LINK|UNLINK"
-)
-_is_request_line = re.compile(rb"(?:\r\n)?(?:%b) [^ \r\n]+ HTTP/1\.[01]\r?\n" % _METHODS).match
+_is_request_line = re.compile(rb"(?:\r\n)?[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [^ \r\n]+ HTTP/1\.[01]\r?\n").match
+# Any token is a method. But only the usual spelling is worth a wait, or each bare word would be delayed.
+_METHOD = rb"[A-Z][A-Z_-]{0,23}"
 _may_be_request_line = re.compile(
-    rb"(?:\r\n)?(?:CONNECT [^ \r\n]*|(?:%b) (?:[/*hH][^ \r\n]*)?)(?: [HTP/1.0]*)?\r?$" % _METHODS
-).match
-_begins_like_method = re.compile(rb"(?:\r\n?)?[A-Z]{0,9}$").match
+    rb"(?:\r\n)?(?:CONNECT [^ \r\n]*|%b (?:(?:/|(?i:http:))[^ \r\n]*|\*))(?: [HTP/1.0]*\r?)?" % _METHOD
+).fullmatch
+_begins_like_method = re.compile(rb"(?:\r\n?)?(?:%b(?: (?i:h|ht|htt|http)?)?)?" % _METHOD).fullmatch
 
 
 class DetectedProtocol(Enum):
     HTTP1 = "http/1.1"
     HTTP2 = "h2"
     OTHER = "tcp"
+    SILENT = "silent"  # it has not told within SILENCE_S
+
+
+# Makes the protocol that takes a connection over; None refuses the connection.
+Choose = Callable[[DetectedProtocol], asyncio.Protocol | None]
 
 
 def detect_protocol(data: bytes) -> DetectedProtocol | None:
@@ -44,20 +46,29 @@ def detect_protocol(data: bytes) -> DetectedProtocol | None:
 
 def guess(data: bytes) -> DetectedProtocol:
     """What `data` most probably begins, although it is not whole: nothing more came in time."""
-    if data and _may_be_request_line(data):
-        return DetectedProtocol.HTTP1
-    return DetectedProtocol.HTTP2 if len(data) >= 3 and PREFACE.startswith(data) else DetectedProtocol.OTHER
+    if len(data) >= 3 and PREFACE.startswith(data):
+        return DetectedProtocol.HTTP2
+    return DetectedProtocol.HTTP1 if _may_be_request_line(data) else DetectedProtocol.OTHER
+
+
+def hand_over(transport: asyncio.Transport, protocol: asyncio.Protocol | None, data: bytes) -> None:
+    """Gives the connection, and what it has said, to `protocol`. None ends the connection."""
+    if protocol is None:
+        transport.abort()
+        return
+    transport.set_protocol(protocol)
+    protocol.connection_made(transport)
+    if data and not transport.is_closing():
+        protocol.data_received(data)
 
 
 class Sniffer(asyncio.Protocol):
     """The protocol of a connection until `detect_protocol` has told which one it is.
 
-    `choose` makes the one that takes over; None refuses the connection. `sniffing` holds those that wait.
+    `sniffing` holds those that wait. They need no limit of their own: none waits longer than SILENCE_S.
     """
 
-    def __init__(
-        self, choose: Callable[[DetectedProtocol], asyncio.Protocol | None], sniffing: "set[Sniffer]"
-    ) -> None:
+    def __init__(self, choose: Choose, sniffing: "set[Sniffer]") -> None:
         self._choose = choose
         self._sniffing = sniffing
         self._data = b""
@@ -66,9 +77,6 @@ class Sniffer(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        if len(self._sniffing) >= SNIFFING_MAX:
-            self._transport.abort()
-            return
         self._sniffing.add(self)
         self._timer = asyncio.get_running_loop().call_later(SILENCE_S, self._silent)
 
@@ -93,7 +101,8 @@ class Sniffer(asyncio.Protocol):
             self._transport.abort()
 
     def _silent(self) -> None:
-        self._become(guess(self._data))
+        found = guess(self._data)
+        self._become(DetectedProtocol.SILENT if found is DetectedProtocol.OTHER else found)
 
     def _stop(self) -> None:
         self._sniffing.discard(self)
@@ -107,11 +116,5 @@ class Sniffer(asyncio.Protocol):
         if transport is None or transport.is_closing():
             return None
         protocol = self._choose(found)
-        if protocol is None:
-            transport.abort()
-            return None
-        transport.set_protocol(protocol)
-        protocol.connection_made(transport)
-        if self._data and not transport.is_closing():
-            protocol.data_received(self._data)
+        hand_over(transport, protocol, self._data)
         return protocol

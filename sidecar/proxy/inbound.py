@@ -109,8 +109,8 @@ class InboundManager(ConnectionManager):
         assert caller is not None and verdict is not None
         arrived = admit_request(verdict, head, caller.name, wall, self._paths(), self._strict)
         read, request_verdict, refusal = arrived.head, arrived.request_verdict, _answer_to(arrived)
-        if refusal is None and head.method == b"CONNECT" and self._bytes_refused:
-            refusal = _NOT_PARSED
+        if verdict.allowed and head.method == b"CONNECT" and self._bytes_refused:
+            refusal = _NOT_PARSED  # whatever the permissions say: the caller's sidecar then awaits a request
         if refusal is None and self._unhealthy:
             refusal = _UNHEALTHY
         forwarded = f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()

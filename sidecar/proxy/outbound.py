@@ -20,10 +20,12 @@ from ..policy.timeouts import TIMEOUT, read
 from ..policy.upstreams import named_targets
 from ..telemetry.stats import Direction, Series, Telemetry
 from .connection_manager import ConnectionManager, is_grpc
+from .cuts import report_cut
 from .detect import DetectedProtocol
 from .downstream import Downstream
 from .exchange import Plan
 from .http1_downstream import Http1Downstream
+from .late_callers import AwaitedRequest, PresumedTcp
 from .mirror import MirrorSender
 from .pool import Pool
 from .route_action import MirrorTarget, RouteAction, SplitChoice, source_of
@@ -96,12 +98,17 @@ class OutboundManager(ConnectionManager):
         return self.sniff(self._choose)
 
     def _choose(self, found: DetectedProtocol) -> asyncio.Protocol | None:
+        if found is DetectedProtocol.SILENT:
+            only_http = self._parsed_only or self._protocol in (Protocol.HTTP, *_HTTP2)
+            return (AwaitedRequest if only_http else PresumedTcp)(self.outbox, self, self._choose)
         if found is DetectedProtocol.HTTP2 or (found is DetectedProtocol.OTHER and self._protocol in _HTTP2):
             return Downstream(self.outbox, self)
         if found is DetectedProtocol.HTTP1 or self._protocol is Protocol.HTTP:
             return Http1Downstream(self.outbox, self)
         if self._parsed_only:
             self.counted.refuse("not_parsed")
+            problem = "routes read requests, and the caller speaks no HTTP"
+            report_cut(self.telemetry, "not_parsed", destination=self.pool.name, problem=problem)
             return None
         return TcpDownstream(self.outbox, self)
 

@@ -55,12 +55,6 @@ SCOPES = (
                 "refused; `MaxInboundConnections` sets another limit",
             ),
             Row(
-                "Connections that await protocol detection, per listener",
-                "proxy.detect:SNIFFING_MAX",
-                "count",
-                "closed",
-            ),
-            Row(
                 "Connections without a whole ClientHello, of one listener of a mesh gateway",
                 "gateways.sni_router:UNNAMED_MAX",
                 "count",
@@ -249,7 +243,7 @@ SCOPES = (
         "An HTTP/1.1 connection",
         (
             Row(
-                "A head",
+                "The head or the trailers of a request",
                 "http1.strict:HEAD_BYTES_MAX",
                 "bytes",
                 "431; `MaxRequestHeadersKB` sets another limit",

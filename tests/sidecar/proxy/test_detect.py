@@ -11,6 +11,13 @@ FIRST_BYTES = [
     (PREFACE, DetectedProtocol.HTTP2),
     (b"GET / HTTP/1.1\r\n", DetectedProtocol.HTTP1),
     (b"\r\nPOST /a?b=c HTTP/1.0\r\n", DetectedProtocol.HTTP1),
+    (b"MKCOL /a HTTP/1.1\r\n", DetectedProtocol.HTTP1),
+    (b"UPDATEREDIRECTREF /a HTTP/1.1\r\n", DetectedProtocol.HTTP1),
+    (b"M-SEARCH * HTTP/1.1\r\n", DetectedProtocol.HTTP1),
+    (b"OPTIONS * RTSP/1.0\r\n", DetectedProtocol.OTHER),
+    (b"GET hello\r\n", DetectedProtocol.OTHER),
+    (b"PING\n", DetectedProtocol.OTHER),
+    (b"hello", DetectedProtocol.OTHER),
     (b"OPTIONS * HTTP/1.1\r\n", DetectedProtocol.HTTP1),
     (b"CONNECT a:443 HTTP/1.1\r\n", DetectedProtocol.HTTP1),
     (b"GET http://a/b HTTP/1.1\r\n", DetectedProtocol.HTTP1),
@@ -33,10 +40,14 @@ def test_first_bytes(data: bytes, found: DetectedProtocol) -> None:
         assert detect_protocol(data[:end]) in (None, found)
 
 
+def test_any_token_is_a_method_on_a_whole_line() -> None:
+    assert detect_protocol(b"purge.2 / HTTP/1.1\r\n") is DetectedProtocol.HTTP1
+
+
 def test_half_a_line_is_guessed() -> None:
     assert guess(b"GET /a/long/pa") is DetectedProtocol.HTTP1
     assert guess(PREFACE[:10]) is DetectedProtocol.HTTP2
-    assert guess(b"") is guess(b"HEL") is DetectedProtocol.OTHER
+    assert guess(b"") is guess(b"HEL") is guess(b"HELLO ") is DetectedProtocol.OTHER
 
 
 @given(st.binary(max_size=40))

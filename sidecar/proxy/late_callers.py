@@ -1,0 +1,62 @@
+"""Callers that connect long before they speak, as browsers and warm connection pools do."""
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from ..errors import NotParsed
+from ..policy.local_replies import LOCAL_REPLIES
+from .detect import Choose, detect_protocol, hand_over
+from .http1_downstream import Http1Downstream
+from .tcp import TcpDownstream
+
+if TYPE_CHECKING:
+    from ..h2.outbox import Outbox
+    from .connection_manager import ConnectionManager
+
+_ONLY_HTTP = b"\r\nx-weft-reason: %b\r\n" % LOCAL_REPLIES[NotParsed].reason.encode()
+
+
+class AwaitedRequest(Http1Downstream):
+    """A silent caller where only HTTP is served. Limits and drains treat it as an idle HTTP/1.1 connection,
+    until its first bytes tell its version."""
+
+    def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
+        super().__init__(outbox, manager)
+        self._choose = choose
+
+    def data_received(self, data: bytes) -> None:
+        if self.closing or self.aio is None:
+            return
+        self.reader.feed(data)
+        if (found := detect_protocol(self.reader.buffer)) is not None:
+            self.connection_lost(None)
+            hand_over(self.aio, self._choose(found), self.reader.rest())
+
+
+class PresumedTcp(TcpDownstream):
+    """A silent caller that may wait for a server's greeting. Only the called sidecar knows whether rules
+    there read requests. If it says so, the caller's request is awaited after all."""
+
+    def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
+        super().__init__(outbox, manager)
+        self._choose = choose
+        self._said = b""  # before the stream was opened; its window bounds this
+
+    def data_received(self, data: bytes) -> None:
+        if not self.answering:
+            self._said += data
+        super().data_received(data)
+
+    def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
+        if _ONLY_HTTP not in made or self.aio is None or self.ended or self.held_back:
+            self._said = b""
+            super()._write_head(made, end, parts)
+            return
+        asyncio.get_running_loop().call_soon(self._await_request, self.aio)  # not within a flush
+        self.closing = True
+        self.aio = None
+
+    def _await_request(self, transport: asyncio.Transport) -> None:
+        if not transport.is_closing():
+            self.connection_lost(None)
+            hand_over(transport, AwaitedRequest(self.outbox, self.manager, self._choose), self._said)
