@@ -15,7 +15,14 @@ from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from ..config.traffic import RetryOn, RetryPolicy
-from ..errors import ConnectFailed, DeadlineExceeded, NoInstance, UpstreamLost
+from ..errors import (
+    AmbiguousRequest,
+    ConnectFailed,
+    DeadlineExceeded,
+    MalformedRequest,
+    NoInstance,
+    UpstreamLost,
+)
 from ..h2.errors import ErrorCode
 from .local_replies import LOCAL_REPLIES, LocalReply
 from .retry import ATTEMPTS_MAX, NEVER_AGAIN, NO_POLICY, pushback_s
@@ -38,6 +45,10 @@ _NO_ANSWER = frozenset((RetryOn.SERVER_ERROR, RetryOn.GATEWAY_ERROR, RetryOn.RES
 INTERNAL, UNAVAILABLE, DATA_LOSS = 13, 14, 15
 FAILURE_STATUSES = frozenset((INTERNAL, UNAVAILABLE, DATA_LOSS))
 HTTP_SERVER_ERROR = 500
+# These answer a method or a version that the caller chose, as gRPC's UNIMPLEMENTED does.
+_NOT_IMPLEMENTED = frozenset((501, 505))
+# Reasons of local replies that judge the request. A gRPC caller gets them as INTERNAL.
+_BAD_REQUEST = frozenset(LOCAL_REPLIES[it].reason for it in (AmbiguousRequest, MalformedRequest))
 # RFC 9110 section 9.2.2: to send these twice is to send them once.
 _IDEMPOTENT = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 _UNKNOWN = 2
@@ -58,6 +69,7 @@ _RESET_STATUS: dict[int, int] = {
 }
 _LOST = LOCAL_REPLIES[UpstreamLost]
 _MALFORMED = LocalReply(502, 13, "weft: malformed response from the instance", "malformed_response")
+_WRONG_PROTOCOL = LocalReply(400, 12, "weft: the application speaks another protocol", "wrong_protocol")
 _LATE = LOCAL_REPLIES[DeadlineExceeded]
 
 
@@ -110,6 +122,7 @@ class Failure(NamedTuple):
         ConnectFailed
     ]  # how this pool says that no instance took the request
     remote: bool = False  # a gateway or the link may have lost the connection, so the instance is not blamed
+    stray: bool = False  # a request that is not gRPC went to a service of gRPC
 
 
 class Candidate(Enum):
@@ -297,20 +310,32 @@ def blame_at_once(kind: FailureKind) -> int | None:
 
 def _blame_with_retry(failure: Failure) -> int | None:
     lost = failure.kind is FailureKind.CONNECTION_LOST and not failure.remote
-    at_fault = lost or grpc_status_of(failure) in FAILURE_STATUSES
+    at_fault = lost or (grpc_status_of(failure) in FAILURE_STATUSES and not _was_malformed(failure))
     return NO_RESPONSE if at_fault else None
 
 
-def blame_at_end(grpc_status: int, http_status: int) -> int | None:
-    """The blame for the status that the caller got. It falls on the instance of the last attempt."""
+def _was_malformed(failure: Failure) -> bool:
+    """RFC 9113 section 8.1.1: so a server refuses a request that it cannot read. gRPC's C core refuses
+    plain HTTP with INTERNAL_ERROR."""
+    code = failure.reset_code
+    return code == ErrorCode.PROTOCOL_ERROR or (failure.stray and code == ErrorCode.INTERNAL_ERROR)
+
+
+def blame_at_end(grpc_status: int, http_status: int, reason: str = "") -> int | None:
+    """The blame for the status that the caller got. It falls on the instance of the last attempt. `reason`
+    is that of a local reply."""
+    if reason in _BAD_REQUEST:
+        return None
     return http_status_of(grpc_status, http_status) if is_failure(grpc_status, http_status) else None
 
 
 def is_failure(grpc_status: int, http_status: int) -> bool:
     """Does this outcome count against the instance? `grpc_status` is -1 where the answer has none."""
+    if 400 <= http_status < HTTP_SERVER_ERROR:  # grpc-java adds INTERNAL to its 405 and 415
+        return False
     if grpc_status >= 0:
         return grpc_status in FAILURE_STATUSES
-    return http_status >= HTTP_SERVER_ERROR
+    return http_status >= HTTP_SERVER_ERROR and http_status not in _NOT_IMPLEMENTED
 
 
 def http_status_of(grpc_status: int, http_status: int) -> int:
@@ -338,7 +363,13 @@ def _give_up(failure: Failure) -> Decision:
         case FailureKind.MALFORMED:
             return _reply(_MALFORMED, f"malformed response from {name}: {failure.detail}")
         case FailureKind.RESET:
-            return _PASS_ON
+            return Decision(Action.PASS_ON, acquitted=_was_malformed(failure))
+
+
+def wrong_protocol(destination: str, need: str) -> LocalReply:
+    """The reply to a request in a protocol that the application does not speak. No sidecar, of whatever
+    version, blames an instance for its statuses."""
+    return _WRONG_PROTOCOL._replace(grpc_message=f"weft: {need}, which {destination} does not speak")
 
 
 def _reply(reply: LocalReply, message: str, *, acquitted: bool = False) -> Decision:

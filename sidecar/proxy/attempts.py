@@ -5,7 +5,7 @@
 
 from typing import TYPE_CHECKING, cast
 
-from ..errors import UpstreamLost
+from ..errors import DeadlineExceeded, UpstreamLost
 from ..h2 import frames
 from ..h2.block import Head
 from ..h2.errors import ErrorCode
@@ -16,6 +16,7 @@ from ..policy.failover import BUDGET_LOOK_S, BUDGET_WAIT_S, says_gone
 from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
+from ..policy.timeouts import TIMEOUT, read
 from .cuts import report_cut
 from .exchange import Exchange, answer, needs_half, waiting_half
 from .failover import has_refuge
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from .endpoint import Endpoint
     from .pool import Pool
     from .upstream import Upstream
+
+_LATE = LOCAL_REPLIES[DeadlineExceeded]
 
 
 class _Attempt:
@@ -117,6 +120,13 @@ def not_connected(exchange: Exchange, endpoint: "Endpoint", detail: str, expects
     _settle(exchange, endpoint, failure)
 
 
+def wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
+    """The application is well, but does not speak what the request needs."""
+    reply = failures.wrong_protocol(pool.name, need)
+    report_cut(pool.telemetry, reply.reason, destination=pool.name, problem=need)
+    _explain(exchange, reply)
+
+
 # --- reports of connections --------------------------------------------------------------------------
 
 
@@ -143,20 +153,21 @@ def _stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, code
     exchange, pool = cast(Exchange, stream.peer), upstream.pool
     _blame(upstream.endpoint, failures.blame_at_once(kind))
     upstream.take_back(stream)
-    failure = Failure(kind, pool.name, reset_code=code, unreachable=pool.unreachable, remote=pool.remote)
+    failure = Failure(
+        kind,
+        pool.name,
+        reset_code=code,
+        unreachable=pool.unreachable,
+        remote=pool.remote,
+        stray=_is_stray(exchange),
+    )
     _settle(exchange, upstream.endpoint, failure)
 
 
 def malformed(upstream: "Upstream", exchange: Exchange, detail: str) -> None:
     """The response broke the protocol. The connection has reset its stream."""
-    report_malformed(upstream, exchange, detail)
+    upstream.report("malformed_response", problem=detail)
     _settle(exchange, upstream.endpoint, Failure(FailureKind.MALFORMED, upstream.pool.name, detail))
-
-
-def report_malformed(upstream: "Upstream", exchange: Exchange, problem: str) -> None:
-    """Counts and logs a broken response. Health checks and mirrors have no caller who loses anything."""
-    if (manager := getattr(exchange.conn, "manager", None)) is not None:
-        report_cut(manager.telemetry, "malformed_response", destination=upstream.pool.name, problem=problem)
 
 
 def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -> bool:
@@ -182,11 +193,47 @@ def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -
 
 def ended(exchange: Exchange, endpoint: "Endpoint") -> None:
     """The request ended with an error status, or at an instance that had been failing."""
-    blame = failures.blame_at_end(exchange.grpc_status, exchange.http_status)
-    if blame is not None:
-        _blame(endpoint, blame)
+    blame = failures.blame_at_end(exchange.grpc_status, exchange.http_status, exchange.reason)
+    if blame is not None and not _was_tunnel(exchange):
+        refused = exchange.grpc_status == failures.INTERNAL and _is_stray(exchange)
+        if not refused and (exchange.reason != _LATE.reason or not _caller_caused_timeout(exchange)):
+            _blame(endpoint, blame)
     elif endpoint.failing and exchange.answered:
         endpoint.pool.succeeded(endpoint)
+
+
+def _is_stray(exchange: Exchange) -> bool:
+    return exchange.plan.pool.serves_grpc and not exchange.plan.grpc
+
+
+def _was_tunnel(exchange: Exchange) -> bool:
+    """The instance has opened it. Servers reset a connection whose bytes they cannot read."""
+    head = exchange.block.head
+    return (
+        exchange.answered
+        and exchange.http_status < 300
+        and (bool(head.protocol) or head.method == b"CONNECT")
+    )
+
+
+def _caller_caused_timeout(exchange: Exchange) -> bool:
+    """Whether the caller chose the deadline, as one of gRPC-Web does, or stalled its upload."""
+    block = exchange.block
+    if not exchange.plan.grpc and (told_s := read(block.extra.timeout or block.head.value(TIMEOUT) or b"")):
+        state = exchange.request_state
+        if state is not None and state.deadline == exchange.started + told_s:
+            return True
+    return _awaits_upload(exchange)
+
+
+def _awaits_upload(exchange: Exchange) -> bool:
+    """Whether the caller has room for the rest of its declared body, and does not wait for a 100."""
+    sent = exchange.block.head.content_length - exchange.left
+    return (
+        exchange.left > 0
+        and exchange.recv_window > 0
+        and (sent > 0 or not exchange.block.head.value(b"expect"))
+    )
 
 
 # --- reports of timers -------------------------------------------------------------------------------
@@ -198,7 +245,8 @@ def timed_out(exchange: Exchange) -> None:
         return
     half, endpoint = exchange.peer, exchange.endpoint or exchange.waits_at
     failure = Failure(FailureKind.TIMED_OUT)
-    _blame(endpoint, failures.blame_at_once(failure.kind))
+    if not _awaits_upload(exchange):
+        _blame(endpoint, failures.blame_at_once(failure.kind))
     # The attempt is still under way. A reply ends it. A retry takes it back first and chooses after that.
     if (reply := failures.judge(_Attempt(exchange, endpoint), failure).reply) is not None:
         answer(exchange, reply)

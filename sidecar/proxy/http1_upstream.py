@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 # An application that says nothing keeps connections at least so long (Node's default is 5 s): we leave first.
 IDLE_S = 4
 WAITING_BYTES_MAX = 64 * 1024  # of a response that its caller is not ready for
+_SETTINGS = b"\x04\0\0\0\0\0"  # after its length, the frame with which a server of HTTP/2 begins
 _pack = HEADER.pack
 
 
@@ -85,8 +86,10 @@ class Http1Upstream(Upstream):
         self.heard = True
         if self.closing:
             return
-        if self.sid not in self.streams:  # an answer to nothing: whose would it be?
-            self.abort()
+        if self.sid not in self.streams:
+            self.reader.feed(data)
+            if not self._speaks_http2() or self.reader.waiting > WAITING_BYTES_MAX:
+                self.abort()  # an answer to nothing: whose would it be?
             return
         self.answered = True
         self.reader.feed(data)
@@ -137,9 +140,14 @@ class Http1Upstream(Upstream):
     def _malformed(self, sid: int, reason: str) -> None:
         stream = self.streams.get(sid)
         self.keep_alive = False
-        if stream is not None:
+        if stream is not None and self.protocol and self._speaks_http2():
+            attempts.wrong_protocol(self.pool, cast(Exchange, stream.peer), "an upgrade needs HTTP/1.1")
+        elif stream is not None:
             self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, reason)
         self.abort()
+
+    def _speaks_http2(self) -> bool:
+        return not self.served and not self.reader.raw and self.reader.buffer[3:9] == _SETTINGS
 
     def _head(self, stream: Stream) -> bool:
         """Takes the head of the answer, or of an interim one. False: it is not there yet."""
@@ -219,8 +227,7 @@ class Http1Upstream(Upstream):
             if not self.ended:
                 return False
             if not self.reader.whole_at_end():
-                exchange = cast(Exchange, stream.peer)
-                attempts.report_malformed(self, exchange, "the connection ended within the body")
+                self.report("malformed_response", problem="the connection ended within the body")
                 self.abort()
                 return False
             ended = True

@@ -214,6 +214,7 @@ class OutboundManager(ConnectionManager):
             fields = split.request.fields(fields)
         plan = Plan(fields, split.pool, split.series, is_grpc(head), head.method == b"HEAD")
         plan.deadlines = plan.grpc
+        split.pool.serves_grpc |= plan.grpc
         plan.budget = compiled.budget
         plan.editor = split.response
         if (retry := compiled.rule.route.retry) is not None:

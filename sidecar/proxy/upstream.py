@@ -46,6 +46,8 @@ PEER_RESETS_ROLL, PEER_RESETS_PER_S = abuse.RESETS_MAX - settings.STREAMS_MAX, a
 APP_STREAMS_MAX = 512
 # What sidecars announce: they make a WebSocket's key themselves, and older ones add it to what came.
 SIDECAR_SETTINGS = 2048, 65_535
+# Why a connection never became ready.
+NO_SETTINGS, NOT_HTTP2 = "the connection was closed before SETTINGS", "the answer was not HTTP/2"
 NO_CONTENT = frozenset((204, 304))
 _pack = SHORT_HEADER.pack
 _new, _init_stream = object.__new__, Stream.__init__
@@ -71,7 +73,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.resets_sent = 0
         self.proven: Peer | None = None  # who answered; None for our own application
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.why = "the connection was closed before SETTINGS"
+        self.why = NO_SETTINGS
         self.abuse.thresholds = abuse.SERVER
 
     def codec(self) -> tuple[Decoder, Encoder]:
@@ -143,6 +145,11 @@ class Upstream(Connection, asyncio.Protocol):
     def eof_received(self) -> bool:
         self.go_on_to_the_end()
         return False
+
+    def fail(self, fault: ConnectionFault) -> None:
+        if not self.greeted:
+            self.why = NOT_HTTP2
+        super().fail(fault)
 
     def on_settings(self) -> None:
         self._set_room()
