@@ -48,6 +48,7 @@ class LinkedManager(InboundManager):
         before, self.linked = self.linked, linked
         declared, target = linked.inbound.app_protocol, linked.target
         self.app.declared = Protocol.HTTP if declared is Protocol.UNKNOWN else declared  # no probes outside
+        self.app.http1.keep_alive_s = linked.inbound.app_policy.keep_alive_s
         for alpn, pool in self.pools().items():
             if before is None or before.tls != linked.tls:
                 plain = self.app.undecided.dialer

@@ -171,6 +171,7 @@ class Engine:
         self.outbox.held_max = (snapshot.held_bytes_max or HELD_BYTES_MAX) // self._workers
         policy = snapshot.inbound.app_policy
         self.apps.configure(snapshot.inbound.app, snapshot.inbound.app_protocol, policy.connect_timeout_s)
+        self.apps.http1.keep_alive_s = policy.keep_alive_s
         self._app_health.configure(snapshot.inbound.app, policy.checks)
         providers = snapshot.inbound.admission.providers.values()
         self._key_sets.configure([*providers, *self._role_providers(snapshot)])

@@ -4,12 +4,15 @@
 import asyncio
 from typing import TYPE_CHECKING, cast
 
+from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
+
 from ..h2.connection import PAUSED
 from ..h2.errors import ConnectionFault, ErrorCode
 from ..h2.flow import discard, pump
 from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX, HEADER, HEADERS, WINDOW_UPDATE
+from ..h2.outbox import NEVER
 from ..h2.settings import RESPONSE_HEADER_LIST_BYTES_MAX
-from ..h2.stream import CLOSED, RECV_DONE, Stream
+from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import declined_upgrade, websocket
 from ..http1.decoder import Decoder
 from ..http1.encoder import EXPECTS, TRAILERS, RequestEncoder, chunk, finish_request, last_chunk
@@ -17,9 +20,11 @@ from ..http1.errors import BadMessage
 from ..http1.hop import CONTINUE_S
 from ..http1.message import Message
 from ..http1.reader import Reader
-from . import attempts
+from . import attempts, small_reads
 from .exchange import Exchange
-from .upstream import WRITE_HIGH_BYTES, Upstream
+from .http1_downstream import WRITE_HIGH_BYTES
+from .socket_options import reset_at_close
+from .upstream import Upstream
 from .written_frames import OPEN_WINDOW, written
 
 if TYPE_CHECKING:
@@ -29,8 +34,9 @@ if TYPE_CHECKING:
     from .endpoint import Endpoint
     from .pool import Pool
 
-# An application that says nothing keeps connections at least so long (Node's default is 5 s): we leave first.
-IDLE_S = 4
+# An application that says nothing keeps idle connections longer (gunicorn for 2 s), so we close first.
+IDLE_S = KEEP_ALIVE_MS_DEFAULT / 1000
+TIMER_GRAIN_S = 0.001
 WAITING_BYTES_MAX = 64 * 1024  # of a response that its caller is not ready for
 _SETTINGS = b"\x04\0\0\0\0\0"  # after its length, the frame with which a server of HTTP/2 begins
 _pack = HEADER.pack
@@ -58,8 +64,13 @@ class Http1Upstream(Upstream):
         self.answered = False  # a byte of the answer has come
         self.ended = False  # the application has closed its side
         self.held_back = False
-        self.idle_s = 0
-        self.idle_max_s = IDLE_S
+        self.waited_s = 0  # for a 100
+        self.said_idle_s = 0.0  # how long it may be idle by the application's Keep-Alive; 0: not said
+        self.heard_at = 0.0  # the application may count it as idle from here
+        self.held_at = 0.0  # or from here, when we first stopped reading the answer; 0: we did not
+        self.idle_until = 0.0
+        self.timer: asyncio.TimerHandle | None = None
+        self.timer_at = NEVER
 
     def codec(self) -> "tuple[h2_decoder.Decoder, h2_encoder.Encoder]":
         """Whole heads are its blocks (`http1.decoder`)."""
@@ -79,10 +90,17 @@ class Http1Upstream(Upstream):
         self.greeted = self.settled = True
         self._set_room()
         self.ready.set_result(None)
+        self._look_at(self.outbox.clock() + (self.pool.keep_alive_s or IDLE_S))
+
+    def connection_lost(self, error: Exception | None) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+            self.timer = None
+        super().connection_lost(error)
 
     def data_received(self, data: bytes) -> None:
         outbox = self.outbox
-        outbox.now = outbox.clock()
+        outbox.now = self.heard_at = outbox.clock()
         self.heard = True
         if self.closing:
             return
@@ -128,7 +146,8 @@ class Http1Upstream(Upstream):
         if stop != self.held_back:
             self.held_back = stop
             if stop:
-                self.aio.pause_reading()
+                self.held_at = self.held_at or self.heard_at
+                small_reads.pause_reading(self.aio)
             else:
                 self.aio.resume_reading()
 
@@ -172,8 +191,8 @@ class Http1Upstream(Upstream):
         bodiless = exchange.plan.head_only or message.head.status in (204, 304)
         more = self.reader.frame_response(message, bodiless)
         self.keep_alive = message.keep_alive and (message.length >= 0 or message.chunked or bodiless)
-        if message.keep_alive_s:
-            self.idle_max_s = max(1, message.keep_alive_s - 1)
+        if (said_s := message.keep_alive_s) > 0:
+            self.said_idle_s = said_s - 1 if said_s > 1 else 0.5
         if self.deaf:
             raw = self._stays(stream, message, raw)
         if not more:
@@ -273,7 +292,7 @@ class Http1Upstream(Upstream):
             self.deaf = True
             self.streams[self.sid].window = 0
             self.held_end = b""
-            self.idle_s = 0
+            self.waited_s = 0
 
     def flush(self) -> None:
         out = b"".join(self.out)
@@ -330,8 +349,14 @@ class Http1Upstream(Upstream):
     def closed(self, stream: Stream) -> None:
         """The exchange is over: the connection waits for the next, or goes."""
         self.served += 1
-        self.idle_s = 0
-        if self.keep_alive and not self.retired and not self.closing:
+        idle_s, set_s = self.said_idle_s, self.pool.keep_alive_s
+        if not idle_s or 0 < set_s < idle_s:
+            idle_s = set_s or IDLE_S
+        self.idle_until = until = (self.held_at or self.heard_at) + idle_s
+        self.held_at = 0.0
+        if self.keep_alive and not self.retired and not self.closing and until > self.outbox.now:
+            if until < self.timer_at:  # one timer serves many exchanges
+                self._look_at(until)
             self.endpoint.conns.insert(0, self)  # the one used last is used next, so that the others can go
         elif not self.retired:
             self.retired = True
@@ -343,6 +368,8 @@ class Http1Upstream(Upstream):
         """There is no word for it but to close the connection."""
         if stream.state == CLOSED and stream.sid not in self.streams:
             return
+        if self.tunnel and not stream.state & SENT_DONE:
+            reset_at_close(self.aio)
         discard(stream, self.outbox)
         stream.state = CLOSED
         self.keep_alive = False
@@ -356,13 +383,27 @@ class Http1Upstream(Upstream):
     def _leave(self) -> None:
         self.finish()
 
+    def _look_at(self, moment: float) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+        self.timer_at = moment
+        self.timer = asyncio.get_running_loop().call_later(moment - self.outbox.clock(), self._look)
+
+    def _look(self) -> None:
+        """An idle connection goes before the application closes it under a request."""
+        self.timer, self.timer_at = None, NEVER
+        if self.streams or self.retired:
+            return
+        if not self.served and self not in self.endpoint.conns:  # a busy pool has not taken it yet
+            self._look_at(self.outbox.clock() + IDLE_S)
+        elif self.idle_until - self.outbox.clock() > TIMER_GRAIN_S:
+            self._look_at(self.idle_until)
+        else:
+            self.retire()
+            self.outbox.flush()
+
     def on_second(self) -> None:
-        """Idle connections go before the application closes them under a request."""
-        if not self.streams:
-            self.idle_s += 1
-            if self.idle_s >= self.idle_max_s:
-                self.retire()
-        elif self.deaf and not self.headed and not self.protocol:
-            self.idle_s += 1
-            if self.idle_s > CONTINUE_S:
+        if self.streams and self.deaf and not self.headed and not self.protocol:
+            self.waited_s += 1
+            if self.waited_s > CONTINUE_S:
                 self._go_on(self.streams[self.sid])

@@ -85,6 +85,8 @@ class Pool:
         self.requests_max = 0
         self.pending_max = PENDING_DEFAULT
         self.connect_timeout_s = 5.0
+        self.keep_alive_s = 0.0  # of idle HTTP/1.1 connections; 0: the default
+        self.serves_grpc = False  # gRPC calls have been planned for it
         self._connections_max = 0
         self._streams_max = 0  # open to the application, with those of `_beside`; 0: no limit
         self._beside: Pool | None = None

@@ -12,14 +12,12 @@ from typing import TYPE_CHECKING, cast
 from ..h2.block import NO_EXTRA
 from ..h2.errors import ErrorCode
 from ..h2.fields import request_head, response_head
-from ..h2.stream import SENT_DONE, Stream
 from ..http1.message import Message
 from ..telemetry.counters import TCP_BYTES
 from ..telemetry.stats import CallLabels
 from .exchange import Exchange, Plan, end_upstream
 from .http1_downstream import Http1Downstream
 from .http1_upstream import Http1Upstream
-from .socket_options import reset_at_close
 
 if TYPE_CHECKING:
     from ..h2.outbox import Outbox
@@ -129,11 +127,6 @@ class TcpUpstream(Http1Upstream):
             self.counts[0].value += len(data)
         self.heard = True  # a byte in either direction ends the silence
         super().write(data)
-
-    def reset_stream(self, stream: Stream, code: int) -> None:
-        if not stream.state & SENT_DONE:
-            reset_at_close(self.aio)
-        super().reset_stream(stream, code)
 
     def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
         """The application knows nothing of it."""

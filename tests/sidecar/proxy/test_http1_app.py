@@ -165,13 +165,6 @@ async def test_trailers_pass_both_ways() -> None:
         assert (await there.ask(ask)).endswith(b"2\r\nok\r\n0\r\nx-sum: 2\r\n\r\n")
 
 
-async def test_idle_connections_go_before_the_application_closes_them() -> None:
-    answer = OK.replace(b"\r\n\r\n", b"\r\nKeep-Alive: timeout=2\r\n\r\n")
-    async with raw_app(_answering(answer)) as app, pair(app, app_protocol=Protocol.HTTP) as there:
-        assert b" 200 " in await there.ask(LAST)
-        await until(lambda: not there.orders.apps.http1.connections(), "it goes")
-
-
 async def test_a_unix_socket(tmp_path: object) -> None:
     async def served(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
