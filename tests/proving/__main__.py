@@ -64,14 +64,13 @@ def prove(
         tempfile.TemporaryDirectory(prefix="run-", dir=image.CACHE) as folder,
         contextlib.closing(Lan(Path(folder))) as lan,
     ):
+        print("installing Weft from this checkout")
         image.make(Path(folder, "tree"))
         mesh = Mesh(lan, Path(folder, "tree"))
         run = chain.Run(mesh, scenes, options.seed)
         try:
-            print(f"starting {', '.join(it.name for it in scenes)}; logs go to {logs}")
-            run.start()
-            run.walk(fixed or chain.draw(options.seed, drawn), options.minutes * 60, is_fixed=bool(fixed))
-            run.finish()
+            print(f"scenes: {', '.join(it.name for it in scenes)}; logs go to {logs}")
+            run.go(fixed or chain.draw(options.seed, drawn), options.minutes * 60, is_fixed=bool(fixed))
         finally:
             run.record.journals = {it.name: mesh.journal(it) for it in mesh.hosts if it.has_power}
             for host, journal in run.record.journals.items():

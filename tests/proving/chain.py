@@ -1,14 +1,14 @@
 """One run: starts the scenes, takes the steps, and keeps the record."""
 
-import subprocess
 import time
+import traceback
 from collections.abc import Iterable, Iterator
 from random import Random
 
 from tests.proving import gauges, judges
 from tests.proving.mesh import CALLER, Mesh, each
 from tests.proving.record import Record, Taken
-from tests.proving.scene import CODE, Allowance, Client, Function, Scene, Step
+from tests.proving.scene import CODE, Client, Scene, Step
 
 REST_S = 3.0  # between steps
 ENDING_S = 120.0  # for the clients' last calls; longer than their units wait
@@ -23,44 +23,37 @@ def draw(seed: int, steps: list[Step]) -> Iterator[Step]:
 
 class Run:
     def __init__(self, mesh: Mesh, scenes: list[Scene], seed: int) -> None:
-        self.record = Record()
+        self.record = Record(began=time.monotonic())
         self._mesh = mesh
         self._scenes = scenes
         self._seed = seed
         self._called = [it for it in scenes if it.port and not it.always]
         self._clients = [client for scene in scenes for client in scene.clients]
 
-    def start(self) -> None:
-        mesh = self._mesh
+    def go(self, steps: Iterable[Step], for_s: float, *, is_fixed: bool) -> None:
+        """Ends at the first finding. A fixed chain takes all its steps, and lasts at least `for_s`."""
+        if self._take(Step("start", self._start)).error:
+            return
+        end = time.monotonic() + for_s
+        for step in steps:
+            if self._rest() or (time.monotonic() > end and not is_fixed):
+                break
+            self._heal(self._take(step))
+        while not self._rest() and time.monotonic() < end:
+            pass
+        self._take(Step("end-clients", self._end_clients))
+        for scene in self._scenes:
+            if scene.finish:
+                self._take(Step(f"finish-{scene.name}", scene.finish))
+
+    def _start(self, mesh: Mesh) -> None:
         mesh.form()
         each(self._start_scene, self._scenes)
         upstreams = " ".join(f"--upstream {it.name}={it.port}" for it in self._called)
         mesh.front.run(f"weft enable {CALLER} {upstreams} --token-file services.token")
         mesh.until(lambda: not mesh.ailments(), "the new mesh is whole")
-        self.record.began = time.monotonic()
         each(self._start_client, self._clients)
         mesh.until(lambda: all(gauges.log(mesh, it) for it in self._clients), "all clients run")
-
-    def walk(self, steps: Iterable[Step], for_s: float, *, is_fixed: bool) -> None:
-        """Ends at the first finding. A fixed chain takes all its steps, and lasts at least `for_s`."""
-        end = time.monotonic() + for_s
-        for step in steps:
-            if self._rest() or (time.monotonic() > end and not is_fixed):
-                return
-            self._take(step.name, step.take, step.allowance)
-        while not self._rest() and time.monotonic() < end:
-            pass
-
-    def finish(self) -> None:
-        mesh, record = self._mesh, self.record
-        units = " ".join(f"client-{it.name}" for it in self._clients)
-        mesh.front.run(f"systemctl stop {units}", timeout_s=ENDING_S)
-        record.is_over = True
-        self._observe()
-        self._take("read-figures", self._read_figures, Allowance(), must_heal=False)
-        for scene in self._scenes:
-            if scene.finish:
-                self._take(f"finish-{scene.name}", scene.finish, Allowance(), must_heal=False)
 
     def _start_scene(self, scene: Scene) -> None:
         if scene.start:
@@ -73,23 +66,28 @@ class Run:
         typed = f"env PYTHONPATH={CODE} python3 -m tests.proving.client {client.scene} {client.name}"
         self._mesh.start(self._mesh.front, f"client-{client.name}", f"{typed} >> {gauges.log_path(client)}")
 
-    def _take(self, name: str, take: Function, allowance: Allowance, *, must_heal: bool = True) -> None:
-        taken = Taken(name, time.monotonic(), time.monotonic(), allowance)
-        print(f"{taken.began - self.record.began:6.0f} s  {name}")
+    def _take(self, step: Step) -> Taken:
+        taken = Taken(step.name, time.monotonic(), time.monotonic(), step.allowance)
+        print(f"{taken.began - self.record.began:6.0f} s  {step.name}")
         self._mesh.chance.seed(f"{self._seed}/{len(self.record.steps)}")
         self.record.steps.append(taken)
         try:
-            take(self._mesh)
-        except (AssertionError, subprocess.SubprocessError) as error:
+            step.take(self._mesh)
+        except AssertionError as error:
             taken.error = str(error)
+        except Exception:
+            taken.error = traceback.format_exc()
         taken.ended = time.monotonic()
-        while must_heal and not taken.error and (ailments := self._mesh.ailments()):
+        return taken
+
+    def _heal(self, taken: Taken) -> None:
+        while not taken.error and (ailments := self._mesh.ailments()):
             if time.monotonic() > taken.ended + judges.HEALS_WITHIN_S:
                 taken.ailments = ailments
                 return
             time.sleep(1)
-        if must_heal:  # the next step must not hide in this one's allowance
-            time.sleep(max(0.0, taken.ended + allowance.for_s - time.monotonic()))
+        # The next step must not hide in this one's allowance.
+        time.sleep(max(0.0, taken.ended + taken.allowance.for_s - time.monotonic()))
 
     def _rest(self) -> list[str]:
         time.sleep(REST_S)
@@ -103,7 +101,11 @@ class Run:
         self.record.now = time.monotonic()
         self.record.logs = {it: gauges.log(self._mesh, it) for it in self._clients}
 
-    def _read_figures(self, mesh: Mesh) -> None:
+    def _end_clients(self, mesh: Mesh) -> None:
+        units = " ".join(f"client-{it.name}" for it in self._clients)
+        mesh.front.run(f"systemctl stop {units}", timeout_s=ENDING_S)
+        self.record.is_over = True
+        self._observe()
         end = time.monotonic() + judges.HEALS_WITHIN_S
         while True:  # the sidecar hears a moment later that a client has gone
             self.record.figures = gauges.figures(mesh, self._called)

@@ -102,7 +102,7 @@ class Mesh:
         return host.run("journalctl --no-pager --all --output=short-monotonic")
 
     def leader(self) -> Host:
-        (name,) = (it["Node"] for it in self._peers() if it["Leader"])
+        (name,) = self.until(lambda: [it["Node"] for it in self._peers() if it["Leader"]], "a server leads")
         return next(it for it in self.servers if it.name == name)
 
     def any_server(self) -> Host:

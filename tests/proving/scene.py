@@ -40,7 +40,7 @@ class Client:
 class Step:
     name: str
     take: Function
-    allowance: Allowance
+    allowance: Allowance = field(default_factory=Allowance)
 
 
 @dataclass

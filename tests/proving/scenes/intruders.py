@@ -21,6 +21,7 @@ def start(mesh):
     mesh.front.run(f"weft enable stranger --upstream {scene.name}={scene.port} --token-file services.token")
     mesh.until(lambda: mesh.front.run(AS_STRANGER) == "200", "an allowed caller gets in")
     mesh.weft(f"intention delete stranger {scene.name}")
+    mesh.until(lambda: mesh.front.run(AS_STRANGER, check=False) != "200", "the caller is denied")
     leak_token(mesh)
 
 
