@@ -61,13 +61,25 @@ async def _talk(port: int) -> None:
         assert refused.value.status in (200, 404)  # Envoy knows no word for a success that does not switch
 
 
+async def _attach(port: int) -> None:
+    """Envoy passes an upgrade by POST on as an ordinary POST."""
+    upgrade = {"Connection": "Upgrade", "Upgrade": "tcp"}
+    async with aiohttp.ClientSession(f"http://127.0.0.1:{port}") as session:
+        async with session.post("/seen", headers=upgrade) as got:
+            assert (got.status, (await got.json())["method"]) == (200, "POST")
+        async with session.post("/echo", headers=upgrade) as got:  # in chunks, like a tunnel
+            assert (got.status, await got.read()) == (200, b"")
+
+
 async def test_a_caller_of_ours_and_an_application_of_envoy_s(stack: ExitStack, tmp_path: Path) -> None:
     mesh, port = Mesh(), free_port()
     leaf, root = _leaf(mesh, "orders", tmp_path)
     async with aiohttp_app() as app:
         _start(stack, tmp_path, envoy_config.inbound(port, app.port, leaf, root, "", http1=True), port)
         try:
-            await _talk(await port_to(mesh, port))
+            ours = await port_to(mesh, port)
+            await _talk(ours)
+            await _attach(ours)
         finally:
             await mesh.close()
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 from collections.abc import AsyncIterator
+from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -14,7 +15,9 @@ from sidecar.h2.frames import PREFACE
 from sidecar.proxy import detect
 from sidecar.proxy.late_callers import AwaitedRequest
 from tests.sidecar.proxy.test_http1_upgrade import OK, Seen
-from tests.support.http1 import Pair, calling, pair, raw_app
+from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
+from tests.support.ingress import gateway, listener, route, running_edge
+from tests.support.ingress import rule as ingress_rule
 from tests.support.scripted import get
 from tests.support.service import allow, prefix, rule
 from tests.support.switch import cuts, seconds_pass, with_rules
@@ -85,6 +88,19 @@ async def test_trap_14_late_bytes_that_do_not_parse_are_refused(why: str) -> Non
             assert await reader.read() == b""
         assert not there.orders.apps.tcp.connections()
         assert why != "a router" or cuts(there.web) == {"not_parsed": 1}
+
+
+async def test_a_late_client_of_an_ingress_may_speak_http2(tmp_path: Path) -> None:
+    async with running_edge(tmp_path) as edge, aiohttp_app() as app:
+        await edge.serve("billing", app.port)
+        await edge.write(gateway(listener(edge.port)), route(ingress_rule("/", "billing")))
+        wire = await dial(edge.port, first=b"")
+        callers = edge.engines["edge"]._downstreams
+        await until(lambda: AwaitedRequest in map(type, callers()), "the request is awaited")
+        wire.send(PREFACE + settings())
+        wire.headers(1, get("/seen"), end=True)
+        assert (await wire.over(1)).blocks[0][":status"] == "200"
+        wire.close()
 
 
 async def test_a_silent_caller_does_not_hold_up_a_drain() -> None:
