@@ -10,10 +10,12 @@ import structlog
 from ..config.snapshot import Address, Protocol
 from ..h2 import frames, settings
 from ..h2.block import Head
+from . import attempts
 from .endpoint import ConnectionGroup, Endpoint
 from .pool import Pool
 from .single_stream_pool import SingleStreamPool
 from .tcp import TcpUpstream
+from .upstream import NO_SETTINGS, NOT_HTTP2
 
 # A server of HTTP/1.1 answers the preface of HTTP/2 at once with an error, or closes.
 PROBE_S = 1.0
@@ -33,10 +35,22 @@ class Http2Pool(Pool):
     """Says when the application cannot be reached, or is not what it was."""
 
     on_failed: Callable[[], None] | None = None
+    spoken: Callable[[], Protocol] | None = None  # by the application, as far as is known
+
+    def _got_stray_calls(self, endpoint: Endpoint, why: str) -> bool:
+        """Whether gRPC calls came for an application that is well and speaks only HTTP/1.1."""
+        if self.spoken is None or (spoken := self.spoken()) in _SPEAKS_HTTP2:
+            return False
+        return why == NOT_HTTP2 or (why == NO_SETTINGS and spoken is Protocol.HTTP and not endpoint.opened)
 
     def _connect_failed(
         self, endpoint: Endpoint, group: ConnectionGroup, why: str, refused: bool = False
     ) -> None:
+        if self._got_stray_calls(endpoint, why):
+            for exchange in list(group.pending):
+                self._dequeue(exchange, endpoint)
+                attempts.wrong_protocol(self, exchange, "gRPC needs HTTP/2")
+            return
         super()._connect_failed(endpoint, group, why, refused)
         if self.on_failed is not None:
             self.on_failed()
@@ -106,6 +120,7 @@ class AppPools:
         self.undecided = make(AutoProtocolPool)
         self.undecided.decided = self._decided
         self.http2.on_failed = self.http1.on_failed = self._forget
+        self.http2.spoken = self._spoken
         self.others: Sequence[Pool] = (self.http1, self.tcp, self.undecided)
         self.changed: Callable[[], None] = lambda: None
         self.declared = Protocol.UNKNOWN
@@ -132,10 +147,13 @@ class AppPools:
     @property
     def http(self) -> Pool:
         """Where plain requests go."""
-        spoken = self.found if self.declared is Protocol.UNKNOWN else self.declared
+        spoken = self._spoken()
         if spoken in _SPEAKS_HTTP2:
             return self.http2
         return self.undecided if spoken is Protocol.UNKNOWN else self.http1
+
+    def _spoken(self) -> Protocol:
+        return self.found if self.declared is Protocol.UNKNOWN else self.declared
 
     def _decided(self, protocol: Protocol) -> Pool:
         self.found = protocol
