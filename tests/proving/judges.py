@@ -8,8 +8,8 @@ from tests.proving.scene import EVERY_SCENE, PAUSE_S, Client
 
 PATIENCE_S = 45.0  # for one call; a loaded machine is slow, but not that slow
 HEALS_WITHIN_S = 90.0
-# Above what comes and goes in a sound process: a stream's window, the allocator's arenas, a pool of threads.
-GROWTH_MAX = {"KiB of memory": 32 * 1024, "open files": 24, "threads": 16, "KiB of disk": 128 * 1024}
+# Above what a sound process takes on: a stream's window, a pool of threads, the clients of a lost server.
+GROWTH_MAX = {"KiB of memory": 32 * 1024, "open files": 64, "threads": 16, "KiB of disk": 128 * 1024}
 SAMPLES_MIN = 6
 
 

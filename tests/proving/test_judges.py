@@ -116,9 +116,9 @@ def test_a_step_must_work_and_the_mesh_must_heal() -> None:
 @pytest.mark.parametrize(
     ("samples", "grows"),
     [
-        ([20, 30, 40, 50, 60, 70], True),
-        ([20, 21, 90, 90, 22, 90], False),
-        ([20, 60, 60, 60, 60, 60], False),
+        ([20, 50, 80, 110, 140, 170], True),
+        ([20, 21, 200, 200, 22, 200], False),
+        ([20, 200, 200, 200, 200, 200], False),
         ([20, 200], False),
     ],
 )
