@@ -24,8 +24,9 @@ _TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000  # linux/if_tun.h
 @contextmanager
 def before(*ports: int) -> Iterator[None]:
     """New connections to the ports cross the link."""
+    listed = ", ".join(map(str, ports))
     rules = f"""table ip link {{
-      chain out {{ type nat hook output priority -100; tcp dport {{ {", ".join(map(str, ports))} }} dnat to {_FAR}; }}
+      chain out {{ type nat hook output priority -100; tcp dport {{ {listed} }} dnat to {_FAR}; }}
       chain post {{ type nat hook postrouting priority 100; oifname {_DEVICE} snat to {_NEAR}; }}
       chain pre {{ type nat hook prerouting priority -100; iifname {_DEVICE} dnat to 127.0.0.1; }}
     }}"""
