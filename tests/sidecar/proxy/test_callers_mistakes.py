@@ -11,10 +11,10 @@ from sidecar.config.snapshot import Address, Protocol
 from sidecar.config.traffic import RetryPolicy
 from sidecar.proxy.socket_options import reset_at_close
 from tests.sidecar.proxy.test_http1_upgrade import SOCKET
-from tests.support.http1 import Pair, calling, pair, raw_app
+from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, in_turn, refuses, resets, silent
 from tests.support.service import allow, prefix, rule
-from tests.support.switch import Mesh, with_rules
+from tests.support.switch import Mesh, cuts, with_rules
 from tests.support.waiting import until
 from tests.support.wire import Wire, dial
 
@@ -45,6 +45,26 @@ async def _http2_app(answer: Answer) -> AsyncIterator[Pair]:
 async def _hangs_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     await reader.read(1)
     reset_at_close(writer.transport)
+
+
+@pytest.mark.parametrize("declared", [Protocol.UNKNOWN, Protocol.HTTP])
+async def test_grpc_to_an_application_of_http1(declared: Protocol) -> None:
+    async with aiohttp_app() as app, pair(app, app_protocol=declared) as there, _calls(there) as calls:
+        for _ in range(2):  # before and after the sidecar has found out what the application speaks
+            (head,) = (await calls.make(grpc())).blocks
+            assert head["grpc-status"] == "12" and "gRPC needs HTTP/2" in head["grpc-message"]
+            assert await calls.status(get("/seen"), b"") == "200"
+        assert _failures(there) == 0 and cuts(there.orders)["wrong_protocol"] == 2
+
+
+@pytest.mark.parametrize(
+    ("declared", "status"), [(Protocol.HTTP, "12"), (Protocol.UNKNOWN, "14"), (Protocol.GRPC, "14")]
+)
+async def test_an_application_that_hangs_up_on_grpc(declared: Protocol, status: str) -> None:
+    """It has failed, unless it is known to speak HTTP/1.1."""
+    async with raw_app(_hangs_up) as app, pair(app, app_protocol=declared) as there, _calls(there) as calls:
+        assert await calls.status(grpc()) == status
+        assert bool(_failures(there)) is (status == "14")
 
 
 async def test_an_upgrade_to_an_application_of_http2() -> None:
