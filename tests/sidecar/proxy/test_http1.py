@@ -202,7 +202,8 @@ async def test_a_slow_application_holds_the_upload_back() -> None:
         (conn,) = await until(lambda: list(there.web.outbound["orders"].connections), "it is accepted")
         assert isinstance(conn, http1_downstream.Http1Downstream)
         await until(lambda: conn.held_back, "reading stops")
-        assert there.web.outbox.held <= 2 * 65_535 and there.orders.outbox.held <= 2 * 65_535
+        for outbox in (there.web.outbox, there.orders.outbox):  # a window may grow until the sockets are full
+            assert outbox.held <= 2 * 65_535 + outbox.grown < 20_000_000 // 2
         go.set()
         async with asyncio.timeout(20):
             assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
