@@ -77,7 +77,7 @@ def request_head(fields: tuple[Field, ...]) -> Head:
         raise malformed("the request has no valid :path")
     head.authority = _authority(pseudo, special)
     if head.content_length == 0 and (protocol := head.value(UPGRADE)) is not None:
-        if not _is_protocol(protocol) or protocol.lower() == b"h2c":
+        if not _may_tunnel(protocol):
             raise malformed("the request asks for an upgrade that cannot be served")
         head.protocol, head.content_length = protocol, -1  # DATA is the tunnel's
     return head
@@ -93,7 +93,7 @@ def _connect(head: Head, pseudo: dict[bytes, bytes], special: list[Field]) -> He
         if b":scheme" in pseudo or b":path" in pseudo:
             raise malformed("CONNECT with a :scheme or a :path")
     else:
-        if not _is_protocol(protocol):
+        if not _may_tunnel(protocol):
             raise malformed("the request has no valid :protocol")
         if not _is_scheme(head.scheme) or not _is_path(head.path):
             raise malformed("an extended CONNECT needs a :scheme and a :path")
@@ -102,6 +102,11 @@ def _connect(head: Head, pseudo: dict[bytes, bytes], special: list[Field]) -> He
     if not head.authority:
         raise malformed("CONNECT without :authority")
     return head
+
+
+def _may_tunnel(protocol: bytes) -> bool:
+    """No rule would see the requests within a tunnel of h2c."""
+    return bool(_is_protocol(protocol)) and protocol.lower() != b"h2c"
 
 
 def response_head(fields: tuple[Field, ...]) -> Head:

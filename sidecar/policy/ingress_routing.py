@@ -121,8 +121,6 @@ class IngressRouter:
         host = host_of(head)
         if host is None:
             return Routed(head, refusal=_because(AmbiguousRequest, "the host is malformed"))
-        if head.protocol.lower() == b"h2c":  # no rule would see the requests within the tunnel
-            return Routed(head, refusal=_because(AmbiguousRequest, "h2c cannot be tunnelled"))
         hosts = self._listeners.find(host)
         found = hosts.find(host) if hosts else None
         if found is None:

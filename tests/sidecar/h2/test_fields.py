@@ -51,6 +51,7 @@ def test_size_counts_32_octets_per_field() -> None:
         (((b":method", b"CONNECT"),), "authority"),
         (((b":method", b"CONNECT"), (b":protocol", b"websocket"), POST[3]), "extended"),
         (((b":method", b"CONNECT"), (b":protocol", b"web socket"), *POST[1:]), ":protocol"),
+        (((b":method", b"CONNECT"), (b":protocol", b"H2C"), *POST[1:]), ":protocol"),
         ((*POST, (b"connection", b"close")), "connection"),
         ((*POST, (b"transfer-encoding", b"chunked")), "transfer-encoding"),
         ((*POST, (b"upgrade", b"h2c")), "upgrade"),
