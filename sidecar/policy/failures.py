@@ -2,9 +2,9 @@
 
 Pools, connections and timers report to `proxy.attempts`. That module asks here and carries the decision out.
 
-Without a retry policy a request is retried once, and only if the instance surely did not process it. gRPC
-calls are not idempotent in general (gRFC A6 calls these "transparent retries"). A policy names what else is
-retried.
+Without a retry policy a request is retried once, and only if the instance surely did not process it.
+Only a GOAWAY is followed by more retries. gRPC calls are not idempotent in general (gRFC A6 calls these
+"transparent retries"). A policy names what else is retried.
 
 Blame is the HTTP status that outlier detection counts against an instance. It falls at three moments:
 before the decision (`blame_at_once`), with a retry (`Decision.blame`), and when the request ends
@@ -25,7 +25,7 @@ from ..errors import (
 )
 from ..h2.errors import ErrorCode
 from .local_replies import LOCAL_REPLIES, LocalReply
-from .retry import ATTEMPTS_MAX, NEVER_AGAIN, NO_POLICY, pushback_s
+from .retry import ATTEMPTS_MAX, GOAWAY_ATTEMPTS_MAX, NEVER_AGAIN, NO_POLICY, pushback_s
 
 NO_RESPONSE = 0  # the blame for an attempt without a status
 GATEWAY_STATUSES = frozenset((502, 503, 504))
@@ -256,11 +256,17 @@ def _retry(attempt: Attempt, failure: Failure) -> Action | None:
             return None
         candidate = attempt.failed
     promising = candidate is Candidate.WELL or (candidate is Candidate.FAILING and blameless)
-    if kind.unprocessed and attempt.number == 1 and promising:  # a transparent retry needs no budget
+    if _is_transparent(kind, attempt.number) and promising:  # a transparent retry needs no budget
         return Action.RETRY_NOW
     if not attempt.has_budget():
         return None
     return Action.RETRY_NOW if policy is None else Action.RETRY_AFTER_BACKOFF
+
+
+def _is_transparent(kind: FailureKind, number: int) -> bool:
+    return kind.unprocessed and number < (
+        GOAWAY_ATTEMPTS_MAX if kind is FailureKind.ABOVE_GOAWAY else ATTEMPTS_MAX
+    )
 
 
 def _may_wait(number: int, expects_instance: bool) -> bool:
@@ -280,7 +286,7 @@ def may_retry(
     was already passed on. `grpc_status`: what a gRPC client would make of it."""
     if not body_whole or answered:
         return False
-    if why.unprocessed and attempt < ATTEMPTS_MAX:
+    if _is_transparent(why, attempt):
         return True
     if attempt >= policy.attempts_max:
         return False

@@ -6,6 +6,8 @@ from typing import Protocol
 from ..config.traffic import RetryPolicy
 
 ATTEMPTS_MAX = 2
+# nginx ends a connection after a number of requests, so a busy caller can meet several GOAWAYs in a row.
+GOAWAY_ATTEMPTS_MAX = 10
 NEVER_AGAIN = 1 << 30  # attempts made, so that none follows, and none waits for an instance to return
 NO_POLICY = RetryPolicy(attempts_max=ATTEMPTS_MAX)
 

@@ -31,6 +31,8 @@ from .inbound_filters import InboundFilters, MatchedFilters, said_anew
 from .peer import prove
 from .pool import CONNECTIONS_MAX
 
+# An application's GOAWAY comes after it has taken one of its windows, and ours is full behind that.
+APP_REPLAY_BYTES_MAX = 256 * 1024
 _DENIED = LOCAL_REPLIES[CallerDenied]
 _NOT_PARSED = LOCAL_REPLIES[NotParsed]
 _AMBIGUOUS = LOCAL_REPLIES[AmbiguousRequest]
@@ -118,6 +120,8 @@ class InboundManager(ConnectionManager):
         series = self.telemetry.series(self.direction, caller.name, self.own.service)
         grpc = is_grpc(head)
         plan = Plan(fields, self.app.pool(head, grpc), series, grpc, head.method == b"HEAD")
+        if plan.pool is self.app.http2:
+            plan.replay_max = APP_REPLAY_BYTES_MAX
         filters = self._filters(read, caller.name)
         if (request_verdict is None or request_verdict.lasts) and (
             refusal is not None or not (any(filters) or self._looks_at_names())

@@ -232,6 +232,12 @@ SCOPES = (
                 "not kept: no retry; a route's policy may say up to 1 MiB",
             ),
             Row(
+                "The same, for an HTTP/2 application",
+                "proxy.inbound:APP_REPLAY_BYTES_MAX",
+                "bytes",
+                "no retry",
+            ),
+            Row(
                 "An answer to a health check",
                 "proxy.internal_downstream:BODY_BYTES_MAX",
                 "bytes",

@@ -106,7 +106,7 @@ def test_an_attempt_without_a_response(
 def test_the_last_attempt(
     failure: Failure, at_once: int | None, acquitted: bool, status: int, message: str
 ) -> None:
-    attempt = Attempt(ALL, number=3)
+    attempt = Attempt(ALL, number=10 if failure.kind is FailureKind.ABOVE_GOAWAY else 3)
     decision = failures.judge(attempt, failure)
     assert (failures.blame_at_once(failure.kind), decision.acquitted) == (at_once, acquitted)
     assert (decision.reply.http_status, decision.reply.grpc_message) == (status, f"weft: {message}")

@@ -25,8 +25,9 @@ def test_every_kind_is_judged() -> None:
 
 @pytest.mark.parametrize("why", SAFE)
 def test_trap_17_an_unprocessed_request_is_sent_once_more(why: FailureKind) -> None:
-    assert may_retry(1, why, body_whole=True)
-    assert not may_retry(2, why, body_whole=True)
+    last = 10 if why is FailureKind.ABOVE_GOAWAY else 2
+    assert may_retry(last - 1, why, body_whole=True)
+    assert not may_retry(last, why, body_whole=True)
 
 
 @pytest.mark.parametrize("why", UNSAFE)

@@ -341,3 +341,26 @@ async def test_the_process_holds_no_more_than_its_cap(mesh: Mesh, app: App) -> N
     assert not caller.goaways
     caller.close()
     await until(lambda: orders.outbox.held == 0, "all is given back")
+
+
+async def test_a_large_request_is_sent_again_after_each_goaway_of_the_application(mesh: Mesh) -> None:
+    """nginx ends each connection after a number of requests."""
+    app = await App().start()
+    engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
+    caller = await dial(inbound_port(engine), ssl=mesh.tls("web").client)
+    caller.headers(1)
+    first = await app.wire()
+    for sent in range(10_000, 100_001, 10_000):
+        caller.data(1, bytes(10_000), end=sent == 100_000)
+        await until(lambda: len(first.heard(1).data) == sent, "the piece arrives")  # noqa: B023
+        await caller.pinged()
+    for number in range(4):
+        wire = await app.wire(number)
+        assert len((await wire.over(1)).data) == 100_000
+        wire.send(frame(GOAWAY, 0, 0, u32(0) + u32(0)))
+    wire = await app.wire(4)
+    await wire.over(1)
+    wire.headers(1, HEAD_OK, end=True)
+    assert (await caller.over(1)).blocks[0][":status"] == "200"
+    app.close()
+    caller.close()
