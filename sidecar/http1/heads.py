@@ -30,8 +30,8 @@ def read_request(raw: bytes) -> tuple[bytes, bytes, bytes, Fields]:
     """Method, target, version ("1.1") and fields of a whole head. Raises BadMessage."""
     check_head(raw)
     method, target, version = request_line(raw).split(b" ")
-    if method != b"CONNECT":  # any token is a method (RFC 9110 section 9.1), but llhttp has a list
-        raw = b"GET" + raw[len(method) :]
+    # llhttp has a list of methods, and refuses the UTF-8 that curl sends in a query. It gets neither.
+    raw = b"GET /" + raw[len(method) + 1 + len(target) :]
     return method, target, version[5:], _fields(raw, httptools.HttpRequestParser)
 
 

@@ -78,7 +78,9 @@ def is_chunked(values: list[bytes], version: bytes) -> bool:
     codings = [coding.strip(b" \t").lower() for value in values for coding in value.split(b",")]
     if version != b"1.1":
         raise BadMessage("transfer-encoding in HTTP/1.0")
-    if codings[-1:] != [b"chunked"] or b"chunked" in codings[:-1]:
+    if codings.count(b"chunked") > 1:
+        raise BadMessage("transfer-encoding names chunked twice")
+    if codings[-1:] != [b"chunked"]:
         raise BadMessage("transfer-encoding does not end in chunked")
     if len(codings) > 1:
         raise BadMessage("a transfer-encoding other than chunked", 501)

@@ -17,7 +17,7 @@ _is_request_line = re.compile(rb"(?:\r\n)?[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [^ \r\n]+
 # Any token is a method. But only the usual spelling is worth a wait, or each bare word would be delayed.
 _METHOD = rb"[A-Z][A-Z_-]{0,23}"
 _may_be_request_line = re.compile(
-    rb"(?:\r\n)?(?:CONNECT [^ \r\n]*|%b (?:(?:/|(?i:http:))[^ \r\n]*|\*))(?: [HTP/1.0]*\r?)?" % _METHOD
+    rb"(?:\r\n)?%b (?:(?:/|(?i:http:))[^ \r\n]*|\*)(?: [HTP/1.0]*\r?)?" % _METHOD
 ).fullmatch
 _begins_like_method = re.compile(rb"(?:\r\n?)?(?:%b(?: (?i:h|ht|htt|http)?)?)?" % _METHOD).fullmatch
 
@@ -37,6 +37,10 @@ def detect_protocol(data: bytes) -> DetectedProtocol | None:
     """What `data` begins; None as long as more could tell."""
     if data[: len(PREFACE)] == PREFACE[: len(data)]:
         return DetectedProtocol.HTTP2 if len(data) >= len(PREFACE) else None
+    if data.startswith(
+        b"CONNECT "
+    ):  # to a proxy, or to Go's net/rpc: the connection is a tunnel from here on
+        return DetectedProtocol.OTHER
     if _is_request_line(data):
         return DetectedProtocol.HTTP1
     if len(data) <= LINE_BYTES_MAX and (_may_be_request_line(data) or _begins_like_method(data)):

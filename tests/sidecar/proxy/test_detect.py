@@ -19,7 +19,8 @@ FIRST_BYTES = [
     (b"PING\n", DetectedProtocol.OTHER),
     (b"hello", DetectedProtocol.OTHER),
     (b"OPTIONS * HTTP/1.1\r\n", DetectedProtocol.HTTP1),
-    (b"CONNECT a:443 HTTP/1.1\r\n", DetectedProtocol.HTTP1),
+    (b"CONNECT a:443 HTTP/1.1\r\n", DetectedProtocol.OTHER),
+    (b"CONNECT /_goRPC_ HTTP/1.0\n\n", DetectedProtocol.OTHER),
     (b"GET http://a/b HTTP/1.1\r\n", DetectedProtocol.HTTP1),
     (b"GET / HTTP/1.1\n", DetectedProtocol.HTTP1),  # malformed, and for the parser to say so
     (b"\x16\x03\x01\x02\x00\x01", DetectedProtocol.OTHER),  # TLS

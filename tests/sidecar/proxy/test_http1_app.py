@@ -187,3 +187,12 @@ async def test_another_application_is_asked_anew() -> None:
         there.orders.swap(dataclasses.replace(there.orders.snapshot, inbound=inbound))
         assert there.orders.apps.found is Protocol.UNKNOWN
         assert b"aiohttp" in await there.ask(LAST)
+
+
+async def test_a_query_in_raw_utf_8_arrives_as_curl_sent_it() -> None:
+    async def repeats(reader, writer):
+        writer.write(b"HTTP/1.1 200 OK\r\n\r\n" + await reader.readline())
+
+    line = "GET /ö?q=müller HTTP/1.1\r\n".encode()
+    async with raw_app(repeats) as app, pair(app, app_protocol=Protocol.HTTP) as there:
+        assert line in await there.ask(line + b"host: a\r\nconnection: close\r\n\r\n")
