@@ -13,7 +13,7 @@ from ..proxy.http1_downstream import Http1Downstream
 from ..proxy.socket_options import unacknowledged
 
 LINGER_S = 30  # for a client that goes on sending after our last answer; nginx's `lingering_time`
-_TOO_SLOW = LOCAL_REPLIES[DeadlineExceeded]._replace(http_status=408)
+_TOO_SLOW = LOCAL_REPLIES[DeadlineExceeded]._replace(http_status=408, reason="slow_client")
 _HEAD, _IDLE, _BODY, _SEND, _TUNNEL, _LINGER = (
     "RequestHeaders",
     "Idle",
@@ -90,15 +90,17 @@ def _owes_body(exchange: Exchange, is_http1: bool) -> bool:
 
 
 def _end(conn: Downstream, wait: _Wait) -> None:
+    setting = f"ClientTimeouts.{wait.setting}"
     if wait.setting == _IDLE:  # this ends no traffic
         conn.end_idle()
-        return
-    if wait.setting != _LINGER:
-        conn.report("slow_client", setting=f"ClientTimeouts.{wait.setting}")
-    if isinstance(conn, Http1Downstream) and wait.setting in (_HEAD, _BODY):
-        part = "head" if wait.setting == _HEAD else "body"
-        conn.refuse(408, f"the {part} of the request did not come in time")
-    elif wait.exchange is not None:
-        answer(wait.exchange, _TOO_SLOW, f"weft: the client exceeded ClientTimeouts.{wait.setting}")
-    else:
+    elif wait.setting == _LINGER:
         conn.abort()
+    elif isinstance(conn, Http1Downstream) and wait.setting in (_HEAD, _BODY):
+        conn.report(_TOO_SLOW.reason, setting=setting)
+        conn.refuse(
+            408, f"the {'head' if wait.setting == _HEAD else 'body'} of the request did not come in time"
+        )
+    elif wait.exchange is not None:
+        answer(wait.exchange, _TOO_SLOW, f"weft: the client exceeded {setting}", setting=setting)
+    else:
+        conn.cut(_TOO_SLOW.reason, setting=setting)

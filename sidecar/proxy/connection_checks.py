@@ -112,7 +112,7 @@ def drop_revoked(connections: Iterable[Proven], snapshot: Snapshot) -> None:
     """Ends connections whose peer's leaf was revoked, or whose trust domain has no bundle any more."""
     for conn, peer in connections:
         if peer.serial_key in snapshot.revoked:
-            _cut_streams(conn, "certificate_revoked")
+            _cut_streams(conn, "untrusted", problem="its certificate is revoked")
         elif not snapshot.bundles.get(peer.identity.trust_domain):
             _cut_streams(conn, "untrusted", problem="its trust domain has no bundle any more")
 

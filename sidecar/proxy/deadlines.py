@@ -4,6 +4,7 @@ from ..errors import DeadlineExceeded
 from ..h2.outbox import NEVER
 from ..h2.stream import CLOSED
 from ..policy.local_replies import LOCAL_REPLIES
+from ..telemetry.stats import Direction
 from . import attempts
 from .exchange import Exchange, answer
 from .request_state import IDLE_LOOKS, RequestState, answer_on_purpose, schedule
@@ -17,7 +18,7 @@ def expired(exchange: Exchange, now: float) -> None:
     if exchange.state == CLOSED:
         return
     if request_state is None or now >= request_state.deadline:
-        answer(exchange, _LATE)
+        answer(exchange, _LATE, setting=_setting_of_deadline(exchange))
         return
     if now >= request_state.resume_at:
         request_state.resume_at = NEVER
@@ -36,6 +37,14 @@ def expired(exchange: Exchange, now: float) -> None:
         schedule(exchange, request_state)
 
 
+def _setting_of_deadline(exchange: Exchange) -> str:
+    """The deadline of a gRPC call is mostly its caller's own."""
+    if exchange.plan.grpc:
+        return ""
+    is_inbound = exchange.plan.series.call.direction is Direction.INBOUND
+    return "LocalRequestTimeoutMs" if is_inbound else "RequestTimeout"
+
+
 def _look(exchange: Exchange, request_state: RequestState, now: float) -> None:
     """Has a byte moved since the last look?"""
     half = exchange.peer
@@ -44,6 +53,6 @@ def _look(exchange: Exchange, request_state: RequestState, now: float) -> None:
         request_state.seen = seen
         request_state.quiet_since = now
     elif now - request_state.quiet_since >= request_state.idle_s:
-        answer(exchange, _LATE, "weft: nothing was sent or received for too long")
+        answer(exchange, _LATE, "weft: nothing was sent or received for too long", setting="IdleTimeout")
         return
     request_state.look_at = now + request_state.idle_s / IDLE_LOOKS

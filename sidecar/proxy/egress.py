@@ -38,7 +38,7 @@ LOGGED_MAX = 1024  # refused destinations that are named in the log, until the r
 _HTTP_PORT = 80
 _DENIED = LOCAL_REPLIES[EgressDenied]
 _MALFORMED = LOCAL_REPLIES[MalformedRequest]
-_FULL = LOCAL_REPLIES[RequestsFull].because(f"the forward proxy serves {POOLS_MAX} destinations at once")
+_FULL = LOCAL_REPLIES[RequestsFull]
 
 log = structlog.get_logger(__name__)
 
@@ -141,6 +141,7 @@ class EgressManager(ConnectionManager):
             return self._plan(head, fields, "", self.pool, _DENIED)
         pool = self._pool(address, bytes_only)
         if pool is None:
+            conn.report(_FULL.reason, problem=f"the forward proxy serves {POOLS_MAX} destinations at once")
             return self._plan(head, fields, admitted.rule, self.pool, _FULL)
         return self._plan(head, fields, admitted.rule, pool, None)
 

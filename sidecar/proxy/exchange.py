@@ -30,11 +30,6 @@ if TYPE_CHECKING:
 
 # gRPC's PROTOCOL-HTTP2: grpc-message is percent-encoded, printable ASCII stays but for "%".
 _PRINTABLE = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
-_BREAKERS = {
-    "connections_full": "MaxConnections",
-    "pending_full": "MaxPendingRequests",
-    "requests_full": "MaxConcurrentRequests",
-}
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 
 
@@ -127,9 +122,9 @@ class Exchange(Stream):
         self.reason = ""  # why we, or the called sidecar, answered it
 
 
-def answer(exchange: Exchange, how: LocalReply, message: str = "") -> None:
+def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: str = "") -> None:
     """Ends the exchange from here: trailers for gRPC, a bare status for others, RST_STREAM where the
-    answer says so or nothing else is possible any more."""
+    answer says so or nothing else is possible any more. `setting` names the limit that ends it."""
     end_upstream(exchange, ErrorCode.CANCEL)
     if exchange.state == CLOSED:
         return
@@ -137,8 +132,10 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "") -> None:
     if exchange.state & SENT_DONE:  # the answer stands; only the rest of the request is not wanted
         exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
         return
-    if exchange.answered or how.reason in _BREAKERS:
-        _report(exchange, how, message or how.grpc_message)
+    breaks_off = exchange.answered and not exchange.conn.closing
+    if setting or (breaks_off and how.grpc_status != DEADLINE_EXCEEDED):  # a deadline is the caller's own
+        cause = {"setting": setting} if setting else {"problem": message or how.grpc_message}
+        exchange.conn.report(how.reason, destination=exchange.plan.series.call.destination, **cause)
     discard(exchange, exchange.conn.outbox)
     exchange.grpc_status = how.grpc_status
     exchange.reason = how.reason
@@ -157,15 +154,6 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "") -> None:
             exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
     else:
         exchange.conn.reset_stream(exchange, ErrorCode.INTERNAL_ERROR)
-
-
-def _report(exchange: Exchange, how: LocalReply, message: str) -> None:
-    """A circuit breaker refuses the request, or its response breaks off. gRPC deadlines are no cuts."""
-    if how.grpc_status != DEADLINE_EXCEEDED or not exchange.plan.grpc or exchange.request_state is not None:
-        is_breaker = how.reason in _BREAKERS and how is not exchange.plan.refusal
-        setting = {"setting": _BREAKERS[how.reason]} if is_breaker else {}
-        destination = exchange.plan.series.call.destination
-        exchange.conn.report(how.reason, destination=destination, problem=message, **setting)
 
 
 def _ending(exchange: Exchange, how: LocalReply, message: str) -> tuple[Field, ...]:

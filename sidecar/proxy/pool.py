@@ -274,7 +274,12 @@ class Pool:
             last = self._gives_way(endpoint, exchange)
             if last is not exchange:
                 self._dequeue(last, endpoint)
-            answer(last, LOCAL_REPLIES[errors.PendingFull], f"weft: too many requests wait for {self.name}")
+            answer(
+                last,
+                LOCAL_REPLIES[errors.PendingFull],
+                f"weft: too many requests wait for {self.name}",
+                setting="MaxPendingRequests",
+            )
             if last is exchange:
                 return
         self._group(endpoint, exchange).pending[exchange] = None
@@ -331,6 +336,11 @@ class Pool:
         exchange.waits_at = None
         exchange.conn.waiting -= 1
         self.series.pending -= 1
+
+    def oldest_first(self, endpoint: Endpoint) -> None:
+        """Requests that a GOAWAY has sent back go before newer ones, or they could meet one each time."""
+        for group in endpoint.groups:
+            group.pending = dict.fromkeys(sorted(group.pending, key=lambda it: it.started))
 
     def abandoned(self, exchange: Exchange) -> None:
         """The caller of a waiting request is gone, or it waits no longer."""
@@ -433,7 +443,7 @@ class Pool:
             self._dequeue(exchange, endpoint)
             if other is None:
                 message = f"weft: too many connections to {self.name}"
-                answer(exchange, LOCAL_REPLIES[errors.ConnectionsFull], message)
+                answer(exchange, LOCAL_REPLIES[errors.ConnectionsFull], message, setting="MaxConnections")
             else:
                 self.enqueue(exchange, other)
 

@@ -91,7 +91,8 @@ class RouteAction:
         if pool.requests_max:
             if pool.requests >= pool.requests_max:
                 pool.series.overflow("requests")
-                answer(exchange, _FULL, f"weft: too many requests are under way to {pool.name}")
+                message = f"weft: too many requests are under way to {pool.name}"
+                answer(exchange, _FULL, message, setting="MaxConcurrentRequests")
                 return
             pool.requests += 1
             request_state.counted = True

@@ -380,6 +380,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.retire()
         for stream in [stream for sid, stream in self.streams.items() if sid > last_sid]:
             attempts.above_goaway(self, stream)
+        self.pool.oldest_first(self.endpoint)
 
     def take_back(self, stream: Stream, code: int = -1) -> None:
         """Ends our half so that the request can be sent once more; `code`: the peer is told with it."""

@@ -54,7 +54,7 @@ async def ended_by(edge, setting, is_ended):
     with capture_logs() as logs:
         await seconds_pass(51, *edge.engines.values())
         await until(is_ended, "the client is ended")
-    return [it["setting"] for it in logs if it.get("reason") == "slow_client"]
+    return [it["setting"] for it in logs if it["event"] == "traffic cut"]
 
 
 @pytest.mark.parametrize("setting", SETTINGS)

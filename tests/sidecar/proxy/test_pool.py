@@ -364,3 +364,19 @@ async def test_a_large_request_is_sent_again_after_each_goaway_of_the_applicatio
     assert (await caller.over(1)).blocks[0][":status"] == "200"
     app.close()
     caller.close()
+
+
+async def test_what_a_goaway_sends_back_goes_before_newer_requests(mesh: Mesh) -> None:
+    app = await App((3, 1)).start()
+    engine = await mesh.engine(mesh.snapshot("orders", app=Address("127.0.0.1", app.port)))
+    engine.app._connections_max = 1
+    caller = await dial(inbound_port(engine), ssl=mesh.tls("web").client)
+    caller.headers(1, [*GRPC, ("x-age", "old")], end=True)
+    first = await app.wire()
+    await first.asked()
+    caller.headers(3, [*GRPC, ("x-age", "new")], end=True)
+    await caller.pinged()
+    first.send(frame(GOAWAY, 0, 0, u32(0) + u32(0)))
+    assert (await (await app.wire(1)).over(1)).blocks[0]["x-age"] == "old"
+    app.close()
+    caller.close()

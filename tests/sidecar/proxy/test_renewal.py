@@ -90,7 +90,7 @@ async def test_trap_4_the_renewed_certificate_is_the_one_that_is_revoked(tunnel,
     serial = tls.peer(tls.svid.chain_der).serial
     judge.swap(dataclasses.replace(judge.snapshot, revoked=frozenset({(DOMAIN, serial)})))
     assert not await tunnel.works()
-    assert cuts(judge)["certificate_revoked"] == 1
+    assert cuts(judge)["untrusted"] == 1
 
 
 async def test_trap_18_a_denial_ends_a_stream_after_its_first_certificate(tunnel):
