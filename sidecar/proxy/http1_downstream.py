@@ -270,7 +270,10 @@ class Http1Downstream(Downstream):
                 b"HTTP/1.1 %d %b\r\ncontent-type: text/plain\r\ncontent-length: %d\r\ndate: %b\r\n%b\r\n%b"
                 % (status, REASONS.get(b"%d" % status, b""), len(body), http_date(), CLOSE, body)
             )
-        self._hang_up()
+        if self.until_close and not self.complete:
+            self.abort()
+        else:
+            self._hang_up()
 
     def _hang_up(self) -> None:
         """Ends our side while the caller may still send. A close would take our last answer away from it
@@ -437,9 +440,12 @@ class Http1Downstream(Downstream):
     def _break_off(self, parts: list[bytes]) -> None:
         if parts and self.transport is not None:
             self.transport.write(b"".join(parts))
-        if self.aio is not None and self.answering and self.until_close:
-            reset_at_close(self.aio)
         self.abort()
+
+    def abort(self) -> None:
+        if self.aio is not None and self.until_close and (not self.complete or self.unsent()):
+            reset_at_close(self.aio)
+        super().abort()
 
     # --- ends ----------------------------------------------------------------------------------------
 

@@ -364,6 +364,11 @@ class Http1Upstream(Upstream):
             self.pool.retired(self)
         super().closed(stream)
 
+    def abort(self) -> None:
+        if self.tunnel and self.transport is not None and (self.streams or self.unsent()):
+            reset_at_close(self.aio)
+        super().abort()
+
     def reset_stream(self, stream: Stream, code: int) -> None:
         """There is no word for it but to close the connection."""
         if stream.state == CLOSED and stream.sid not in self.streams:

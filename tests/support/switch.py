@@ -38,6 +38,7 @@ from sidecar.telemetry.counters import CUTS
 from sidecar.telemetry.stats import Telemetry
 from tests.support.listener import close_listener
 from tests.support.pki import Domain
+from tests.support.waiting import soon
 from tests.support.wire import GRPC, App, Header, Wire, dial
 from weft.kernel.clock import SystemClock
 from weft.kernel.spiffe import SpiffeId
@@ -222,14 +223,16 @@ def cuts(engine: Engine | OutboundManager) -> dict[str, int]:
     return {labels[0]: it.value for labels, it in engine.telemetry.all_counts.get(CUTS, {}).items()}
 
 
-async def seconds_pass(seconds: int, *engines: Engine) -> None:
-    """The engines tick so often. What a tick sends is answered before the next."""
+async def seconds_pass(seconds: int, *engines: Engine, peers_answer: bool = True) -> None:
+    """The engines tick so often. The probes of a tick are answered before the next."""
     for _ in range(seconds):
         for engine in engines:
             engine._timer.cancel()
             engine._tick()
-        for _ in range(8):
-            await asyncio.sleep(0)
+        await asyncio.sleep(0)
+        if peers_answer:
+            peers = [conn for engine in engines for conn, _ in engine._tls_connections()]
+            await soon(lambda: all(it.probed_at is None or it.closing for it in peers), "probes are answered")  # noqa: B023
 
 
 def with_rules(snapshot: Snapshot, *rules: Rule) -> Snapshot:

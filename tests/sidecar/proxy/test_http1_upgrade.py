@@ -235,8 +235,7 @@ async def test_a_request_to_switch_with_a_body_goes_on_as_an_ordinary_one() -> N
 async def test_connect_reaches_no_application_of_the_mesh() -> None:
     async with seen_through_two(OK) as (seen, there), calling(there.port) as (reader, writer):
         writer.write(b"CONNECT a:80 HTTP/1.1\r\nHost: a:80\r\n\r\n" + LAST)
-        answers = await reader.read()
-        assert answers.startswith(b"HTTP/1.1 400 ")
+        assert await reader.read() == b"", "it is a TCP stream, which a service of HTTP refuses"
         assert not any(b"forged" in head for head in seen.heads)
 
 

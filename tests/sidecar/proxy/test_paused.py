@@ -176,6 +176,26 @@ async def test_a_quiet_peer_is_asked_without_ping_and_a_silent_one_is_cut(mesh, 
     await seconds_pass(PAUSE_S, engine)
     assert not peer.closed and PING not in [kind for kind, *_ in peer.frames]
     peer.acknowledge = False
-    await seconds_pass(31, engine)
+    await seconds_pass(31, engine, peers_answer=False)
     await until(lambda: peer.closed, "the connection ends")
     assert cuts(engine) == {"peer_silent": 1}
+
+
+@pytest.mark.parametrize("protocol", [Protocol.HTTP, Protocol.TCP])
+async def test_a_response_without_a_length_that_a_drain_cuts_ends_with_a_reset(protocol):
+    async def begins(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.0 200 OK\r\n\r\npart")
+        await reader.read()
+
+    async with (
+        raw_app(begins) as app,
+        pair(app, protocol=protocol, app_protocol=protocol) as there,
+        calling(there.port) as (reader, writer),
+    ):
+        writer.write(b"GET / HTTP/1.0\r\n\r\n")
+        await reader.readuntil(b"part")
+        await there.web.drain(0.0)
+        with pytest.raises(ConnectionResetError):
+            await reader.read()
+        assert cuts(there.web)["drain_timeout"] == 1
