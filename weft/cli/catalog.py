@@ -9,7 +9,7 @@ from ..kernel.durations import format_duration
 from ..kernel.peers import split_qualified
 from . import name_completion
 from .api_client import ApiClient, ApiError, takes_address
-from .failing_checks import ailments, last_passed
+from .failing_checks import ailments, last_passed, with_latest
 from .output import say, show, takes_format
 
 _takes_peer = click.option("--peer", default="", metavar="NAME", help="List what this peer exports to us.")
@@ -65,7 +65,8 @@ def instances(api: ApiClient, form: str, service: str) -> None:
     columns = ("Instance", "Node", "Address", "Status", "Checks")
     show(form, found, columns, [_instance(row) for row in found], _nothing(f"instances of {service}", peer))
     if form == "table" and not peer:
-        for line in ailments(found, _last_passed(api, found), datetime.now(UTC)):
+        own = _agent_checks(api, found)
+        for line in ailments(with_latest(found, own), last_passed(own), datetime.now(UTC)):
             say(line)
 
 
@@ -82,12 +83,12 @@ def _nothing(what: str, peer: str) -> str:
     return f"no {what} imported from {peer}; see: weft peering status" if peer else f"no {what}"
 
 
-def _last_passed(api: ApiClient, found: list[dict[str, Any]]) -> dict[tuple[str, str], datetime]:
-    """Only the agent of a node knows it of its checks; without the right to ask, it is left out."""
+def _agent_checks(api: ApiClient, found: list[dict[str, Any]]) -> Any:
+    """Only a node's agent knows when a check passed last, and its newest output. Empty without the right."""
     if all(check["Status"] == "passing" for row in found for check in row["Checks"]):
         return {}
     try:
-        return last_passed(api.get("/v1/agent/checks"))
+        return api.get("/v1/agent/checks")
     except ApiError:
         return {}
 

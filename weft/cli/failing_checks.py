@@ -34,6 +34,14 @@ def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
     }
 
 
+def with_latest(entries: Iterable[Row], checks: Mapping[str, Row]) -> Iterator[Row]:
+    """With the outputs of agent/checks. The catalog gets a new output late, unless the status changes too."""
+    latest = {(it["Node"], it["CheckID"], it["Status"]): {"Output": it["Output"]} for it in checks.values()}
+    for entry in entries:
+        own = [{**it, **latest.get((it["Node"], it["CheckID"], it["Status"]), {})} for it in entry["Checks"]]
+        yield {**entry, "Checks": own}
+
+
 def _line(instance: str, check: Row, passed: datetime | None, now: datetime) -> str:
     if is_maintenance(check):
         return f"{instance} is in maintenance: {_first(check['Notes'])}"
