@@ -12,6 +12,7 @@ from tests.support.dev import running_dev
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.servers import eventually
 from tests.support.supervised import behind, server, started
+from weft import cli
 from weft.cli import instance_claim
 from weft.cli.api_client import ApiClient
 from weft.cli.instance import Instance, Registration
@@ -137,6 +138,51 @@ def test_a_taken_port_ends_the_run_with_its_cause(dev):
         said = refusal(run(dev, "caller", ["true"], f"--sidecar-port={port}"))
         assert f"127.0.0.1:{port} is taken" in said[-2]
     assert not ids(dev, "caller")
+
+
+def test_a_job_names_the_earlier_run_that_has_its_upstream_port(dev):
+    port = free_port()
+    with started(run(dev, "db", server("127.0.0.1", port), f"--port={port}")):
+        command = run(dev, "cron", server(), f"--upstream=db={free_port()}")
+        with started(command) as (first, output):
+            output.expect("begun")
+            (line,) = refusal(command)
+    assert f"cron already runs as process {first.pid}; start each run under `flock FILE`" in line
+
+
+def test_a_stranger_on_the_port_does_not_make_the_instance_healthy(dev, tmp_path, capsys):
+    port = free_port()
+    late = behind(f'until [ -e {tmp_path}/go ]; do sleep 0.1; done; exec "$@"', server("127.0.0.1", port))
+
+    def is_explained():
+        assert cli.run(["catalog", "instances", "late", "--http-addr", dev.http]) == 0
+        return f"is critical: port {port} was taken" in capsys.readouterr().out
+
+    with (
+        socket.create_server(("127.0.0.1", port)) as stranger,
+        started(run(dev, "late", late, f"--port={port}")) as (_, output),
+    ):
+        output.expect(f"port {port} was taken")
+        eventually(is_explained, "the catalog gives the reason", 20)
+        assert not dev.passing("late")
+        stranger.close()
+        (tmp_path / "go").touch()
+        output.expect("in service")
+
+
+def test_an_application_that_never_listens_is_named_in_the_log(dev):
+    port = free_port()
+    impatient = "from weft.cli import instance_supervisor as it, main; it.SILENT_S = 0; main()"
+    words = run(dev, "silent", server(), f"--port={port}")[len(WEFT) :]
+    with started([sys.executable, "-c", impatient, *words]) as (_, output):
+        output.expect(f"nothing listens on port {port}")
+
+
+def test_an_inherited_listener_is_the_application_s_own(dev):
+    with socket.create_server(("127.0.0.1", port := free_port())) as listener:
+        command = run(dev, "activated", ["sleep", "600"], f"--port={port}")
+        with started(command, pass_fds=[listener.fileno()]) as (_, output):
+            output.expect("in service")
 
 
 def test_an_application_on_ipv6_loopback_is_reached_and_never_probed(dev):

@@ -52,7 +52,7 @@ def test_signals_reach_the_server_behind_any_start_script(run, shell, script):
             output.expect(name)
         process.terminate()
         output.expect("stopped by SIGTERM")
-        assert process.wait(60) == 0
+        assert process.wait(60) == (0 if script.startswith("exec") else -signal.SIGTERM)
 
 
 def test_a_reload_signal_spares_the_workers(run):
@@ -66,7 +66,7 @@ def test_a_reload_signal_spares_the_workers(run):
 
 
 def test_nohup_protects_an_application_without_a_handler(run):
-    program = ["sh", "-c", "trap 'echo alive' USR1; echo begun; while :; do sleep 0.1; done"]
+    program = ["sh", "-c", "trap 'echo alive' USR1; kill -HUP $$; echo begun; while :; do sleep 0.1; done"]
     with started(["nohup", *run(program)]) as (process, output):
         output.expect("begun")
         process.send_signal(signal.SIGHUP)
@@ -75,7 +75,10 @@ def test_nohup_protects_an_application_without_a_handler(run):
 
 
 def test_the_stop_signal_can_be_chosen(run):
-    with started(run(behind(NO_EXEC, server()), "--stop-signal", "int")) as (process, output):
+    with started(run(behind(NO_EXEC, server()), "--stop-signal=int", f"--port={free_port()}")) as (
+        process,
+        output,
+    ):
         output.expect("begun")
         process.terminate()
         output.expect("stopped by SIGINT")
@@ -87,6 +90,86 @@ def test_a_failed_stop_shows_behind_a_start_script(run):
         output.expect("begun")
         process.terminate()
         assert process.wait(60) == 3
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
+def test_a_job_that_a_signal_ends_dies_by_that_signal(run, number):
+    script = "sh -c 'echo begun; exec sleep 600' & wait"  # the background command ignores SIGINT
+    with started(run(["sh", "-c", script], "--stop-timeout=1h")) as (process, output):
+        output.expect("begun")
+        process.send_signal(number)
+        assert process.wait(60) == -number
+
+
+def test_a_job_gets_sigint_itself_and_keeps_its_exit_code(run):
+    with started(run(server()), env=os.environ | {"CODE": "3"}) as (process, output):
+        output.expect("begun")
+        process.send_signal(signal.SIGINT)
+        output.expect("stopped by SIGINT")
+        assert process.wait(60) == 3
+
+
+def test_a_job_that_waits_for_a_registry_says_so_once_and_stops_as_not_done(run):
+    with started(run(["true"], f"--http-addr=127.0.0.1:{free_port()}")) as (process, output):
+        output.expect("waiting for a registry")
+        process.terminate()
+        assert process.wait(60) == -signal.SIGTERM
+        (line,) = output.whole().splitlines()
+        assert "no registry answers at" in line
+
+
+def test_a_job_s_process_substitution_may_finish(run, tmp_path):
+    program = ["bash", "-c", f"echo data > >(sleep 1; cat >{tmp_path}/out)"]
+    assert subprocess.run(run(program, "--stop-timeout=60"), timeout=60).returncode == 0
+    assert (tmp_path / "out").read_text() == "data\n"
+
+
+def test_a_job_whose_last_output_is_cut_off_is_not_done(run):
+    with started(run(["bash", "-c", "echo > >(sleep 600)"], "--stop-timeout=1h")) as (process, output):
+        output.expect("the application has ended")
+        process.terminate()
+        assert process.wait(60) == -signal.SIGTERM
+
+
+def test_a_server_behind_a_trap_gets_the_signal_from_its_script_alone(run):
+    script = "trap 'sleep 0.2; kill -INT $!; wait; exit' TERM; \"$@\" & wait"
+    with started(run(behind(script, server(), "bash"))) as (process, output):
+        output.expect("begun")
+        process.terminate()
+        output.expect("stopped by SIGINT")
+        assert process.wait(60) == 0
+
+
+def test_a_server_behind_a_trap_that_forwards_nothing_still_gets_the_signal(run):
+    with started(run(behind(f"trap : TERM; {NO_EXEC}", server()), "--stop-timeout=4")) as (process, output):
+        output.expect("begun")
+        process.terminate()
+        output.expect("stopped by SIGTERM")
+
+
+@pytest.mark.parametrize(
+    ("text", "mode", "code", "said"),
+    [
+        (None, 0, 127, "No such file"),
+        ("exit 9\n", 0o644, 126, "Permission denied"),
+        ("echo plain $1; exit 9\n", 0o755, 9, "plain word"),
+        ("#!/bin/sh\r\n", 0o755, 127, "its interpreter is missing"),
+    ],
+)
+def test_a_command_is_started_as_by_a_shell(run, tmp_path, text, mode, code, said):
+    if text is not None:
+        (tmp_path / "job").write_text(text)
+        (tmp_path / "job").chmod(mode)
+    with started(run([str(tmp_path / "job"), "word"])) as (process, output):
+        output.expect(said)
+        assert process.wait(60) == code
+
+
+def test_the_helpers_of_a_crashed_server_are_not_called_a_daemon(run):
+    with started(run(["sh", "-c", "sleep 600 & kill -9 $$"], f"--port={free_port()}")) as (process, output):
+        assert "which is now stopped" in output.whole()
+        assert "foreground" not in output.text
+        assert process.wait(60) == 128 + signal.SIGKILL
 
 
 DEAF = behind(NO_EXEC, ["sh", "-c", "trap 'echo asked' TERM; echo begun; while :; do sleep 0.1; done"])
@@ -107,7 +190,7 @@ def test_a_second_signal_ends_the_drain_and_only_a_third_kills(run):
     ):
         output.expect("begun")
         process.terminate()
-        output.expect("takes no new requests")
+        output.expect('takes no new requests"')  # a value in the JSON log
         process.terminate()
         output.expect("asked")
         process.terminate()
@@ -126,7 +209,8 @@ def test_a_daemon_that_forks_is_named_and_stopped(run, tmp_path, has_port, code)
     script = f'setsid "$@" >{tmp_path}/log & until grep -qs begun {tmp_path}/log; do sleep 0.1; done'
     flags = [f"--port={port}"] if has_port else []
     with started(run(behind(script, server("127.0.0.1", port)), *flags)) as (process, output):
-        assert output.whole().count("keeps it in the foreground") == 1
+        assert output.whole().count("in the background") == 1
+        assert ("keeps it in the foreground" in output.text) == has_port
         assert process.wait(60) == code
     assert "stopped by SIGTERM" in (tmp_path / "log").read_text()
 
@@ -195,6 +279,19 @@ def test_an_interactive_program_has_the_terminal_and_its_keys(run, prompt, befor
         terminal.expect("ready>")
         terminal.type("echo code $?\n")
         terminal.expect("code 6")
+
+
+@pytest.mark.parametrize("is_script", [False, True])
+def test_ctrl_c_on_a_job_ends_the_shell_s_loop(run, tmp_path, is_script):
+    job = shlex.join(run(["sh", "-c", "echo be''gun; exec sleep 600"]))
+    loop = f"for i in 1 2; do {job}; touch {tmp_path}/next; done"
+    (tmp_path / "loop").write_text(loop)
+    with shell_in_terminal() as terminal:
+        terminal.type(f"bash {tmp_path}/loop\n" if is_script else f"{loop}\n")
+        terminal.expect("begun")
+        terminal.type("\x03")
+        terminal.expect("ready>")
+    assert not (tmp_path / "next").exists()
 
 
 def test_a_service_in_a_terminal_is_suspended_as_a_whole_and_ctrl_c_stops_it_in_order(run, tmp_path):

@@ -44,6 +44,7 @@ def test_what_the_application_inherits(monkeypatch, flags, inherited):
 
     async def no_instance(supervisor):
         plans.append(supervisor._plan)
+        return 0
 
     monkeypatch.setattr("weft.kernel.logs.configure", lambda *_, **__: None)
     monkeypatch.setattr("weft.cli.instance_supervisor.InstanceSupervisor.run", no_instance)

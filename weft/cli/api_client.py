@@ -1,5 +1,6 @@
 """The HTTP API client that commands use. It reports each failure in one line."""
 
+import copy
 import http.client
 import os
 import re
@@ -76,6 +77,7 @@ class ApiClient:
             login_store.token_for(self.registry), f"login file {login_store.file()}"
         )
         self._headers = {"X-Consul-Token": self.token} if self.token else {}
+        self._awaits_start = is_loopback(self._host)
         self._is_sifted = False  # whether rows were left out of an answer
         self.denies = False  # whether nobody may read anything by default
         self.date = ""  # of the newest answer, as HTTP has it
@@ -93,7 +95,15 @@ class ApiClient:
 
     def anew(self, timeout_s: float) -> "ApiClient":
         """The same, with nothing noted of earlier answers."""
-        return ApiClient(self._address, self.token, self._ca_file, timeout_s=timeout_s)
+        api = ApiClient(self._address, self.token, self._ca_file, timeout_s=timeout_s)
+        api._awaits_start = self._awaits_start
+        return api
+
+    def without_waiting(self) -> "ApiClient":
+        """For a caller that tries again by itself: a PUT does not wait for a registry that is starting."""
+        api = copy.copy(self)
+        api._awaits_start = False
+        return api
 
     def why_missing(self, *, is_empty: bool) -> str:
         """Why answers so far may lack rows, "" for no reason. The registry tells only those who have a token
@@ -155,7 +165,7 @@ class ApiClient:
     ) -> Iterator[http.client.HTTPResponse]:
         connection = self._connection(timeout_s or self._timeout_s)
         try:
-            if method == "PUT" and is_loopback(self._host):
+            if method == "PUT" and self._awaits_start:
                 self._await_start(connection)
             connection.request(method, target, body=body, headers=self._headers)
             if isinstance(connection.sock, ssl.SSLSocket):

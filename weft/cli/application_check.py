@@ -2,9 +2,11 @@
 
 import asyncio
 import contextlib
+import os
 import re
 import socket
 from dataclasses import dataclass
+from pathlib import Path
 from typing import NamedTuple
 
 from ..kernel.listening import listeners
@@ -33,8 +35,17 @@ class Checks:
     grpc_service: str | None = None
 
 
-async def check(port: int, checks: Checks) -> Verdict:
-    verdict = await listens(port)
+def strangers_on(port: int) -> frozenset[int]:
+    """The inodes of the listeners before the application starts. A socket that it inherits is its own."""
+    inherited = set()
+    for path in Path("/proc/self/fd").glob("*"):
+        with contextlib.suppress(OSError):
+            inherited.add(os.readlink(path))  # noqa: PTH115 - it is no path
+    return frozenset(it.inode for it in listeners(port) if f"socket:[{it.inode}]" not in inherited)
+
+
+async def check(port: int, checks: Checks, strangers: frozenset[int] = frozenset()) -> Verdict:
+    verdict = await listens(port, strangers)
     if verdict.is_well and checks.http_path:
         at = await listens(checks.http_port) if checks.http_port else verdict
         if at.is_well:
@@ -45,22 +56,30 @@ async def check(port: int, checks: Checks) -> Verdict:
     return verdict
 
 
-async def listens(port: int) -> Verdict:
-    return await asyncio.to_thread(_listens, port)
+async def listens(port: int, strangers: frozenset[int] = frozenset()) -> Verdict:
+    return await asyncio.to_thread(_listens, port, strangers)
 
 
-def _listens(port: int) -> Verdict:
+def _listens(port: int, strangers: frozenset[int]) -> Verdict:
     """Connects only where no listener is seen: a firewall rule may lead the port elsewhere."""
+    is_taken = False
     for host in LOOPBACK:
         taking = [it for it in listeners(port) if it.takes(host)]
+        if taking and all(it.inode in strangers for it in taking):
+            is_taken = True
+            continue
         if taking and all(it.is_full for it in taking):
             return Verdict(False, f"port {port} takes no connections: its backlog is full", host)
         if taking or _connects(host, port):
             return Verdict(True, f"port {port} takes connections", host)
-    if elsewhere := [it.host for it in listeners(port) if not any(map(it.takes, LOOPBACK))]:
+    if is_taken:
+        note = f"port {port} was taken before the application started; end that process, or change --port"
+        return Verdict(False, note, is_mistake=True)
+    own = (it for it in listeners(port) if it.inode not in strangers)
+    if elsewhere := [it.host for it in own if not any(map(it.takes, LOOPBACK))]:
         note = f"the application listens on {_joined(elsewhere[0], port)} only; bind it to 127.0.0.1 or ::1"
         return Verdict(False, note, is_mistake=True)
-    return Verdict(False, f"port {port} takes none")
+    return Verdict(False, f"nothing listens on port {port}")
 
 
 def _connects(host: str, port: int) -> bool:

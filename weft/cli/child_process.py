@@ -4,7 +4,7 @@ import contextlib
 import os
 import signal
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
 from ..kernel.errors import EnvironmentProblem
@@ -20,7 +20,10 @@ class Child:
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], **how: Any) -> None:
         """`how` is what Popen takes. Raises EnvironmentProblem."""
-        self._process = start(command, environment, **{"stdin": subprocess.DEVNULL, **how})
+        try:
+            self._process = start(command, environment, **{"stdin": subprocess.DEVNULL, **how})
+        except OSError as error:
+            raise EnvironmentProblem(f"{command[0]} cannot be started ({error.strerror})") from error
         self.pid = self._process.pid
         _running[self.pid] = self
 
@@ -45,11 +48,22 @@ class Child:
 
 
 def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) -> "subprocess.Popen[bytes]":
-    """In a new process group. Raises EnvironmentProblem."""
-    try:
-        return subprocess.Popen(command, env=environment, process_group=0, **how)
-    except OSError as error:
-        raise EnvironmentProblem(f"{command[0]} cannot be started ({error.strerror})") from error
+    """In a new process group. Raises OSError."""
+    return subprocess.Popen(command, env=environment, process_group=0, **how)
+
+
+def die_by(number: int) -> int:
+    """Ends this process by the signal. A shell script goes on after a command that only exits with 130, and
+    systemd counts 143 as a failure. Returns that code to PID 1, which no signal of its own ends."""
+    signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
+    return SIGNALLED + number
+
+
+def signal_each(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
 
 
 def signal_group(group: int, number: int) -> bool:

@@ -95,8 +95,9 @@ class Registration:
     """Tells one registry of the instance. Each method raises Refused and Unavailable, and blocks."""
 
     def __init__(self, api: ApiClient, instance: Instance) -> None:
-        self._api = api
+        self._api = api.without_waiting()  # no signal could end that wait
         self.instance = instance
+        self.is_local = is_loopback(urlsplit(api.registry).hostname or "")
 
     @property
     def name(self) -> str:

@@ -43,7 +43,7 @@ class Claim:
         rival = await self._rival(is_job)
         if rival and not is_job:
             raise EnvironmentProblem(f"{instance.id} already runs {rival}; stop it, or give another --id")
-        await _await_ports(instance)
+        await _await_ports(instance, rival)
         if rival:
             self.close()
             self._registration.instance = replace(instance, id=f"{instance.id}-{secrets.token_hex(4)}")
@@ -83,13 +83,19 @@ class Claim:
         return held and self._locks.enter_context(held)
 
 
-async def _await_ports(instance: Instance) -> None:
+async def _await_ports(instance: Instance, rival: str) -> None:
     """Raises PortTaken."""
+    remedy = "end it, or give another port"
+    if rival:
+        remedy = (
+            f"{instance.id} already runs {rival}; start each run under `flock FILE` to queue them, "
+            "or give each its own port or Unix socket"
+        )
     for upstream in instance.upstreams:
         if (port := upstream.port) and await _lasts(partial(_is_taken, port), RELEASE_S):
             raise PortTaken(
                 f"--upstream {upstream.service}={port}: 127.0.0.1:{port} is taken by another process; "
-                "end it, or give another port"
+                f"{remedy}"
             )
 
 

@@ -89,6 +89,7 @@ def supervise(
     from ..kernel.import_path import without_working_directory
     from ..kernel.systemd import below
     from .application import Program
+    from .child_process import die_by
     from .instance import Registration
     from .instance_supervisor import InstanceSupervisor, SupervisorSettings
     from .sidecar_options import sidecar_flags
@@ -112,7 +113,12 @@ def supervise(
         state_dir=given["state_dir"],
         checks=checks_of(given),
     )
-    return asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
+    code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
+    if code >= 0:
+        return code
+    if holder is not None and os.getpid() != 1:  # elsewhere, the caller's `finally` will not run
+        holder.remove()
+    return die_by(-code)
 
 
 def checks_of(given: Mapping[str, Any]) -> "Checks":

@@ -11,7 +11,6 @@ import contextlib
 import itertools
 import os
 import signal
-import sys
 import tempfile
 import time
 from collections.abc import Coroutine, Mapping
@@ -26,10 +25,10 @@ from ..kernel.aio import Tasks
 from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.files import write_private
 from ..kernel.programs import ourselves
-from .api_client import ApiError
+from .api_client import START_PAUSE_S, START_S, ApiError
 from .application import FORWARDED, Application, Program
-from .application_check import LOOPBACK, Checks, Verdict, check, listens
-from .child_process import Child, reap
+from .application_check import LOOPBACK, Checks, Verdict, check, listens, strangers_on
+from .child_process import SIGNALLED, Child, reap
 from .instance import TTL_S, Registration
 from .instance_claim import Claim
 from .sidecar_options import SUPERVISOR_VARIABLE
@@ -44,6 +43,7 @@ REPORT_S = TTL_S / 3
 STARTS_MAX = 3  # of a sidecar that has never served
 AGAIN_S = 1.0  # before a registry is asked again, or a sidecar that has died is started
 UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
+SILENT_S = 10.0  # for the application to listen, before the log says that it does not
 NOTICE_S = 1.0  # for callers, also those of peers, to hear that a gateway leaves
 
 log = structlog.get_logger(__name__)
@@ -78,14 +78,19 @@ class InstanceSupervisor:
         self._application = Application(plan.application) if plan.application else None
         self._hurried = asyncio.Event()
         self._announced = False
+        self._is_job = plan.application is not None and not registration.instance.port
+        self._signal = 0  # that began the end
+        self._strangers: frozenset[int] = frozenset()
+        self._absence: WeftError | None = None  # why the registry did not register the instance
         self._is_from_cache = False  # the credential may have been withdrawn since
 
     async def run(self) -> int:
-        """The exit code: the application's, or 0 where a signal ended all. Raises WeftError."""
+        """The exit code: the application's, or 0 where a signal has stopped a service. For a job that a
+        signal has cut short, it is minus that signal. Raises WeftError."""
         loop = asyncio.get_running_loop()
         self._over: asyncio.Future[int | None] = loop.create_future()
         for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self._asked)
+            loop.add_signal_handler(number, self._asked, number)
         for forwarded in FORWARDED:
             loop.add_signal_handler(forwarded, self._forward, forwarded)
         if os.getpid() == 1:
@@ -99,9 +104,10 @@ class InstanceSupervisor:
             finally:
                 await self._leave()
 
-    def _asked(self) -> None:
+    def _asked(self, number: int) -> None:
         """The first signal begins the end. Each further one ends the wait that is under way."""
         if not self._over.done():
+            self._signal = number
             self._over.set_result(None)
             return
         self._hurried.set()
@@ -114,7 +120,7 @@ class InstanceSupervisor:
         if self._application is not None and self._application.is_started:
             self._application.forward(number)
         elif number == signal.SIGQUIT:
-            self._asked()
+            self._asked(number)
         elif number in (signal.SIGUSR1, signal.SIGUSR2):
             log.warning("signal ignored: no application runs here", signal=signal.Signals(number).name)
 
@@ -150,9 +156,9 @@ class InstanceSupervisor:
             await self._await_upstreams()
             if self._over.done():
                 return
-            self._application.start(
-                is_job=not self._registration.instance.port, held=self._claim.for_application
-            )
+            if port := self._registration.instance.port:
+                self._strangers = strangers_on(port)
+            self._application.start(is_job=self._is_job, held=self._claim.for_application)
             self._spawn(self._watch_application(self._application), "application")
         else:
             if self._registration.instance.kind and not self._is_from_cache:
@@ -171,27 +177,31 @@ class InstanceSupervisor:
 
     async def _register(self) -> None:
         """Once a registry answers that has a leader. Raises Refused."""
-        is_told = False
+        is_told, begun = False, time.monotonic()
         while not await self._is_registered():
-            if self._credential.exists():
+            is_refused = isinstance(self._absence and self._absence.__cause__, ConnectionRefusedError)
+            may_be_starting = (
+                is_refused and self._registration.is_local and time.monotonic() < begun + START_S
+            )
+            if self._credential.exists() and not may_be_starting:
                 log.warning("no registry answers: the instance goes on as it was registered last")
                 self._is_from_cache = True
                 return
             if not is_told:
-                log.warning("waiting for a registry that can register the instance")
+                log.warning(
+                    "waiting for a registry that can register the instance", reason=str(self._absence)
+                )
                 is_told = True
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(START_PAUSE_S if may_be_starting else AGAIN_S)
 
     async def _is_registered(self) -> bool:
         """Tries once. Raises Refused where trying again is no use."""
         try:
             credential = await asyncio.to_thread(self._registration.make)
-        except Unavailable as error:
-            log.debug("not registered", reason=str(error))
-            return False
-        except ApiError as error:
-            if error.status < 500:
+        except (Unavailable, ApiError) as error:
+            if isinstance(error, ApiError) and error.status < 500:
                 raise
+            self._absence = error
             log.debug("not registered", reason=str(error))
             return False
         if self._plan.state_dir is not None:
@@ -237,30 +247,36 @@ class InstanceSupervisor:
         if self._over.done():
             return code
         log.info("the application has ended", exit_code=code)
-        if left := ", ".join(await application.left_behind()):
+        left = ", ".join(await application.left_behind(is_job=self._is_job))
+        if left and not self._over.done():
             problem = f"{application.name} has exited and left {left} in the background"
-            remedy = "start a daemon with the option that keeps it in the foreground"
+            remedy = "; start a daemon with the option that keeps it in the foreground"
             if code == 0 and await self._is_daemon():
-                raise EnvironmentProblem(f"{problem}; {remedy}")
-            log.warning(f"{problem}, which is now stopped; {remedy}")
+                raise EnvironmentProblem(problem + remedy)
+            if self._is_job:
+                remedy = "; let the job wait for it, or raise --stop-timeout"
+            log.warning(f"{problem}, which is now stopped{'' if code else remedy}")
         await application.stop()
-        return code
+        return -signal.SIGINT if application.is_interrupted and self._is_job else code
 
     async def _is_daemon(self) -> bool:
         """Whether the processes that are left are the service itself, and not helpers of one that is done."""
         port = self._registration.instance.port
-        return bool(port) and (not self._announced or (await listens(port)).is_well)
+        return bool(port) and (not self._announced or (await listens(port, self._strangers)).is_well)
 
     async def _report(self) -> None:
         """Tells the registry whether the application is ready: at once where that has changed, and often
         enough to be believed."""
         told = seen = None
-        told_at = 0.0
+        told_at, complain_at = 0.0, time.monotonic() + SILENT_S
         while True:
             verdict = await self._verdict()
-            if verdict != seen and not verdict.is_well and (verdict.host or verdict.is_mistake):
-                log.warning("the application is not ready", reason=verdict.note)
-            seen, now = verdict, time.monotonic()
+            now = time.monotonic()
+            is_starting = not (verdict.host or verdict.is_mistake or verdict.is_well) and now < complain_at
+            if verdict != seen and not is_starting:
+                seen = verdict
+                if not (verdict.is_well or self._over.done() or self._registration.instance.kind):
+                    log.warning("the application is not ready", reason=verdict.note)
             if (verdict != told or now - told_at >= REPORT_S) and await self._is_told(verdict):
                 if verdict.is_well and not self._announced:
                     self._announce()
@@ -287,7 +303,9 @@ class InstanceSupervisor:
         instance = self._registration.instance
         if instance.kind:
             return Verdict(await asyncio.to_thread(self._ready.exists))
-        return await check(instance.port, self._plan.checks) if instance.port else Verdict(is_well=True)
+        if not instance.port:
+            return Verdict(is_well=True)
+        return await check(instance.port, self._plan.checks, self._strangers)
 
     def _announce(self) -> None:
         self._announced = True
@@ -305,7 +323,15 @@ class InstanceSupervisor:
         instance = self._registration.instance
         if self._sidecar is not None and self._plan.drain_s and (instance.port or instance.kind):
             await self._drain()
-        return await self._stop_application()
+        application = self._application
+        if application is None or not self._is_job:
+            return await self._stop_application()
+        if self._signal == signal.SIGINT:
+            application.interrupt()
+        code = await self._stop_application()
+        if code or (application.is_started and not application.is_cut_short):
+            return code
+        return SIGNALLED + self._signal if self._signal == signal.SIGQUIT else -self._signal  # no core dump
 
     async def _stop_application(self) -> int:
         application = self._application
@@ -322,9 +348,13 @@ class InstanceSupervisor:
             return
         instance = self._registration.instance.id
         words = ("drain", instance, "--keep", "--wait", f"{self._plan.drain_s:g}s")
-        drain = Child(
-            (*ourselves(), *words), {**self._plan.environment, **self._plan.registry}, stdout=sys.stderr
-        )
+        progress, output = os.pipe()
+        self._tasks.spawn(asyncio.to_thread(_log_lines, progress), "progress")
+        try:
+            environment = {**self._plan.environment, **self._plan.registry}
+            drain = Child((*ourselves(), *words), environment, stdout=output)
+        finally:
+            os.close(output)
         hurried = self._tasks.spawn(self._hurried.wait(), "hurried")
         done = self._tasks.spawn(drain.ended(), "drain")
         await asyncio.wait((done, hurried), return_when=asyncio.FIRST_COMPLETED)
@@ -348,9 +378,17 @@ class InstanceSupervisor:
             await self._stop_sidecar(self._sidecar)
         if not self._is_ours:
             return
+        was_registered = self._credential.exists()
         self._credential.unlink(missing_ok=True)
         try:
             await asyncio.to_thread(self._registration.remove)
         except WeftError as error:
-            log.warning("not deregistered", reason=str(error))
+            if was_registered:
+                log.warning("not deregistered", reason=str(error))
         await self._tasks.close()
+
+
+def _log_lines(descriptor: int) -> None:
+    with os.fdopen(descriptor, errors="replace") as lines:
+        for line in lines:
+            log.info("drain", progress=line.strip())

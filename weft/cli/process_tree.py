@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 _PROC = Path("/proc")
+_SHELLS = ("bash", "dash", "busybox", "ksh", "zsh")
 _SET_CHILD_SUBREAPER = 36  # prctl(2)
 
 
@@ -62,12 +63,28 @@ def handlers(processes: Sequence[Process], number: int) -> list[int]:
     return found
 
 
+def behind_trap(script: Process, number: int) -> set[int]:
+    """The processes of a shell's group that handle the signal, if the shell has a trap for it."""
+    if _program(script.pid) not in _SHELLS or number not in _handled(script.pid):
+        return set()
+    below = (it for it in flattened(script.children) if it.group == script.group)
+    return {it.pid for it in below if number in _handled(it.pid)}
+
+
+def ignores(pid: int, number: int) -> bool:
+    return number in _signals(pid, "SigIgn:")
+
+
 def _handled(pid: int) -> set[int]:
     """The signals that the process catches, or blocks in order to wait for them."""
+    return _signals(pid, "SigCgt:", "SigBlk:")
+
+
+def _signals(pid: int, *fields: str) -> set[int]:
     mask = 0
     with contextlib.suppress(OSError):
         for line in (_PROC / str(pid) / "status").read_text(errors="replace").splitlines():
-            if line.startswith(("SigCgt:", "SigBlk:")):
+            if line.startswith(fields):
                 mask |= int(line.split()[1], 16)
     return {number for number in range(1, signal.NSIG) if mask >> (number - 1) & 1}
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 _SOCK_DIAG, _BY_FAMILY, _DUMP_REQUEST, _LISTENING, _V6_ONLY = 4, 20, 0x301, 1 << 10, 11
 _REQUEST = struct.Struct("=IHH8xBBxxI2s46x")
 _HEADER = struct.Struct("=IH10x")  # length, type
-_SOCKET = struct.Struct("=4x2s2x16s32xII8x")  # port, address, connections that wait, backlog
+_SOCKET = struct.Struct("=4x2s2x16s32xII4xI")  # port, address, connections that wait, backlog, inode
 _ATTRIBUTE = struct.Struct("=HH")  # length, type
 _ANSWER_BYTES = 32_768  # the most that the kernel sends at once
 
@@ -20,6 +20,7 @@ class Listener(NamedTuple):
     host: str
     is_dual_stack: bool
     is_full: bool  # its backlog is, so a connection would hang
+    inode: int
 
     def takes(self, host: str) -> bool:
         """Whether it gets connections to `host`, an address of this machine."""
@@ -38,11 +39,11 @@ def listeners(port: int) -> list[Listener]:
 
 def _listeners(family: int, port: int) -> Iterator[Listener]:
     for reply in _dump(family, port):
-        found, address, waiting, backlog = _SOCKET.unpack_from(reply)
+        found, address, waiting, backlog, inode = _SOCKET.unpack_from(reply)
         if int.from_bytes(found) == port:
             host = socket.inet_ntop(family, address[:4] if family == socket.AF_INET else address)
             is_dual_stack = dict(_attributes(reply[_SOCKET.size :])).get(_V6_ONLY) == b"\0"
-            yield Listener(host.removeprefix("::ffff:"), is_dual_stack, waiting > backlog)
+            yield Listener(host.removeprefix("::ffff:"), is_dual_stack, waiting > backlog, inode)
 
 
 def _dump(family: int, port: int) -> Iterator[bytes]:
