@@ -96,7 +96,7 @@ def test_the_sidecar_the_workers_and_the_drain_of_weft_run(dev, tmp_path, weft):
             return any(it not in first and count == 2 for it, count in workers_below(run.pid).items())
 
         eventually(lambda: is_replaced() or ran(tmp_path), "there is another sidecar", 60)
-    assert (ran(tmp_path), run.returncode) == ("", 0)
+    assert (ran(tmp_path), run.returncode) == ("", -signal.SIGTERM)
 
 
 def workers_below(pid: int) -> dict[int, int]:
