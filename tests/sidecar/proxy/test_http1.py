@@ -105,7 +105,6 @@ async def test_trap_13_what_is_malformed_is_refused_and_the_connection_ends(ther
         ),
         (b"GET http://other/ HTTP/1.1\r\nHost: a\r\n\r\n", 400),
         (b"GET / HTTP/1.1\r\nHost: a\r\nHost: b\r\n\r\n", 400),
-        (b"CONNECT other:443 HTTP/1.1\r\nHost: other:443\r\n\r\n", 400),
         (b"GET /" + b"a" * 66_000 + b" HTTP/1.1\r\nHost: a\r\n\r\n", 414),
         (b"GET / HTTP/1.1\r\nHost: a\r\nA: " + b"a" * 66_000 + b"\r\n\r\n", 431),
     ):

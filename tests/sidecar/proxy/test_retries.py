@@ -269,6 +269,8 @@ async def test_goaway_and_policy_together_try_once_more(world: World) -> None:
 
 async def test_an_attempt_that_takes_too_long_is_replaced(world: World) -> None:
     calls = await world.calls(silent, serves(), retry=on(RetryOn.GATEWAY_ERROR, per_try_s=0.05))
+    for endpoint in world.pool.live:  # or the handshake would count against the first attempts
+        assert await world.pool.reach(endpoint, 10.0)
     assert [await calls.status() for _ in range(6)] == ["0"] * 6
     hung = world.peers[0].wires[0]
     assert all(heard.reset == 8 for sid, heard in hung.streams.items() if sid)

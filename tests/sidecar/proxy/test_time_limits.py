@@ -4,6 +4,7 @@ import asyncio
 
 from sidecar.config.traffic import RetryOn
 from sidecar.policy.timeouts import read, write
+from sidecar.proxy.deadlines import expired
 from tests.sidecar.proxy.test_retries import World, on, world
 from tests.support.scripted import get, grpc, serves, silent, status_of
 from tests.support.waiting import until
@@ -79,8 +80,13 @@ async def test_an_answer_under_way_is_cut_by_trailers(world: World) -> None:
         wire.headers(sid, HEAD_OK)
         wire.data(sid, b"some")
 
-    calls = await world.calls(begins, timeout_s=0.1)
-    heard = await calls.make(grpc())
+    calls = await world.calls(begins, timeout_s=3600.0)
+    sid = calls.begin(grpc())
+    await until(lambda: calls.wire.heard(sid).data, "the answer has begun")
+    (exchange,) = world.engine._running()
+    expired(exchange, exchange.due)
+    world.engine.outbox.flush()
+    heard = await calls.wire.over(sid)
     assert (status_of(heard), heard.data, len(heard.blocks)) == ("4", b"some", 2)
 
 

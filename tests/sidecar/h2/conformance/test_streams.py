@@ -227,6 +227,7 @@ async def test_we_keep_to_the_limit_of_the_other_side(client: Link) -> None:
     client.app._values = ((3, 0),)
     caller.headers(29, end=True)
     app = await client.app.wire(7 + BLOCKED_CONNECTIONS_MAX - 1)
+    await soon(lambda: app.frames, "the connection is open")
     await app.pinged()
     assert (client.app.requests(), len(client.app.wires)) == (14, 7 + BLOCKED_CONNECTIONS_MAX)
     app.send(settings((3, 100)))
