@@ -150,10 +150,10 @@ def test_a_server_behind_a_trap_that_forwards_nothing_still_gets_the_signal(run)
 @pytest.mark.parametrize(
     ("text", "mode", "code", "said"),
     [
-        (None, 0, 127, "No such file"),
-        ("exit 9\n", 0o644, 126, "Permission denied"),
+        (None, 0, 1, "No such file"),
+        ("exit 9\n", 0o644, 1, "Permission denied"),
         ("echo plain $1; exit 9\n", 0o755, 9, "plain word"),
-        ("#!/bin/sh\r\n", 0o755, 127, "its interpreter is missing"),
+        ("#!/bin/sh\r\n", 0o755, 1, "its interpreter is missing"),
     ],
 )
 def test_a_command_is_started_as_by_a_shell(run, tmp_path, text, mode, code, said):

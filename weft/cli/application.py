@@ -47,16 +47,6 @@ class Program:
     stop_timeout_s: float = 10.0
 
 
-class NotExecutable(EnvironmentProblem):
-    """Expected. The exit codes are a shell's."""
-
-    exit_code = 126
-
-
-class NotFound(NotExecutable):
-    exit_code = 127
-
-
 class Application:
     """Make it on the running loop, before any handler for the signals in `FORWARDED`. A process has one at
     most, because it reaps all children."""
@@ -239,7 +229,7 @@ class Application:
 
 
 def _start(program: Program) -> "subprocess.Popen[bytes]":
-    """As a shell does it. Raises NotExecutable."""
+    """As a shell does it. Raises EnvironmentProblem."""
     name = program.command[0]
     try:
         try:
@@ -253,9 +243,9 @@ def _start(program: Program) -> "subprocess.Popen[bytes]":
         reason = error.strerror
         if shutil.which(name):
             reason = "its interpreter is missing; check the #! line, also for a Windows line ending"
-        raise NotFound(f"{name} cannot be started ({reason})") from error
+        raise EnvironmentProblem(f"{name} cannot be started ({reason})") from error
     except OSError as error:
-        raise NotExecutable(f"{name} cannot be started ({error.strerror})") from error
+        raise EnvironmentProblem(f"{name} cannot be started ({error.strerror})") from error
 
 
 def _as_user(program: Program) -> dict[str, Any]:
