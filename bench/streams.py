@@ -60,6 +60,7 @@ def _rates(where: str, rounds: int) -> Json:
             "envoy": (other.port, other.peer_port if where == _BETWEEN else other.port),
         }
         stack.enter_context(long_link.before(*(delayed for _, delayed in ports.values())))
+        _wait_for_answer(ports["weft"][0])
         protocol = ["--http2-prior-knowledge"] if where == _HTTP2 else []
         found: Json = {}
         for direction, options in (("download", []), ("upload", ["-T", str(upload), "-H", "Expect:"])):
@@ -69,6 +70,12 @@ def _rates(where: str, rounds: int) -> Json:
                     seen[name].append(_transfer(port, options + protocol))
             found[direction] = {name: round(median(rates), 1) for name, rates in seen.items()}
         return found
+
+
+def _wait_for_answer(port: int) -> None:
+    """A new instance takes calls once its first health check has passed."""
+    retries = ["--retry", "30", "--retry-delay", "1", "--retry-all-errors"]
+    subprocess.run(["curl", "-sf", "-o", "/dev/null", *retries, f"http://127.0.0.1:{port}/"], check=True)
 
 
 def _transfer(port: int, options: list[str]) -> float:
@@ -84,6 +91,7 @@ def _held(role: str, count: int) -> Json:
     with ExitStack() as stack:
         directory, backend = _backend(stack)
         pair, _ = mesh.start_with_ingress(stack, directory, backend)
+        _wait_for_answer(pair.port)
         before = [round(procfs.rss_mb(it.pid)) for it in (pair.first, pair.second)]
         callers = Child("callers", [*_PEERS, role, str(pair.port), str(count)], directory, talks=True)
         found = stack.enter_context(callers).hear()
