@@ -19,7 +19,7 @@ The rows do not add up. Data for slow readers, bodies kept for retries and large
 budget, shown in the first row. With `--workers N`, each worker gets 1/N of that budget.
 
 A sidecar takes about 50 MB, and 10 kB more for each open TCP connection or WebSocket. A stalled stream takes
-up to 200 kB, or its grown window. [Benchmarks](benchmarks.md#large-distant-and-stalled-streams) has the
+up to 300 kB, or its grown window. [Benchmarks](benchmarks.md#large-distant-and-stalled-streams) has the
 measurements.
 """
 
