@@ -9,6 +9,7 @@ import time
 from contextlib import contextmanager, suppress
 
 DEADLINE_S = 60
+_FRESH = ("env", "--default-signal")  # the tests may run under nohup, or in the background of a script
 
 SERVER = """
 import os, signal, socket, sys
@@ -77,7 +78,9 @@ class Output:
 def started(command, **how):
     """The process, and its standard output and error."""
     how = {"stdin": subprocess.DEVNULL, "start_new_session": True, **how}
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **how) as process:
+    with subprocess.Popen(
+        [*_FRESH, *command], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, **how
+    ) as process:
         try:
             yield process, Output(process.stdout.fileno())
         finally:
@@ -98,7 +101,7 @@ def shell_in_terminal():
     master, slave = os.openpty()
     login = "import os; os.login_tty(0); os.execlp('bash', 'bash', '--norc', '--noediting', '-ib')"
     environment = os.environ | {"PS1": "ready>", "HISTFILE": "", "LC_ALL": "C"}
-    with subprocess.Popen([sys.executable, "-ISc", login], stdin=slave, env=environment) as shell:
+    with subprocess.Popen([*_FRESH, sys.executable, "-ISc", login], stdin=slave, env=environment) as shell:
         try:
             terminal = Terminal(master)
             terminal.expect("ready>")
