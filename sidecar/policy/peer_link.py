@@ -13,14 +13,14 @@ from ..config.traffic import Address, Gateway
 SUSPECT_S = 10.0  # a gateway that failed is tried last for so long
 DIRECT_RETRY_S, DIRECT_RETRY_S_MAX = 5.0, 300.0  # the address may belong to a stranger in our own network
 # Whole seconds without a frame. The link's own delay is added to all but the first.
-PING_S, REDIAL_S, LEAVE_S, DEAD_S = 1, 2, 3, 5
+ASK_S, REDIAL_S, LEAVE_S, DEAD_S = 1, 2, 3, 5
 
 
 class Silence(Enum):
     """What to do about a connection that has said nothing."""
 
     WAIT = auto()
-    PING = auto()
+    ASK = auto()  # with a frame that the peer must acknowledge
     REDIAL = auto()  # another gateway may still answer
     LEAVE = auto()  # no new requests; open streams may yet survive
     CLOSE = auto()
@@ -35,7 +35,7 @@ def judge_silence(silent_s: int, round_trip_s: float, connect_timeout_s: float) 
         return Silence.LEAVE
     if late_s >= REDIAL_S:
         return Silence.REDIAL
-    return Silence.PING if silent_s == PING_S else Silence.WAIT
+    return Silence.ASK if silent_s == ASK_S else Silence.WAIT
 
 
 class GatewaySet:

@@ -355,7 +355,7 @@ class PeerPool(Pool):
     def _watch(self, upstream: Upstream, path: _Path) -> None:
         endpoint = upstream.endpoint
         match judge_silence(upstream.silent_s, path.round_trip_s, self.connect_timeout_s):
-            case Silence.PING:
+            case Silence.ASK:
                 probes.send(upstream)
             case Silence.REDIAL if not upstream.retired and not endpoint.removed:
                 self._suspect(endpoint, path.address)

@@ -78,9 +78,9 @@ def test_a_slow_link_may_be_silent_for_longer() -> None:
     def steps(round_trip_s: float, timeout_s: float) -> str:
         return " ".join(judge_silence(n, round_trip_s, timeout_s).name for n in range(1, 6))
 
-    assert steps(0.1, 1) == "PING REDIAL LEAVE LEAVE CLOSE"
-    assert steps(0.1, 9) == "PING REDIAL LEAVE LEAVE LEAVE"
-    assert steps(0.8, 5) == "PING WAIT WAIT REDIAL LEAVE"
+    assert steps(0.1, 1) == "ASK REDIAL LEAVE LEAVE CLOSE"
+    assert steps(0.1, 9) == "ASK REDIAL LEAVE LEAVE LEAVE"
+    assert steps(0.8, 5) == "ASK WAIT WAIT REDIAL LEAVE"
 
 
 def test_an_unproven_address_is_tried_ever_more_rarely() -> None:
