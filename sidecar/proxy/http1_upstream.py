@@ -23,7 +23,7 @@ from ..http1.reader import Reader
 from . import attempts, small_reads
 from .exchange import Exchange
 from .http1_downstream import WRITE_HIGH_BYTES
-from .socket_options import reset_at_close
+from .socket_options import acknowledge, reset_at_close
 from .upstream import Upstream
 from .written_frames import OPEN_WINDOW, written
 
@@ -113,6 +113,8 @@ class Http1Upstream(Upstream):
         self.reader.feed(data)
         self._advance()
         outbox.flush()
+        if self.streams and self.answered and self.served and not self.tunnel:  # more of the answer is due
+            acknowledge(self.aio)
 
     def eof_received(self) -> bool:
         if self.closing:

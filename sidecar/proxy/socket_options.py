@@ -25,6 +25,7 @@ def tune(tcp: socket.socket | None, *, tls: bool) -> None:
     """Accepted sockets inherit the options of the listening one."""
     if tcp is not None:
         with contextlib.suppress(OSError):  # it is closed already
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # uvloop does this, asyncio does not
             for option in _KEEPALIVE:
                 tcp.setsockopt(*option)
             if not tls and ip_address(tcp.getsockname()[0]).is_loopback:
@@ -38,6 +39,16 @@ def unacknowledged(transport: asyncio.BaseTransport | None) -> int:
         if tcp is not None:
             return int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     return 0
+
+
+def acknowledge(transport: asyncio.BaseTransport) -> None:
+    """Sends the acknowledgement that the kernel delays by 40 ms on a connection that has been used before.
+
+    A sender without TCP_NODELAY waits for it before it sends the rest of a message (Nagle's algorithm).
+    """
+    if (tcp := transport.get_extra_info("socket")) is not None:
+        with contextlib.suppress(OSError):  # it is closed already, or a Unix socket
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
 
 def reset_at_close(transport: asyncio.BaseTransport) -> None:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator
 import pytest
 
 from sidecar.config.snapshot import AppPolicy, Protocol
+from sidecar.proxy.socket_options import unacknowledged
 from tests.sidecar.proxy.test_http1_upgrade import Seen
 from tests.support.http1 import Pair, calling, pair, raw_app
 from tests.support.waiting import until
@@ -67,3 +68,27 @@ async def test_a_connection_that_no_request_used_goes_too() -> None:
         await asyncio.wait_for(pool._connect(endpoint, endpoint), 20)
         await until(lambda: not pool.connections(), "it goes")
         assert not pool.series.connect_failures
+
+
+async def test_a_body_does_not_wait_for_the_acknowledgement_of_its_head() -> None:
+    """Without TCP_NODELAY, the application's kernel sends the body only after that acknowledgement."""
+    apps: list[asyncio.StreamWriter] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        apps.append(writer)
+        with contextlib.suppress(asyncio.IncompleteReadError):
+            while await reader.readuntil(b"\r\n\r\n"):
+                writer.write(b"HTTP/1.1 200 OK\r\nKeep-Alive: timeout=600\r\nContent-Length: 4\r\n\r\n")
+
+    async with (
+        raw_app(serve) as app,
+        pair(app, app_protocol=Protocol.HTTP) as there,
+        calling(there.port) as (reader, writer),
+    ):
+        for _ in range(20):  # Linux acknowledges at once while a connection is new
+            writer.write(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
+            await reader.readuntil(b"\r\n\r\n")
+            assert not unacknowledged(apps[-1].transport)
+            apps[-1].write(b"body")
+            assert await reader.readexactly(4) == b"body"
+        assert len(apps) == 1
