@@ -10,6 +10,7 @@ PORT = int(os.environ.get("PORT", "9001"))
 
 class Orders(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
+    wbufsize = -1  # head and body leave together: no proxy can retry a response that has begun
 
     def do_GET(self) -> None:
         text = f"3 orders, says {NAME}\n".encode()

@@ -3,6 +3,7 @@
 import os
 import urllib.error
 import urllib.request
+from http.client import HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 HOST = os.environ.get("BIND", "0.0.0.0")
@@ -24,7 +25,7 @@ class Web(BaseHTTPRequestHandler):
                 status, text = 200, WELCOME + answer.read()
         except urllib.error.HTTPError as error:
             status, text = error.code, error.read()
-        except OSError as error:
+        except (OSError, HTTPException) as error:
             status, text = 502, f"{url} does not answer: {error}\n".encode()
         self.send_response(status)
         self.send_header("Content-Type", "text/plain; charset=utf-8")
