@@ -77,7 +77,8 @@ async def test_novel_blocks_do_not_fill_the_memo(plain: Plain) -> None:
     for number in range(3000):
         caller.headers(2 * number + 1, [*GRPC, (f"x-{number}", f"v{number}" * 5)])
         caller.reset(2 * number + 1)
-    await caller.pinged()
+        if number % 100 == 99:
+            await caller.pinged()
     conn = next(iter(_downstreams(plain)))
     assert sum(map(len, conn.memo)) < 512 * 1024
     assert not conn.streams

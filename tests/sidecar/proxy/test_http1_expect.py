@@ -10,6 +10,7 @@ from sidecar.config.snapshot import Address, Protocol
 from sidecar.proxy import http1_downstream, http1_upstream
 from tests.sidecar.proxy.test_http1_upgrade import LAST, Seen
 from tests.support.http1 import aiohttp_app, calling, pair, raw_app
+from tests.support.switch import seconds_pass
 from tests.support.waiting import until
 from tests.support.wire import App, dial
 
@@ -76,7 +77,12 @@ async def test_a_refusal_comes_in_place_of_the_body(sends_all_the_same: bool) ->
         assert b"connection: close\r\n" in answer
         if sends_all_the_same:
             writer.write(b"hello")
-            await until(lambda: not there.web.outbound["orders"].connections, "our side closes")
+
+            async def has_closed() -> bool:
+                await seconds_pass(1, there.web)
+                return not there.web.outbound["orders"].connections
+
+            await until(has_closed, "our side closes")
         await until(lambda: judge.bodies, "the application's connection ends")
         assert judge.bodies == [b""]
 
