@@ -5,11 +5,13 @@ RegistryError
 ├── OperatorKeyMissing expected: the CA of a snapshot is sealed by a key that this server does not have
 ├── OtherCluster       expected: a snapshot would make this cluster another one, and nobody has said yes
 ├── CannotForm         expected: the servers that were found do not make one cluster
+├── SecondCluster      expected: this server has founded a cluster, and its old one still runs
 ├── Removed            expected: this server is no member of its cluster any more
 └── EngineHasNoMembers expected: this consensus engine keeps its own members
 """
 
 from collections.abc import Sequence
+from pathlib import Path
 
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
 
@@ -44,6 +46,17 @@ class OtherCluster(RegistryError, UsageError):
 
 class CannotForm(RegistryError, ConfigError):
     """Expected. Flags of the servers contradict each other; the message names the servers."""
+
+
+class SecondCluster(RegistryError, EnvironmentProblem):
+    """Expected. The server has to stop, and does not serve while the old cluster answers."""
+
+    def __init__(self, address: str, cluster_id: str, data_dir: Path | None) -> None:
+        super().__init__(
+            f"this server has founded a second cluster: its old cluster {cluster_id} still runs at {address}. "
+            f"To join the old cluster, stop this server, move {data_dir or 'its data directory'} aside, and "
+            "start it again. To keep the new cluster instead, stop the old servers"
+        )
 
 
 class Removed(RegistryError, EnvironmentProblem):

@@ -36,13 +36,20 @@ def refusal(opening: pb.Opening, known: LocalInfo) -> str:
     return "the caller does not say what it wants; run the same version on every server"
 
 
+def stranger(opening: pb.Opening, known: LocalInfo) -> str:
+    """The caller's address, if it takes this server for a member of a cluster that it is not in; else ""."""
+    hello = opening.hello
+    is_foreign = hello.cluster_id not in ("", known.cluster_id)
+    return hello.address if is_foreign and len(hello.address) <= ADDRESS_BYTES_MAX else ""
+
+
 def _refusal_of_hello(hello: pb.Hello, known: LocalInfo) -> str:
     if not known.cluster_id:
         return f"server {known.server_id} belongs to no cluster yet"
     if hello.cluster_id != known.cluster_id:
         return (
             f"this is cluster {known.cluster_id}, the caller is of {hello.cluster_id[:64] or 'none'}: "
-            "check its addresses, or start it with an empty data directory"
+            "the servers are of two clusters; run weft doctor on both, and keep both data directories"
         )
     if hello.receiver != known.server_id:
         return f"this is server {known.server_id}, not {hello.receiver[:64]}: remove the old id as a peer"

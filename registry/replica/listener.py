@@ -22,7 +22,7 @@ from . import limits
 from .connection import TLS_SHUTDOWN_S, Connection
 from .errors import PeerRefused
 from .flusher import Flusher
-from .handshake import PROTOCOL, LocalInfo, refusal
+from .handshake import PROTOCOL, LocalInfo, refusal, stranger
 from .link import Peer
 from .peer_tls import PeerContexts, reason_of
 from .session import Phase, Said, Session
@@ -31,6 +31,7 @@ from .wire import from_pb
 log = structlog.get_logger(__name__)
 
 BACKLOG = 128
+STRANGERS_MAX = 16
 ACCEPT_PAUSE_S = 0.1  # when the process has no descriptor left for another connection
 
 
@@ -78,6 +79,12 @@ class Listener:
         self._tasks = Tasks()
         self._shaking_hands = 0
         self._connections: set[Connection] = set()
+        self._strangers: set[str] = set()
+
+    def take_strangers(self) -> set[str]:
+        """The addresses of the servers of other clusters that have called since the last time."""
+        found, self._strangers = self._strangers, set()
+        return found
 
     def bind(self, address: str) -> str:
         """Takes `host:port` (port 0: a free one); answers where it listens. Raises PortTaken."""
@@ -159,7 +166,10 @@ class Listener:
 
     async def _open(self, connection: Connection, opening: pb.Opening) -> None:
         """Raises PeerRefused or what `admit` raises."""
-        if problem := refusal(opening, self._host.known()):
+        known = self._host.known()
+        if (address := stranger(opening, known)) and len(self._strangers) < STRANGERS_MAX:
+            self._strangers.add(address)
+        if problem := refusal(opening, known):
             raise PeerRefused(problem)
         opened = pb.Opened(protocol=PROTOCOL, level=self._host.own_level())
         match opening.WhichOneof("purpose"):

@@ -37,6 +37,9 @@ class Transport:
     def start(self) -> None:
         self._listener.start()
 
+    def take_strangers(self) -> set[str]:
+        return self._listener.take_strangers()
+
     def update(self, config: Config) -> None:
         """Opens and closes links: to all of the configuration, and back to whoever is connected to us."""
         self._config = config
