@@ -10,7 +10,7 @@ SEEDS  ?= 200
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest sim sim-mutants proving ci-long bench check fmt proto clean
+.PHONY: help setup demo demo-clusters test lowest sim sim-mutants proving chains states ci-long bench check fmt proto clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -57,6 +57,9 @@ sim-mutants: setup  ## plant each known bug of consensus: the simulator has to f
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 	  --scenes '$(SCENES)' --steps '$(STEPS)'
+
+states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
+	@WEFT_STATES=all $(PY) -m pytest -m long tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
 
 ci-long: $(BENCH)  ## the long tests, and those that need other programs
 	@$(PY) -m pytest -m 'long and not (debian or heavy or alone) or peer and not long' \

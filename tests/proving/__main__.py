@@ -18,7 +18,7 @@ from tests.proving.scene import Scene, Step, load_all
 from tests.support import peers
 from tests.support.hosts import Lan
 
-PROGRAMS = ("debootstrap", "systemd-nspawn", "go")
+PROGRAMS = ("debootstrap", "systemd-nspawn", "go", "gcc")
 
 
 def main() -> int:
@@ -35,7 +35,7 @@ def main() -> int:
     fixed = [] if options.steps in ("", "all") else options.steps.split(",")
     if unknown := [it for it in names if it not in scenes] + [it for it in fixed if it not in steps]:
         parser.error(f"unknown: {unknown}; scenes: {', '.join(scenes)}; their steps: {', '.join(steps)}")
-    if missing := [peers.DEBIAN_PACKAGES[it] for it in PROGRAMS if not peers.find(it)]:
+    if missing := [peers.DEBIAN_PACKAGES.get(it, it) for it in PROGRAMS if not peers.find(it)]:
         parser.error(f"first run: apt-get install {' '.join(missing)}")
     if os.geteuid() != 0:
         parser.error("booting hosts needs root")

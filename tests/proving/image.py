@@ -5,36 +5,63 @@ import hashlib
 import os
 import shutil
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.proving.scene import CODE, load_all
 from tests.support.debian import add_packages, install_weft, make_tree
+from tests.support.hosts import fit_clock
+from tests.support.sources import PROJECT
 
+PACKAGES = ("etcd-server",)
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft" / "proving"
 
 
 def prepare() -> tuple[Path, list[Path]]:
-    """Debian's tree and the scenes' Go programs. They are made if they are missing."""
+    """Debian's tree with Weft's libraries, and the scenes' Go programs. They are made if they are missing."""
     CACHE.mkdir(parents=True, exist_ok=True)
-    packages = sorted({package for scene in load_all() for package in scene.packages})
+    packages = sorted({*PACKAGES, *(package for scene in load_all() for package in scene.packages)})
     with (CACHE / "lock").open("w") as lock, ThreadPoolExecutor() as beside:
         fcntl.flock(lock, fcntl.LOCK_EX)
         programs = beside.map(_go_program, [it.parent for it in HERE.glob("scenes/*/go.mod")])
-        return _debian(packages), list(programs)
+        return _with_libraries(_debian(packages)), list(programs)
 
 
 def make(tree: Path) -> None:
     """`tree` is on the file system of CACHE, because it shares the kept files by hard links."""
-    debian, programs = prepare()
-    subprocess.run(["cp", "--archive", "--link", debian, tree], check=True)
+    kept, programs = prepare()
+    subprocess.run(["cp", "--archive", "--link", kept, tree], check=True)
     for program in programs:
         shutil.copy(program, tree / "usr/local/bin")
-    (tree / "etc/hostname").unlink()  # each host gets its own
-    install_weft(tree)
+    _install(tree, PROJECT)
+    fit_clock(tree)
     (tree / "usr/local/bin/weft").symlink_to("/opt/weft/bin/weft")
     shutil.copytree(HERE, tree / CODE.lstrip("/") / "tests/proving")
+
+
+def _install(tree: Path, source: Path) -> None:
+    """Replaces Weft and its units, and keeps the libraries. pip compiles each module."""
+    wheel = [sys.executable, "-m", "hatchling", "build", "--target=wheel", f"--directory={tree}/opt/wheel"]
+    subprocess.run(wheel, cwd=source, check=True, capture_output=True)
+    install = "/opt/weft/bin/pip install --quiet --no-index --no-deps --force-reinstall /opt/wheel/*.whl"
+    subprocess.run(["chroot", tree, "sh", "-c", f"{install} && rm -r /opt/wheel"], check=True)
+    for unit in (source / "systemd").glob("*.service"):
+        (tree / "etc/systemd/system" / unit.name).unlink(missing_ok=True)  # it is a link to the kept file
+        shutil.copy(unit, tree / "etc/systemd/system")
+
+
+def _with_libraries(debian: Path) -> Path:
+    kept = CACHE / f"libraries-{_digest(debian.name.encode(), (PROJECT / 'constraints.txt').read_bytes())}"
+    if not kept.exists():
+        print(f"installing Weft's libraries into {kept}")
+        unfinished = CACHE / "unfinished"
+        shutil.rmtree(unfinished, ignore_errors=True)
+        subprocess.run(["cp", "--archive", "--link", debian, unfinished], check=True)
+        install_weft(unfinished)
+        unfinished.rename(kept)
+    return kept
 
 
 def _debian(packages: list[str]) -> Path:

@@ -1,4 +1,4 @@
-"""Five hosts with systemd, set up as docs/operating/install.md says. Scenes and steps act through this."""
+"""Hosts with systemd, set up as docs/operating/install.md says. Scenes and steps act through this."""
 
 import contextlib
 import json
@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 from tests.proving.scene import Scene
-from tests.support.hosts import Host, Lan
+from tests.support.hosts import WALL_CLOCK, Host, Lan
 
 DATACENTER = "harbour"
 CALLER = "shop"  # the service of all clients
@@ -21,6 +21,7 @@ _UNIT = """
 After=weft-agent.service
 StartLimitIntervalSec=0
 [Service]
+Environment=LD_PRELOAD={clock}
 ExecStart=/bin/sh /etc/proving/{name}.sh
 Restart=on-failure
 RestartSec=1s
@@ -32,11 +33,15 @@ WantedBy=multi-user.target
 
 
 class Mesh:
-    """Three `servers`. Applications run on `back` and clients on `front`, each behind its own agent."""
+    """Applications run on `back` and clients on `front`, each behind its own agent. One VM is both."""
 
-    def __init__(self, lan: Lan, tree: Path) -> None:
-        self.hosts = [lan.host(name, tree) for name in ("s1", "s2", "s3", "back", "front")]
-        *self.servers, self.back, self.front = self.hosts
+    def __init__(
+        self, lan: Lan, tree: Path, servers: int = 3, vms: tuple[str, ...] = ("back", "front")
+    ) -> None:
+        self.servers = [lan.host(f"s{number}", tree) for number in range(1, servers + 1)]
+        self.vms = [lan.host(name, tree) for name in vms]
+        self.hosts = [*self.servers, *self.vms]
+        self.back, self.front = self.vms[0], self.vms[-1]
         self.chance = Random()  # the chain seeds it before each step
 
     def form(self) -> None:
@@ -52,7 +57,7 @@ class Mesh:
         self.weft("ca config --leaf-ttl 60s", at=first)
         each(self._start_server, self.servers[1:])
         join = f"weft join {first.address} --datacenter {DATACENTER} --token-file agents.join"
-        each(lambda host: host.run(join), [self.back, self.front])
+        each(lambda host: host.run(join), self.vms)
 
     def weft(self, typed: str, at: Host | None = None, check: bool = True) -> str:
         """The operator's command."""
@@ -66,7 +71,7 @@ class Mesh:
     def start(self, host: Host, name: str, typed: str) -> None:
         """Runs a program as the unit `name`."""
         host.write(f"/etc/proving/{name}.sh", f"cd /root && exec {typed}\n")
-        host.write(f"/etc/systemd/system/{name}.service", _UNIT.format(name=name), 0o644)
+        host.write(f"/etc/systemd/system/{name}.service", _UNIT.format(name=name, clock=WALL_CLOCK), 0o644)
         host.run(f"systemctl enable --now {name}")
 
     def run(self, scene: Scene, typed: str, flags: str = "") -> None:
@@ -99,7 +104,7 @@ class Mesh:
         assert self.main_pid(self.back, scene.name) == before, f"the unit {scene.name} has started again"
 
     def journal(self, host: Host) -> str:
-        return host.run("journalctl --no-pager --all --output=short-monotonic")
+        return host.journal()
 
     def leader(self) -> Host:
         (name,) = self.until(lambda: [it["Node"] for it in self._peers() if it["Leader"]], "a server leads")
@@ -117,7 +122,8 @@ class Mesh:
     def problems(self) -> list[str]:
         """What `weft doctor` names."""
         said = self.weft("doctor --http-addr 127.0.0.1:8500 2>&1", check=False)
-        return [line for line in said.splitlines() if line.split()[:1] not in (["ok"], ["note"])]
+        lines = [it for it in said.splitlines() if not it.startswith(" ")]  # remedies are indented
+        return [it for it in lines if it.split()[:1] not in (["ok"], ["note"])]
 
     def doctor_names(self, cause: str) -> None:
         self.until(lambda: any(cause in it for it in self.problems()), f"weft doctor names {cause}")

@@ -6,23 +6,30 @@ own and outlives its power. Needs root; nothing outside is touched.
 
 import contextlib
 import ctypes
+import itertools
 import os
 import socket
+import struct
 import subprocess
 import sys
-from collections.abc import Iterator
+import time
+import uuid
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.support import slow_link
-from tests.support.booted import Booted
+from tests.support.booted import BOOT_S, Booted
 from tests.support.sources import PROJECT
 
 PREFIX = "10.0.0"  # the addresses of the docs
 TIMEOUT_S = 60.0
-_CLONE_NEWNET = 0x40000000  # linux/sched.h; os.setns needs Python 3.12
+DISK = "8g"  # of a booted host; it lies in memory, and takes only what is written
+WALL_CLOCK = "/usr/local/lib/wall_clock.so"
+_CLONE_FS = 0x200  # linux/sched.h; os.unshare and os.setns need Python 3.12
 _PATH = f"{Path(sys.executable).parent}:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _BOOT = """
 set -e
@@ -49,9 +56,9 @@ class Host:
         self._started: list[subprocess.Popen[bytes]] = []
         self.name = name
         self.address = f"{lan.prefix}.{number}"
+        self._exports = ""
         self._mac = f"02:00:00:00:00:{number:02x}"  # it outlives the power, as the neighbours' caches do
-        for part in ("upper", "work", "root"):
-            (folder / part).mkdir(parents=True)
+        self._make_disk()
         self.power_on()
 
     def power_on(self) -> None:
@@ -59,7 +66,14 @@ class Host:
         self._pid = self._boot()
         self.has_power = True
         self._lan.plug(self._port, self._pid)
-        self.run(f"ip addr add {self.address}/24 dev eth0 && ip link set eth0 address {self._mac} up")
+        up = f"ip addr add {self.address}/24 dev eth0 && ip link set eth0 address {self._mac} up"
+        subprocess.run([*self.in_network(), "sh", "-c", up], env=_environment(), check=True)
+
+    def move(self) -> None:
+        """It gets an address that no machine has had, at once if it has power."""
+        before, self.address = self.address, f"{self._lan.prefix}.{self._lan.next_number()}"
+        if self.has_power:
+            self.run(f"ip addr del {before}/24 dev eth0 && ip addr add {self.address}/24 dev eth0")
 
     def power_off(self) -> None:
         """All its processes end at once, and nobody hears of it."""
@@ -110,15 +124,7 @@ class Host:
 
     def connect(self, port: int, timeout_s: float = TIMEOUT_S) -> socket.socket:
         """A connection to the machine's own loopback."""
-
-        def inside() -> socket.socket:
-            with Path(f"/proc/{self._pid}/ns/net").open("rb") as network:
-                if ctypes.CDLL(None, use_errno=True).setns(network.fileno(), _CLONE_NEWNET):
-                    raise OSError(ctypes.get_errno(), f"cannot enter the network of {self.name}")
-            return socket.create_connection(("127.0.0.1", port), timeout_s)
-
-        with ThreadPoolExecutor(1) as thread:  # only this thread changes its namespace
-            return thread.submit(inside).result()
+        return _within(self._pid, "net", lambda: socket.create_connection(("127.0.0.1", port), timeout_s))
 
     def in_network(self) -> list[str]:
         """Put before a command, this runs it in the machine's network, with our files."""
@@ -166,6 +172,10 @@ class Host:
                 self.heal()
         self._lan.run("ip", "link", "delete", bridge)
 
+    def _make_disk(self) -> None:
+        for part in ("upper", "work", "root"):
+            (self._folder / part).mkdir(parents=True)
+
     def _boot(self) -> int:
         """Its first process."""
         command = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child"]
@@ -184,36 +194,116 @@ class Host:
 
     def _shell(self, typed: str) -> list[str]:
         enter = ["nsenter", "--target", str(self._pid), "--all", "--root", "--wd"]
-        return [*enter, "bash", "-c", f"cd && {typed}"]
+        keep_clock = ["setpriv", "--bounding-set=-sys_time"]  # all machines share the real one
+        return [*enter, *keep_clock, "bash", "-c", f"{self._exports}cd && {typed}"]
 
 
 class BootedHost(Host):
     """A machine whose root is a Debian tree. It boots systemd, which starts its enabled units."""
 
-    def __init__(self, lan: "Lan", number: int, name: str, folder: Path, tree: Path) -> None:
+    def __init__(
+        self,
+        lan: "Lan",
+        number: int,
+        name: str,
+        folder: Path,
+        tree: Path,
+        original: "BootedHost | None" = None,
+    ) -> None:
         self._tree = tree
+        self._disk = folder / "disk"  # mounted only in the namespace of the Lan
+        self._original = original
+        self._journal = ""
         super().__init__(lan, number, name, folder)
 
+    def power_on(self) -> None:
+        """Returns when systemd takes commands. Its units may still be starting."""
+        if (self._tree / WALL_CLOCK.lstrip("/")).exists():
+            self._exports = f"export LD_PRELOAD={WALL_CLOCK} && "
+        super().power_on()
+        _wait(
+            lambda: self.run("systemctl is-active basic.target", check=False) == "active\n", "systemd boots"
+        )
+
+    def power_off(self) -> None:
+        if self.has_power:
+            with contextlib.suppress(AssertionError):
+                self._journal = self.journal()
+        super().power_off()
+
+    def journal(self) -> str:
+        """Of all its boots."""
+        typed = "journalctl --no-pager --all --output=short-monotonic"
+        return self._journal + (self.run(typed) if self.has_power else "")
+
+    def set_clock(self, offset_s: int) -> None:
+        """Moves the wall clock of Weft's units and of typed commands, in a tree that `fit_clock` has seen."""
+        with self._seen("upper/etc/wall-clock").open("r+b") as file:
+            file.write(struct.pack("q", offset_s))
+
+    def fill_disk(self) -> None:
+        """No file can grow."""
+        self._lan.run("sh", "-ec", _FILL, str(self._disk))
+
+    def free_disk(self) -> None:
+        self._lan.run("sh", "-ec", f'mount -o remount,size={DISK} "$0" && rm -f "$0/filler"', str(self._disk))
+
+    def empty_disk(self) -> None:
+        """It loses its power and all that it wrote. `power_on` boots it as a new machine."""
+        self.power_off()
+        self._lan.run("umount", str(self._disk))
+        self._original = None
+        self._make_disk()
+
+    def clone(self, name: str) -> "BootedHost":
+        """A running copy at another address. It has this one's host name: only the test calls it `name`."""
+        return self._lan.host(name, self._tree, self)
+
+    def _make_disk(self) -> None:
+        self._disk.mkdir(parents=True, exist_ok=True)
+        self._lan.run("mount", "-t", "tmpfs", "-o", f"size={DISK}", "disk", str(self._disk))
+        if self._original:
+            copy = ["cp", "--archive", self._original._disk / "upper", self._disk]
+            subprocess.run(self._lan.inside(*map(str, copy)))  # a file may go while it is copied
+            return
+        settings = self._seen("upper/etc")
+        settings.mkdir(parents=True)
+        (settings / "hostname").write_text(f"{self.name}\n")
+        (settings / "machine-id").write_text(f"{uuid.uuid4().hex}\n")
+        (settings / "wall-clock").write_bytes(struct.pack("q", 0))
+
+    def _seen(self, on_disk: str) -> Path:
+        return Path(f"/proc/{self._lan.pid}/root{self._disk}/{on_disk}")
+
     def _boot(self) -> int:
-        self._booted = Booted(self._tree, self._folder / "console", self._folder, self.name)
+        place = (self._tree, self._folder / "console", self._disk, self.name)
+        self._booted = _within(self._lan.pid, "mnt", lambda: _Booting(*place))
         return self._booted.init
 
     def _halt(self) -> None:
         self._booted.power_off()
 
 
+class _Booting(Booted):
+    def _wait_for_boot(self) -> None:
+        """Only until it has a network of its own: an agent's unit waits for the cable."""
+        _wait(lambda: Path(f"/proc/{self.init}/comm").read_text() == "systemd\n", "nspawn starts systemd")
+
+
 class Lan:
-    """A bridge in a namespace of its own."""
+    """A bridge in a namespace of its own. That also holds the disks of booted hosts."""
 
     def __init__(self, folder: Path, prefix: str = PREFIX) -> None:
         self.prefix = prefix
         self._folder = folder
-        self._holder, self._pid = _held(["unshare", "--net", "--fork", "--kill-child", "sh", "-c", _SWITCH])
+        command = ["unshare", "--net", "--mount", "--fork", "--kill-child", "sh", "-c", _SWITCH]
+        self._holder, self.pid = _held(command)
         self._hosts: list[Host] = []
+        self.next_number = itertools.count(1).__next__
 
-    def host(self, name: str, tree: Path | None = None) -> Host:
-        place = (self, len(self._hosts) + 1, name, self._folder / name)
-        made = BootedHost(*place, tree) if tree else Host(*place)
+    def host(self, name: str, tree: Path | None = None, original: BootedHost | None = None) -> Host:
+        place = (self, self.next_number(), name, self._folder / name)
+        made = BootedHost(*place, tree, original) if tree else Host(*place)
         self._hosts.append(made)
         return made
 
@@ -226,7 +316,7 @@ class Lan:
         subprocess.run(self.inside(*command), check=True)
 
     def inside(self, *command: str) -> list[str]:
-        return ["nsenter", "--target", str(self._pid), "--net", *command]
+        return ["nsenter", "--target", str(self.pid), "--net", "--mount", *command]
 
     def close(self) -> None:
         for host in self._hosts:
@@ -238,6 +328,47 @@ class Lan:
 
 
 _SWITCH = "ip link add lan type bridge && ip link set lan up && echo booted && exec sleep infinity"
+_TIMEDATECTL = """#!/bin/sh
+[ "$*" = "set-ntp true" ] && dd if=/dev/zero of=/etc/wall-clock bs=8 count=1 conv=notrunc status=none
+"""
+_FILL = """
+mount -o remount,size=$(($(df --output=used -k "$0" | tail -n 1) + 4096))k "$0"
+cat /dev/zero > "$0/filler" 2>/dev/null || true
+"""
+
+
+def fit_clock(tree: Path) -> None:
+    """Lets `set_clock` work on this tree's hosts, and `timedatectl set-ntp true` undo it. Needs gcc."""
+    source = Path(__file__).with_name("wall_clock.c")
+    subprocess.run(
+        ["gcc", "-O2", "-shared", "-fPIC", "-o", tree / WALL_CLOCK.lstrip("/"), source], check=True
+    )
+    drop_ins = tree / "usr/lib/systemd/system/weft-.service.d"
+    drop_ins.mkdir()
+    (drop_ins / "wall-clock.conf").write_text(f"[Service]\nEnvironment=LD_PRELOAD={WALL_CLOCK}\n")
+    (tree / "usr/local/bin/timedatectl").write_text(_TIMEDATECTL)
+    (tree / "usr/local/bin/timedatectl").chmod(0o755)
+
+
+def _within(pid: int, kind: str, function: Callable[[], Any]) -> Any:
+    """Calls it in a namespace of that process."""
+
+    def inside() -> Any:
+        libc = ctypes.CDLL(None, use_errno=True)
+        with Path(f"/proc/{pid}/ns/{kind}").open("rb") as namespace:
+            if libc.unshare(_CLONE_FS) or libc.setns(namespace.fileno(), 0):
+                raise OSError(ctypes.get_errno(), f"cannot enter {namespace.name}")
+        return function()
+
+    with ThreadPoolExecutor(1) as thread:  # only this thread changes its namespace
+        return thread.submit(inside).result()
+
+
+def _wait(condition: Callable[[], bool], what: str) -> None:
+    end = time.monotonic() + BOOT_S
+    while not condition():
+        assert time.monotonic() < end, f"not within {BOOT_S:g} s: {what}"
+        time.sleep(0.2)
 
 
 def _held(command: list[str]) -> tuple["subprocess.Popen[bytes]", int]:
