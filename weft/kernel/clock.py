@@ -1,6 +1,7 @@
 """Time as an argument: cores take a `Clock` or a `now`, and only composition roots make a real one."""
 
 import time
+from datetime import UTC, datetime
 from typing import Protocol
 
 
@@ -17,3 +18,8 @@ class SystemClock:
 
     wall = staticmethod(time.time)
     monotonic = staticmethod(time.monotonic)
+
+
+def utc_now() -> datetime:
+    """The machine's wall clock as a date, from the same source as `SystemClock.wall`."""
+    return datetime.fromtimestamp(time.time(), UTC)
