@@ -31,6 +31,7 @@ class Status(NamedTuple):
     term: int = 0
     commit_index: int = 0
     last_contact_s: float = 0.0  # since the leader's last word; 0 when this server leads
+    is_disk_full: bool = False  # this server takes no part in the cluster until there is space
 
 
 class Log(Protocol):

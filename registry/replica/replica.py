@@ -255,7 +255,7 @@ class Replica:
         if self.cluster_id and self.cluster_id != cluster_id:
             raise PeerRefused(
                 f"the server at {address} is of cluster {cluster_id}, this one of {self.cluster_id}: "
-                "check the address, or start with an empty data directory"
+                "check the address, or move the data directory aside"
             )
         self._home.enter(cluster_id)
 
@@ -353,6 +353,7 @@ class Replica:
             term=node.term,
             commit_index=node.commit,
             last_contact_s=0.0 if leads else self._loop.time() - self._leader_seen,
+            is_disk_full=self._driver.full is not None,
         )
 
     @property
