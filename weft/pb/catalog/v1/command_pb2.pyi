@@ -91,10 +91,12 @@ class Command(_message.Message):
     REVOKE_BY_TOKEN_FIELD_NUMBER: _builtins.int
     END_UI_SESSION_FIELD_NUMBER: _builtins.int
     NOTE_BACKUP_FIELD_NUMBER: _builtins.int
+    SETTLE_TIME_FIELD_NUMBER: _builtins.int
+    REDATE_ROOT_FIELD_NUMBER: _builtins.int
     version: _builtins.int
     """Level of this schema that a server must know to apply the command."""
     time_ms: _builtins.int
-    """Proposer's clock. The state takes max(previous, proposed)."""
+    """Proposer's clock. The state takes max(previous, proposed). Only SettleTime sets it back."""
     request_id: _builtins.bytes
     """16 random bytes. A command with a request id seen lately is not applied
     again: it gets the first answer.
@@ -236,7 +238,13 @@ class Command(_message.Message):
     @_builtins.property
     def end_ui_session(self) -> _acl_pb2.EndUiSession: ...
     @_builtins.property
-    def note_backup(self) -> Global___NoteBackup: ...
+    def note_backup(self) -> Global___NoteBackup:
+        """Level 25."""
+
+    @_builtins.property
+    def settle_time(self) -> Global___SettleTime: ...
+    @_builtins.property
+    def redate_root(self) -> Global___RedateRoot: ...
     def __init__(
         self,
         *,
@@ -296,12 +304,14 @@ class Command(_message.Message):
         revoke_by_token: Global___RevokeByToken | None = ...,
         end_ui_session: _acl_pb2.EndUiSession | None = ...,
         note_backup: Global___NoteBackup | None = ...,
+        settle_time: Global___SettleTime | None = ...,
+        redate_root: Global___RedateRoot | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "start_experiment", b"start_experiment", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "settle_time", b"settle_time", "start_experiment", b"start_experiment", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "start_experiment", b"start_experiment", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_peer", b"accept_peer", "activate_root", b"activate_root", "body", b"body", "bootstrap_acl", b"bootstrap_acl", "change_kv", b"change_kv", "configure_autopilot", b"configure_autopilot", "configure_ca", b"configure_ca", "create_join_token", b"create_join_token", "create_session", b"create_session", "delete_acl", b"delete_acl", "delete_config_entry", b"delete_config_entry", "delete_intention", b"delete_intention", "delete_join_token", b"delete_join_token", "delete_peering", b"delete_peering", "delete_query", b"delete_query", "deregister", b"deregister", "end_experiments", b"end_experiments", "end_session", b"end_session", "end_ui_session", b"end_ui_session", "expire", b"expire", "fire_event", b"fire_event", "forget_peering", b"forget_peering", "give_addresses", b"give_addresses", "import_from_peer", b"import_from_peer", "init_cluster", b"init_cluster", "invite_peer", b"invite_peer", "mint_credential", b"mint_credential", "move_canary", b"move_canary", "note_backup", b"note_backup", "record_agent_leaf", b"record_agent_leaf", "record_leaf", b"record_leaf", "record_leaf_holder", b"record_leaf_holder", "record_service_leaf", b"record_service_leaf", "redate_root", b"redate_root", "redeem_join_token", b"redeem_join_token", "redeem_peering_token", b"redeem_peering_token", "register", b"register", "remove_agent", b"remove_agent", "report_agents", b"report_agents", "request_id", b"request_id", "reseal_key", b"reseal_key", "reseal_tokens", b"reseal_tokens", "restore", b"restore", "retire_roots", b"retire_roots", "revoke_by_token", b"revoke_by_token", "revoke_credential", b"revoke_credential", "set_acl", b"set_acl", "set_config_entry", b"set_config_entry", "set_coordinate", b"set_coordinate", "set_intention", b"set_intention", "set_query", b"set_query", "set_roots", b"set_roots", "settle_time", b"settle_time", "start_experiment", b"start_experiment", "time_ms", b"time_ms", "txn", b"txn", "update_check", b"update_check", "update_peer_link", b"update_peer_link", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session", "note_backup"]  # noqa: Y015
+    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["init_cluster", "register", "deregister", "update_check", "set_intention", "delete_intention", "mint_credential", "revoke_credential", "record_leaf", "set_roots", "expire", "configure_ca", "activate_root", "retire_roots", "reseal_key", "record_service_leaf", "configure_autopilot", "restore", "set_config_entry", "delete_config_entry", "set_acl", "delete_acl", "bootstrap_acl", "change_kv", "create_session", "end_session", "txn", "fire_event", "set_coordinate", "set_query", "delete_query", "create_join_token", "delete_join_token", "redeem_join_token", "record_agent_leaf", "report_agents", "remove_agent", "move_canary", "start_experiment", "end_experiments", "give_addresses", "invite_peer", "redeem_peering_token", "accept_peer", "delete_peering", "forget_peering", "update_peer_link", "import_from_peer", "reseal_tokens", "record_leaf_holder", "revoke_by_token", "end_ui_session", "note_backup", "settle_time", "redate_root"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
@@ -1002,3 +1012,54 @@ class NoteBackup(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NoteBackup: _TypeAlias = NoteBackup  # noqa: Y015
+
+@_typing.final
+class SettleTime(_message.Message):
+    """Sets the log's time to that of the command, and deletes what has surely expired. Level 25."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RAN_MS_FIELD_NUMBER: _builtins.int
+    EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
+    ran_ms: _builtins.int
+    """Running time since the command at `expected_index`, by the leader's monotonic clock."""
+    expected_index: _builtins.int
+    """Of the previous SettleTime, 0 before the first. With another one, `ran_ms` does not count."""
+    def __init__(
+        self,
+        *,
+        ran_ms: _builtins.int = ...,
+        expected_index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_index", b"expected_index", "ran_ms", b"ran_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SettleTime: _TypeAlias = SettleTime  # noqa: Y015
+
+@_typing.final
+class RedateRoot(_message.Message):
+    """Replaces the certificate of the active root by one with the same key that is valid now. Level 25."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROOT_FIELD_NUMBER: _builtins.int
+    EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
+    expected_index: _builtins.int
+    @_builtins.property
+    def root(self) -> _state_pb2.Root: ...
+    def __init__(
+        self,
+        *,
+        root: _state_pb2.Root | None = ...,
+        expected_index: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["root", b"root"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["expected_index", b"expected_index", "root", b"root"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RedateRoot: _TypeAlias = RedateRoot  # noqa: Y015
