@@ -1,12 +1,12 @@
 """`weft operator`: cluster administration."""
 
-from pathlib import Path
 from typing import Any
 
 import click
 
 from .api_client import ApiClient, takes_address
 from .output import say, show, show_result, takes_format
+from .raft_recover import recover
 
 CONFIGURATION = "/v1/operator/raft/configuration"
 AUTOPILOT = "/v1/operator/autopilot/configuration"
@@ -49,7 +49,7 @@ def list_peers(api: ApiClient, form: str, stale: bool) -> None:
 @takes_address
 @takes_format
 def remove_peer(api: ApiClient, form: str, server_id: str, address: str) -> None:
-    """Remove a dead or live server from the cluster. Empty its data directory before it joins again."""
+    """Remove a dead or live server from the cluster. Move its data directory aside before it joins again."""
     if bool(server_id) == bool(address):
         raise click.UsageError("give one of --id and --address")
     api.call("DELETE", "/v1/operator/raft/peer", {"id": server_id} if server_id else {"address": address})
@@ -73,45 +73,7 @@ def transfer_leader(api: ApiClient, form: str, server_id: str) -> None:
     show_result(form, answer, "Leadership is handed over; see: weft operator raft list-peers")
 
 
-@raft.command("recover")
-@click.option(
-    "--data-dir",
-    type=click.Path(path_type=Path),
-    required=True,
-    metavar="DIR",
-    help="This server's data directory. The server must be stopped.",
-)
-@click.option(
-    "--yes", is_flag=True, help="Perform the recovery. Without --yes, only show where the log ends."
-)
-def recover(data_dir: Path, yes: bool) -> None:
-    """Recover from the permanent loss of a majority.
-
-    1. Stop all remaining servers.
-
-    2. Run this command on each of them without --yes. It shows where the log ends.
-
-    3. Choose the server with the highest term. If several have it, choose the highest index. Run the command
-    there with --yes.
-
-    4. Start that server. It is now a cluster of one and keeps all its data.
-
-    5. Empty the data directories of the other servers, and start them with --retry-join.
-
-    Writes that only the lost servers had are gone. The cluster gets a new id, so it refuses a lost server
-    that comes back.
-    """
-    import os
-
-    from registry.operator import recovery
-
-    found = recovery.recover(data_dir, os.urandom) if yes else recovery.standing(data_dir)
-    members = ", ".join(f"{it.id} ({it.address})" for it in found.members)
-    say(
-        f"server {found.server_id}: log ends at term {found.term}, index {found.index}; "
-        f"cluster {found.cluster_id} of {members or 'nobody'}"
-    )
-    say("It is a cluster of one now: start it" if yes else "Nothing was changed; see --help")
+raft.add_command(recover)
 
 
 @command.command("agents")
