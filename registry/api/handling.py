@@ -4,6 +4,7 @@ import asyncio
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Protocol, TypeAlias
 
 from weft.kernel.clock import Clock
@@ -77,6 +78,7 @@ class ServerParts:
     to_leader: LeaderClient | None  # None in `weft dev`
     saver: SnapshotSaver | None  # None without scheduled snapshots
     prometheus: Prometheus | None  # None without a metrics proxy
+    data_dir: Path | None = None  # None without a disk
 
 
 @dataclass(frozen=True, slots=True)

@@ -264,6 +264,7 @@ class Registry:
             to_leader=to_leader,
             saver=saver(self.log, self.settings.snapshots, self._clock, self.tasks),
             prometheus=Prometheus(url, monotonic) if (url := self.settings.ui.prometheus_url) else None,
+            data_dir=self.settings.data_dir,
         )
         parts = Parts(
             role=role,
