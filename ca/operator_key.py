@@ -1,13 +1,16 @@
 """Where the operator's key comes from: a file, the environment, or a systemd credential.
 
 One or more keys of 32 bytes, each in base64 on a line of its own; lines that begin with # are comments.
-The first key seals, the others only open.
+The first key seals, the others only open. A file like `servers.join` may stand in place of the lines.
 """
 
 import base64
 import os
-from collections.abc import MutableMapping
+from collections.abc import MutableMapping, Sequence
 from pathlib import Path
+
+import orjson
+from cryptography.hazmat.primitives.keywrap import InvalidUnwrap, aes_key_unwrap, aes_key_wrap
 
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_secret, write_private
@@ -20,7 +23,8 @@ VALUE_VARIABLE = "WEFT_CA_KEY"
 SYSTEMD_VARIABLE = "CREDENTIALS_DIRECTORY"
 SYSTEMD_CREDENTIAL = "weft-ca-key"
 KEYS_MAX = 8  # a change needs two
-TEXT_BYTES_MAX = 4096
+TEXT_BYTES_MAX = 64 * 1024  # a servers.join with a long history has 20 KiB
+KEY_FIELD, RETIRED_FIELD = "OperatorKey", "RetiredOperatorKeys"
 _MEND = "write 32 random bytes in base64: openssl rand -base64 32"
 _GROUP_WRITE_OR_OTHERS = 0o027  # systemd may grant the service's user by an ACL, which shows as group read
 
@@ -61,6 +65,8 @@ def in_memory() -> Keyring:
 
 def parse(text: str, where: str) -> Keyring:
     """Raises KeyUnusable, naming `where` and never the text."""
+    if text.lstrip().startswith("{"):
+        return _of_document(text, where)
     lines = [line.strip() for line in text.splitlines()]
     encoded = [line for line in lines if line and not line.startswith("#")]
     if not 1 <= len(encoded) <= KEYS_MAX:
@@ -73,6 +79,25 @@ def parse(text: str, where: str) -> Keyring:
         raise KeyUnusable(f"operator key {where}: is not base64; {_MEND}") from None
     except KeyUnusable as error:
         raise KeyUnusable(f"operator key {where}: {str(error).removeprefix('operator key: ')}") from None
+
+
+def encoded(key: OperatorKey) -> str:
+    return base64.b64encode(key.secret).decode()
+
+
+def wrapped(retired: Sequence[OperatorKey], key: OperatorKey) -> list[str]:
+    """Retired keys under the current one (RFC 3394): a file shows only the key that is in use."""
+    return [base64.b64encode(aes_key_wrap(key.secret, it.secret)).decode() for it in retired]
+
+
+def _of_document(text: str, where: str) -> Keyring:
+    try:
+        said = orjson.loads(text)
+        keys = parse(said[KEY_FIELD], where).keys
+        retired = (aes_key_unwrap(keys[0].secret, base64.b64decode(it)) for it in said.get(RETIRED_FIELD, ()))
+        return Keyring(keys, [OperatorKey(it) for it in retired])
+    except (ValueError, KeyError, TypeError, AttributeError, InvalidUnwrap):
+        raise KeyUnusable(f"operator key {where}: is damaged; copy the file again") from None
 
 
 def _read(path: Path, forbidden_mode: int) -> Keyring:

@@ -53,31 +53,43 @@ class SealedKey:
 class Keyring:
     """The operator's keys: the first one seals, all of them open. Raises KeyUnusable without any.
 
-    To change the key, every server is given the new one after the old, then before it, and at last alone.
+    `retired` keys may have leaked. They still open what they sealed, but their holder proves nothing.
+    A subclass may change its keys at run time, so callers ask for them at each use.
     """
 
-    def __init__(self, keys: Sequence[OperatorKey]) -> None:
+    def __init__(self, keys: Sequence[OperatorKey], retired: Sequence[OperatorKey] = ()) -> None:
         if not keys:
             raise KeyUnusable("operator key: none is given")
-        self.keys = tuple(keys)
-        self._first = keys[0]
-        self._by_fingerprint = {key.fingerprint: key for key in keys}
+        self._trusted = tuple(keys)
+        self._keys = tuple(dict.fromkeys((*keys, *retired)))
+
+    @property
+    def keys(self) -> tuple[OperatorKey, ...]:
+        """The same object for as long as the keys stay the same."""
+        return self._keys
+
+    @property
+    def trusted(self) -> tuple[OperatorKey, ...]:
+        """The keys that are not retired."""
+        return self._trusted
 
     def seal(self, key: ec.EllipticCurvePrivateKey, cluster_id: str, key_id: str, nonce: bytes) -> SealedKey:
         """`nonce` is 12 random bytes, never used before."""
         plain = key.private_bytes(
             serialization.Encoding.DER, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
         )
-        sealed = AESGCM(self._first.secret).encrypt(nonce, plain, _binding(cluster_id, key_id))
-        return SealedKey(key_id, self._first.fingerprint, nonce, sealed)
+        first = self.keys[0]
+        sealed = AESGCM(first.secret).encrypt(nonce, plain, _binding(cluster_id, key_id))
+        return SealedKey(key_id, first.fingerprint, nonce, sealed)
 
     def open(self, sealed: SealedKey, cluster_id: str) -> ec.EllipticCurvePrivateKey:
         """Raises KeyUnusable when the operator key is another one, or the key is not of this cluster."""
-        operator = self._by_fingerprint.get(sealed.sealed_by)
+        by_fingerprint = {key.fingerprint: key for key in self.keys}
+        operator = by_fingerprint.get(sealed.sealed_by)
         if operator is None:
             raise KeyUnusable(
                 f"operator key: the CA's key is sealed by {sealed.sealed_by}, given is "
-                f"{', '.join(self._by_fingerprint)}; give the operator key that this cluster was set up with"
+                f"{', '.join(by_fingerprint)}; give the operator key that this cluster was set up with"
             )
         try:
             plain = AESGCM(operator.secret).decrypt(
@@ -95,7 +107,7 @@ class Keyring:
 
     def is_current(self, sealed: SealedKey) -> bool:
         """Whether the key that seals now has sealed it; else it should be sealed again."""
-        return sealed.sealed_by == self._first.fingerprint
+        return sealed.sealed_by == self.keys[0].fingerprint
 
 
 def _binding(cluster_id: str, key_id: str) -> bytes:

@@ -1,0 +1,188 @@
+"""What the servers of a cluster share, and `servers.join`, the document that holds it."""
+
+import os
+import uuid
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Self
+
+import orjson
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
+
+from ca import operator_key
+from ca.errors import KeyUnusable
+from ca.provider import private_pem
+from ca.sealing import OPERATOR_KEY_BYTES, Keyring, OperatorKey
+from ca.server_identity import new_server_root
+from weft.kernel.errors import ConfigError
+from weft.kernel.files import read_secret
+
+from .management import accessor_of
+from .serial import new_serial
+
+VERSION = 1
+RETIRED_KEYS_MAX = 64  # an unknown token costs an HMAC for each
+REVOKED_MAX = 256  # twenty years of monthly rotations
+
+
+@dataclass(frozen=True, slots=True)
+class Rotating:
+    """The secrets that rotations replace, and what must be remembered of the earlier ones.
+
+    `generation` counts the changes. It is 0 until the log has held these secrets. A join file admits servers
+    if its generation is at least `admits_from`. `retired` keys and `revoked` accessors come newest first.
+    """
+
+    key: OperatorKey
+    token: str = field(repr=False)
+    generation: int = 0
+    admits_from: int = 0
+    retired: tuple[OperatorKey, ...] = ()
+    revoked: tuple[str, ...] = ()
+
+    @property
+    def accessor_id(self) -> str:
+        return accessor_of(self.token) if self.token else ""
+
+    def knows(self, key: OperatorKey) -> bool:
+        return key == self.key or key in self.retired
+
+    def followed_by(self, key: OperatorKey, token: str) -> Self:
+        """The next generation."""
+        retired, revoked = (self.key, *self.retired), (self.accessor_id, *self.revoked)
+        following = replace(
+            self, key=key, token=token, generation=self.generation + 1, retired=(), revoked=()
+        )
+        return following.remembering(retired, revoked)
+
+    def remembering(self, retired: tuple[OperatorKey, ...] = (), revoked: tuple[str, ...] = ()) -> Self:
+        """Adds to the history. What is current is never retired or revoked."""
+        own = self.accessor_id
+        keys = [it for it in dict.fromkeys((*self.retired, *retired)) if it != self.key]
+        ended = [it for it in dict.fromkeys((*self.revoked, *revoked)) if it not in ("", own)]
+        return replace(self, retired=tuple(keys[:RETIRED_KEYS_MAX]), revoked=tuple(ended[:REVOKED_MAX]))
+
+    def merged(self, logged: Self) -> Self:
+        """The newer of these and the log's, with the history of both."""
+        if not self.generation:  # a file that was never kept current says nothing about the history
+            return logged
+        is_older = logged.generation < self.generation or logged.accessor_id in self.revoked
+        newer, older = (self, logged) if is_older else (logged, self)
+        return replace(
+            newer.remembering((older.key, *older.retired), (older.accessor_id, *older.revoked)),
+            generation=max(self.generation, logged.generation),
+            admits_from=max(self.admits_from, logged.admits_from),
+        )
+
+    def document(self) -> dict[str, Any]:
+        return {
+            operator_key.KEY_FIELD: operator_key.encoded(self.key),
+            "ManagementToken": self.token,
+            "Generation": self.generation,
+            "AdmitsFrom": self.admits_from,
+            operator_key.RETIRED_FIELD: operator_key.wrapped(self.retired, self.key),
+            "RevokedAccessors": self.revoked,
+        }
+
+    @classmethod
+    def parse(cls, text: str, where: str) -> Self:
+        """Raises KeyUnusable, ValueError, KeyError, TypeError."""
+        said = orjson.loads(text)
+        key, *retired = operator_key.parse(text, where).keys
+        counts = (int(said.get("Generation", 0)), int(said.get("AdmitsFrom", 0)))
+        revoked = _texts(said.get("RevokedAccessors", []))
+        return cls(key, _texts([said["ManagementToken"]])[0], *counts, tuple(retired), revoked)
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterSecrets:
+    """`servers` are their Raft addresses, `host:port`. `root_key_pem` is "" with own certificates."""
+
+    datacenter: str
+    servers: tuple[str, ...]
+    root_pem: str
+    root_key_pem: str = field(repr=False)
+    rotating: Rotating
+
+    @classmethod
+    def new(cls, datacenter: str, server: str, now: datetime) -> Self:
+        key = ec.generate_private_key(ec.SECP256R1())
+        root = new_server_root(datacenter, key, new_serial(os.urandom), now)
+        token = str(uuid.UUID(bytes=os.urandom(16), version=4))
+        return cls(
+            datacenter=datacenter,
+            servers=(server,),
+            root_pem=root.public_bytes(Encoding.PEM).decode(),
+            root_key_pem=private_pem(key).decode(),
+            rotating=Rotating(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), token),
+        )
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """Raises ConfigError."""
+        return cls.parse(read_secret(path, "servers' join"), str(path))
+
+    @classmethod
+    def parse(cls, data: bytes | str, where: str) -> Self:
+        """Raises ConfigError, naming `where` and never the content."""
+        try:
+            text = data.decode() if isinstance(data, bytes) else data
+            said: dict[str, Any] = orjson.loads(text)
+            name, root, root_key = _texts(
+                [said[it] for it in ("Datacenter", "ServerCAPEM", "ServerCAKeyPEM")]
+            )
+            if said.get("Version", VERSION) > VERSION:
+                raise ConfigError(f"{where}: a newer Weft wrote it; upgrade this one")
+            found = cls(name, _texts(said["Servers"]), root, root_key, Rotating.parse(text, where))
+            if root_key and found.root.public_key() != found.root_key.public_key():
+                raise ValueError
+        except (ValueError, KeyError, TypeError, KeyUnusable, UnsupportedAlgorithm):
+            raise ConfigError(
+                f"{where}: is not the file servers.join of a server, or is damaged; copy that one"
+            ) from None
+        return found
+
+    @property
+    def root(self) -> x509.Certificate:
+        return x509.load_pem_x509_certificate(self.root_pem.encode())
+
+    @property
+    def root_key(self) -> ec.EllipticCurvePrivateKey:
+        key = load_pem_private_key(self.root_key_pem.encode(), None)
+        if not isinstance(key, ec.EllipticCurvePrivateKey):
+            raise TypeError("the servers' root has no EC key")
+        return key
+
+    @property
+    def keyring(self) -> Keyring:
+        return Keyring([self.rotating.key], self.rotating.retired)
+
+    @property
+    def operator_key(self) -> str:
+        """In base64, as its file has it."""
+        return operator_key.encoded(self.rotating.key)
+
+    @property
+    def management_token(self) -> str:
+        return self.rotating.token
+
+    def to_json(self) -> bytes:
+        document = {
+            "Version": VERSION,
+            "Datacenter": self.datacenter,
+            "Servers": self.servers,
+            "ServerCAPEM": self.root_pem,
+            "ServerCAKeyPEM": self.root_key_pem,
+            **self.rotating.document(),
+        }
+        return orjson.dumps(document, option=orjson.OPT_INDENT_2 | orjson.OPT_APPEND_NEWLINE)
+
+
+def _texts(values: object) -> tuple[str, ...]:
+    if not (isinstance(values, list) and all(isinstance(it, str) for it in values)):
+        raise TypeError("not a list of strings")
+    return tuple(values)
