@@ -1,0 +1,36 @@
+"""The secrets that the servers share. `cross_table/cluster_secrets.py` has the commands.
+
+What is sealed here opens with the key of the servers' root, and with no operator key. So a leaked operator
+key does not open its successor.
+"""
+
+from typing import NamedTuple
+
+from ..columns import Layout
+from ..command import Level
+from ..state import WatchKey
+from ..table import Single
+
+SECRETS_LEVEL = Level(25)
+WATCH_SECRETS: WatchKey = ("cluster-secrets",)
+
+
+class SecretsRow(NamedTuple):
+    """`sealed` and `accessor_id` are empty where the servers have their own certificates."""
+
+    sealed: bytes = b""  # the operator keys and the management token
+    admits_from: int = 0  # the oldest generation of servers.join that admits a server
+    accessor_id: str = ""  # of the management token
+    revoked: tuple[str, ...] = ()  # accessors of former management tokens
+    first_key: str = ""  # fingerprint of the operator key of join tokens that do not name theirs
+    modify_index: int = 0
+
+
+class AgentsToken(NamedTuple):
+    """The text of `agents.join`. The row outlives a revocation, so that no server makes another token."""
+
+    sealed: bytes = b""
+
+
+SECRETS = Single(Layout("cluster_secrets", SecretsRow), place=70, default=SecretsRow())
+AGENTS_TOKEN = Single(Layout("agents_token", AgentsToken), place=71, default=AgentsToken())
