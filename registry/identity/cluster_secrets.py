@@ -27,6 +27,10 @@ from .serial import new_serial
 VERSION = 1
 RETIRED_KEYS_MAX = 64  # an unknown token costs an HMAC for each
 REVOKED_MAX = 256  # twenty years of monthly rotations
+STALE_JOIN_FILE = (
+    "this servers.join no longer admits servers, because the cluster's secrets were rotated since; replace "
+    "the file with the output of: weft join-token create --server"
+)
 
 
 @dataclass(frozen=True, slots=True)
