@@ -14,6 +14,7 @@ from weft.kernel.errors import WeftError
 from weft.kernel.files import read_text
 from weft.kernel.hcl import Value, loads
 from weft.kernel.import_path import python, without_working_directory
+from weft.kernel.linux import memfd_create
 
 from .. import CONSUL_VERSION
 from ..local_services.consul_keys import flatten, sorted_out
@@ -73,7 +74,7 @@ def _become(plan: Launch, definitions: Sequence[str]) -> None:
 
 def _in_memory(secret: str) -> str:
     """A file that no other user can open and that ends with the process; its path."""
-    descriptor = os.memfd_create("management-token", 0)  # inherited: exec keeps it
+    descriptor = memfd_create("management-token", inheritable=True)
     os.fchmod(descriptor, 0o600)
     os.write(descriptor, secret.encode())
     return f"/proc/self/fd/{descriptor}"

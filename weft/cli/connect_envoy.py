@@ -13,6 +13,7 @@ import orjson
 
 from ..kernel.errors import ConfigError, EnvironmentProblem
 from ..kernel.files import read_certificates
+from ..kernel.linux import memfd_create
 from .api_client import ApiClient, ApiError, takes_address
 from .connect_options import (
     GoFlagsCommand,
@@ -195,7 +196,7 @@ def _become(program: str, bootstrap: bytes, arguments: Sequence[str]) -> None:
         [] if any(it.startswith(_HOT_RESTART_FLAGS) for it in arguments) else ["--disable-hot-restart"]
     )
     try:
-        with os.fdopen(os.memfd_create("bootstrap", 0), "wb", buffering=0) as file:
+        with os.fdopen(memfd_create("bootstrap", inheritable=True), "wb", buffering=0) as file:
             file.write(bootstrap)
             path = f"/dev/fd/{file.fileno()}"
             os.execv(program, [program, "--config-path", path, *hot_restart, *arguments])

@@ -85,7 +85,7 @@ def supervise(
     or the application's end. The exit code. Raises WeftError."""
     import asyncio
 
-    from ..kernel import logs
+    from ..kernel import linux, logs
     from ..kernel.import_path import without_working_directory
     from ..kernel.systemd import below
     from .application import Program
@@ -94,6 +94,7 @@ def supervise(
     from .instance_supervisor import InstanceSupervisor, SupervisorSettings
     from .sidecar_options import sidecar_flags
 
+    linux.require()
     logs.configure(given["log_level"], style=given["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
     inherited = without_working_directory(below(os.environ))

@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 
 import structlog
 
-from ..kernel import systemd
+from ..kernel import linux, systemd
 from ..kernel.aio import Tasks
 from ..kernel.errors import EnvironmentProblem, WeftError
 from ..kernel.gc_schedule import Collector, settle
@@ -44,6 +44,7 @@ def serve(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], ready_fi
     """`run` on an event loop of its own: uvloop, which takes a third of the time per message."""
     import uvloop
 
+    linux.require()
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_limit()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -122,8 +122,9 @@ def _config(credential: Path, takeover: bool, given: Mapping[str, Any]) -> "Side
 def _run(config: "SidecarConfig") -> None:
     from sidecar import app
 
-    from ..kernel import logs
+    from ..kernel import linux, logs
 
+    linux.require()
     logs.configure(config.log_level, style=config.log_format)
     supervisor = os.environ.get(SUPERVISOR_VARIABLE, "")
     app.run(config, int(supervisor) if re.fullmatch("[0-9]{1,9}", supervisor) else 0)

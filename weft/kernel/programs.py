@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .import_path import python
+from .linux import pidfd_open
 
 
 def ourselves() -> list[str]:
@@ -40,7 +41,7 @@ async def ended(pid: int) -> None:
     """Waits for the end of a process, not by a thread: it would keep us from ending before our successor."""
     loop, over = asyncio.get_running_loop(), asyncio.Event()
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = pidfd_open(pid)
     except ProcessLookupError:
         return
     loop.add_reader(descriptor, over.set)

@@ -12,6 +12,7 @@ from typing import Any
 
 from .errors import ConfigError
 from .files import read_certificates
+from .linux import memfd_create
 
 ALPN = ("h2",)
 
@@ -102,7 +103,7 @@ def _load_key(context: ssl.SSLContext, chain_pem: bytes, key_pem: bytes) -> None
 @contextmanager
 def _as_file(data: bytes) -> Iterator[str]:
     """`ssl` loads keys from paths only; an anonymous memory file has one and never reaches a disk."""
-    handle = os.memfd_create("weft-key")
+    handle = memfd_create("weft-key")
     try:
         with os.fdopen(handle, "wb", closefd=False) as file:
             file.write(data)

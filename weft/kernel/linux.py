@@ -1,0 +1,51 @@
+"""What Weft needs from Linux, and not every Python offers.
+
+conda-forge builds Python against the headers of an old kernel, so `os` and `socket` lack these names there.
+"""
+
+import errno
+import os
+
+from .errors import EnvironmentProblem
+
+OLDEST_KERNEL = "5.3"  # the first with pidfd_open(2)
+TCP_NOTSENT_LOWAT = 25  # linux/tcp.h
+_MFD_CLOEXEC = 1
+_PIDFD_OPEN = 434  # new system calls have one number on all architectures that Weft's libraries support
+_MEMFD_CREATE = {"x86_64": 319, "aarch64": 279, "riscv64": 279, "ppc64le": 360, "s390x": 350}
+
+
+def require() -> None:
+    """Raises EnvironmentProblem on a kernel that is too old. It makes the call, because vendors add new calls
+    to kernels with old version numbers."""
+    try:
+        os.close(pidfd_open(os.getpid()))
+    except OSError as error:
+        if error.errno == errno.ENOSYS:
+            raise EnvironmentProblem(
+                f"this kernel ({os.uname().release}) lacks pidfd_open: run Weft on Linux {OLDEST_KERNEL} "
+                "or newer"
+            ) from None
+
+
+def memfd_create(name: str, *, inheritable: bool = False) -> int:
+    """The descriptor of a new file that exists only in memory. Raises OSError."""
+    flags = 0 if inheritable else _MFD_CLOEXEC
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create(name, flags)
+    return _syscall(_MEMFD_CREATE.get(os.uname().machine, -1), name.encode(), flags)
+
+
+def pidfd_open(pid: int) -> int:
+    """A descriptor that becomes readable when the process ends. Raises OSError, as ProcessLookupError."""
+    return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _syscall(_PIDFD_OPEN, pid, 0)
+
+
+def _syscall(*arguments: int | bytes) -> int:
+    import ctypes
+
+    syscall = ctypes.CDLL(None, use_errno=True).syscall
+    result: int = syscall(*(ctypes.c_long(it) if isinstance(it, int) else it for it in arguments))
+    if result < 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
