@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from registry.identity.join_text import JoinText
-from weft.cli import join, run, systemd_units
+from weft.cli import join, run, systemd_units, unit_program
 
 
 @pytest.fixture
@@ -20,6 +20,7 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/weft/agent.toml")
     for name in ("require", "start", "reload"):
         monkeypatch.setattr(systemd_units, name, lambda *_: None)
+    monkeypatch.setattr(unit_program, "obstacle", lambda _: "")
     monkeypatch.setattr("weft.kernel.files.read_token", lambda _: "token")
     monkeypatch.setattr(JoinText, "parse", lambda _: None)
     return tmp_path / "etc"

@@ -68,6 +68,7 @@ def uncaught(service: str) -> list[str]:
 
 def turn_on(service: str, wanted: dict[Path, str]) -> None:
     """Restarts only what has new settings. A failure brings the earlier settings back."""
+    systemd_units.require_runnable(TEMPLATE)
     before = _installed(service)
     try:
         _apply(service, wanted)

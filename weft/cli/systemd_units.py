@@ -5,16 +5,18 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 
 from ..kernel.errors import EnvironmentProblem
+from . import unit_program
+from .output import say
+from .unit_state import state_of
 
 SETTINGS = Path("/etc/weft")
 UNITS = Path("/etc/systemd/system")
 BOOTED = Path("/run/systemd/system")
-_PROGRAM = "/opt/weft/bin/weft"  # as the units that we bring have it
+LOOK_S = 3.0  # between two looks at a unit that is starting
 _BROUGHT = (Path(__file__).parent.parent / "units", Path(__file__).parents[2] / "systemd")  # wheel, checkout
 
 
@@ -29,26 +31,27 @@ def require() -> None:
         raise EnvironmentProblem("only root may install units: run this with sudo")
 
 
+def require_runnable(name: str = "weft-agent.service") -> None:
+    """Raises EnvironmentProblem if `install` would. It changes nothing."""
+    _text_of(name)
+
+
 def install(name: str) -> None:
-    """Writes a unit, with the path of this program, unless another of that name is there. Raises
-    EnvironmentProblem."""
-    target = UNITS / name
-    if target.exists():
-        return
+    """Writes a unit, with the path of this program. A unit of that name stays if it can run its own program.
+    Raises EnvironmentProblem."""
+    target, text = UNITS / name, _text_of(name)
+    if not target.exists() or target.read_text() != text:
+        write(target, text, 0o644)
+        reload()
+
+
+def _text_of(name: str) -> str:
+    if (UNITS / name).exists():
+        return unit_program.working_copy((UNITS / name).read_text())
     source = next((folder / name for folder in _BROUGHT if (folder / name).exists()), None)
     if source is None:
         raise EnvironmentProblem(f"{name} has not been installed with Weft; copy it to {UNITS}")
-    write(target, source.read_text().replace(_PROGRAM, _program()), 0o644)
-    reload()
-
-
-def _program() -> str:
-    """As the first word of a command line of systemd.service(5). Raises EnvironmentProblem."""
-    beside = Path(sys.executable).parent / "weft"
-    path = str(beside) if beside.exists() else _PROGRAM
-    if re.search(r"""["'\\]""", path) or not path.isprintable():
-        raise EnvironmentProblem(f"systemd cannot start {path!r}: install Weft in a folder such as /opt/weft")
-    return (f'"{path}"' if " " in path else path).replace("%", "%%")
+    return source.read_text().replace(f"={unit_program.USUAL} ", f"={unit_program.ours()} ")
 
 
 def environment_file(variables: Mapping[str, str]) -> str:
@@ -77,12 +80,14 @@ def write(path: Path, text: str, mode: int = 0o600) -> None:
 def start(unit: str) -> None:
     """Now and at each boot; returns once it is ready. Raises EnvironmentProblem, with what the unit says."""
     _systemctl("enable", "--quiet", unit)
-    _systemctl("restart", unit)
+    _restart(unit)
 
 
-def stop(unit: str) -> None:
-    """Now and for good; also one that is not there."""
-    subprocess.run(["systemctl", "disable", "--quiet", "--now", unit], check=False, stderr=subprocess.DEVNULL)
+def stop(*units: str) -> None:
+    """Now and for good; also those that are not there, or whose file is gone."""
+    steps = [("disable", it) for it in units] + [("stop", *units), ("reset-failed", *units)]
+    for verb, *names in steps if units else ():
+        subprocess.run(["systemctl", verb, "--quiet", "--", *names], check=False, stderr=subprocess.DEVNULL)
 
 
 def remove(*paths: Path) -> None:
@@ -105,7 +110,7 @@ def reload() -> None:
 
 def restart_unless_stopped(unit: str) -> None:
     if show(unit, "ActiveState") != "inactive":
-        _systemctl("restart", unit)
+        _restart(unit)
 
 
 def show(unit: str, name: str) -> str:
@@ -130,14 +135,26 @@ def remove_state(path: Path) -> None:
         shutil.rmtree(path, ignore_errors=True)
 
 
+def _restart(unit: str) -> None:
+    """A unit may wait for ever, so each new reason for the wait is printed."""
+    told = {""}
+    with subprocess.Popen(["systemctl", "restart", "--", unit], stderr=subprocess.PIPE, text=True) as job:
+        while True:
+            try:
+                _, complaint = job.communicate(timeout=LOOK_S)
+                break
+            except subprocess.TimeoutExpired:
+                state = state_of(unit)
+            reason = state.status or state.last_error
+            if state.active == "activating" and not state.has_failed and reason not in told:
+                told.add(reason)
+                say(f"{unit} waits: {reason}", err=True)
+    if job.returncode:
+        reason = state_of(unit).last_error or " ".join(complaint.split())
+        raise EnvironmentProblem(f"{unit} does not start: {reason}")
+
+
 def _systemctl(*words: str) -> None:
     done = subprocess.run(["systemctl", *words], capture_output=True, text=True)
     if done.returncode:
-        unit = words[-1]
-        said = subprocess.run(
-            ["journalctl", "--no-pager", "-q", "-o", "cat", "-n", "3", "-u", unit],
-            capture_output=True,
-            text=True,
-        )
-        reason = " ".join((said.stdout or done.stderr).split())[-600:]
-        raise EnvironmentProblem(f"{unit} does not start: {reason}")
+        raise EnvironmentProblem(f"systemctl {' '.join(words)} failed: {' '.join(done.stderr.split())}")

@@ -1,0 +1,134 @@
+"""Reads a unit's state from systemd, and the reason for its trouble from the journal."""
+
+import json
+import re
+import subprocess
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+JOURNAL_LINES = 300  # several starts, each with a traceback
+REASON_CHARS_MAX = 600
+TIMEOUT_S = 10.0
+_PROPERTIES = "LoadState,UnitFileState,ActiveState,SubState,Result,NRestarts,StatusText,InvocationID"
+_EXCEPTION = re.compile(r"[\w.]+(Error|Exception|Broken)\b.*|Fatal Python error.*|.*error while loading .*")
+# systemd's lines that name a cause. Its other lines only repeat that the unit has failed.
+_CAUSE = re.compile(r"Failed (to (?!start )|at step)|Watchdog timeout|OOM killer|code=(killed|dumped)")
+
+
+@dataclass(frozen=True, slots=True)
+class UnitState:
+    """`active`, `sub` and `result` are systemd's ActiveState, SubState and Result. `status` is the text that
+    the process has set. `last_error` is "" also for a user who may not read the journal."""
+
+    unit: str
+    is_installed: bool = False
+    is_enabled: bool = False
+    active: str = "inactive"
+    sub: str = ""
+    result: str = "success"
+    restarts: int = 0
+    status: str = ""
+    last_error: str = ""
+
+    @property
+    def is_running(self) -> bool:
+        return self.active in ("active", "reloading")
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether its latest run has ended with a failure."""
+        return self.active == "failed" or self.sub == "auto-restart" or self.result != "success"
+
+    @property
+    def is_crashing(self) -> bool:
+        """Whether it has failed, and has not become ready since."""
+        return not self.is_running and (
+            self.has_failed or (self.active == "activating" and self.restarts > 0)
+        )
+
+    @property
+    def reason(self) -> str:
+        """Why it does not serve, in one line."""
+        waits_for = self.status if self.active == "activating" and not self.has_failed else ""
+        return waits_for or self.last_error or f"it is {self.active}; see: journalctl -u {self.unit}"
+
+
+def state_of(unit: str) -> UnitState:
+    """Without systemd, no unit is installed."""
+    lines = _output("systemctl", "show", "--property", _PROPERTIES, "--", unit).splitlines()
+    shown = dict(line.split("=", 1) for line in lines if "=" in line)
+    if not shown:
+        return UnitState(unit)
+    journal = _output("journalctl", "-q", "-b", "--all", "-o", "json", "-n", str(JOURNAL_LINES), "-u", unit)
+    entries = [_object(line) for line in journal.splitlines()]
+    is_ready = shown["ActiveState"] == "active"
+    restarts = int(shown.get("NRestarts") or 0)
+    # After a start by hand, the errors of earlier runs may be mended. A unit that systemd has just restarted
+    # has not said anything yet.
+    runs = [it for it in dict.fromkeys(map(_run_of, entries)) if it and it != shown["InvocationID"]]
+    relevant = [shown["InvocationID"]] if shown["InvocationID"] else []
+    if not relevant or (restarts and not is_ready):
+        relevant += runs[-1:]
+    errors = (last_error(it for it in entries if _run_of(it) == run) for run in relevant)
+    return UnitState(
+        unit,
+        is_installed=shown["LoadState"] != "not-found",
+        is_enabled=shown["UnitFileState"].startswith("enabled"),
+        active=shown["ActiveState"],
+        sub=shown["SubState"],
+        result=shown.get("Result", "success"),
+        restarts=restarts,
+        status=shown.get("StatusText", ""),
+        last_error=next(filter(None, errors), ""),
+    )
+
+
+def weft_units() -> list[str]:
+    """Weft's services that are enabled, running or failed on this machine, with the suffix `.service`."""
+    wanted = _output("systemctl", "show", "--value", "--property", "Wants", "multi-user.target")
+    loaded = _output("systemctl", "list-units", "--plain", "--no-legend", "--full", "weft-*.service")
+    ours = r"(?<!\S)weft-(?:server|agent|(?:service|sidecar|gateway|redirect)@\S+)\.service(?!\S)"
+    return sorted(set(re.findall(ours, f"{wanted} {loaded}")))
+
+
+def last_error(entries: Iterable[Mapping[str, Any]]) -> str:
+    """The line that best explains one run: what ended it, else its last error or warning."""
+    endings: list[str] = []
+    logged = ""
+    for entry in entries:
+        message = entry.get("MESSAGE") or ""
+        text = bytes(message).decode(errors="replace") if isinstance(message, list) else message
+        if text.startswith("{"):
+            logged = _logged_problem(_object(text)) or logged
+        elif text.startswith("weft: ") or _EXCEPTION.fullmatch(text):
+            if not (endings and text.endswith("see the line above")):
+                endings = [text.removeprefix("weft: ")]
+        elif _CAUSE.search(text):
+            endings.append(text.partition(".service: ")[2] or text)
+    return " ".join((endings[0] if endings else logged).split())[:REASON_CHARS_MAX]
+
+
+def _logged_problem(event: Mapping[str, Any]) -> str:
+    if event.get("level") not in ("warning", "error", "critical"):
+        return ""
+    return ": ".join(str(event[key]) for key in ("event", "reason", "error") if event.get(key))
+
+
+def _run_of(entry: Mapping[str, Any]) -> str:
+    return str(entry.get("INVOCATION_ID") or entry.get("_SYSTEMD_INVOCATION_ID") or "")
+
+
+def _object(text: str) -> Mapping[str, Any]:
+    try:
+        found = json.loads(text)
+    except ValueError:
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def _output(*command: str) -> str:
+    try:
+        return subprocess.run(command, capture_output=True, timeout=TIMEOUT_S).stdout.decode(errors="replace")
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
