@@ -279,6 +279,7 @@ def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiCl
             "--http-addr",
             name,
             callback=found,
+            allow_from_autoenv=False,  # that variable would be named after the argument, not the flag
             metavar="HOST:PORT",
             help="The registry's HTTP API, or https://HOST:PORT.  "
             f"[env: {', '.join(ADDRESS_VARIABLES)}; default: {ADDRESS_DEFAULT}]",
