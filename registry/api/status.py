@@ -1,5 +1,7 @@
 """`/v1/status/*` and the page at `/`."""
 
+from weft.kernel.credential import ADDRESSES_HEADER
+
 from .handling import Call
 from .respond import Reply
 
@@ -10,7 +12,9 @@ async def leader(call: Call) -> Reply:
 
 
 async def peers(call: Call) -> Reply:
-    return call.json(list(call.parts.log.status().peers))
+    """Returns the servers' Raft addresses. A header has their addresses for sidecars."""
+    for_sidecars = ",".join(call.parts.server.cluster_info.cluster().grpc_addresses)
+    return call.json(list(call.parts.log.status().peers), {ADDRESSES_HEADER: for_sidecars})
 
 
 async def index(_call: Call) -> Reply:

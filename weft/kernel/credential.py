@@ -20,6 +20,9 @@ from .spiffe import InvalidSpiffeId, SpiffeId
 METADATA_KEY = "weft-credential"
 """gRPC call metadata that carries `<instance key> <secret>`."""
 
+ADDRESSES_HEADER = "X-Weft-Registry-Addresses"
+"""In the answer of `/v1/status/peers`: the addresses that a new credential would have, with commas."""
+
 SECRET_ENTROPY_BYTES = 32
 """256 bits: a plain SHA-256 of it needs no salt and no stretching."""
 
@@ -114,6 +117,14 @@ def load(path: Path) -> Credential:
         return Credential.from_json(document)
     except ConfigError as error:
         raise ConfigError(f"{path}: {error}") from error
+
+
+def addresses_in(path: Path) -> tuple[str, ...]:
+    """The servers that a credential file names now; none if it does not read. A supervisor updates them."""
+    try:
+        return load(path).registry_addresses
+    except ConfigError:
+        return ()
 
 
 def new_secret(entropy: bytes) -> str:
