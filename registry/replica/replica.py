@@ -265,6 +265,10 @@ class Replica:
             raise ChangeRefused("this server listens for no others; run weft server")
         return await self._transport.identify(address)
 
+    def take_strangers(self) -> set[str]:
+        """The addresses of the servers of other clusters that have called since the last time."""
+        return self._transport.take_strangers() if self._transport else set()
+
     # The port
 
     async def propose(self, command: Command) -> Result:
