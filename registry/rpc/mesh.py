@@ -140,7 +140,11 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
         """Raises Unauthenticated, NotReady. Another server may have just minted or revoked the credential."""
         if not await self._admission.catch_up():
             raise NotReady("this server has lost the leader; ask another one")
-        return authenticate(self._log.view(), next((value for _, value in _proof(context)), None))
+        state, credential = self._log.view(), next((value for _, value in _proof(context)), None)
+        if credential and self._to_leader and _has_minted_nothing(state):
+            # A refusal would make the sidecar cut its traffic and forget its configuration.
+            raise NotReady("this cluster has issued no credential yet; it may be waiting for its restore")
+        return authenticate(state, credential)
 
     @contextmanager
     def _counted(self, kind: str, record: CredentialRecord) -> Iterator[None]:
@@ -175,6 +179,11 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
 async def _open(context: Context, *metadata: tuple[str, str]) -> None:
     """grpc.aio sends the headers with the first write. If that is cancelled, no status can follow."""
     await context.send_initial_metadata(metadata)
+
+
+def _has_minted_nothing(state: State) -> bool:
+    """A restore raises the floor, and so does forgetting a deleted row."""
+    return state.floor == 1 and next(state.moved.prefix((watch_credential.word,)), None) is None
 
 
 def _proof(context: Context) -> list[tuple[str, str]]:

@@ -345,6 +345,20 @@ def test_any_server_signs_for_a_credential_that_another_has_minted(cluster: Clus
         assert refusal.value.code() is grpc.StatusCode.UNAUTHENTICATED, server.name
 
 
+def test_a_cluster_that_waits_for_its_restore_does_not_refuse_the_old_sidecars(tmp_path: Path) -> None:
+    old = {"InstanceKey": "dc1/vm1/web", "Secret": "A" * 43}
+    with running_servers(tmp_path, 1) as cluster:
+        server = cluster.leader()
+        with pytest.raises(grpc.RpcError) as refusal:
+            signed(server, server.told["registry_ca_pem"], old)
+        assert refusal.value.code() is grpc.StatusCode.UNAVAILABLE
+        server.ok("PUT", f"{REGISTER}?credential", {"Name": "new", "Port": 80})
+        server.ok("PUT", "/v1/agent/service/deregister/new")
+        with pytest.raises(grpc.RpcError) as refusal:
+            signed(server, server.told["registry_ca_pem"], old)
+        assert refusal.value.code() is grpc.StatusCode.UNAUTHENTICATED
+
+
 def test_trap_01_registration_over_grpc_needs_the_token(cluster: Cluster) -> None:
     server = cluster.servers[0]
     request = registration_pb2.RegisterRequest(definition_json=b'{"Name": "by-grpc"}')
