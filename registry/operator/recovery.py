@@ -8,14 +8,16 @@ disks are refused, and cannot go on beside it as the old cluster.
 Works on the data directory of a server that is stopped.
 """
 
+import os
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
-from weft.kernel.errors import DataDirProblem
+from weft.kernel.errors import DataDirProblem, WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.apply import apply
@@ -42,14 +44,11 @@ class LogEnd:
 
 def standing(data_dir: Path) -> LogEnd:
     """Looks, and changes nothing but a torn tail. Raises DataDirProblem."""
-    home = _opened(data_dir)
-    try:
+    with _opened(data_dir) as home:
         found = home.recover()
         return LogEnd(
             home.server_id, home.cluster_id, found.last.term, found.last.index, _config(found).members
         )
-    finally:
-        home.close()
 
 
 def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
@@ -57,8 +56,7 @@ def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
 
     May be run again where it was interrupted.
     """
-    home = _opened(data_dir)
-    try:
+    with _opened(data_dir) as home:
         found = home.recover()
         known = _config(found).get(home.server_id)
         if known is None or not found.last.index:
@@ -69,15 +67,47 @@ def recover(data_dir: Path, entropy: Callable[[int], bytes]) -> LogEnd:
         home.enter(str(uuid.UUID(bytes=entropy(16), version=4)))
         _write(home, SnapshotMeta(found.last.index, found.last.term, config), state, found)
         return LogEnd(home.server_id, home.cluster_id, found.last.term, found.last.index, config.members)
-    finally:
-        home.close()
 
 
-def _opened(data_dir: Path) -> ServerStore:
+@contextmanager
+def _opened(data_dir: Path) -> Iterator[ServerStore]:
     """Raises DataDirProblem, also while a server uses the directory."""
-    if not (data_dir / "SERVER").exists():
-        raise DataDirProblem(f"data directory {data_dir}: is not of a server; give that of `weft server`")
-    return ServerStore.open(data_dir)
+    try:
+        is_of_server = (data_dir / "SERVER").exists()
+    except OSError as error:
+        raise DataDirProblem(f"data directory {data_dir}: {error.strerror}; run this as root") from error
+    if not is_of_server:
+        raise DataDirProblem(
+            f"data directory {data_dir}: holds no Raft log; give that of `weft server`, which is "
+            "/var/lib/weft-server under systemd"
+        )
+    with _as_owner(data_dir) as path, closing(ServerStore.open(path)) as home:
+        yield home
+
+
+@contextmanager
+def _as_owner(data_dir: Path) -> Iterator[Path]:
+    """Root acts as the directory's owner, so that the server can use each new file, even after a crash.
+
+    The path leads through a descriptor, because systemd keeps the directory below one that only root enters.
+    """
+    about, group = data_dir.stat(), os.getegid()
+    if os.geteuid() != 0 or about.st_uid == 0:
+        yield data_dir
+        return
+    handle = os.open(data_dir, os.O_RDONLY | os.O_DIRECTORY)
+    path = f"/proc/self/fd/{handle}"
+    try:
+        os.setegid(about.st_gid)
+        os.seteuid(about.st_uid)
+        yield Path(path)
+    except WeftError as error:
+        error.args = (str(error).replace(path, str(data_dir)),)
+        raise
+    finally:
+        os.seteuid(0)
+        os.setegid(group)
+        os.close(handle)
 
 
 def _config(found: Recovered) -> Config:

@@ -13,7 +13,7 @@ from .output import say
     type=click.Path(path_type=Path),
     required=True,
     metavar="DIR",
-    help="This server's data directory. The server must be stopped.",
+    help="This server's data directory: /var/lib/weft-server under systemd. The server must be stopped.",
 )
 @click.option(
     "--yes", is_flag=True, help="Perform the recovery. Without --yes, only show where the log ends."
@@ -30,10 +30,11 @@ def recover(data_dir: Path, yes: bool) -> None:
 
     4. Start that server. It is now a cluster of one and keeps all its data.
 
-    5. Empty the data directories of the other servers, and start them with --retry-join.
+    5. Move the data directories of the other servers aside, and let them join as new servers. Under systemd,
+    move /var/lib/private/weft-server, because /var/lib/weft-server is only a link to it.
 
     Writes that only the lost servers had are gone. The cluster gets a new id, so it refuses a lost server
-    that comes back.
+    that comes back. Root may run the command: new files belong to the directory's owner.
     """
     import os
 
