@@ -20,9 +20,9 @@ MIB = 1024 * 1024
 EPILOG = """
 \b
 Verify this server's whole audit log:
-  weft audit verify /var/lib/weft/audit.log*
+  weft audit verify /var/lib/weft-server/audit.log*
 Also check that it contains the head that the server logged at its last start:
-  weft audit verify --head 1042:5f2c... /var/lib/weft/audit.log*
+  weft audit verify --head 1042:5f2c... /var/lib/weft-server/audit.log*
 """
 
 _OPTIONS = (
