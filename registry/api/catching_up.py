@@ -15,19 +15,21 @@ async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrive
         return False
     if route.outage is Outage.UNGATED:
         return False
+    if route.rescues and parts.log.status().is_disk_full:  # `rescue` finds who can judge the token
+        return False
     if route.outage is Outage.NOBODY:  # a write waits through several elections
         await parts.log.read_index()
         return True
     if await role.admission.catch_up():
         return True
-    if route.outage is Outage.OPERATOR and not _is_operator(role, secret):
+    if route.outage is Outage.OPERATOR and not is_operator(role, secret):
         raise CutOff
     if route.outage is Outage.STALE and not _takes_stale(parts, query):
         raise NotReady("there is no leader now; retry later, or add ?stale")
     return False
 
 
-def _is_operator(server: ServerParts, secret: str) -> bool:
+def is_operator(server: ServerParts, secret: str) -> bool:
     if server.authenticator is None:
         return True
     management = server.authenticator.management

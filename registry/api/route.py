@@ -41,6 +41,7 @@ class Route:
     too_large: type[BodyTooLarge] = BodyTooLarge  # what is said to a body over its bound
     is_kept: bool = False  # answers of the read depend on the catalog only, and are kept as bytes (`memo`)
     gives_secrets: bool = False  # a read that hands out keys or everything there is: audited as writes are
+    rescues: bool = False  # a backup needs it, so a full disk does not stop it (`rescue`)
 
     @property
     def changes(self) -> bool:

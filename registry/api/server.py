@@ -180,9 +180,14 @@ class Api:
         audit.record(noted.event(request, reply.status))
         if noted.is_write and reply.status < 400:
             try:
+                if noted.route and noted.route.rescues:
+                    audit.check()  # a disk that is known to be full is not waited for
                 await audit.written()
             except AuditUnavailable as error:
-                return refuse(error)
+                if not (noted.route and noted.route.rescues):
+                    return refuse(error)
+                who = noted.trail.accessor_id
+                log.warning("served a backup before its audit line", path=noted.route.path, accessor=who)
         return reply
 
     async def _served(self, request: web.BaseRequest, noted: AuditContext) -> Reply:
@@ -266,7 +271,8 @@ class Api:
         if not route.is_audited:
             reply = await handler(call)
         else:
-            self._parts.audit.check()
+            if not route.rescues:
+                self._parts.audit.check()
             with following(noted.trail):
                 reply = await handler(call)
         if route.method == "GET" and route.path.startswith(_WITH_QUERY_META):

@@ -77,10 +77,10 @@ def _json_name(name: str) -> str:
 
 
 class StateWriter:
-    """Takes the records of a state, and then makes the archive of them."""
+    """Takes the records of a state, and then makes their archive. It needs no disk, which may be full."""
 
     def __init__(self) -> None:
-        self._file: IO[bytes] = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 (closed by `close`)
+        self._file = io.BytesIO()
         self._sum = hashlib.sha256()
         self.records = 0
         self._append(STATE_MAGIC)
@@ -101,7 +101,7 @@ class StateWriter:
         """The archive, at its beginning. The caller closes it."""
         text, size = meta.to_json(), self.size
         sums = f"{hashlib.sha256(text).hexdigest()}  {META}\n{self._sum.hexdigest()}  {STATE}\n".encode()
-        out: IO[bytes] = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 (the caller's)
+        out = io.BytesIO()
         moment = meta.created_ms // 1000
         self._file.seek(0)
         with (
@@ -146,11 +146,11 @@ class Archive:
         self.close()
 
 
-def read_archive(file: IO[bytes]) -> Archive:
-    """Reads and checks all of `file`. Raises ArchiveInvalid."""
+def read_archive(file: IO[bytes], *, in_memory: bool = False) -> Archive:
+    """Reads and checks all of `file`; `in_memory` needs no disk for that. Raises ArchiveInvalid."""
     small: dict[str, bytes] = {}
     sums: dict[str, str] = {}
-    state: IO[bytes] = tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 (the archive's)
+    state: IO[bytes] = io.BytesIO() if in_memory else tempfile.SpooledTemporaryFile(SPOOL_BYTES)  # noqa: SIM115 (the archive's)
     try:
         with tarfile.open(fileobj=file, mode="r|gz") as tar:
             for entry in tar:

@@ -6,6 +6,7 @@ the others. The caller's proof (token, credential) goes along, and the leader ch
 
 import ssl
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import parse_qsl, urlencode
@@ -88,10 +89,8 @@ class LeaderClient:
         """Asks the leader's HTTPS listener. `target` is the path with its query. Raises NotReady."""
         url = f"https://{self._address(HTTPS_META)}{_within_timeout(target)}"
         sent = {name: headers[name] for name in _SENT_ON if name in headers} | {FORWARDED: "1"}
-        if self._session is None:
-            self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S))
         try:
-            async with self._session.request(
+            async with self._http().request(
                 method, url, headers=sent, data=body or None, ssl=self._trusting(), server_hostname=self._name
             ) as answer:
                 text = await read_whole(answer.content, ANSWER_BYTES_MAX)
@@ -99,6 +98,19 @@ class LeaderClient:
                 return Forwarded(answer.status, text, kept)
         except (aiohttp.ClientError, BodyTooLarge, TimeoutError, OSError) as error:
             raise NotReady(f"the leader does not answer ({error}); retry later") from error
+
+    def get(
+        self, address: str, target: str, token: str
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """Asks the HTTPS listener of any server. Raises aiohttp.ClientError, OSError."""
+        sent = {"X-Consul-Token": token, FORWARDED: "1"}
+        url = f"https://{address}{target}"
+        return self._http().get(url, headers=sent, ssl=self._trusting(), server_hostname=self._name)
+
+    def _http(self) -> aiohttp.ClientSession:
+        if self._session is None:
+            self._session = aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_S))
+        return self._session
 
     def _trusting(self) -> ssl.SSLContext:
         """The same while the roots are: connections are kept by it."""

@@ -1,0 +1,101 @@
+"""Reads that a backup consists of. A server answers them even while its disk is full.
+
+Such a server hears nothing from the leader, so its state may be old. It asks the other servers, and passes
+on the newest answer. Its own state serves when no other server has a newer one.
+"""
+
+import asyncio
+import io
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import wraps
+from typing import cast
+
+import aiohttp
+
+from weft.kernel.bodies import BodyTooLarge, read_whole
+
+from ..errors import DiskFull, NotReady
+from ..identity.errors import CutOff, TokenUnknown
+from ..identity.management import token_of
+from ..operator.archive import ARCHIVE_BYTES_MAX
+from ..operator.forward import FORWARDED
+from ..operator.servers import HTTPS_META, others
+from .catching_up import is_operator
+from .handling import Call, CallHandler
+from .respond import Reply
+from .route import Route, secret
+
+INDEX, CONSISTENCY = "X-Consul-Index", "X-Consul-Effective-Consistency"
+CURRENT, STALE = "leader", "stale"
+ASK_S = 6.0  # a server without a leader takes 3 s to find that out, and an agent waits for 10
+
+Rank = tuple[bool, int]
+"""Whether an answer is current, and the index of its state."""
+
+
+def rescue(route: Route) -> Route:
+    """The route of a read that hands out secrets, and whose handler reads this server's state."""
+    handler = cast(CallHandler, route.handler)
+
+    @wraps(handler)
+    async def handle(call: Call) -> Reply:
+        is_current = call.is_current or await _is_current(call)
+        if not is_current and call.parts.log.status().is_disk_full:
+            token = token_of(call.query.text("token"), call.headers) or call.parts.tokens.of("default")
+            if reply := await _from_others(call, route.path, token):
+                return reply
+            if not is_operator(call.parts.server, token):  # another token may have been deleted since
+                raise CutOff
+        index = call.parts.log.view().index
+        reply = await handler(call)
+        said = {INDEX: str(index), CONSISTENCY: CURRENT if is_current else STALE}
+        return replace(reply, headers={**said, **reply.headers})
+
+    return replace(secret(route), handler=handle, rescues=True)
+
+
+async def _is_current(call: Call) -> bool:
+    """Raises NotReady without a leader, unless the client says ?stale or the disk is full."""
+    log = call.parts.log
+    if not call.query.flag("stale"):
+        try:
+            await log.read_index()
+            return True
+        except DiskFull:
+            pass
+    status = log.status()  # nobody can write without the only voter
+    return status.is_disk_full and len(status.peers) == 1 and status.applied_index == status.last_index
+
+
+async def _from_others(call: Call, path: str, token: str) -> Reply | None:
+    """None where this server's state is as new as any. Raises TokenUnknown, NotReady."""
+    client, log = call.parts.server.to_leader, call.parts.log
+    if client is None or FORWARDED in call.headers:
+        return None
+    async with AsyncExitStack() as stack:
+
+        async def ask(address: str) -> aiohttp.ClientResponse | None:
+            try:
+                async with asyncio.timeout(ASK_S):
+                    return await stack.enter_async_context(client.get(address, f"{path}?stale", token))
+            except (aiohttp.ClientError, OSError):
+                return None
+
+        addresses = (row.address(HTTPS_META) for row in others(log.view(), log.status().server_id))
+        answers = [it for it in await asyncio.gather(*map(ask, filter(None, addresses))) if it]
+        best = max((it for it in answers if it.status == 200), key=_rank, default=None)
+        if not (best and _rank(best)[0]) and any(it.status == 403 for it in answers):
+            raise TokenUnknown("ACL not found")
+        if best is None or _rank(best) < (False, log.view().index):
+            return None
+        try:
+            body = await read_whole(best.content, ARCHIVE_BYTES_MAX)
+        except (aiohttp.ClientError, BodyTooLarge, OSError) as error:
+            raise NotReady(f"another server's answer broke off ({error}); retry") from error
+        headers = {it: best.headers[it] for it in (INDEX, CONSISTENCY, "Cache-Control") if it in best.headers}
+        return Reply(200, b"", best.content_type, headers, file=io.BytesIO(body))
+
+
+def _rank(answer: aiohttp.ClientResponse) -> Rank:
+    return answer.headers.get(CONSISTENCY) == CURRENT, int(answer.headers.get(INDEX, "0"))
