@@ -15,6 +15,7 @@ from .rules import refuse_unless
 from .schema import COMMAND_VERSION
 from .snapshot import decode_steps
 from .state import State
+from .tables.last_backup import LAST_BACKUP
 from .tables.restore_parts import RESTORE_PARTS, RestorePart
 from .tree import Tree
 
@@ -92,12 +93,15 @@ def _continued(draft: Draft, found: State) -> State:
             f"the snapshot is of {theirs}, this cluster of {here.datacenter if here else 'none'}; "
             "give one of this datacenter"
         )
+    slots = found.slots | {RESTORE_PARTS: Tree()}
+    if found.cluster == here and draft.state[LAST_BACKUP].time_ms:  # a restore deletes no backup
+        slots[LAST_BACKUP] = draft.state[LAST_BACKUP]
     return found.replace(
         index=draft.index,
         time_ms=draft.now_ms,
         floor=draft.index,
         roots_epoch=max(found.roots_epoch, draft.state.roots_epoch) + 1,
-        slots=found.slots | {RESTORE_PARTS: Tree()},
+        slots=slots,
         moved=Tree(),
         tombstones=Tree(),
         answers=draft.state.answers,  # retries of what was answered in this log

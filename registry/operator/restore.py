@@ -1,6 +1,7 @@
 """Sends a snapshot into the log, part by part. Nothing changes before the last part is applied."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -15,6 +16,7 @@ from ..catalog.tables.services import watch_service
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from .restore_checks import check_cluster, check_key, sealed_part, unopened_tokens
+from .revived import Revived, revived
 from .servers import registered
 
 log = structlog.get_logger(__name__)
@@ -32,24 +34,29 @@ class Restorer:
         self._keyring = keyring
         self._entropy = entropy
 
-    async def restore(self, records: Iterator[bytes], *, replace_cluster: bool) -> None:
+    async def restore(self, records: Iterator[bytes], *, replace_cluster: bool) -> list[Revived] | None:
         """Returns once the state is the snapshot's. `replace_cluster` lets a cluster in use become another.
 
+        Returns the revoked secrets that work again, or None where this cluster cannot know them.
         Raises OperatorKeyMissing, OtherCluster, ArchiveInvalid, and what Log.propose raises; Conflict when
         another restore has begun meanwhile, InvalidCommand when the snapshot does not fit this cluster.
         """
         whole = await asyncio.to_thread(list, records)
         found = await asyncio.to_thread(sealed_part, whole)
         check_key(found, self._keyring)
+        await self._log.read_index()
         if not replace_cluster:
-            await self._log.read_index()
             check_cluster(found, self._log.view())
+        back = await asyncio.to_thread(revived, found, self._log.view(), self._writer.now_ms())
         servers = self._running()
         await self._send_all(whole)
         await self._until_known(servers)
         log.warning("the state was restored from a snapshot", records=len(whole))
+        kinds = Counter(it.kind for it in back or ())
+        log.warning("secrets that were revoked after the snapshot work again", known=dict(kinds))
         for key, tokens in unopened_tokens(found, self._keyring).items():
             log.warning("restored tokens need an operator key that is not given", key=key, tokens=tokens)
+        return back
 
     def _running(self) -> set[str]:
         """Ids of servers, as far as the catalog knows them."""

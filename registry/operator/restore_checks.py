@@ -14,12 +14,14 @@ from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.schema import TABLES
 from ..catalog.state import State
 from ..catalog.table import Table
+from ..catalog.tables.acl_policies import POLICIES
 from ..catalog.tables.acl_roles import Grants
 from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token
 from ..catalog.tables.authority import read_authority
 from ..catalog.tables.checks import CHECKS
 from ..catalog.tables.coordinates import COORDINATES
 from ..catalog.tables.events import EVENTS
+from ..catalog.tables.join_tokens import JOIN_TOKENS
 from ..catalog.tables.kv import LOCK_DELAYS
 from ..catalog.tables.leaves import LEAVES
 from ..catalog.tables.nodes import NODES
@@ -31,17 +33,21 @@ from ..catalog.tables.virtual_addresses import ADDRESSES, FREED_ADDRESSES
 from ..errors import LogCorrupt
 from .errors import ArchiveInvalid, OperatorKeyMissing, OtherCluster
 
-_TABLES = frozenset(("authority", "root", "acl_token"))
+MADE_BY_INIT = "made by weft server --init"
+"""The description of the tokens and the policy that a first server makes by itself."""
+
+_TABLES = frozenset(("authority", "root", "acl_token", "join_token", "member", "credential", "revocation"))
 _ALSO_IN_UNUSED = (
     *(NODES, SERVICES, CHECKS, COORDINATES, TOKENS, ROOTS, LEAVES, REVOCATIONS),
     *(EVENTS, LOCK_DELAYS, ADDRESSES, FREED_ADDRESSES, RESTORE_PARTS),
+    *(POLICIES, JOIN_TOKENS),
 )
 """Tables that servers fill by themselves, or that hold only traces of deleted rows."""
 _MANAGEMENT = Grants((GLOBAL_MANAGEMENT_ID,))
 
 
 def sealed_part(records: Sequence[bytes]) -> State:
-    """Of a snapshot: which cluster it is of, its CA and its tokens. Raises ArchiveInvalid."""
+    """Of a snapshot: which cluster it is of, its CA and its secrets. Raises ArchiveInvalid."""
     try:
         rows = (record for record in islice(records, 1, None) if read_run(record).table in _TABLES)
         return snapshot.decode(chain(records[:1], rows))
@@ -85,8 +91,11 @@ def is_in_use(state: State) -> bool:
         or any(row.name != SERVER_SERVICE for row in state[SERVICES].values())
         or any(row.name not in servers for row in state[NODES].values())
         or any(_is_granted(row) for row in state[TOKENS].values())
+        or any(row.description != MADE_BY_INIT for row in state[POLICIES].values())
+        or any(row.description != MADE_BY_INIT for row in state[JOIN_TOKENS].values())
     )
 
 
 def _is_granted(row: Token) -> bool:
-    return row.accessor_id != ANONYMOUS_ACCESSOR and row.grants != _MANAGEMENT
+    is_built_in = row.accessor_id == ANONYMOUS_ACCESSOR or row.description == MADE_BY_INIT
+    return not is_built_in and row.grants != _MANAGEMENT

@@ -4,6 +4,7 @@ On a schedule the leader saves. Each server looks after the files in its own dir
 """
 
 import asyncio
+import os
 import re
 import shutil
 from contextlib import closing
@@ -21,10 +22,14 @@ from weft.kernel.errors import EnvironmentProblem, WeftError
 from weft.kernel.files import written_whole
 
 from ..catalog import snapshot
+from ..catalog.feature_level import all_servers_know
+from ..catalog.tables.last_backup import BACKUP_LEVEL, note_backup
 from ..errors import NotReady
 from ..replica.limits import SNAPSHOT_SLICE_S
 from ..replica.port import Log
+from ..replica.writer import Writer
 from .archive import Meta, StateWriter, read_archive
+from .servers import find
 
 log = structlog.get_logger(__name__)
 
@@ -57,6 +62,13 @@ async def archived(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
             size=writer.size,
         )
         return state.index, await asyncio.to_thread(writer.pack, meta)
+
+
+async def remember(replica: Log, writer: Writer, index: int, *, scheduled: bool) -> None:
+    """Records a good backup of the state at `index`. Raises what Log.propose raises."""
+    own = find(replica.view(), replica.status().server_id)
+    node = own.node.name if own else ""
+    await writer.propose(lambda stamp: note_backup(stamp, index, node, scheduled=scheduled))
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +132,13 @@ class SnapshotSaver:
                 path = await asyncio.to_thread(self._keep, packed)
             log.info("a snapshot is saved", file=str(path), index=index)
             await asyncio.to_thread(self._tidy)
+            if all_servers_know(self._log.view(), BACKUP_LEVEL):
+                try:
+                    await remember(
+                        self._log, Writer(self._log, self._clock, os.urandom), index, scheduled=True
+                    )
+                except WeftError as error:
+                    log.warning("the cluster has not recorded the snapshot's time", reason=str(error))
 
     def _keep(self, packed: IO[bytes]) -> Path:
         """It gets its name only when it reads well from the disk."""

@@ -1,17 +1,21 @@
 """`weft snapshot`: saves, inspects and restores the cluster's state."""
 
+from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import IO
+from typing import IO, Any
 
 import click
 
 from ..kernel.errors import EnvironmentProblem
 from ..kernel.files import written_whole
-from .api_client import ApiClient, takes_address
-from .output import show, show_result, takes_format
+from .api_client import TRANSFER_TIMEOUT_S, ApiClient, takes_address
+from .output import say, show, show_result, takes_format
 
 PATH = "/v1/snapshot"
+STALE_WARNING = (
+    "warning: no leader has confirmed this state, so it may lack the newest writes; run: weft doctor"
+)
 
 
 @click.group()
@@ -38,8 +42,10 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
         for block in api.download(PATH, {"stale": ""} if stale else {}):
             out.write(block)
         out.seek(0)
-        with read_archive(out) as found:
+        with read_archive(out, in_memory=True) as found:
             meta = found.meta
+    if is_stale(api) and not stale:
+        say(STALE_WARNING, err=True)
     document = {"File": str(file), "Index": meta.index}
     show_result(form, document, f"Saved and verified: {file}, index {meta.index}")
 
@@ -57,11 +63,37 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
 def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> None:
     """Replace the cluster's state with the snapshot in FILE.
 
-    All changes since the snapshot are lost. The servers need the operator's key of the cluster that saved it.
+    All changes since the snapshot are lost, so secrets that were revoked since then work again. The servers
+    need the operator's key of the cluster that saved it.
     """
+    query = {"report": "", **({"replace-cluster": ""} if replace_cluster else {})}
     with _opened(file) as content:
-        api.upload(f"{PATH}?replace-cluster" if replace_cluster else PATH, content)
-    show_result(form, {"File": str(file)}, f"Restored: {file}")
+        archive = content.read()
+    report = (
+        api.anew(TRANSFER_TIMEOUT_S).call("PUT", PATH, query, raw=archive) or {}
+    )  # older servers say nothing
+    show_result(form, {"File": str(file), **report}, f"Restored: {file}")
+    say(*_warning(report), err=True)
+
+
+def _warning(report: Mapping[str, Any]) -> Iterator[str]:
+    begin = "warning: secrets that were revoked after the snapshot work again"
+    if not report.get("Known"):
+        yield (
+            f"{begin}: tokens, management tokens, join tokens, credentials and agents. This cluster cannot "
+            "name them; revoke them again"
+        )
+        return
+    yield f"{begin}; revoke them again:" if report["Count"] else f"{begin}; this cluster knows of none"
+    for row in report["Revived"]:
+        yield f"  {row['Kind']} {row['Name']}" + (f" ({row['Description']})" if row["Description"] else "")
+    if left := report["Count"] - len(report["Revived"]):
+        yield f"  and {left} more"
+
+
+def is_stale(api: ApiClient) -> bool:
+    """Whether the newest answer came from a server that could not confirm its state with a leader."""
+    return api.answer_headers.get("X-Consul-Effective-Consistency") == "stale"
 
 
 @command.command()

@@ -151,6 +151,8 @@ ACL = (
     get("/v1/snapshot", "acl:write", whole="acl:write"),
     get("/v1/snapshot?stale", "acl:write", whole="acl:write"),
     put("/v1/snapshot", "acl:write", "<snapshot>"),
+    get("/v1/operator/backup", "operator:read"),
+    put("/v1/operator/backup", "acl:write", {"ClusterID": "another", "Index": 1}, status=400),
 )
 
 AGENT = (

@@ -14,7 +14,7 @@ from registry.catalog.tables.acl_tokens import bootstrap_acl
 from registry.catalog.tables.services import SERVICES
 from registry.identity.server_proof import ServerProof
 from registry.local_services.definitions import DefinitionPaths
-from registry.operator.restore_checks import sealed_part, unopened_tokens
+from registry.operator.restore_checks import MADE_BY_INIT, sealed_part, unopened_tokens
 from registry.operator.servers import find
 from tests.support.acl import acl_bootstrap
 from tests.support.catalog import World, stamp
@@ -196,3 +196,53 @@ async def test_a_registry_finds_its_own_node_again_among_those_of_the_snapshot(
     async with running_registry(data_dir=tmp_path / "data") as again:
         assert again.registry.node == "n1"
         assert {row["Node"] for row in await again.get("/v1/catalog/nodes")} >= {"n1", "an-agent"}
+
+
+async def test_what_init_made_does_not_count_as_use(new: Guarded, saved: tuple[bytes, str, str]) -> None:
+    made = {"Description": MADE_BY_INIT}
+    await new.told("PUT", "/v1/acl/policy", {"Name": "any-service", "Rules": "", **made})
+    await new.told("PUT", "/v1/acl/token", {"Policies": [{"Name": "any-service"}], **made})
+    await new.told("PUT", "/v1/join-token", {"Reusable": True, **made})
+    assert await restore(new, saved[0]) == (200, "")
+
+
+async def restored_by_command(it: Guarded, archive: bytes, file: Path) -> None:
+    await asyncio.to_thread(file.write_bytes, archive)
+    options = ("--http-addr", it.client.registry.http, "--token", MANAGEMENT)
+    assert await asyncio.to_thread(run, ["snapshot", "restore", str(file), *options]) == 0
+
+
+async def test_a_restore_names_the_revoked_secrets_that_work_again(
+    new: Guarded, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    kept, gone = [await new.token("", Description=name) for name in ("kept", "leaked")]
+    root = await new.told("PUT", "/v1/acl/token", {"Policies": [{"Name": "global-management"}]})
+    invited = [await new.told("PUT", "/v1/join-token", {"Node": name}) for name in ("vm1", "vm2")]
+    for name in ("web", "orders"):
+        await new.told("PUT", f"{REGISTER}?credential", {"Name": name, "Port": 80})
+    archive = await archive_of(new.client)
+    for row in (gone, root):
+        await new.told("DELETE", f"/v1/acl/token/{row['AccessorID']}")
+    await new.told("DELETE", f"/v1/join-token/{invited[0]['ID']}")
+    await new.told("PUT", f"{REGISTER}?credential", {"Name": "web", "Port": 80})
+
+    await restored_by_command(new, archive, tmp_path / "backup.snap")
+    warning, *named = capsys.readouterr().err.splitlines()
+    assert "revoked after the snapshot work again" in warning
+    assert {line.strip() for line in named} == {
+        f"token {gone['AccessorID']} (leaked)",
+        f"management token {root['AccessorID']}",
+        f"join token {invited[0]['ID']}",
+        "credential dc1/n1/web",
+    }
+    for row in (kept, gone):
+        assert (await new.call("GET", "/v1/acl/token/self", token=row["SecretID"]))[0] == 200
+
+
+async def test_new_servers_warn_although_they_can_name_nothing(
+    new: Guarded, saved: tuple[bytes, str, str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    await restored_by_command(new, saved[0], tmp_path / "backup.snap")
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "work again" in warning
+    assert "cannot name them" in warning

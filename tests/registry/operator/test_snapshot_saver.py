@@ -1,5 +1,6 @@
 """Snapshots on a schedule: whole, private, never too many, never none."""
 
+import asyncio
 import stat
 from collections.abc import AsyncIterator
 from datetime import UTC, datetime, timedelta
@@ -134,3 +135,18 @@ async def test_a_server_saves_by_itself_and_tells_when(folder: Path, monkeypatch
         await until(saved_at, "one is saved")
         (name,) = names(folder)
         assert datetime.fromtimestamp(await saved_at(), UTC).strftime("weft-%Y%m%dT%H%M%SZ.snap") == name
+
+
+async def test_the_cluster_remembers_a_scheduled_snapshot_also_across_a_restore(
+    client: Client, saver: SnapshotSaver, folder: Path
+) -> None:
+    assert await client.get("/v1/operator/backup") == {"Time": None, "Index": 0, "Kind": "", "Node": ""}
+    index = client.registry.log.view().index
+    await saver.look()
+    last = await client.get("/v1/operator/backup")
+    assert (last["Kind"], last["Node"]) == ("scheduled", "n1")
+    assert last["Time"]
+    assert last["Index"] >= index
+    (name,) = names(folder)
+    await client.put("/v1/snapshot", await asyncio.to_thread((folder / name).read_bytes))
+    assert await client.get("/v1/operator/backup") == last

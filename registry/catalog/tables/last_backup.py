@@ -1,0 +1,38 @@
+"""The last good backup, so that every machine can tell its age. Only who may take a backup writes the row."""
+
+from dataclasses import dataclass
+
+from weft.pb.catalog.v1 import command_pb2
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ..columns import Layout
+from ..command import Level, Stamp, handles, new_command
+from ..draft import Draft
+from ..table import Single
+
+BACKUP_LEVEL = Level(25)
+
+
+@dataclass(frozen=True, slots=True)
+class LastBackup:
+    """`time_ms` is 0 before the first. `index` is that of the saved state, and `node` the server's."""
+
+    time_ms: int = 0
+    index: int = 0
+    scheduled: bool = False
+    node: str = ""
+
+
+LAST_BACKUP = Single(Layout("last_backup", LastBackup), place=60, default=LastBackup())
+
+
+def note_backup(stamp: Stamp, index: int, node: str, *, scheduled: bool) -> Command:
+    command = new_command(stamp, BACKUP_LEVEL)
+    command.note_backup.CopyFrom(command_pb2.NoteBackup(index=index, scheduled=scheduled, node=node))
+    return command
+
+
+@handles("note_backup")
+def _apply_note_backup(draft: Draft, command: command_pb2.NoteBackup) -> str:
+    draft.put_single(LAST_BACKUP, LastBackup(draft.now_ms, command.index, command.scheduled, command.node))
+    return ""

@@ -1,0 +1,65 @@
+"""Sans-IO. The secrets that a restore brings back: they were revoked, replaced or used after the snapshot."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ..acl.templates import GLOBAL_MANAGEMENT_ID
+from ..catalog.state import State
+from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS
+from ..catalog.tables.credentials import CREDENTIALS
+from ..catalog.tables.join_tokens import JOIN_TOKENS
+from ..catalog.tables.members import MEMBERS
+from ..catalog.tables.revocations import REVOCATIONS
+from ..catalog.tables.roots import ROOTS
+
+
+class Revived(NamedTuple):
+    """`name` is public: an accessor, an id or a node. `description` is what a user wrote."""
+
+    kind: str
+    name: str
+    description: str = ""
+
+
+def revived(saved: State, here: State, now_ms: int) -> list[Revived] | None:
+    """None where `here` is another cluster, which knows nothing of what happened after the snapshot."""
+    if saved.cluster is None or here.cluster is None or saved.cluster.id != here.cluster.id:
+        return None
+    return [
+        *_tokens(saved, here, now_ms),
+        *_machines(saved, here, now_ms),
+        *_certificates(saved, here, now_ms),
+    ]
+
+
+def _tokens(saved: State, here: State, now_ms: int) -> Iterator[Revived]:
+    for key, row in saved[TOKENS].items():
+        has_expired = 0 < row.expires_ms <= now_ms
+        if not (key in here[TOKENS] or has_expired or row.accessor_id == ANONYMOUS_ACCESSOR):
+            kind = "management token" if GLOBAL_MANAGEMENT_ID in row.grants.policies else "token"
+            yield Revived(kind, row.accessor_id, row.description)
+
+
+def _machines(saved: State, here: State, now_ms: int) -> Iterator[Revived]:
+    for key, token in saved[JOIN_TOKENS].items():
+        now = here[JOIN_TOKENS].get(key)
+        worked = token.expires_ms > now_ms and (token.reusable or not token.redeemed_by)
+        if worked and (now is None or (now.redeemed_by and not now.reusable)):
+            yield Revived("join token", token.id, token.description)
+    for key, member in saved[MEMBERS].items():
+        present = here[MEMBERS].get(key)
+        if present is None or present.joined_ms != member.joined_ms:
+            yield Revived("agent", member.node)
+    for key, credential in saved[CREDENTIALS].items():
+        current = here[CREDENTIALS].get(key)
+        if current is None or current.digest != credential.digest:
+            yield Revived("credential", credential.instance_key)
+
+
+def _certificates(saved: State, here: State, now_ms: int) -> Iterator[Revived]:
+    for key, row in here[REVOCATIONS].items():
+        if row.not_after_ms > now_ms and key not in saved[REVOCATIONS]:
+            yield Revived("certificate", f"{row.serial:x}")
+    for key, root in saved[ROOTS].items():
+        if key not in here[ROOTS] and root.not_after_ms > now_ms:
+            yield Revived("CA root", root.id)
