@@ -86,7 +86,7 @@ _OWN: dict[str, dict[str, Json]] = {
     },
     "/v1/operator/raft/peer": {"id": _TEXT, "address": _TEXT},
     "/v1/operator/raft/transfer-leader": {"id": _TEXT},
-    "/v1/snapshot": {"replace-cluster": _BOOL},
+    "/v1/snapshot": {"report": _BOOL, "replace-cluster": _BOOL},
 }
 """Parameters of one path alone."""
 

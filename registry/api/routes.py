@@ -37,7 +37,6 @@ from . import (
 from .acl import routes as acl
 from .errors import NotFound, ValueTooLarge, WrongMethod
 from .permission import (
-    ACL_WRITE,
     AGENT_READ,
     EVENT_WRITE,
     INSIDE,
@@ -70,6 +69,7 @@ ROUTES: tuple[Route, ...] = (
     *mesh_routes.ROUTES,
     *enrolment.ROUTES,
     *peering.ROUTES,
+    *snapshot.ROUTES,
     *ui.ROUTES,
     _diagnostic(_by(rows.CHECK, _ask("/v1/agent/checks", agent.checks, SIEVED))),
     _write("PUT", "/v1/agent/check/deregister/:id", agent.deregister_check, INSIDE),
@@ -142,8 +142,6 @@ ROUTES: tuple[Route, ...] = (
     _read("/v1/session/list", session.list_all, SIEVED),
     _read("/v1/session/node/:node", session.on_node, SIEVED),
     _at_leader(_write("PUT", "/v1/session/renew/:session", session.renew, INSIDE)),
-    _secret(_ask("/v1/snapshot", snapshot.save, ACL_WRITE)),
-    Route("PUT", "/v1/snapshot", snapshot.put, Requires.UPLOAD, ACL_WRITE),
     _ask("/v1/status/leader", status.leader, OPEN),
     _ask("/v1/status/peers", status.peers, OPEN),
     Route("PUT", "/v1/txn", txn.put, Requires.BODY, INSIDE, Outage.STALE),

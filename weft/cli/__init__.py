@@ -62,6 +62,7 @@ COMMANDS = {
     "ca": "Configure the certificate authority and rotate its root.",
     "members": "List the servers of the cluster, and its agents.",
     "operator": "Manage the cluster: Raft peers, autopilot, agents.",
+    "backup": "Write all that a restore needs, and verify it.",
     "snapshot": "Save, inspect and restore the cluster's state.",
     "tls": "Create certificates for registry servers.",
     "completion": "Print the completion script of a shell.",
