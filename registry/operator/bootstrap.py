@@ -3,10 +3,13 @@
 A new server asks those it was told of who they are. When one of them belongs to a cluster, it joins that.
 When none does and as many as expected are there, each begins the cluster with the same list, from which the
 cluster's id follows: servers that saw different lists refuse each other instead of splitting in two.
+
+A server that founds with the keys of an earlier cluster may be a rebuilt member of it. It first waits for
+that cluster to answer or to call.
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Protocol
 
 import structlog
@@ -23,6 +26,7 @@ log = structlog.get_logger(__name__)
 
 RETRY_S = 1.0
 REMIND_AFTER = 10  # attempts: an operator who waits is told why
+FOUND_AFTER = 4  # attempts; a cluster calls its members every second
 LEADERLESS_S = 5.0  # several elections: then it is worth asking whether this server still belongs
 
 
@@ -43,6 +47,10 @@ class JoiningReplica(Protocol):
 
     async def identify(self, address: str) -> pb.Identity: ...
 
+    def identity(self) -> pb.Identity: ...
+
+    def take_strangers(self) -> set[str]: ...
+
     async def bootstrap(self, members: Sequence[Member]) -> None: ...
 
     async def join(self, address: str) -> None: ...
@@ -53,11 +61,16 @@ class JoiningReplica(Protocol):
 class Bootstrap:
     """`expect` servers begin a cluster together; 0 only joins. `addresses` are `host:port` of others."""
 
-    def __init__(self, replica: JoiningReplica, expect: int, addresses: Sequence[str]) -> None:
+    def __init__(
+        self, replica: JoiningReplica, expect: int, addresses: Sequence[str], *, has_old_keys: bool = False
+    ) -> None:
         self._replica = replica
         self._expect = expect
         self._addresses = tuple(addresses)
+        self._callers: set[str] = set()  # servers of a cluster that has a member at this address
+        self._may_be_rebuilt = has_old_keys and expect == 1
         self._attempts = 0
+        self._silent_attempts = 0
 
     async def run(self) -> None:
         """Returns once this server has the log of a cluster. Raises CannotForm."""
@@ -78,8 +91,11 @@ class Bootstrap:
                 await asyncio.sleep(RETRY_S)
 
     async def _attempt(self) -> None:
-        found = await self._identities()
+        self._callers |= self._replica.take_strangers()
+        found = await self._identities({*self._addresses, *self._callers})
         begun = [it for it in found if it.cluster_id]
+        begun = [it for it in begun if it.leader] or begun  # a lost server of an earlier cluster may answer
+        self._silent_attempts = 0 if begun else self._silent_attempts + 1
         if len({it.cluster_id for it in begun}) > 1:
             raise CannotForm(
                 "--retry-join names servers of two clusters: "
@@ -87,12 +103,14 @@ class Bootstrap:
             )
         if begun:
             await self._enter(begun)
+        elif self._may_be_rebuilt:
+            await self._found_again(found)
         elif self._expect:
             await self._begin(found)
 
-    async def _identities(self) -> list[pb.Identity]:
+    async def _identities(self, addresses: Iterable[str]) -> list[pb.Identity]:
         """Of the others that answer, each once."""
-        asked = await asyncio.gather(*map(self._ask, self._addresses))
+        asked = await asyncio.gather(*map(self._ask, addresses))
         found = {
             it.server_id: it for it in asked if it is not None and it.server_id != self._replica.server_id
         }
@@ -114,8 +132,23 @@ class Bootstrap:
                 # The others have begun with this one already: it begins with the same list.
                 await self._bootstrap([Member(member.id, member.address) for member in voters])
                 return
+        if not begun[0].leader and self._attempts % REMIND_AFTER == 1:
+            log.warning(
+                "the cluster has no leader, so this server cannot join: start its other servers. If a "
+                "majority is lost for good, run `weft operator raft recover` on a survivor",
+                survivors=[it.address for it in begun],
+            )
         await self._replica.join(begun[0].address)
         log.info("joined a cluster", by=begun[0].address, cluster=begun[0].cluster_id)
+
+    async def _found_again(self, new: list[pb.Identity]) -> None:
+        """If several new servers were told to found, the one with the lowest id does, and the others join."""
+        earlier = sum(it.server_id < self._replica.server_id for it in new)
+        if self._silent_attempts >= FOUND_AFTER * (1 + earlier):
+            log.warning(
+                "no server of the old cluster answers, so this server founds an empty one to restore into"
+            )
+            await self._bootstrap([Member(self._replica.server_id, self._replica.address)])
 
     async def _begin(self, found: list[pb.Identity]) -> None:
         members = [Member(it.server_id, it.address) for it in found]
@@ -133,30 +166,43 @@ class Bootstrap:
         log.info("the cluster begins", servers=sorted(it.address for it in members))
 
     async def belongs(self) -> None:
-        """For ever; raises Removed once the others say that this server is none of them any more, and
-        CannotForm when it was told of servers of another cluster."""
-        await self._refuse_other_clusters()
+        """For ever. Raises Removed or CannotForm once the others show that they go on without this server."""
+        for it in await self._identities(self._addresses):
+            self._refuse_other_cluster(it)
         while True:
             await asyncio.sleep(LEADERLESS_S)
-            if self._replica.status().leader or not self._replica.initialised:
+            status = self._replica.status()
+            if status.leader or not self._replica.initialised:
                 continue
-            others = {*self._addresses, *self._replica.status().peers} - {self._replica.address}
-            for address in sorted(others):
-                it = await self._ask(address)
-                if it is not None and self._is_without_us(it):
+            for it in await self._identities({*self._addresses, *status.peers}):
+                self._refuse_other_cluster(it)
+                if self._is_without_us(it):
                     raise Removed(
                         "this server was removed from its cluster; to join again, stop it, "
-                        "empty its data directory, and start it with --retry-join"
+                        "move its data directory aside, and start it with --join-file or --retry-join"
                     )
 
-    async def _refuse_other_clusters(self) -> None:
-        own = self._replica.cluster_id
-        for it in await self._identities():
-            if own and it.cluster_id and it.cluster_id != own:  # own is empty until a new server has joined
-                raise CannotForm(
-                    f"the server at {it.address} is of cluster {it.cluster_id}, this one's data directory "
-                    f"of {own}: check --retry-join, or start with an empty data directory"
-                )
+    def _refuse_other_cluster(self, other: pb.Identity) -> None:
+        """A second cluster at a member's address does not stop the members that are left."""
+        own = self._replica.identity()
+        if not own.cluster_id or other.cluster_id in ("", own.cluster_id):
+            return
+        ids = [it.id for it in own.members]
+        told = (
+            f"the server at {other.address} is of cluster {other.cluster_id}, this one's data directory "
+            f"of {own.cluster_id}"
+        )
+        if other.server_id in ids:
+            raise CannotForm(
+                f"{told}: the cluster was recovered from that server. To join it, stop this server, move "
+                "its data directory aside, and start it with --join-file or --retry-join"
+            )
+        if len(ids) == 1 and other.leader:
+            raise CannotForm(
+                f"{told}: check --retry-join. To join that cluster, stop this server, move its data "
+                "directory aside, and start it again"
+            )
+        log.warning("a server is of another cluster", at=other.address, cluster=other.cluster_id)
 
     def _is_without_us(self, it: pb.Identity) -> bool:
         ids = {member.id for member in it.members}

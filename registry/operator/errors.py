@@ -53,9 +53,9 @@ class SecondCluster(RegistryError, EnvironmentProblem):
 
     def __init__(self, address: str, cluster_id: str, data_dir: Path | None) -> None:
         super().__init__(
-            f"this server has founded a second cluster: its old cluster {cluster_id} still runs at {address}. "
-            f"To join the old cluster, stop this server, move {data_dir or 'its data directory'} aside, and "
-            "start it again. To keep the new cluster instead, stop the old servers"
+            f"this server has founded a second cluster: its old cluster {cluster_id} still runs at "
+            f"{address}. To join the old cluster, stop this server, move {data_dir or 'its data directory'} "
+            "aside, and start it again. To keep the new cluster instead, stop the old servers"
         )
 
 

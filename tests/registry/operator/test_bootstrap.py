@@ -6,10 +6,12 @@ from dataclasses import dataclass, field
 
 import pytest
 
+from registry.catalog.state import Cluster, State
 from registry.errors import NotReady
-from registry.operator import bootstrap
+from registry.operator import bootstrap, second_cluster
 from registry.operator.bootstrap import Bootstrap
-from registry.operator.errors import CannotForm, Removed
+from registry.operator.errors import CannotForm, Removed, SecondCluster
+from registry.operator.second_cluster import SecondClusterGuard
 from registry.raft.config import Member
 from registry.replica.port import Status
 from registry.replica.server_file import cluster_id_of
@@ -27,6 +29,8 @@ class Fake:
     leader: str = ""
     joined: list[str] = field(default_factory=list)
     reachable: bool = True
+    strangers: set[str] = field(default_factory=set)
+    named: str = ""  # the id in the catalog; a restore changes it
 
     def __post_init__(self) -> None:
         self.world[self.address] = self
@@ -43,14 +47,24 @@ class Fake:
         found = self.world.get(address)
         if found is None or not found.reachable:
             raise NotReady("nobody answers")
-        members = [pb.Member(id=it.id, address=it.address, voter=it.voter) for it in found.members]
+        return found.identity()
+
+    def identity(self) -> pb.Identity:
+        members = [pb.Member(id=it.id, address=it.address, voter=it.voter) for it in self.members]
         return pb.Identity(
-            server_id=found.server_id,
-            cluster_id=found.cluster_id,
-            address=found.address,
-            leader=found.leader,
+            server_id=self.server_id,
+            cluster_id=self.cluster_id,
+            address=self.address,
+            leader=self.leader,
             members=members,
         )
+
+    def take_strangers(self) -> set[str]:
+        found, self.strangers = self.strangers, set()
+        return found
+
+    def view(self) -> State:
+        return State(cluster=Cluster(self.named or self.cluster_id, "dc1", "any.consul"))
 
     async def bootstrap(self, members: Sequence[Member]) -> None:
         self.members = sorted(members, key=lambda it: it.id)
@@ -70,6 +84,7 @@ class Fake:
 def no_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bootstrap, "RETRY_S", 0.0)
     monkeypatch.setattr(bootstrap, "LEADERLESS_S", 0.0)
+    monkeypatch.setattr(second_cluster, "LOOK_S", 0.0)
 
 
 def world(*names: str) -> list[Fake]:
@@ -171,6 +186,90 @@ async def test_a_server_with_the_log_of_one_cluster_does_not_run_beside_another(
     first, second = world("a", "b")
     for server in (first, second):
         await server.bootstrap([Member(server.server_id, server.address)])
-    first.leader = first.address
+    first.leader, second.leader = first.address, second.address
     with pytest.raises(CannotForm, match=f"is of cluster {second.cluster_id}.*of {first.cluster_id}: check"):
         await asyncio.wait_for(Bootstrap(first, 0, (second.address,)).belongs(), 5)
+
+
+async def keeps_running(work) -> bool:
+    task = asyncio.ensure_future(work)
+    for _ in range(200):
+        await asyncio.sleep(0)
+    if task.done():
+        task.result()
+    return task.cancel()
+
+
+async def founded_again() -> tuple[Fake, Fake]:
+    """A new server that has founded a cluster, and an old one that calls it."""
+    old, _, new = world("old", "lost", "new")
+    await old.bootstrap([Member("old", old.address), Member("lost", new.address)])
+    await new.bootstrap([Member("new", new.address)])
+    new.leader, new.strangers = new.address, {old.address}
+    return new, old
+
+
+@pytest.mark.parametrize("how", ["asks", "is called"])
+async def test_a_rebuilt_first_server_joins_its_old_cluster(how) -> None:
+    b, c, new = world("b", "c", "new")
+    await form((b, c), 2)
+    listed = [b.address] if how == "asks" else [new.address]
+    founding = asyncio.ensure_future(Bootstrap(new, 1, listed, has_old_keys=True).run())
+    for _ in range(5):
+        await asyncio.sleep(0)
+    if how == "is called":
+        new.strangers = {b.address}
+    await founding
+    assert (new.cluster_id, new.joined) == (b.cluster_id, [b.address])
+
+
+async def test_of_new_servers_that_were_all_told_to_found_only_one_does() -> None:
+    servers = world("a", "b", "c")
+    addresses = [it.address for it in servers]
+    await asyncio.gather(*(Bootstrap(it, 1, addresses, has_old_keys=True).run() for it in servers))
+    assert {it.cluster_id for it in servers} == {cluster_id_of("a")}
+
+
+async def test_a_new_server_prefers_the_cluster_with_a_leader_to_a_lost_server() -> None:
+    founder, old = await founded_again()
+    new = Fake("third", old.world)
+    await Bootstrap(new, 0, (old.address, founder.address)).run()
+    assert new.cluster_id == founder.cluster_id
+
+
+async def test_a_second_cluster_at_a_members_address_does_not_stop_a_survivor() -> None:
+    new, old = await founded_again()
+    assert await keeps_running(Bootstrap(old, 0, (new.address,)).belongs())
+
+
+async def test_a_lost_server_learns_that_the_cluster_was_recovered() -> None:
+    survivor, lost = world("a", "b")
+    await form((survivor, lost), 2)
+    survivor.cluster_id = "recovered"
+    with pytest.raises(CannotForm, match="was recovered from that server"):
+        await asyncio.wait_for(Bootstrap(lost, 0, ()).belongs(), 5)
+
+
+async def test_a_founder_stops_and_stays_stopped_while_its_old_cluster_answers(tmp_path) -> None:
+    new, old = await founded_again()
+    with pytest.raises(SecondCluster, match=f"still runs at {old.address}.*move {tmp_path} aside"):
+        await asyncio.wait_for(SecondClusterGuard(new, tmp_path).watch(), 5)
+    with pytest.raises(SecondCluster):
+        await SecondClusterGuard(new, tmp_path).check()
+    old.reachable = False
+    await SecondClusterGuard(new, tmp_path).check()
+
+
+async def test_a_restored_cluster_yields_only_to_an_old_one_with_a_leader(tmp_path) -> None:
+    new, old = await founded_again()
+    new.named = "restored"
+    assert await keeps_running(SecondClusterGuard(new, tmp_path).watch())
+    new.strangers, old.leader = {old.address}, old.address
+    with pytest.raises(SecondCluster):
+        await asyncio.wait_for(SecondClusterGuard(new, tmp_path).watch(), 5)
+
+
+async def test_a_recovered_cluster_does_not_yield_to_the_lost_servers(tmp_path) -> None:
+    new, old = await founded_again()
+    new.cluster_id, old.leader = "recovered", old.address
+    assert await keeps_running(SecondClusterGuard(new, tmp_path).watch())

@@ -1,0 +1,89 @@
+"""Stops a server that has founded a cluster while its old cluster was only silent.
+
+A cluster calls only the addresses of its members. A call from another cluster with the same keys therefore
+shows that this server has taken the place of one of them. The server remembers such callers, so that it asks
+them before it serves again.
+"""
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Protocol
+
+import structlog
+
+from weft.kernel.errors import EnvironmentProblem, WeftError
+from weft.kernel.files import write_private
+from weft.pb.raft.v1 import raft_pb2 as pb
+
+from ..catalog.state import State
+from ..replica.server_file import cluster_id_of
+from .errors import SecondCluster
+
+log = structlog.get_logger(__name__)
+
+CALLERS_FILE = "OLD_SERVERS"  # in the data directory; one `host:port` in each line
+LOOK_S = 0.25
+
+
+class Founder(Protocol):
+    """What the guard needs of a replica."""
+
+    @property
+    def server_id(self) -> str: ...
+
+    @property
+    def cluster_id(self) -> str: ...
+
+    def view(self) -> State: ...
+
+    def take_strangers(self) -> set[str]: ...
+
+    async def identify(self, address: str) -> pb.Identity: ...
+
+
+class SecondClusterGuard:
+    def __init__(self, replica: Founder, data_dir: Path | None) -> None:
+        self._replica = replica
+        self._data_dir = data_dir
+        self._callers: set[str] = set()
+
+    async def check(self) -> None:
+        """Call it before the server serves. Raises SecondCluster."""
+        if self._data_dir:
+            with suppress(OSError, ValueError):  # the old servers call again
+                self._callers = set((self._data_dir / CALLERS_FILE).read_text().split())
+        await self._ask(self._callers)
+
+    async def watch(self) -> None:
+        """For ever. Raises SecondCluster."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            await self._ask(self._replica.take_strangers())
+
+    async def _ask(self, addresses: set[str]) -> None:
+        replica = self._replica
+        if replica.cluster_id != cluster_id_of([replica.server_id]):
+            return  # it has joined its cluster, or an operator has recovered it
+        for found in await asyncio.gather(*map(replica.identify, addresses), return_exceptions=True):
+            if isinstance(found, WeftError):
+                continue
+            if isinstance(found, BaseException):
+                raise found
+            if self._has_precedence(found):
+                self._remember(found)
+                raise SecondCluster(found.address, found.cluster_id, self._data_dir)
+
+    def _has_precedence(self, other: pb.Identity) -> bool:
+        """A restored cluster yields only to one that has a leader. A lost server may return any day."""
+        own, named = self._replica.cluster_id, self._replica.view().cluster
+        is_restored = named is not None and named.id != own
+        return other.cluster_id not in ("", own) and (bool(other.leader) or not is_restored)
+
+    def _remember(self, other: pb.Identity) -> None:
+        if self._data_dir:
+            addresses = sorted({*self._callers, other.address, *(it.address for it in other.members)})
+            try:
+                write_private(self._data_dir / CALLERS_FILE, "".join(f"{it}\n" for it in addresses).encode())
+            except EnvironmentProblem as error:
+                log.warning("the old servers' addresses are not saved", reason=str(error))
