@@ -99,7 +99,8 @@ class Sidecar:
         self._state = StateDir(config.state_dir, key) if config.state_dir else None
         self._writer = StateWriter(self._state) if self._state else None
         self._telemetry = Telemetry()
-        self._session = Session(self._credential, config.registry)
+        newest = partial(credentials.addresses_in, config.credential)
+        self._session = Session(self._credential, config.registry, newest)
         self._identity = Identity(
             partial(signed, self._session.sign, clock),
             clock,

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from weft.kernel.errors import WeftError
+from weft.kernel.linux import TCP_NOTSENT_LOWAT
 from weft.pb.raft.v1 import raft_pb2 as pb
 
 from ..errors import NotReady
@@ -217,7 +218,7 @@ def _tune(sock: Any) -> None:
     """Sends at once, queues little in the kernel, and notices soon when the other side is gone."""
     silence_ms = int(limits.PEER_SILENCE_S * 1000)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, limits.WRITE_BYTES_MAX)
+    sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, limits.WRITE_BYTES_MAX)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silence_ms)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)

@@ -34,7 +34,8 @@ class Pages:
         ails the application."""
         missing = self._missing()
         status = HTTPStatus.SERVICE_UNAVAILABLE if missing else HTTPStatus.OK
-        return json_page({"ready": not missing, "reason": missing, "instance": self._instance_key}, status)
+        said = {"ready": not missing, "reason": missing, "instance": self._instance_key}
+        return json_page(said | {"registry_connected": self._telemetry.registry_connected}, status)
 
     async def metrics(self, headers: Headers) -> Page:
         if self._serving.switch is not None:

@@ -9,6 +9,8 @@ import sys
 import termios
 from ipaddress import ip_address
 
+from weft.kernel.linux import TCP_NOTSENT_LOWAT
+
 # On loopback the kernel would take megabytes for an application that reads nothing, and the stream would seem
 # to drain. A long link needs those megabytes, to stay busy while this process waits for the processor.
 UNSENT_BYTES = 64 * 1024
@@ -29,7 +31,7 @@ def tune(tcp: socket.socket | None, *, tls: bool) -> None:
             for option in _KEEPALIVE:
                 tcp.setsockopt(*option)
             if not tls and ip_address(tcp.getsockname()[0]).is_loopback:
-                tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES)
+                tcp.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES)
 
 
 def unacknowledged(transport: asyncio.BaseTransport | None) -> int:

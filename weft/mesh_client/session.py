@@ -40,10 +40,17 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
 class Session:
     """Calls the registry at one of its addresses; `next_address` moves on to another.
 
-    Every method raises RegistryUnreachable, or CredentialRejected when the registry refuses us.
+    `newest` gives the addresses as they are now, or none if they are not known. Every method raises
+    RegistryUnreachable, or CredentialRejected when the registry refuses us.
     """
 
-    def __init__(self, credential: Credential, addresses: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        credential: Credential,
+        addresses: Sequence[str] = (),
+        newest: Callable[[], Sequence[str]] = tuple,
+    ) -> None:
+        self._newest = tuple if addresses else newest
         self._metadata = (credential.metadata(),)
         self._root = credential.registry_ca_pem.encode()
         self._addresses = tuple(addresses or credential.registry_addresses)
@@ -57,8 +64,11 @@ class Session:
         return self._addresses[self._turn % len(self._addresses)]
 
     async def next_address(self) -> None:
-        """The next call goes to the address after this one."""
-        if len(self._addresses) > 1:
+        """The next call goes to the address after this one, or to the first of new addresses."""
+        if (newest := tuple(self._newest())) and newest != self._addresses:
+            self._addresses, self._turn = newest, 0
+            await self.close()
+        elif len(self._addresses) > 1:
             self._turn += 1
             await self.close()
 
