@@ -56,6 +56,16 @@ def new_root(
     return builder.add_extension(_domain_name(trust_domain), critical=False).sign(key, hashes.SHA256())
 
 
+def redated_root(
+    root: x509.Certificate, key: ec.EllipticCurvePrivateKey, serial: int, now: datetime
+) -> x509.Certificate:
+    """A root that begins in the future, valid from `now` on. Name, key and end stay, so all leaves verify
+    under both. Raises IssueRefused."""
+    ttl = root.not_valid_after_utc - _whole(now)
+    builder = signing_certificate(root.subject, key, serial, now, ttl, path_length=1)
+    return builder.add_extension(_domain_name(_trust_domain(root)), critical=False).sign(key, hashes.SHA256())
+
+
 def cross_sign(
     successor: x509.Certificate,
     root: x509.Certificate,
@@ -156,6 +166,7 @@ def signing_certificate(
     now: datetime,
     ttl: timedelta,
     path_length: int,
+    backdated_by: timedelta = timedelta(0),
 ) -> x509.CertificateBuilder:
     """What every root says (X.509-SVID 4.1-4.3): a CA that signs certificates and nothing else."""
     _check_serial(serial)
@@ -166,7 +177,7 @@ def signing_certificate(
         _signing_profile(public, serial, path_length)
         .subject_name(name)
         .issuer_name(name)
-        .not_valid_before(_backdated(now, ttl))
+        .not_valid_before(_backdated(now, ttl) - backdated_by)
         .not_valid_after(_whole(now) + ttl)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(public), critical=False)
     )
@@ -192,13 +203,18 @@ def leaf_certificate(
     serial: int,
     now: datetime,
     ttl: timedelta,
+    *,
+    begins_with_root: bool = False,
 ) -> x509.CertificateBuilder:
     """What every leaf says, but its name (X.509-SVID 4.1-4.3): no CA, signs handshakes, both roles."""
     _check_serial(serial)
     if not LEAF_TTL_MIN <= ttl <= LEAF_TTL_MAX:
         raise IssueRefused(f"leaf lifetime {ttl}: use {LEAF_TTL_MIN} to {LEAF_TTL_MAX}")
     if not root.not_valid_before_utc <= now < root.not_valid_after_utc:
-        raise IssueRefused(f"the root is not valid at {now:%Y-%m-%dT%H:%M:%SZ}; rotate it")
+        raise IssueRefused(
+            f"the root is not valid at {now:%Y-%m-%dT%H:%M:%SZ}; check the clock, or rotate it"
+        )
+    begins = root.not_valid_before_utc
     identifier = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     return (
         x509.CertificateBuilder()
@@ -206,7 +222,7 @@ def leaf_certificate(
         .issuer_name(root.subject)
         .public_key(public_key)
         .serial_number(serial)
-        .not_valid_before(max(_backdated(now, ttl), root.not_valid_before_utc))
+        .not_valid_before(begins if begins_with_root else max(_backdated(now, ttl), begins))
         .not_valid_after(min(_whole(now) + ttl, root.not_valid_after_utc))  # a leaf never outlives its root
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(signing=False), critical=True)

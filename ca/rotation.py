@@ -86,9 +86,15 @@ TABLE: dict[Phase, Transition] = {
 }
 
 
-def next_step(position: RotationState, now_ms: int) -> Step | None:
-    """The step to take now; None when none is due."""
+def next_step(position: RotationState, now_ms: int, settled_ms: int | None = None) -> Step | None:
+    """The step to take now; None when none is due.
+
+    RETIRE cannot be undone, so it goes by `settled_ms`, the time that has surely come. It does not wait for
+    that time once the next rotation is due.
+    """
     row = TABLE[position.phase]
+    if row.step is Step.RETIRE and settled_ms is not None and now_ms < _near_its_end(position):
+        now_ms = settled_ms
     return row.step if now_ms >= row.due_ms(position) else None
 
 

@@ -26,6 +26,7 @@ from .authority import (
 from .errors import IssueRefused
 
 NAMES_MAX = 64  # names and addresses of one server
+ROOT_BACKDATED = timedelta(days=3650)  # every machine pins this root, so a clock ahead must not spoil it
 _HOST = re.compile(
     r"(?=.{1,253}$)([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*"
 )
@@ -40,7 +41,8 @@ def new_server_root(
 ) -> x509.Certificate:
     """The root that sidecars pin when they talk to the registry. Raises IssueRefused."""
     name = common_name(f"Weft server CA {datacenter}")
-    return signing_certificate(name, key, serial, now, ttl, path_length=0).sign(key, hashes.SHA256())
+    builder = signing_certificate(name, key, serial, now, ttl, path_length=0, backdated_by=ROOT_BACKDATED)
+    return builder.sign(key, hashes.SHA256())
 
 
 def issue_server(
@@ -52,11 +54,16 @@ def issue_server(
     now: datetime,
     ttl: timedelta = LEAF_TTL_DEFAULT,
 ) -> IssuedLeaf:
-    """A server's TLS certificate for `hosts`: DNS names and IP addresses. Raises IssueRefused."""
+    """A server's TLS certificate for `hosts`: DNS names and IP addresses. Raises IssueRefused.
+
+    It is valid from the beginning of its root. So it stays valid when a clock that was ahead is set right.
+    """
     if not 1 <= len(hosts) <= NAMES_MAX:
         raise IssueRefused(f"server certificate: give 1 to {NAMES_MAX} names or addresses")
     names = x509.SubjectAlternativeName([_name(host) for host in hosts])
-    builder = leaf_certificate(root, public_key, common_name(hosts[0]), serial, now, ttl)
+    builder = leaf_certificate(
+        root, public_key, common_name(hosts[0]), serial, now, ttl, begins_with_root=True
+    )
     return issued(builder.add_extension(names, critical=False).sign(root_key, hashes.SHA256()))
 
 

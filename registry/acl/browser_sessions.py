@@ -18,10 +18,12 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from ca.sealing import NONCE_BYTES, OperatorKey
+from weft.kernel.limits import CLOCK_SKEW_S
 
 from .secrets import derive
 
 LIFETIME_S = 8 * 3600  # one shift
+LEFT_MS_MAX = (LIFETIME_S + CLOCK_SKEW_S) * 1000  # a session with more left was opened under a clock ahead
 _KEY_BYTES = 32
 _PREFIX = "weft-session."
 _HEAD = struct.Struct("!Q?")  # ends_ms, owns_token
@@ -73,5 +75,5 @@ class SessionBox:
                 ends_ms, owns_token = _HEAD.unpack_from(plain)
                 session_id = hashlib.sha256(halves.key.encode()).hexdigest()[:32]
                 session = BrowserSession(plain[_HEAD.size :].decode(), ends_ms, owns_token, session_id)
-                return session if now_ms < ends_ms else None
+                return session if 0 < ends_ms - now_ms <= LEFT_MS_MAX else None
         return None

@@ -1,7 +1,5 @@
 """`/v1/operator/autopilot/*`: rules about dead servers, and how each server is."""
 
-from datetime import UTC, datetime
-
 from weft.kernel.durations import format_duration
 
 from ..catalog.tables.autopilot import AUTOPILOT, AUTOPILOT_DEFAULT, AutopilotConfig, configure_autopilot
@@ -133,7 +131,8 @@ def _health(call: Call, row: Health) -> Json:
 def _stable_since_ms(call: Call, row: Health) -> int:
     """Since when the node's liveness has not changed, as far as the catalog tells."""
     moved = call.parts.log.view().moved.get(("node", row.server.name))
-    return moved.time_ms if moved else int(datetime.now(UTC).timestamp() * 1000)
+    now_ms = call.parts.writer.now_ms()
+    return min(moved.time_ms, now_ms) if moved else now_ms
 
 
 def _state(call: Call, row: Health) -> Json:

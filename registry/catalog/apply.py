@@ -20,10 +20,11 @@ from .draft import Draft
 from .expiry import apply_expire
 from .restore import apply_restore
 from .schema import COMMAND_VERSION, HANDLERS, begin
+from .settling import apply_settle_time, time_of
 from .state import State, WatchKey
 from .steps import run_steps
 
-_RUN = {it.kind: it.run for it in (*HANDLERS, apply_expire, apply_restore)}
+_RUN = {it.kind: it.run for it in (*HANDLERS, apply_expire, apply_restore, apply_settle_time)}
 
 
 class Applied(Struct, frozen=True):
@@ -45,7 +46,7 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     now_ms = max(state.time_ms, command.time_ms)
     if known := state.answers.get(command.request_id):
         return Applied(state.replace(index=index, time_ms=now_ms), known, frozenset())
-    draft = begin(state, index, now_ms)
+    draft = begin(state, index, time_of(state, command))
     draft.level = command.version
     code, message, value = Code.OK, "", ""
     try:
@@ -54,7 +55,7 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     except CommandRefused as refusal:
         draft = begin(state, index, now_ms)
         code, message = _code_of(refusal), str(refusal)
-    answer = CommandResult(now_ms, index, code, message, value)
+    answer = CommandResult(draft.now_ms, index, code, message, value)
     if len(command.request_id) == REQUEST_ID_BYTES:
         draft.update(answers=draft.state.answers.remember(command.request_id, _kept(answer)))
     next_state = yield from draft.finish()

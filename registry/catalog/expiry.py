@@ -11,6 +11,8 @@ from .command import Stamp, handles, new_command
 from .draft import Draft
 from .schema import EXPIRIES
 from .state import State
+from .table import Expiry
+from .tables.log_time import LogTime
 from .tree import Key, Tree
 
 MORE = "more"
@@ -23,22 +25,32 @@ def expire(stamp: Stamp) -> Command:
     return command
 
 
-def expiry_due(state: State, now_ms: int) -> bool:
-    """Whether an Expire command at this time would delete anything."""
-    trees = [(state[it.index], it.after_ms) for it in EXPIRIES]
-    trees.append((state.tombstones, limits.TOMBSTONE_KEPT_MS))
-    return any(_oldest(tree, now_ms - after_ms, 1) for tree, after_ms in trees)
+def expiry_due(state: State, now_ms: int, settled: LogTime | None = None) -> bool:
+    """Whether an Expire command at this time would delete anything; with `settled`, a SettleTime."""
+    trees = [(state[it.index], _until_ms(it, now_ms, settled)) for it in EXPIRIES]
+    trees.append((state.tombstones, now_ms - limits.TOMBSTONE_KEPT_MS))
+    return any(_oldest(tree, until_ms, 1) for tree, until_ms in trees)
 
 
 @handles("expire")
 def apply_expire(draft: Draft, command: command_pb2.Expire) -> str:
+    return delete_expired(draft, None)
+
+
+def delete_expired(draft: Draft, settled: LogTime | None) -> str:
     is_cut = _delete_tombstones(draft) == limits.EXPIRED_PER_COMMAND_MAX
     for it in EXPIRIES:
         most = limits.EXPIRED_PER_COMMAND_MAX if it.is_batched else None
-        gone = _oldest(draft.state[it.index], draft.now_ms - it.after_ms, most)
+        gone = _oldest(draft.state[it.index], _until_ms(it, draft.now_ms, settled), most)
         draft.delete(it.table, *(row for _, row in gone))
         is_cut |= len(gone) == most
     return MORE if is_cut else ""
+
+
+def _until_ms(expiry: Expiry, now_ms: int, settled: LogTime | None) -> int:
+    if settled:
+        now_ms = (settled.certificates if expiry.of_certificates else settled.tokens).time_ms
+    return now_ms - expiry.after_ms
 
 
 def _delete_tombstones(draft: Draft) -> int:

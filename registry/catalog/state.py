@@ -61,7 +61,7 @@ class State(Struct, frozen=True):
     """The head of a snapshot, the records of `apply` itself, and the tables."""
 
     index: int = 0  # of the last applied command
-    time_ms: int = 0  # the greatest time that a command brought
+    time_ms: int = 0  # the greatest time that a command brought, since SettleTime last set it back
     floor: int = 1  # index of watch keys without an entry; rises when old tombstones go
     roots_epoch: int = 0  # counts changes of the CA's roots
     addressing: bool = False  # services of the mesh have virtual addresses

@@ -97,3 +97,4 @@ class Expiry:
     index: Index[Any]
     after_ms: int = 0
     is_batched: bool = True  # False: the table is small, and one command takes all its expired rows
+    of_certificates: bool = False  # which settled time counts (`tables/log_time.py`)

@@ -14,7 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from ca.authority import cross_sign, key_identifier, new_root
+from ca.authority import cross_sign, key_identifier, new_root, redated_root
 from ca.bundle import describe, read_der
 from ca.provider import KeyProvider
 from ca.rotation import Phase, Step, due_ms, next_step
@@ -25,6 +25,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ..audit.event import Event, Outcome
 from ..audit.log import Audit, Unaudited
 from ..catalog.command import Stamp
+from ..catalog.feature_level import all_servers_know
 from ..catalog.state import State
 from ..catalog.tables.authority import (
     WATCH_AUTHORITY,
@@ -33,10 +34,12 @@ from ..catalog.tables.authority import (
     awaited_peers,
     configure_ca,
     read_authority,
+    redate_root,
     reseal_key,
     retire_roots,
     rotation_state,
 )
+from ..catalog.tables.log_time import TIME_LEVEL
 from ..catalog.tables.roots import CaRoot, active_root
 from ..errors import Conflict
 from ..replica.port import Log
@@ -116,7 +119,9 @@ class Rotation:
         await self._log.read_index()
         state = self._log.view()
         row, now_ms = read_authority(state).rows, self._writer.now_ms()
-        step = next_step(rotation_state(state), now_ms)
+        if await self._redate(state, row, now_ms):
+            return True
+        step = next_step(rotation_state(state), now_ms, self._writer.settled_ms())
         if step is None:
             await CertificateKeys(self._signing.keyring, self._entropy).reseal(self._writer)
             return await self._reseal(state, row)
@@ -168,7 +173,8 @@ class Rotation:
         key = ec.generate_private_key(ec.SECP256R1())
         root, before = self._new_root(state, row, key, now), read_der(old.certificate_der)
         crossed: tuple[x509.Certificate, ...] = ()
-        if now < before.not_valid_after_utc:  # a root that is over vouches for nobody; no leaf of it is left
+        # A root that is not valid vouches for nobody, and no leaf of it is in use.
+        if before.not_valid_before_utc <= now < before.not_valid_after_utc:
             crossed = (cross_sign(root, before, self._signing.of(state), new_serial(self._entropy), now),)
         return self._activate(state, row, key, root, crossed)
 
@@ -194,6 +200,23 @@ class Rotation:
         key_id = key_identifier(key.public_key()).hex()
         sealed = self._signing.keyring.seal(key, cluster.id, key_id, self._entropy(NONCE_BYTES))
         return lambda stamp: activate_root(stamp, described, sealed, row.indexes.modify)
+
+    async def _redate(self, state: State, row: Authority, now_ms: int) -> bool:
+        """Makes a root valid that a clock ahead has made. Whether it did."""
+        root = active_root(state)
+        if not (root and row.key and now_ms < root.not_before_ms and all_servers_know(state, TIME_LEVEL)):
+            return False
+        now, key = datetime.fromtimestamp(now_ms / 1000, UTC), self._signing.of(state)
+        made = redated_root(read_der(root.certificate_der), key, new_serial(self._entropy), now)
+        described = root_row(root.trust_domain, made, tuple(map(read_der, root.intermediates_der)))
+        try:
+            done = await self._writer.propose(lambda stamp: redate_root(stamp, described, row.indexes.modify))
+        except Conflict:
+            return True
+        log.warning("the CA's root began in the future, and is dated anew", root=described.id)
+        detail = {"step": "redate"}
+        self._audit.record(Event("CA step", Outcome.DONE, described.id, index=done.index, detail=detail))
+        return True
 
     async def _reseal(self, state: State, row: Authority) -> bool:
         """Encrypts the key anew when the operator has put another key first. Whether it did."""

@@ -136,7 +136,8 @@ def check_material(found: PeerTls, name: str, now: datetime) -> None:
     if not leaf.not_valid_before_utc <= now < leaf.not_valid_after_utc:
         raise ServerCertificateUnusable(
             f"is valid from {leaf.not_valid_before_utc:%Y-%m-%dT%H:%M:%SZ} to "
-            f"{leaf.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}, not now; {MEND}"
+            f"{leaf.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}, not now ({now:%Y-%m-%dT%H:%M:%SZ}); "
+            f"check the clock, or {MEND}"
         )
     if name not in dns_names(leaf):
         raise ServerCertificateUnusable(f"does not bear the name {name} of a server; {MEND}")

@@ -10,7 +10,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from ca.authority import LEAF_TTL_DEFAULT, IssuedLeaf
+from ca.authority import LEAF_TTL_DEFAULT, LEAF_TTL_MIN, IssuedLeaf
 from ca.bundle import chain_to_pem, der_to_pem
 from ca.provider import KeyProvider, private_pem
 from ca.server_identity import issue_server, new_server_root
@@ -86,7 +86,9 @@ class ServerIdentity:
         return private_pem(key), chain_to_pem([issued.leaf_der]) + self.root_pem.encode()
 
     def _now(self) -> datetime:
-        return datetime.fromtimestamp(self._clock.wall(), UTC)
+        """Within the root's life, because a wrong clock must not leave the listener without a certificate."""
+        now = datetime.fromtimestamp(self._clock.wall(), UTC)
+        return min(max(now, self._root.not_valid_before_utc), self._root.not_valid_after_utc - LEAF_TTL_MIN)
 
 
 def listener_credentials(

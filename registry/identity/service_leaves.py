@@ -70,10 +70,11 @@ class ServiceLeaves:
         root = active_root(state)
         recorded = (service_leaf_key(held.service), held.leaf.issued.serial) in state[LEAVES]
         same_root = root is not None and root.signing_key_id == held.leaf.signing_key_id
-        return recorded and same_root and self._clock.wall() < held.renew_at
+        return recorded and same_root and self.renews_in_s(held) > 0
 
     def renews_in_s(self, held: CachedLeaf) -> float:
-        return max(0.0, held.renew_at - self._clock.wall())
+        now = self._clock.wall()
+        return 0.0 if now < held.leaf.issued.not_before.timestamp() else max(0.0, held.renew_at - now)
 
     async def _renew(self, service: str) -> CachedLeaf:
         leaf, key_pem = await self._issuer.issue_with_key(service)

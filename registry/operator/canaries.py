@@ -23,6 +23,7 @@ from ..catalog.cross_table.canaries import SPLITTER, move_canary, routing_of
 from ..catalog.cross_table.entry_rules import modify_index
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
+from ..catalog.tables.log_time import SKEW_MS, is_ahead
 from ..catalog.tables.services import SERVICES_BY_CONNECT
 from ..config_entries.canary import ServiceCanary
 from ..config_entries.errors import InvalidEntry
@@ -121,9 +122,13 @@ class Canaries:
         now = self._monotonic()
         meter = self.meter(canary) or Meter("", now)
         step = _weighed(state, canary, meter, meter.whole)
+        now_ms, since_ms = self._writer.now_ms(), unix_ms(canary.state.since, "Since")
+        settled_ms = self._writer.settled_ms()
+        if settled_ms < now_ms - SKEW_MS or is_ahead(since_ms, now_ms):  # a jump is no time that was waited
+            since_ms = now_ms - max(settled_ms - since_ms, int((now - meter.since_s) * 1000))
         return Observation(
-            now_ms=self._writer.now_ms(),
-            since_ms=unix_ms(canary.state.since, "Since"),
+            now_ms=now_ms,
+            since_ms=since_ms,
             splitter_index=modify_index(state, SPLITTER, canary.name),
             has_instances=bool(canary.state.step) or _has_instances(state, canary),
             watched_s=0.0 if meter.has_losses else now - meter.since_s,

@@ -12,6 +12,7 @@ from ..audit.event import Event, Outcome
 from ..audit.log import Audit
 from ..catalog.tables import experiments
 from ..catalog.tables.experiments import EXPERIMENTS, REASON_CHARS_MAX, Experiment
+from ..catalog.tables.log_time import is_ahead
 from ..chaos.conditions import BLIND_S, SPAN_S, Condition, Finding, judge, parse
 from ..replica.writer import Writer
 from .aggregator import Aggregator
@@ -19,6 +20,7 @@ from .aggregator import Aggregator
 log = structlog.get_logger(__name__)
 
 OVER = "its time was over"
+CLOCK_WENT_BACK = "the clock was set back"  # its end would lie as much further away
 
 
 def findings(aggregator: Aggregator, row: Experiment) -> list[Finding]:
@@ -52,6 +54,8 @@ class Experiments:
         """Why it is; "" where it goes on."""
         if self._writer.now_ms() >= row.ends_ms:
             return OVER
+        if is_ahead(row.started_ms, self._writer.now_ms()):
+            return CLOCK_WENT_BACK
         reasons = (it.told if it.is_met else self._blind(row, it) for it in findings(self._aggregator, row))
         return next(filter(None, reasons), "")
 

@@ -7,7 +7,9 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..audit.trail import TRAIL
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
+from ..catalog.settling import log_time_after
 from ..catalog.state import State
+from ..catalog.tables.log_time import LogTime
 from .port import Log, Result
 
 Entropy = Callable[[int], bytes]  # as os.urandom
@@ -20,6 +22,8 @@ class Writer:
         self._log = log
         self._clock = clock
         self._entropy = entropy
+        self._log_time: LogTime | None = None
+        self._log_time_seen_s = 0.0
 
     async def propose(self, build: Builder) -> Result:
         return await self.propose_stamped(self.stamped(build))
@@ -42,6 +46,17 @@ class Writer:
 
     def now_ms(self) -> int:
         return int(self._clock.wall() * 1000)
+
+    def ran_ms(self) -> int:
+        """The running time since this server first saw the log's settled time as it is now."""
+        row, now_s = self._log.view()[LOG_TIME], self._clock.monotonic()
+        if row != self._log_time:
+            self._log_time, self._log_time_seen_s = row, now_s
+        return int((now_s - self._log_time_seen_s) * 1000) if row else 0
+
+    def settled_ms(self) -> int:
+        """The time that has surely come. It lags behind `now_ms` after a jump of the clock or an outage."""
+        return log_time_after(self._log.view(), self.ran_ms(), self.now_ms()).certificates.time_ms
 
     def view(self) -> State:
         return self._log.view()

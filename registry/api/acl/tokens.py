@@ -80,11 +80,13 @@ async def index(call: Call) -> Reply:
     method, service = query.text("authmethod"), query.text("servicename")
     if service and method:
         raise BadRequest("can only filter by one of servicename and authmethod at a time")
+    now_ms = call.parts.writer.now_ms()
     anonymous = [] if (ANONYMOUS_ACCESSOR,) in found[TOKENS] else [_known(call, ANONYMOUS_ACCESSOR)]
     rows = [
         row
         for row in (*anonymous, *found[TOKENS].values())
-        if (not policy or policy in row.grants.policies)
+        if not 0 < row.expires_ms <= now_ms  # the row outlasts its token where a clock has jumped
+        and (not policy or policy in row.grants.policies)
         and (not role or role in row.grants.roles)
         and (not method or row.auth_method == method)
         and (not service or any(it.service_name == service for it in row.grants.service_identities))

@@ -10,6 +10,7 @@ from ...errors import InvalidCommand
 from ..command import Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
+from ..state import State
 from ..tables.checks import (
     CHECKS,
     CRITICAL,
@@ -21,6 +22,7 @@ from ..tables.checks import (
 )
 from ..tables.join_tokens import ENROLMENT_LEVEL
 from ..tables.leaves import leaves_of
+from ..tables.log_time import settled_ms
 from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member, is_server
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
 
@@ -105,11 +107,15 @@ def _gone(draft: Draft, member: Member) -> bool:
     """The member stays as long as it has a certificate: it may come back and register anew."""
     if (member.node,) in draft.state[NODES]:
         draft.delete_key(NODES, member.node)
-    if not any(
-        leaf.not_after_ms > draft.now_ms for leaf in leaves_of(draft.state, agent_leaf_key(member.node))
-    ):
+    if not is_certified(draft.state, member.node, draft.now_ms):
         delete_member(draft, member)
     return True
+
+
+def is_certified(state: State, node: str, now_ms: int) -> bool:
+    """Whether the node's agent has a certificate that has not surely expired."""
+    until_ms = settled_ms(state, now_ms)
+    return any(leaf.not_after_ms > until_ms for leaf in leaves_of(state, agent_leaf_key(node)))
 
 
 def _check(node: str, status: str, output: str) -> Check:

@@ -33,6 +33,7 @@ from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Single
 from .leaves import LEAVES_BY_EXPIRY
+from .log_time import LOG_TIME, TIME_LEVEL
 from .peer_links import peers_without_root
 from .roots import (
     ROOTS,
@@ -131,6 +132,13 @@ def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: in
     return command
 
 
+def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
+    """Gives the active root another certificate. Conflict unless it is for the same key."""
+    command = new_command(stamp, TIME_LEVEL)
+    command.redate_root.CopyFrom(command_pb2.RedateRoot(root=root_to_pb(root), expected_index=expected_index))
+    return command
+
+
 def retire_roots(stamp: Stamp, expected_index: int) -> Command:
     """Takes the old roots out of the bundles. Conflict before it is time, and unless it is the next step."""
     command = new_command(stamp, CA_LEVEL)
@@ -208,10 +216,34 @@ def _switch(draft: Draft, row: Authority, root: CaRoot) -> Authority:
     old = [replace(other, active=False) for other in _own_roots(draft, root.trust_domain)]
     refuse_unless(all(other.id != root.id for other in old), "Root: signs already")
     last = draft.state[LEAVES_BY_EXPIRY].last()
-    ends_ms = last[0] if last else 0
+    times = draft.state[LOG_TIME]
+    ends_ms = last[0] if last and not (times and last[0] <= times.void_until_ms) else 0
     retire = retire_at_ms(draft.now_ms, row.settings.leaf_ttl_ms, ends_ms)
     put_own_roots(draft, root.trust_domain, [*old, root])
     return replace(row, retire_at_ms=retire)
+
+
+@handles("redate_root")
+def _apply_redate_root(draft: Draft, command: command_pb2.RedateRoot) -> str:
+    row = draft.state[AUTHORITY] or Authority()
+    _compare(row, command.expected_index)
+    root, known = root_from_pb(command.root), active_root(draft.state)
+    validate_root(root)
+    if not known or (root.signing_key_id, root.trust_domain) != (known.signing_key_id, known.trust_domain):
+        raise Conflict("this is not the key in force")
+    refuse_unless(root.active, "Root: must be active")
+    others = [it for it in _own_roots(draft, root.trust_domain) if not it.active]
+    put_own_roots(draft, root.trust_domain, [*others, root])
+    _put(draft, row)
+    return ""
+
+
+def hasten_retirement(draft: Draft) -> None:
+    """The old root goes no later than after a switch at this moment."""
+    row = draft.state[AUTHORITY] or Authority()
+    latest_ms = retire_at_ms(draft.now_ms, row.settings.leaf_ttl_ms, 0)
+    if row.retire_at_ms > latest_ms:
+        _put(draft, replace(row, retire_at_ms=latest_ms))
 
 
 @handles("retire_roots")

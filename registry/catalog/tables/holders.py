@@ -28,7 +28,9 @@ class LeafHolder:
 LEAF_HOLDERS = Table(
     Layout("leaf_holder", LeafHolder, converted={"serial": SERIAL}), place=46, key=("accessor_id", "serial")
 )
-_EXPIRY = Expiry(LEAF_HOLDERS, LEAF_HOLDERS.index("not_after_ms", "accessor_id", "serial"))
+_EXPIRY = Expiry(
+    LEAF_HOLDERS, LEAF_HOLDERS.index("not_after_ms", "accessor_id", "serial"), of_certificates=True
+)
 
 
 def held_by(state: State, accessor_id: str) -> list[str]:

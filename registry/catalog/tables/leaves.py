@@ -13,6 +13,7 @@ from ..draft import Draft, on_delete
 from ..rules import refuse_unless
 from ..state import State
 from ..table import Expiry, Table
+from .log_time import settled_ms
 from .revocations import REVOCATIONS, Revocation
 from .services import SERVICES, SERVICES_BY_NAME, Service
 
@@ -39,7 +40,7 @@ LEAVES = Table(
     Layout("leaf", LeafRecord, converted={"serial": SERIAL}), place=20, key=("instance_key", "serial")
 )
 LEAVES_BY_EXPIRY = LEAVES.index("not_after_ms", "instance_key", "serial")
-_EXPIRY = Expiry(LEAVES, LEAVES_BY_EXPIRY)
+_EXPIRY = Expiry(LEAVES, LEAVES_BY_EXPIRY, of_certificates=True)
 
 
 def service_leaf_key(service: str) -> str:
@@ -96,8 +97,11 @@ def put_leaf(
         0 < len(command.serial) <= SERIAL_BYTES_MAX, f"serial: must have 1 to {SERIAL_BYTES_MAX} bytes"
     )
     refuse_unless(command.not_after_ms > draft.now_ms, "not_after: has passed already")
-    for leaf in leaves_of(draft.state, key):
-        if leaf.not_after_ms <= draft.now_ms:
+    held = leaves_of(draft.state, key)
+    is_full = len(held) >= LEAVES_PER_INSTANCE_MAX
+    until_ms = draft.now_ms if is_full else settled_ms(draft.state, draft.now_ms)
+    for leaf in held:
+        if leaf.not_after_ms <= until_ms:
             draft.delete(LEAVES, leaf)
     refuse_unless(
         len(leaves_of(draft.state, key)) < LEAVES_PER_INSTANCE_MAX,
@@ -113,10 +117,10 @@ def revoke_leaves(draft: Draft, key: str) -> None:
 
 
 def revoke_leaf(draft: Draft, row: LeafRecord) -> None:
-    """Deletes the leaf, and revokes it unless it has expired."""
+    """Deletes the leaf, and revokes it unless it has surely expired."""
     trust_domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
     draft.delete(LEAVES, row)
-    if row.not_after_ms > draft.now_ms:
+    if row.not_after_ms > settled_ms(draft.state, draft.now_ms):
         draft.put(REVOCATIONS, Revocation(row.serial, trust_domain, row.not_after_ms), force=True)
 
 

@@ -23,7 +23,7 @@ REVOCATIONS = Table(
     key=("not_after_ms", "trust_domain", "serial"),
     watches=lambda _: (WATCH_REVOCATIONS,),
 )
-_EXPIRY = Expiry(REVOCATIONS, REVOCATIONS)
+_EXPIRY = Expiry(REVOCATIONS, REVOCATIONS, of_certificates=True)
 
 
 def read_revocations(state: State) -> Read[tuple[Revocation, ...]]:

@@ -29,6 +29,7 @@ from ..table import Single, Table
 from ..tree import Tree
 from .config_entries import CONFIG_ENTRIES, ConfigEntry
 from .imported_services import IMPORTED_SERVICES, ImportedService
+from .log_time import settled_ms
 from .services import SERVICES, SERVICES_BY_CONNECT, Service
 
 ADDRESSES_LEVEL = Level(16)
@@ -232,7 +233,7 @@ def _give(draft: Draft, service: str) -> None:
     """
     state = draft.state
     found = state[FREED_BY_SERVICE].get((service,)) or next(state[FREED_ADDRESSES].values(), None)
-    if found and (found.service == service or found.until_ms <= draft.now_ms):
+    if found and (found.service == service or found.until_ms <= settled_ms(state, draft.now_ms)):
         draft.delete(FREED_ADDRESSES, found)
         draft.put(ADDRESSES, VirtualAddress(service, found.number))
     elif last_number(state) < NUMBER_MAX:

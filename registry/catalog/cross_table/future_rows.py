@@ -1,0 +1,52 @@
+"""Rows that were written under a clock ahead, when the log's time goes back.
+
+The clock that sets the time back may be the wrong one. So nothing here ends a certificate or a revocation.
+"""
+
+from collections.abc import Generator
+from dataclasses import replace
+
+from ..draft import Draft
+from ..rows import with_values
+from ..tables.acl_tokens import TOKENS, TOKENS_BY_EXPIRY
+from ..tables.authority import hasten_retirement
+from ..tables.join_tokens import JOIN_TOKENS
+from ..tables.kv import LOCK_DELAYS
+from ..tables.log_time import is_ahead
+from ..tables.members import MEMBERS
+from ..tables.peer_health import PEER_HEALTH
+from ..tables.sessions import LOCK_DELAY_MS_MAX
+from ..tables.virtual_addresses import FREED_ADDRESSES, REST_MS
+
+
+def shorten_waits(draft: Draft) -> Generator[None, None, None]:
+    """A wait that began in the future begins now."""
+    before, now_ms = draft.state.branch(), draft.now_ms
+    hasten_retirement(draft)
+    for delay in before[LOCK_DELAYS].values():
+        if delay.until_ms > now_ms + LOCK_DELAY_MS_MAX:
+            draft.put(LOCK_DELAYS, replace(delay, until_ms=now_ms + LOCK_DELAY_MS_MAX))
+        yield
+    for freed in before[FREED_ADDRESSES].values():
+        if freed.until_ms > now_ms + REST_MS:
+            draft.delete(FREED_ADDRESSES, freed)
+            draft.put(FREED_ADDRESSES, replace(freed, until_ms=now_ms + REST_MS))
+        yield
+    for member in before[MEMBERS].values():
+        if member.silent_ms > now_ms:
+            draft.put(MEMBERS, replace(member, silent_ms=now_ms))
+        yield
+    for health in before[PEER_HEALTH].values():
+        if health.fresh_ms > now_ms:
+            draft.put(PEER_HEALTH, replace(health, fresh_ms=now_ms))
+
+
+def shorten_tokens(draft: Draft) -> Generator[None, None, None]:
+    """A token that was made in the future lasts as long as its maker wanted, from now on."""
+    before, now_ms = draft.state.branch(), draft.now_ms
+    for table, rows in ((TOKENS, before[TOKENS_BY_EXPIRY]), (JOIN_TOKENS, before[JOIN_TOKENS])):
+        for row in rows.values():
+            if is_ahead(row.created_ms, now_ms):
+                expires_ms = now_ms + row.expires_ms - row.created_ms
+                draft.put(table, with_values(row, created_ms=now_ms, expires_ms=expires_ms))
+            yield

@@ -1,0 +1,58 @@
+"""The command that keeps the log's time: it alone may set that time back, and it deletes by settled time."""
+
+from collections.abc import Generator
+from dataclasses import replace
+
+from weft.pb.catalog.v1 import command_pb2
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from .command import Stamp, handles, new_command
+from .cross_table.future_rows import shorten_tokens, shorten_waits
+from .draft import Draft
+from .expiry import delete_expired
+from .state import State
+from .tables.authority import read_authority
+from .tables.leaves import LEAVES_BY_EXPIRY
+from .tables.log_time import LOG_TIME, TIME_LEVEL, LogTime, Settled, is_ahead
+
+
+def settle_time(stamp: Stamp, ran_ms: int, expected_index: int) -> Command:
+    """`ran_ms` is the running time since the row of `expected_index`. Value: as of `expire`."""
+    command = new_command(stamp, TIME_LEVEL)
+    command.settle_time.CopyFrom(command_pb2.SettleTime(ran_ms=ran_ms, expected_index=expected_index))
+    return command
+
+
+def time_of(state: State, command: Command) -> int:
+    """The log's time at a command."""
+    if command.HasField("settle_time") and is_ahead(state.time_ms, command.time_ms):
+        return command.time_ms
+    return max(state.time_ms, command.time_ms)
+
+
+def log_time_after(state: State, ran_ms: int, now_ms: int) -> LogTime:
+    """The row, after more running time."""
+    row = state[LOG_TIME] or LogTime(0, now_ms, Settled(now_ms), Settled(now_ms))
+    return row.after(ran_ms, now_ms, read_authority(state).rows.settings.leaf_ttl_ms)
+
+
+@handles("settle_time")
+def apply_settle_time(draft: Draft, command: command_pb2.SettleTime) -> Generator[None, None, str]:
+    old, now_ms = draft.state[LOG_TIME], draft.now_ms
+    ran_ms = max(0, command.ran_ms) if old and old.index == command.expected_index else 0
+    row = replace(log_time_after(draft.state, ran_ms, now_ms), index=draft.index)
+    # Without a row, the state may come from an older version's snapshot, whose time is not known any more.
+    if old is None or is_ahead(max(old.time_ms, draft.state.time_ms), now_ms):
+        row = replace(row, void_until_ms=_void_until_ms(draft))
+        yield from shorten_waits(draft)
+        # A clock before the settled time is more likely wrong, and the tokens must outlast it.
+        if old is None or not is_ahead(old.tokens.time_ms, now_ms):
+            yield from shorten_tokens(draft)
+    draft.put_single(LOG_TIME, row)
+    return delete_expired(draft, row)
+
+
+def _void_until_ms(draft: Draft) -> int:
+    last = draft.state[LEAVES_BY_EXPIRY].last()
+    longest_ms = draft.now_ms + read_authority(draft.state).rows.settings.leaf_ttl_ms
+    return last[0] if last and is_ahead(last[0], longest_ms) else 0
