@@ -30,6 +30,8 @@ from .ready import Ready, Role, SoftState
 from .server import RandomSource, Server
 from .storage import Storage
 
+HELD_BACK_TIMEOUTS = 10  # the others get several elections; if they all fail, any leader is better than none
+
 _ROUNDS = (Append, Heartbeat, InstallSnapshot)  # of a leader, to be answered
 _FROM_LEADER = (*_ROUNDS, Commit)
 
@@ -125,7 +127,7 @@ class Node:
         server.now += count
         if server.leading:
             server.leading.tick()
-        elif server.now >= server.deadline:
+        elif server.now >= server.deadline + server.holds_back * HELD_BACK_TIMEOUTS * server.election_ticks:
             self.campaign()
 
     def step(self, message: Message) -> None:
@@ -238,6 +240,10 @@ class Node:
         server = self._server
         if server.may_campaign and not server.leading and not server.log.installing:
             pre_campaign(server)
+
+    def hold_back(self, holds_back: bool) -> None:
+        """A server that holds back votes as usual, but begins an election much later than the others."""
+        self._server.holds_back = holds_back
 
     def step_down(self) -> None:
         """Stops leading, for instance with a full disk; does not campaign for the next E ticks."""

@@ -51,6 +51,7 @@ class Server:
         # Before a restart it may have answered a heartbeat, and a lease may rest on that (thesis 6.4.1).
         self.heard_at = 0 if hard.term else -election_ticks
         self.deadline = 0
+        self.holds_back = False
         self.reset_timer()
         self.outbox: list[Message] = []
         self.chunks: list[InstallSnapshot] = []

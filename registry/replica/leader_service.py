@@ -15,11 +15,13 @@ from weft.pb.raft.v1 import raft_pb2 as pb
 from ..catalog.answers import CommandResult
 from ..catalog.apply import ensure_known
 from ..catalog.limits import COMMAND_BYTES_MAX
+from ..catalog.tables.log_time import is_ahead
 from ..errors import DiskFull, InvalidCommand, NotReady, OutcomeUnknown, UnknownCommand
 from ..raft.config import Change, ChangeKind
 from ..raft.errors import Busy, ChangeRefused
 from ..raft.ready import Role
 from . import limits
+from .clocks import ClusterClock
 from .driver import Driver
 from .proposals import Done, Proposals, outcome
 from .ticker import Ticker
@@ -37,7 +39,8 @@ def settled(index: int, value: str = "") -> CommandResult:
 class LeaderService:
     """Raises NotLeader wherever another server leads; then nothing was done."""
 
-    def __init__(self, driver: Driver, proposals: Proposals, ticker: Ticker) -> None:
+    def __init__(self, driver: Driver, proposals: Proposals, ticker: Ticker, clock: ClusterClock) -> None:
+        self._clock = clock
         self._driver = driver
         self._proposals = proposals
         self._ticker = ticker
@@ -117,6 +120,9 @@ class LeaderService:
     def answer(self, call: pb.Call, reply: Callable[[pb.Answer], None]) -> None:
         """Does what the call asks, and replies once, now or later."""
         number = call.id
+        if call.HasField("read_clock"):
+            reply(pb.Answer(id=number, time_ms=int(self._clock.machine.wall() * 1000)))
+            return
 
         def done(found: CommandResult | Exception) -> None:
             reply(_refusal(number, found) if isinstance(found, Exception) else self._answer(number, found))
@@ -137,10 +143,18 @@ class LeaderService:
             term=self._driver.node.term_at(found.index),
         )
 
+    def _propose_forwarded(self, encoded: bytes, done: Done) -> None:
+        """A follower of an older version stamps commands by its own clock, however wrong that is."""
+        command, now_ms = _checked(encoded), int(self._clock.wall() * 1000)
+        if is_ahead(command.time_ms, now_ms):
+            command.time_ms = now_ms
+            encoded = command.SerializeToString()
+        self._propose(command, encoded, done)
+
     def _start(self, call: pb.Call, done: Done) -> None:
         match call.WhichOneof("body"):
             case "command":
-                self._propose(_checked(call.command), call.command, done)
+                self._propose_forwarded(call.command, done)
             case "read":
                 self._read(call.read.consistent, done)
             case "change":

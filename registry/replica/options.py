@@ -1,7 +1,9 @@
 """How a member of a cluster runs."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
+
+from weft.kernel.clock import Clock, SystemClock
 
 from . import limits
 from .peer_tls import Material
@@ -23,3 +25,4 @@ class Options:
     tick_s: float = limits.TICK_S
     election_ticks: int = limits.ELECTION_TICKS
     snapshot_after_bytes: int = limits.SNAPSHOT_AFTER_BYTES
+    clock: Clock = field(default_factory=SystemClock)

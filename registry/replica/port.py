@@ -32,6 +32,7 @@ class Status(NamedTuple):
     commit_index: int = 0
     last_contact_s: float = 0.0  # since the leader's last word; 0 when this server leads
     is_disk_full: bool = False  # this server takes no part in the cluster until there is space
+    clock_skew_s: float = 0.0  # how far this machine's clock is ahead of the cluster's; 0 if they agree
 
 
 class Log(Protocol):

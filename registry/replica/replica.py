@@ -14,6 +14,7 @@ from typing import Self
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import DataDirProblem, WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.raft.v1 import raft_pb2 as pb
@@ -24,12 +25,15 @@ from ..catalog.limits import COMMAND_BYTES_MAX
 from ..catalog.schema import COMMAND_VERSION
 from ..catalog.snapshot import decode
 from ..catalog.state import State, WatchKey
+from ..catalog.tables.cluster_secrets import SECRETS
 from ..errors import InvalidCommand, LogCorrupt, NotReady, OutcomeUnknown
 from ..raft.config import Config, Member
 from ..raft.errors import ChangeRefused
 from ..raft.messages import EntryKind, Message, SnapshotMeta
 from ..raft.ready import Role, SoftState
 from . import limits
+from .clock_rounds import ClockRounds, servers_of
+from .clocks import ClusterClock
 from .disk_thread import DiskThread, Inline
 from .driver import Driver
 from .entries import Entries
@@ -68,8 +72,10 @@ class Replica:
         tick_s: float = limits.TICK_S,
         election_ticks: int = limits.ELECTION_TICKS,
         snapshot_after_bytes: int = limits.SNAPSHOT_AFTER_BYTES,
+        clock: Clock | None = None,
     ) -> None:
         self._home = home
+        self.clock = ClusterClock(clock or SystemClock(), lambda: servers_of(self._driver.node))
         self._tick_s = tick_s
         self._loop = asyncio.get_running_loop()
         self._failure: asyncio.Future[BaseException] = self._loop.create_future()
@@ -114,7 +120,7 @@ class Replica:
             self.failed_with,
         )
         self._ticker = Ticker(tick_s, self._driver.tick, lambda: self._driver.node.role is Role.LEADER)
-        self._leading = LeaderService(self._driver, proposals, self._ticker)
+        self._leading = LeaderService(self._driver, proposals, self._ticker, self.clock)
         self._asking = LeaderRetry(self)
         self.membership = Membership(lambda: self._driver.node.status(), tick_s, self._leading, self._asking)
         if meta.config.members and not meta.index and not home.cluster_id:
@@ -170,11 +176,15 @@ class Replica:
             tick_s=options.tick_s,
             election_ticks=options.election_ticks,
             snapshot_after_bytes=options.snapshot_after_bytes,
+            clock=options.clock,
         )
         try:
             replica._transport = Transport(replica, options, random.random, replica._turn_end)
             replica._transport.update(replica._driver.node.config)
             replica._transport.start()
+            replica._tasks.spawn(
+                ClockRounds(replica.clock, replica._driver, replica._transport).run(), "clocks"
+            )
             replica._keep_members(replica._transport.address)
             await replica._unless_stopped(replica._machine.reached(replica._driver.node.commit))
         except BaseException:
@@ -358,6 +368,7 @@ class Replica:
             commit_index=node.commit,
             last_contact_s=0.0 if leads else self._loop.time() - self._leader_seen,
             is_disk_full=self._driver.full is not None,
+            clock_skew_s=self.clock.skew_s(),
         )
 
     @property
@@ -488,6 +499,7 @@ class Replica:
             address=self.address,
             leader=leader.address if leader else "",
             members=[pb.Member(id=it.id, address=it.address, voter=it.voter) for it in node.config.members],
+            admits_from=self.view()[SECRETS].admits_from,
         )
 
     async def admit(self, server_id: str, address: str) -> str:

@@ -9,7 +9,7 @@ from ..audit.trail import TRAIL
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
 from ..catalog.settling import log_time_after
 from ..catalog.state import State
-from ..catalog.tables.log_time import LogTime
+from ..catalog.tables.log_time import LOG_TIME, LogTime
 from .port import Log, Result
 
 Entropy = Callable[[int], bytes]  # as os.urandom

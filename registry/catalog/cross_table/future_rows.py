@@ -5,9 +5,11 @@ The clock that sets the time back may be the wrong one. So nothing here ends a c
 
 from collections.abc import Generator
 from dataclasses import replace
+from typing import Any
 
 from ..draft import Draft
 from ..rows import with_values
+from ..table import Index, Table
 from ..tables.acl_tokens import TOKENS, TOKENS_BY_EXPIRY
 from ..tables.authority import hasten_retirement
 from ..tables.join_tokens import JOIN_TOKENS
@@ -44,8 +46,9 @@ def shorten_waits(draft: Draft) -> Generator[None, None, None]:
 def shorten_tokens(draft: Draft) -> Generator[None, None, None]:
     """A token that was made in the future lasts as long as its maker wanted, from now on."""
     before, now_ms = draft.state.branch(), draft.now_ms
-    for table, rows in ((TOKENS, before[TOKENS_BY_EXPIRY]), (JOIN_TOKENS, before[JOIN_TOKENS])):
-        for row in rows.values():
+    kinds: tuple[tuple[Table[Any], Index[Any]], ...] = (TOKENS, TOKENS_BY_EXPIRY), (JOIN_TOKENS, JOIN_TOKENS)
+    for table, expiring in kinds:
+        for row in before[expiring].values():
             if is_ahead(row.created_ms, now_ms):
                 expires_ms = now_ms + row.expires_ms - row.created_ms
                 draft.put(table, with_values(row, created_ms=now_ms, expires_ms=expires_ms))

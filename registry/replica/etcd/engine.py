@@ -15,6 +15,7 @@ from typing import NoReturn
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.clock import Clock, SystemClock
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.etcd.v1.log_pb2 import Format, Server
@@ -50,6 +51,7 @@ async def open_etcd(
     data_dir: Path | None = None,
     snapshot_after_bytes: int = limits.SNAPSHOT_AFTER_BYTES,
     outage_timeout_s: float = limits.OUTAGE_TIMEOUT_S,
+    clock: Clock | None = None,
 ) -> "EtcdLog":
     """The log at an `etcd://` URL (see `address`), with all that is in it applied.
 
@@ -59,7 +61,7 @@ async def open_etcd(
     """
     where = parse(url)
     home = open_home(data_dir) if data_dir else nowhere()
-    made = EtcdLog(where, home, address, snapshot_after_bytes, outage_timeout_s)
+    made = EtcdLog(where, home, address, snapshot_after_bytes, outage_timeout_s, clock or SystemClock())
     try:
         await made.start()
     except BaseException:
@@ -78,6 +80,7 @@ class EtcdLog:
         address: str,
         snapshot_after_bytes: int,
         outage_timeout_s: float,
+        clock: Clock,
     ) -> None:
         self._where = where
         self._outage_timeout_s = outage_timeout_s
@@ -92,7 +95,8 @@ class EtcdLog:
         self._etcd = Etcd(where, self._fail)
         self._outcomes = Proposals()
         self._machine = StateMachine(State(), 0, self._outcomes, self._fail)
-        self._leader_lease = LeaderLease(self._etcd, self._keys, self._me)
+        self._leader_lease = LeaderLease(self._etcd, self._keys, self._me, clock)
+        self.clock = self._leader_lease.clocks.cluster
         self._snapshots = Snapshots(self._etcd, self._keys, self._leader_lease, snapshot_after_bytes)
         self._snapshotting = False
         self._follower = EtcdFollower(
@@ -126,7 +130,7 @@ class EtcdLog:
         index = await self._follower.catch_up()
         await self._applied(index)
         with suppress(DiskFull):  # reads take no space; the seat tries again and says so
-            await self._leader_lease.beat()
+            await self._leader_lease.begin()
         if self._where.compacts:
             await self._snapshots.try_compacting()
 
@@ -226,6 +230,7 @@ class EtcdLog:
             leader_id=leader.id if leader else "",
             commit_index=max(self._follower.tail, self._machine.state.index),
             last_contact_s=0.0 if epoch else self._silence_s(),
+            clock_skew_s=self.clock.skew_s(),
         )
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:

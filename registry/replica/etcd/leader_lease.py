@@ -6,21 +6,25 @@ its lease, counted from when the last renewal was sent, may have run out.
 """
 
 import asyncio
+from contextlib import suppress
 from dataclasses import dataclass
 
 import structlog
 
+from weft.kernel.clock import Clock
 from weft.pb.etcd.v1.log_pb2 import Server
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
 
 from ...errors import DiskFull, NotReady
 from . import limits
-from .client import Etcd, created_at, get, put
+from .client import Etcd, created_at, delete, get, put
 from .layout import Keys, after_prefix, read_server
+from .told_clocks import ToldClocks
 
 log = structlog.get_logger(__name__)
 
 LEASE_MARGIN_S = 0.5  # clocks that differ in rate by an eighth, which none does
+TOLD_WITHIN_S = 1.5  # the others answer a new server at once, or at their next beat
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +38,8 @@ class View:
 class LeaderLease:
     """Holds this server's lease and takes the seat when it is empty. `run` does it."""
 
-    def __init__(self, etcd: Etcd, keys: Keys, me: Server) -> None:
+    def __init__(self, etcd: Etcd, keys: Keys, me: Server, clock: Clock) -> None:
+        self.clocks = ToldClocks(me.id, clock)
         self._etcd = etcd
         self._keys = keys
         self._me = me
@@ -64,6 +69,14 @@ class LeaderLease:
         self._made_at = 0
         self.stir()
 
+    async def begin(self) -> None:
+        """The first beats, until the other servers have told their time or TOLD_WITHIN_S is over."""
+        deadline = self._loop.time() + TOLD_WITHIN_S
+        await self.beat()
+        while self.clocks.awaits_others() and self._loop.time() < deadline:
+            await asyncio.sleep(limits.RETRY_MIN_S)
+            await self.beat()
+
     async def beat(self) -> None:
         """Renews the lease, looks who is there, takes the seat when it is empty.
 
@@ -78,14 +91,33 @@ class LeaderLease:
                 await self._look()
                 raise
         self._until = started + limits.LEASE_TTL_S - LEASE_MARGIN_S
-        if await self._look() is None:
+        leader = await self._look()
+        if self.clocks.must_tell():
+            with suppress(DiskFull):  # the others go on with what they were told before
+                await self._tell_time(self._lease)
+        if self.clocks.cluster.successors():
+            await self._stand_up()
+        elif leader is None:
             await self._sit_down()
             await self._look()
 
     async def _appear(self) -> None:
         lease = await self._etcd.grant(limits.LEASE_TTL_S)
-        await self._etcd.txn([], [put(self._keys.server(self._me.id), self._me.SerializeToString(), lease)])
+        self.clocks.forget()
+        await self._look()  # every time that is written after this one is new
+        await self._tell_time(lease)
         self._lease = lease
+
+    async def _tell_time(self, lease: int) -> None:
+        me = Server(id=self._me.id, address=self._me.address, time_ms=self.clocks.reading_ms())
+        await self._etcd.txn([], [put(self._keys.server(me.id), me.SerializeToString(), lease)])
+        self.clocks.told(me.time_ms)
+
+    async def _stand_up(self) -> None:
+        if epoch := self._made_at:
+            log.warning("this leader's clock is outvoted, so it steps down")
+            self._made_at = 0
+            await self._etcd.txn(self.fence(epoch), [delete(self._keys.leader)])
 
     async def _look(self) -> Server | None:
         found = await self._etcd.read(
@@ -98,6 +130,8 @@ class LeaderLease:
             log.info("leading", server=self._me.id)
         self._made_at = seats[0].create_revision if mine else 0
         self.view = View(leader, tuple(read_server(row.value) for row in servers))
+        leases = (row.lease for row in servers)
+        self.clocks.saw(leader.id if leader else "", zip(self.view.servers, leases, strict=True))
         return leader
 
     async def _sit_down(self) -> None:

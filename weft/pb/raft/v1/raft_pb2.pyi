@@ -153,12 +153,15 @@ class Identity(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     LEADER_FIELD_NUMBER: _builtins.int
     MEMBERS_FIELD_NUMBER: _builtins.int
+    ADMITS_FROM_FIELD_NUMBER: _builtins.int
     server_id: _builtins.str
     cluster_id: _builtins.str
     """"" before the server belongs to a cluster."""
     address: _builtins.str
     """host:port where it is found by the others."""
     leader: _builtins.str
+    admits_from: _builtins.int
+    """The oldest generation of servers.join that admits a new server."""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     def __init__(
@@ -169,10 +172,11 @@ class Identity(_message.Message):
         address: _builtins.str = ...,
         leader: _builtins.str = ...,
         members: _abc.Iterable[Global___Member] | None = ...,
+        admits_from: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "leader", b"leader", "members", b"members", "server_id", b"server_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "admits_from", b"admits_from", "cluster_id", b"cluster_id", "leader", b"leader", "members", b"members", "server_id", b"server_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -697,6 +701,7 @@ class Call(_message.Message):
     READ_FIELD_NUMBER: _builtins.int
     CHANGE_FIELD_NUMBER: _builtins.int
     TRANSFER_FIELD_NUMBER: _builtins.int
+    READ_CLOCK_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """Chosen by the caller, repeated in the answer."""
     command: _builtins.bytes
@@ -707,6 +712,8 @@ class Call(_message.Message):
     def change(self) -> Global___Change: ...
     @_builtins.property
     def transfer(self) -> Global___Transfer: ...
+    @_builtins.property
+    def read_clock(self) -> Global___ReadClock: ...
     def __init__(
         self,
         *,
@@ -715,16 +722,34 @@ class Call(_message.Message):
         read: Global___ReadIndex | None = ...,
         change: Global___Change | None = ...,
         transfer: Global___Transfer | None = ...,
+        read_clock: Global___ReadClock | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "change", b"change", "command", b"command", "read", b"read", "transfer", b"transfer"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "change", b"change", "command", b"command", "read", b"read", "read_clock", b"read_clock", "transfer", b"transfer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "change", b"change", "command", b"command", "id", b"id", "read", b"read", "transfer", b"transfer"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "change", b"change", "command", b"command", "id", b"id", "read", b"read", "read_clock", b"read_clock", "transfer", b"transfer"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["command", "read", "change", "transfer"]  # noqa: Y015
+    _WhichOneofReturnType_body: _TypeAlias = _typing.Literal["command", "read", "change", "transfer", "read_clock"]  # noqa: Y015
     _WhichOneofArgType_body: _TypeAlias = _typing.Literal["body", b"body"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_body) -> _WhichOneofReturnType_body | None: ...
 
 Global___Call: _TypeAlias = Call  # noqa: Y015
+
+@_typing.final
+class ReadClock(_message.Message):
+    """Any server answers it, with `time_ms`."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    def __init__(
+        self,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadClock: _TypeAlias = ReadClock  # noqa: Y015
 
 @_typing.final
 class ReadIndex(_message.Message):
@@ -831,6 +856,7 @@ class Answer(_message.Message):
     CODE_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     TERM_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     outcome: Global___Answer.Outcome.ValueType
     index: _builtins.int
@@ -839,6 +865,8 @@ class Answer(_message.Message):
     message: _builtins.str
     term: _builtins.int
     """Of the entry at `index`, which is committed; 0 where that is not known."""
+    time_ms: _builtins.int
+    """The wall clock of the server's machine, Unix milliseconds."""
     def __init__(
         self,
         *,
@@ -849,10 +877,11 @@ class Answer(_message.Message):
         code: _builtins.int = ...,
         message: _builtins.str = ...,
         term: _builtins.int = ...,
+        time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "id", b"id", "index", b"index", "message", b"message", "outcome", b"outcome", "term", b"term", "value", b"value"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["code", b"code", "id", b"id", "index", b"index", "message", b"message", "outcome", b"outcome", "term", b"term", "time_ms", b"time_ms", "value", b"value"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,125 @@
+"""The leader's care of the log's time: sets it back after a wrong clock, and deletes what has expired."""
+
+import asyncio
+from functools import partial
+
+import structlog
+
+from weft.kernel.errors import WeftError
+
+from ..catalog.expiry import expire, expiry_due
+from ..catalog.feature_level import all_servers_know, server_rows
+from ..catalog.settling import log_time_after, settle_time
+from ..catalog.state import State
+from ..catalog.tables.authority import read_authority
+from ..catalog.tables.log_time import LOG_TIME, SKEW_MS, TIME_LEVEL, Settled, is_ahead
+from ..replica.port import Log
+from ..replica.writer import Writer
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 0.25
+HOUSEKEEPING_S = 15.0  # how late what has expired is dropped; nothing waits for it
+UNWRITTEN_MS_MAX = 10 * 60 * 1000  # running time that a restart may lose
+
+
+class Timekeeper:
+    """Every server runs one, because a new leader has to know for how long the cluster has run."""
+
+    def __init__(self, replica: Log, writer: Writer) -> None:
+        self._log = replica
+        self._writer = writer
+        self._is_told = self._is_skewed = False
+        self._settled = Settled(replica.view().time_ms or writer.now_ms())  # until the log has its own
+        self._settled_at_s = asyncio.get_running_loop().time()
+
+    async def run(self) -> None:
+        """For ever."""
+        while True:
+            for turn in range(round(HOUSEKEEPING_S / LOOK_S), 0, -1):
+                try:
+                    await self.look(tidies=turn == 1)
+                except WeftError as error:
+                    log.debug("the log's time is not settled yet", reason=str(error))
+                await asyncio.sleep(LOOK_S)
+
+    async def look(self, *, tidies: bool = False) -> None:
+        """Raises what `Log.propose` raises."""
+        self._writer.ran_ms()  # counts from the moment at which a new row is seen
+        self._tell_of_skew()
+        if not self._log.status().is_leader:
+            return
+        if not self._can_settle(self._log.view()):
+            self._tell_if_ahead()
+            if tidies:
+                await self._expire_during_upgrade()
+            return
+        if self._has_jumped() or (tidies and self._is_stale()):
+            await self._settle()
+        while tidies and self._is_expiry_due():
+            await self._settle()
+
+    def _can_settle(self, state: State) -> bool:
+        """With etcd, only its own row tells of a server's level."""
+        return len(server_rows(state)) >= len(self._log.status().peers) and all_servers_know(
+            state, TIME_LEVEL
+        )
+
+    def _has_jumped(self) -> bool:
+        state, now_ms = self._log.view(), self._writer.now_ms()
+        row = state[LOG_TIME]
+        if row is None or is_ahead(state.time_ms, now_ms):
+            return True
+        return abs(now_ms - row.time_ms - self._writer.ran_ms()) > SKEW_MS
+
+    def _is_stale(self) -> bool:
+        """An idle cluster writes nothing, unless it waits for a jump to settle."""
+        state = self._log.view()
+        row = state[LOG_TIME]
+        is_idle = row is None or not (state.index > row.index or row.tokens.jump_ms)
+        return not is_idle and self._writer.ran_ms() >= UNWRITTEN_MS_MAX
+
+    def _is_expiry_due(self) -> bool:
+        state, now_ms = self._log.view(), self._writer.now_ms()
+        return expiry_due(state, now_ms, log_time_after(state, self._writer.ran_ms(), now_ms))
+
+    async def _settle(self) -> None:
+        state, ran_ms, now_ms = self._log.view(), self._writer.ran_ms(), self._writer.now_ms()
+        row = state[LOG_TIME]
+        await self._writer.propose(
+            partial(settle_time, ran_ms=ran_ms, expected_index=row.index if row else 0)
+        )
+        if is_ahead(state.time_ms, now_ms):
+            log.warning("the log's time was ahead, and is set back", by_s=(state.time_ms - now_ms) // 1000)
+
+    async def _expire_during_upgrade(self) -> None:
+        """The older command deletes by the log's time, so it waits while a jump is in doubt."""
+        state, now_ms, at_s = self._log.view(), self._writer.now_ms(), asyncio.get_running_loop().time()
+        doubt_ms = read_authority(state).rows.settings.leaf_ttl_ms + SKEW_MS
+        self._settled = self._settled.after(int((at_s - self._settled_at_s) * 1000), now_ms, doubt_ms)
+        self._settled_at_s = at_s
+        if not self._settled.jump_ms and not is_ahead(state.time_ms, now_ms):
+            while expiry_due(self._log.view(), self._writer.now_ms()):
+                await self._writer.propose(expire)
+
+    def _tell_of_skew(self) -> None:
+        skew_s = self._log.status().clock_skew_s
+        was_skewed, self._is_skewed = self._is_skewed, bool(skew_s)
+        if skew_s and not was_skewed:
+            log.error(
+                "this server's clock differs from the cluster's",
+                ahead_s=round(skew_s),
+                remedy="set the clocks of all servers: timedatectl set-ntp true",
+            )
+        elif was_skewed and not skew_s:
+            log.info("this server's clock agrees with the cluster's again")
+
+    def _tell_if_ahead(self) -> None:
+        state, now_ms = self._log.view(), self._writer.now_ms()
+        was_told, self._is_told = self._is_told, is_ahead(state.time_ms, now_ms)
+        if self._is_told and not was_told:
+            log.error(
+                "the log's time is ahead of the clock",
+                by_s=(state.time_ms - now_ms) // 1000,
+                remedy="upgrade all servers; the leader then sets it back",
+            )

@@ -1,0 +1,80 @@
+"""Raft servers ask each other for the time. One whose clock is outvoted leaves the lead to the others."""
+
+import asyncio
+import math
+from contextlib import suppress
+
+import structlog
+
+from weft.kernel.aio import Tasks
+from weft.kernel.errors import WeftError
+from weft.pb.raft.v1 import raft_pb2 as pb
+
+from ..raft.node import Node
+from ..raft.ready import Role
+from .clocks import ClusterClock, Servers
+from .driver import Driver
+from .transport import Transport
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 0.1  # a new connection is asked before an election can end
+ASK_EVERY_S = 1.0
+ANSWER_WITHIN_S = 2.0  # a later answer says too little about the time
+
+
+def servers_of(node: Node) -> Servers:
+    return Servers(node.id, node.leader, node.config.voters, [it.id for it in node.config.members])
+
+
+class ClockRounds:
+    """`run` does the asking."""
+
+    def __init__(self, clock: ClusterClock, driver: Driver, transport: Transport) -> None:
+        self._clock = clock
+        self._driver = driver
+        self._transport = transport
+        self._asked_at: dict[str, float] = {}
+
+    async def run(self) -> None:
+        """Until it is cancelled."""
+        questions = Tasks()
+        try:
+            while True:
+                for server_id in self._due():
+                    questions.spawn(self._ask(server_id), "the time of a server")
+                self._give_way()
+                await asyncio.sleep(LOOK_S)
+        finally:
+            await questions.close()
+
+    def _due(self) -> list[str]:
+        members, now = [it.id for it in self._driver.node.config.members], self._clock.monotonic()
+        self._clock.keep_only(members)
+        asked_at = {it: self._asked_at.get(it, -math.inf) for it in members if self._transport.connected(it)}
+        due = [server_id for server_id, at in asked_at.items() if now - at >= ASK_EVERY_S]
+        self._asked_at = asked_at | dict.fromkeys(due, now)
+        return due
+
+    async def _ask(self, server_id: str) -> None:
+        """A server of an older version refuses the call, and its answer has no time."""
+        with suppress(WeftError, TimeoutError):
+            async with asyncio.timeout(ANSWER_WITHIN_S):
+                answer = await self._transport.call(server_id, pb.Call(read_clock=pb.ReadClock()))
+            if answer.time_ms:
+                self._clock.heard(server_id, answer.time_ms)
+
+    def _give_way(self) -> None:
+        node = self._driver.node
+        successors = [it for it in self._clock.successors() if self._transport.connected(it)]
+        node.hold_back(bool(successors))
+        if not successors or node.role is not Role.LEADER:
+            return
+        status = node.status()
+        # A handover stops all writes for a while, so only a server that keeps up is asked.
+        ready = [it.id for it in status.peers if it.id in successors and it.match >= status.commit]
+        if ready and not status.transfer_to:
+            with suppress(WeftError):
+                node.transfer(ready[0])
+                self._driver.poke()
+                log.warning("this leader's clock is outvoted, so it hands over", to=ready[0])

@@ -1,0 +1,95 @@
+"""Sans-IO. The cluster's time: this machine's wall clock, unless the other servers know better (trap 23).
+
+Each other server's clock is noted against our monotonic one. So a jump of our own wall clock shows at the
+next reading, before anything is written with it.
+
+A clock is outvoted if a majority of the voters agrees on another time. The cluster goes by its leader's clock
+unless that is outvoted. Two servers that disagree therefore keep their leader, and so do servers of an older
+version, which tell no time.
+"""
+
+from collections.abc import Callable, Collection
+from typing import NamedTuple
+
+from weft.kernel.clock import Clock
+from weft.kernel.limits import CLOCK_SKEW_S
+
+OUTVOTED_FOR_S = 3.0
+"""Before a leader steps down. Where all clocks are set at once, the others have told theirs by then."""
+
+
+class Servers(NamedTuple):
+    """Server ids. `present` are the other servers that may be running."""
+
+    own: str
+    leader: str
+    voters: Collection[str]
+    present: Collection[str]
+
+
+class ClusterClock:
+    """A `Clock`. `machine` is the one that it corrects."""
+
+    def __init__(self, machine: Clock, servers: Callable[[], Servers]) -> None:
+        self.machine = machine
+        self.monotonic: Callable[[], float] = machine.monotonic
+        self._servers = servers
+        self._origins_s: dict[str, float] = {}  # a server's wall time at our monotonic 0
+        self._outvoted_since_s: float | None = None
+
+    def heard(self, server_id: str, time_ms: int) -> None:
+        """Another server has read its own wall clock a moment ago."""
+        self._origins_s[server_id] = time_ms / 1000 - self.monotonic()
+
+    def has_heard(self, server_id: str) -> bool:
+        return server_id in self._origins_s
+
+    def keep_only(self, server_ids: Collection[str]) -> None:
+        self._origins_s = {key: it for key, it in self._origins_s.items() if key in server_ids}
+
+    def wall(self) -> float:
+        wall_s = self.machine.wall()
+        return wall_s - self._skew_s(wall_s) if self._origins_s else wall_s
+
+    def skew_s(self) -> float:
+        """How far this machine is ahead of the cluster. 0 within CLOCK_SKEW_S."""
+        return self._skew_s(self.machine.wall())
+
+    def successors(self) -> list[str]:
+        """Who should lead instead of this server, whose clock has been outvoted for a while. Ask often."""
+        servers = self._servers()
+        right = _of_majority(self._leads_s(self.machine.wall(), servers), servers)
+        if not right or servers.own in right:
+            self._outvoted_since_s = None
+            return []
+        if self._outvoted_since_s is None:
+            self._outvoted_since_s = self.monotonic()
+        is_sure = self.monotonic() - self._outvoted_since_s >= OUTVOTED_FOR_S
+        return [it for it in right if it in servers.present] if is_sure else []
+
+    def _skew_s(self, wall_s: float) -> float:
+        origin_s = wall_s - self.monotonic()
+        if all(abs(it - origin_s) <= CLOCK_SKEW_S for it in self._origins_s.values()):
+            return 0.0
+        servers = self._servers()
+        leads_s = self._leads_s(wall_s, servers)
+        trusted = _of_majority(leads_s, servers) or list(leads_s)
+        chosen = next(it for it in (servers.leader, servers.own, *trusted) if it in trusted)
+        return -leads_s[chosen] if abs(leads_s[chosen]) > CLOCK_SKEW_S else 0.0
+
+    def _leads_s(self, wall_s: float, servers: Servers) -> dict[str, float]:
+        """How far each clock is ahead of ours. Absent servers count only to settle a dispute."""
+        origin_s = wall_s - self.monotonic()
+        leads_s = {key: it - origin_s for key, it in self._origins_s.items()}
+        is_disputed = any(abs(leads_s.get(it, 0.0)) > CLOCK_SKEW_S for it in servers.present)
+        return (leads_s if is_disputed else {}) | {servers.own: 0.0}
+
+
+def _of_majority(leads_s: dict[str, float], servers: Servers) -> list[str]:
+    """The voters with whose clock a majority agrees."""
+    votes = {key: it for key, it in leads_s.items() if key in servers.voters}
+    return sorted(
+        key
+        for key, lead_s in votes.items()
+        if 2 * sum(abs(it - lead_s) <= CLOCK_SKEW_S for it in votes.values()) > len(servers.voters)
+    )
