@@ -17,6 +17,7 @@ import structlog
 from weft.kernel.errors import WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
+from ..identity.cluster_secrets import STALE_JOIN_FILE
 from ..raft.config import Member
 from ..replica.port import Status
 from ..replica.server_file import cluster_id_of
@@ -59,16 +60,26 @@ class JoiningReplica(Protocol):
 
 
 class Bootstrap:
-    """`expect` servers begin a cluster together; 0 only joins. `addresses` are `host:port` of others."""
+    """`expect` servers begin a cluster together; 0 only joins. `addresses` are `host:port` of others.
+
+    `generation` is that of this server's servers.join, and None with the operator's own certificates.
+    """
 
     def __init__(
-        self, replica: JoiningReplica, expect: int, addresses: Sequence[str], *, has_old_keys: bool = False
+        self,
+        replica: JoiningReplica,
+        expect: int,
+        addresses: Sequence[str],
+        *,
+        has_old_keys: bool = False,
+        generation: int | None = None,
     ) -> None:
         self._replica = replica
         self._expect = expect
         self._addresses = tuple(addresses)
         self._callers: set[str] = set()  # servers of a cluster that has a member at this address
         self._may_be_rebuilt = has_old_keys and expect == 1
+        self._generation = generation
         self._attempts = 0
         self._silent_attempts = 0
 
@@ -101,6 +112,8 @@ class Bootstrap:
                 "--retry-join names servers of two clusters: "
                 + ", ".join(f"{it.address} ({it.cluster_id})" for it in begun)
             )
+        if self._generation is not None and any(it.admits_from > self._generation for it in begun):
+            raise CannotForm(STALE_JOIN_FILE)
         if begun:
             await self._enter(begun)
         elif self._may_be_rebuilt:

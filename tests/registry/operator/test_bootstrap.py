@@ -29,6 +29,7 @@ class Fake:
     leader: str = ""
     joined: list[str] = field(default_factory=list)
     reachable: bool = True
+    admits_from: int = 0
     strangers: set[str] = field(default_factory=set)
     named: str = ""  # the id in the catalog; a restore changes it
 
@@ -57,6 +58,7 @@ class Fake:
             address=self.address,
             leader=self.leader,
             members=members,
+            admits_from=self.admits_from,
         )
 
     def take_strangers(self) -> set[str]:
@@ -273,3 +275,14 @@ async def test_a_recovered_cluster_does_not_yield_to_the_lost_servers(tmp_path) 
     new, old = await founded_again()
     new.cluster_id, old.leader = "recovered", old.address
     assert await keeps_running(SecondClusterGuard(new, tmp_path).watch())
+
+
+async def test_a_join_file_from_before_a_rotation_neither_joins_nor_founds() -> None:
+    old, new = world("old", "new")
+    await form((old,), 1)
+    old.admits_from = 2
+    with pytest.raises(CannotForm, match="weft join-token create --server"):
+        await Bootstrap(new, 1, (old.address,), has_old_keys=True, generation=1).run()
+    assert not new.initialised
+    await Bootstrap(new, 1, (old.address,), has_old_keys=True, generation=2).run()
+    assert new.cluster_id == old.cluster_id
