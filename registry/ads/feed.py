@@ -184,9 +184,11 @@ class Feed:
 
     async def _renew(self, identity: Identity) -> None:
         failures = count(1)
-        while self._svid is None or self._svid.not_after <= self._clock.wall():
+        is_new = False  # by a clock ahead, every certificate has expired
+        while self._svid is None or not (is_new or self._svid.is_valid_at(self._clock.wall())):
             try:
                 self._take_svid(await identity.obtain())
+                is_new = True
             except RegistryUnreachable as error:
                 self.problem = str(error)
                 await asyncio.sleep(backoff_s(next(failures), _RANDOM.random()))

@@ -23,6 +23,7 @@ from .secrets import stamped
 
 log = structlog.get_logger(__name__)
 
+CLOCK_LOOK_S = 5.0  # the wall clock may jump while a fault waits for its end
 RECHECK_S = 10.0  # between two checks of the token; on an agent, each asks a server
 
 
@@ -112,7 +113,7 @@ class Stream:
     def _expires_in_s(self) -> float | None:
         if self._compiled is None or self._compiled.expires_unix_ms is None:
             return None
-        return max(0.0, self._compiled.expires_unix_ms / 1000 - self._clock.wall())
+        return min(max(0.0, self._compiled.expires_unix_ms / 1000 - self._clock.wall()), CLOCK_LOOK_S)
 
     def _refresh(self, config: Config) -> None:
         listeners = self._discovery.names(LISTENER)

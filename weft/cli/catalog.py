@@ -1,10 +1,10 @@
 """`weft catalog`: lists registered services, nodes and instances."""
 
-from datetime import UTC, datetime
 from typing import Any
 
 import click
 
+from ..kernel.clock import utc_now
 from ..kernel.durations import format_duration
 from ..kernel.peers import split_qualified
 from . import name_completion
@@ -66,7 +66,7 @@ def instances(api: ApiClient, form: str, service: str) -> None:
     show(form, found, columns, [_instance(row) for row in found], _nothing(f"instances of {service}", peer))
     if form == "table" and not peer:
         own = _agent_checks(api, found)
-        for line in ailments(with_latest(found, own), last_passed(own), datetime.now(UTC)):
+        for line in ailments(with_latest(found, own), last_passed(own), utc_now()):
             say(line)
 
 

@@ -1,13 +1,13 @@
 """Connects to Consul, and reads what `weft migrate consul` moves."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 from click.decorators import FC
 
+from ..kernel.clock import utc_now
 from ..kernel.errors import ConfigError, UsageError
 from ..kernel.files import read_text, read_token
 from .api_client import ApiClient
@@ -73,7 +73,7 @@ def read_dump(
     settings, policies = consul.settings, (consul.token or {}).get("Policies") or ()
     return Dump(
         settings=settings,
-        now=datetime.now(UTC),
+        now=utc_now(),
         kinds=kinds,
         rows=consul.rows(kinds | {"service-defaults", "proxy-defaults"}),  # definitions take their Mode
         is_whole=not settings.has_acls or any(it["ID"] == GLOBAL_MANAGEMENT_ID for it in policies),

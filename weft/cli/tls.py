@@ -1,11 +1,12 @@
 """`weft tls`: creates the certificates that authenticate registry servers."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
+from ..kernel.clock import utc_now
 from ..kernel.errors import ConfigError
 from .name_options import datacenter_name
 from .output import say
@@ -64,7 +65,7 @@ def create_authority(datacenter: str, days: int, directory: Path) -> None:
     from ca.server_identity import new_server_root
 
     key = _new_key()
-    root = new_server_root(datacenter, key, _serial(), _now(), timedelta(days=days))
+    root = new_server_root(datacenter, key, _serial(), utc_now(), timedelta(days=days))
     _write_new(directory / CA_KEY, private_pem(key))
     _write_new(directory / CA_CERTIFICATE, _pem(root))
     say(
@@ -121,7 +122,7 @@ def create_certificate(
     hosts = dict.fromkeys((server_name(datacenter), *ALWAYS_NAMED, *addresses))
     key = _new_key()
     made = issue_server(
-        root, root_key, key.public_key(), list(hosts), _serial(), _now(), timedelta(days=days)
+        root, root_key, key.public_key(), list(hosts), _serial(), utc_now(), timedelta(days=days)
     )
     base = f"{datacenter}-server-{node}" if node else _free_name(directory, f"{datacenter}-server")
     _write_new(directory / f"{base}-key.pem", private_pem(key))
@@ -189,7 +190,3 @@ def _serial() -> int:
     from registry.identity.serial import new_serial
 
     return new_serial(os.urandom)
-
-
-def _now() -> datetime:
-    return datetime.now(UTC)

@@ -1,7 +1,6 @@
 """A proxy's X.509-SVID and its renewal. The key is made here, and the registry never sees it."""
 
 import asyncio
-import contextlib
 import math
 import random
 import ssl
@@ -21,9 +20,8 @@ from ..kernel.clock import Clock
 from ..kernel.spiffe import SpiffeId
 from ..kernel.svid import UntrustedPeer, issued_unix_s, spiffe_id
 from .errors import RegistryUnreachable
-from .renewal import backoff_s, patience_s, renewal_after_rotation, renewal_at, renewal_for_peers
-
-SLEEP_MAX_S = 15.0  # wall clocks jump (suspended machines): look at it at least this often
+from .renewal import backoff_s, is_valid_at, patience_s, renewal_after_rotation, renewal_at, renewal_for_peers
+from .schedule import Alarm
 
 log = structlog.get_logger(__name__)
 
@@ -51,6 +49,10 @@ class Svid:
     renew_at: float
     signer: bytes = b""  # subject key identifier of the root or intermediate that signed it
     issued_at: float = 0.0
+    not_before: float = 0.0
+
+    def is_valid_at(self, now: float) -> bool:
+        return is_valid_at(self.not_before, self.not_after, now)
 
     @property
     def chain_pem(self) -> bytes:
@@ -79,8 +81,7 @@ class Identity:
         self._clock = clock
         self._rng = rng
         self._counters = counters
-        self._renew_at = math.inf
-        self._sooner = asyncio.Event()
+        self._alarm = Alarm(clock)
         self._hurried_for: bytes = b""
         self._aged_for: tuple[Svid, int] | None = None
 
@@ -91,8 +92,7 @@ class Identity:
             return
         self._aged_for = svid, age_max_s
         due = renewal_for_peers(self._clock.wall(), svid.issued_at, age_max_s, self._rng.random())
-        self._renew_at = min(self._renew_at, due)
-        self._sooner.set()
+        self._alarm.ring_by(due)
 
     def signed_by(self, svid: Svid, signing_key_id: bytes) -> None:
         """Told which root signs now. Where it is not the one that signed `svid`, renews soon."""
@@ -103,8 +103,7 @@ class Identity:
         self._hurried_for = signing_key_id + svid.signer
         soon = renewal_after_rotation(self._clock.wall(), svid.not_after, self._rng.random())
         log.info("the signing root has changed", renew_at=_iso(soon))
-        self._renew_at = min(self._renew_at, soon)
-        self._sooner.set()
+        self._alarm.ring_by(soon)
 
     async def obtain(self) -> Svid:
         """A new key and its certificate. Raises RegistryUnreachable, CredentialRejected."""
@@ -116,17 +115,29 @@ class Identity:
             self._counters.certificate_failures += 1
             raise
         self._counters.certificate_renewals += 1
+        self._alarm.received(svid.not_before, svid.not_after)
         log.info("certificate obtained", spiffe_id=svid.identity.uri, not_after=_iso(svid.not_after))
         return svid
 
     async def keep_fresh(self, svid: Svid, take: Callable[[Svid], None]) -> None:
-        """Renews for ever, handing each new certificate to `take`. Raises CredentialRejected."""
+        """Renews for ever, handing each new certificate to `take`. Raises CredentialRejected.
+
+        Where our clock and the CA's differ, a new certificate may not be valid here. A valid one stays in
+        use then, and the new one waits for its beginning.
+        """
+        waiting: list[Svid] = []
+        is_settled = svid.is_valid_at(self._clock.wall())
         while True:
-            self._renew_at = min(self._renew_at, svid.renew_at)
-            await self._until_due()
-            self._renew_at = math.inf
-            svid = await self._renewed(svid.not_after)
-            take(svid)
+            self._alarm.ring_by(svid.renew_at if is_settled else -math.inf)
+            await self._alarm.wait()
+            offered = [await self._renewed(svid.not_after), *waiting]
+            now = self._clock.wall()
+            best = _best([*offered, svid], now)
+            is_settled = best is not svid and best.is_valid_at(now)
+            waiting = [] if is_settled else [_best(offered, now)]
+            if best is not svid:
+                svid = best
+                take(svid)
 
     async def _renewed(self, not_after: float) -> Svid:
         failures = 0
@@ -144,12 +155,12 @@ class Identity:
                 log.warning("certificate not renewed", error=str(error), failures=failures)
                 await asyncio.sleep(backoff_s(failures, self._rng.random()))
 
-    async def _until_due(self) -> None:
-        while (left := self._renew_at - self._clock.wall()) > 0:
-            self._sooner.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(left, SLEEP_MAX_S)):
-                    await self._sooner.wait()
+
+def _best(newest_first: Sequence[Svid], now: float) -> Svid:
+    """The newest that is valid, else the one that will be valid first, else the newest."""
+    valid = (it for it in newest_first if it.is_valid_at(now))
+    early = [it for it in newest_first if now < it.not_before]
+    return next(valid, None) or min(early, key=lambda it: it.not_before, default=newest_first[0])
 
 
 def read_answer(
@@ -174,6 +185,7 @@ def read_answer(
         renew_at=renewal_at(received_at, not_after, draw),
         signer=_signer(leaf),
         issued_at=min(received_at, issued_unix_s(leaf)),
+        not_before=leaf.not_valid_before_utc.timestamp(),
     )
 
 

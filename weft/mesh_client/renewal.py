@@ -1,5 +1,7 @@
 """Sans-IO. When to renew a certificate, and how long to wait after a failure."""
 
+from ..kernel.limits import CLOCK_SKEW_S
+
 RENEW_FROM, RENEW_BEFORE = 1 / 3, 1 / 2  # share of the certificate's remaining life at its receipt
 
 ROTATION_SPREAD_S = 60.0  # after a change of the root all sidecars renew within this, not all at once
@@ -10,6 +12,9 @@ BACKOFF_MAX_S = 10.0  # and after a longer outage all sidecars are back within t
 
 PATIENCE_SHARE = 1 / 5  # of what is left of a certificate: each of five servers gets its turn
 PATIENCE_MIN_S = 1.0  # a handshake and a signature
+
+SKEW_PAUSE_MIN_S = 5.0
+SKEW_PAUSE_MAX_S = 300.0  # the CA records 4,096 certificates of one instance: enough for two weeks of these
 
 
 def renewal_at(received_at: float, not_after: float, draw: float) -> float:
@@ -51,3 +56,17 @@ def backoff_s(failures: int, draw: float) -> float:
     """How long to wait after `failures` in a row (1, 2, ...): doubling, and between half and all of it."""
     whole = min(BACKOFF_MAX_S, BACKOFF_BASE_S * 2.0 ** min(failures - 1, 16))
     return whole * (0.5 + 0.5 * draw)
+
+
+def is_valid_at(not_before: float, not_after: float, now: float) -> bool:
+    return not_before <= now < not_after
+
+
+def clock_ahead_s(not_before: float, not_after: float, now: float) -> float:
+    """How far `now` is ahead of the CA that has just signed. The CA backdates by a tenth of the TTL."""
+    return now - not_before - min(CLOCK_SKEW_S, (not_after - not_before) / 11)
+
+
+def skew_pause_s(skewed_for_s: float, life_s: float) -> float:
+    """The least time between two renewals while the clocks differ. A short fault is noticed to end soon."""
+    return min(max(SKEW_PAUSE_MIN_S, skewed_for_s / 4), SKEW_PAUSE_MAX_S, life_s / 4)

@@ -1,0 +1,67 @@
+"""Waiting for a renewal on a machine whose wall clock may be wrong, or may jump."""
+
+import asyncio
+import contextlib
+import math
+
+import structlog
+
+from ..kernel.clock import Clock
+from ..kernel.limits import CLOCK_SKEW_S
+from .renewal import clock_ahead_s, is_valid_at, skew_pause_s
+
+LOOK_S = 2.0  # how late a jump of the wall clock is noticed
+
+log = structlog.get_logger(__name__)
+
+
+class Alarm:
+    """Rings when the next certificate is due. Tell it of each one that comes."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._at = math.inf
+        self._sooner = asyncio.Event()
+        self._origin_s = self._origin_now_s()
+        self._skewed_since_s: float | None = None
+        self._quiet_until_s = -math.inf  # monotonic
+
+    def ring_by(self, unix_s: float) -> None:
+        self._at = min(self._at, unix_s)
+        self._sooner.set()
+
+    def received(self, not_before: float, not_after: float) -> None:
+        """A certificate has just been signed. While the CA's clock differs from ours, renewals are spaced."""
+        now, now_s = self._clock.wall(), self._clock.monotonic()
+        self._origin_s = now - now_s
+        ahead_s = clock_ahead_s(not_before, not_after, now)
+        if abs(ahead_s) <= CLOCK_SKEW_S and is_valid_at(not_before, not_after, now):
+            if self._skewed_since_s is not None:
+                log.info("this machine's clock agrees with the CA's again")
+            self._skewed_since_s, self._quiet_until_s = None, -math.inf
+            return
+        if self._skewed_since_s is None:
+            self._skewed_since_s = now_s
+            log.error(
+                "this machine's clock differs from the CA's",
+                ahead_s=round(ahead_s),
+                remedy="set the wrong clock, here or on the servers: timedatectl set-ntp true",
+            )
+        self._quiet_until_s = now_s + skew_pause_s(now_s - self._skewed_since_s, not_after - not_before)
+
+    async def wait(self) -> None:
+        """Returns at the earliest time that was asked for, or when the wall clock has jumped."""
+        while abs(jump_s := self._origin_now_s() - self._origin_s) <= CLOCK_SKEW_S:
+            left_s = max(self._at - self._clock.wall(), self._quiet_until_s - self._clock.monotonic())
+            if left_s <= 0:
+                break
+            self._sooner.clear()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(min(left_s, LOOK_S)):
+                    await self._sooner.wait()
+        else:
+            log.warning("this machine's clock has jumped", by_s=round(jump_s))
+        self._at, self._origin_s = math.inf, self._origin_now_s()
+
+    def _origin_now_s(self) -> float:
+        return self._clock.wall() - self._clock.monotonic()
