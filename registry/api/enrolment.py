@@ -15,7 +15,7 @@ from ..local_services.errors import Undecodable
 from ..local_services.fields import Fields, decode_object, read_whole
 from .errors import BadRequest, BodyTooLarge
 from .handling import Answer, Call, ReadRequest
-from .permission import ACL_READ, ACL_WRITE, OPEN, OPERATOR_READ, OPERATOR_WRITE
+from .permission import ACL_READ, ACL_WRITE, INSIDE, OPEN, OPERATOR_READ, OPERATOR_WRITE
 from .respond import JSON_TYPE, Reply
 from .route import Route, read, write
 from .views import Json, rfc3339
@@ -107,8 +107,14 @@ def _member(state: State, row: Member) -> Json:
 
 
 async def remove_member(call: Call) -> Reply:
-    """Removes an agent with its certificates, token and node. Returns `true` even for an unknown node."""
+    """Removes an agent with its certificates, token and node. Returns `true` even for an unknown node.
+
+    The caller needs `operator:write`, or the token that this agent got when it joined.
+    """
     node = call.needed("Missing node name")
+    member = call.parts.log.view()[MEMBERS].get((node,))
+    if not (member and member.accessor_id and member.accessor_id == call.caller.accessor_id):
+        OPERATOR_WRITE.check(call.caller, node, node)
     await call.parts.writer.propose(lambda stamp: remove_agent(stamp, node))
     return call.json(True)
 
@@ -135,5 +141,5 @@ ROUTES: tuple[Route, ...] = (
     write("DELETE", "/v1/join-token/:id", delete, ACL_WRITE),
     read("/v1/join-tokens", list_tokens, ACL_READ),
     read("/v1/operator/agents", list_members, OPERATOR_READ),
-    write("DELETE", "/v1/operator/agent/:node", remove_member, OPERATOR_WRITE),
+    write("DELETE", "/v1/operator/agent/:node", remove_member, INSIDE),
 )
