@@ -58,6 +58,10 @@ proving: setup   ## real programs on booted hosts under faults; needs root (SEED
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 	  --scenes '$(SCENES)' --steps '$(STEPS)'
 
+chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
+	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \
+	  --chains '$(CHAINS)' --steps '$(STEPS)'
+
 states: setup    ## break hosts in each known way: doctor has to name and mend it; needs root (STATES=words)
 	@WEFT_STATES=all $(PY) -m pytest -m long tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
 

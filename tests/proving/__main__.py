@@ -15,14 +15,11 @@ from tests.proving import chain, image, judges
 from tests.proving.mesh import Mesh
 from tests.proving.record import Record
 from tests.proving.scene import Scene, Step, load_all
-from tests.support import peers
 from tests.support.hosts import Lan
-
-PROGRAMS = ("debootstrap", "systemd-nspawn", "go", "gcc")
 
 
 def main() -> int:
-    scenes = {it.name: it for it in load_all()}
+    scenes = {it.name: it for it in load_all() if not it.on_request}
     parser = argparse.ArgumentParser("python -m tests.proving", description=__doc__)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--minutes", type=float, default=10)
@@ -35,10 +32,8 @@ def main() -> int:
     fixed = [] if options.steps in ("", "all") else options.steps.split(",")
     if unknown := [it for it in names if it not in scenes] + [it for it in fixed if it not in steps]:
         parser.error(f"unknown: {unknown}; scenes: {', '.join(scenes)}; their steps: {', '.join(steps)}")
-    if missing := [peers.DEBIAN_PACKAGES.get(it, it) for it in PROGRAMS if not peers.find(it)]:
-        parser.error(f"first run: apt-get install {' '.join(missing)}")
-    if os.geteuid() != 0:
-        parser.error("booting hosts needs root")
+    if problem := image.lack():
+        parser.error(problem)
 
     again = " ".join(f"{name.upper()}={value}" for name, value in vars(options).items() if value != "")
     print(f"make proving {again}")
@@ -59,24 +54,16 @@ def main() -> int:
 def prove(
     options: argparse.Namespace, scenes: list[Scene], fixed: list[Step], drawn: list[Step], logs: Path
 ) -> Record:
-    image.CACHE.mkdir(parents=True, exist_ok=True)
-    with (
-        tempfile.TemporaryDirectory(prefix="run-", dir=image.CACHE) as folder,
-        contextlib.closing(Lan(Path(folder))) as lan,
-    ):
+    with image.folder() as folder, contextlib.closing(Lan(folder)) as lan:
         print("installing Weft from this checkout")
-        image.make(Path(folder, "tree"))
-        mesh = Mesh(lan, Path(folder, "tree"))
+        image.make(folder / "tree")
+        mesh = Mesh(lan, folder / "tree")
         run = chain.Run(mesh, scenes, options.seed)
         try:
             print(f"scenes: {', '.join(it.name for it in scenes)}; logs go to {logs}")
             run.go(fixed or chain.draw(options.seed, drawn), options.minutes * 60, is_fixed=bool(fixed))
         finally:
-            run.record.journals = {it.name: mesh.journal(it) for it in mesh.hosts if it.has_power}
-            for host, journal in run.record.journals.items():
-                (logs / f"{host}.journal").write_text(journal)
-            for log in mesh.front.path("/var/log").glob("*.jsonl"):
-                shutil.copy(log, logs)
+            run.keep_logs(logs)
     return run.record
 
 

@@ -1,8 +1,10 @@
 """One run: starts the scenes, takes the steps, and keeps the record."""
 
+import shutil
 import time
 import traceback
 from collections.abc import Iterable, Iterator
+from pathlib import Path
 from random import Random
 
 from tests.proving import gauges, judges
@@ -11,6 +13,7 @@ from tests.proving.record import Record, Taken
 from tests.proving.scene import CODE, Client, Scene, Step
 
 REST_S = 3.0  # between steps
+DOCTOR_S = 3.0  # between two runs of `weft doctor`
 ENDING_S = 120.0  # for the clients' last calls; longer than their units wait
 
 
@@ -21,9 +24,14 @@ def draw(seed: int, steps: list[Step]) -> Iterator[Step]:
         yield from chance.sample(steps, len(steps))
 
 
+def fail(why: object) -> None:
+    raise AssertionError(why)
+
+
 class Run:
-    def __init__(self, mesh: Mesh, scenes: list[Scene], seed: int) -> None:
-        self.record = Record(began=time.monotonic())
+    def __init__(self, mesh: Mesh, scenes: list[Scene], seed: int | str, rest_s: float = REST_S) -> None:
+        self.record = Record(began=time.monotonic(), restores=mesh.restores)
+        self._rest_s = rest_s
         self._mesh = mesh
         self._scenes = scenes
         self._seed = seed
@@ -46,12 +54,19 @@ class Run:
             if scene.finish:
                 self._take(Step(f"finish-{scene.name}", scene.finish))
 
+    def keep_logs(self, folder: Path) -> None:
+        self.record.journals = {it.name: it.journal() for it in (*self._mesh.hosts, *self._mesh.others)}
+        for host, journal in self.record.journals.items():
+            (folder / f"{host}.journal").write_text(journal)
+        for log in self._mesh.front.path("/var/log").glob("*.jsonl"):
+            shutil.copy(log, folder)
+
     def _start(self, mesh: Mesh) -> None:
         mesh.form()
         each(self._start_scene, self._scenes)
         upstreams = " ".join(f"--upstream {it.name}={it.port}" for it in self._called)
         mesh.front.run(f"weft enable {CALLER} {upstreams} --token-file services.token")
-        mesh.until(lambda: not mesh.ailments(), "the new mesh is whole")
+        mesh.until(lambda: not (ailments := mesh.ailments()) or fail(ailments), "the new mesh is whole")
         each(self._start_client, self._clients)
         mesh.until(lambda: all(gauges.log(mesh, it) for it in self._clients), "all clients run")
 
@@ -68,7 +83,7 @@ class Run:
 
     def _take(self, step: Step) -> Taken:
         taken = Taken(step.name, time.monotonic(), time.monotonic(), step.allowance)
-        print(f"{taken.began - self.record.began:6.0f} s  {step.name}")
+        print(f"{taken.began - self.record.began:6.0f} s  {step.name}  [{taken.began:.0f} in the journals]")
         self._mesh.chance.seed(f"{self._seed}/{len(self.record.steps)}")
         self.record.steps.append(taken)
         try:
@@ -81,16 +96,41 @@ class Run:
         return taken
 
     def _heal(self, taken: Taken) -> None:
-        while not taken.error and (ailments := self._mesh.ailments()):
-            if time.monotonic() > taken.ended + judges.HEALS_WITHIN_S:
-                taken.ailments = ailments
-                return
-            time.sleep(1)
+        if taken.error:
+            return
+        end = taken.ended + judges.HEALS_WITHIN_S
+        while time.monotonic() < end and self._unsteady(taken.ended):  # cheaper than `weft doctor`
+            time.sleep(0.5)
+        while (ailments := self._ailments(taken)) and time.monotonic() < end:
+            time.sleep(DOCTOR_S)
+        taken.ailments = ailments
+        if taken.allowance.until_whole:
+            taken.ended = time.monotonic()
         # The next step must not hide in this one's allowance.
         time.sleep(max(0.0, taken.ended + taken.allowance.for_s - time.monotonic()))
 
+    def _ailments(self, taken: Taken) -> list[str]:
+        mesh = self._mesh
+        try:
+            checked = [it for scene in self._scenes if scene.check for it in scene.check(mesh)]
+            if ailments := self._unsteady(taken.ended) or checked or mesh.ailments():
+                return ailments
+            taken.read_at, taken.keys = time.monotonic(), gauges.written_keys(mesh)
+        except AssertionError as error:
+            return [str(error)]
+        return []
+
+    def _unsteady(self, since: float) -> list[str]:
+        """Two answers, because the call of the first may have begun earlier."""
+        found = []
+        for client in (it for it in self._clients if it.steady):
+            last = [it for it in gauges.log(self._mesh, client)[-4:] if it.kind != "connection"][-2:]
+            if not all(it.at > since and it.kind == ("refusal" if client.barred else "call") for it in last):
+                found.append(f"{client.name} last saw {[(it.kind, it.text) for it in last]}")
+        return found
+
     def _rest(self) -> list[str]:
-        time.sleep(REST_S)
+        time.sleep(self._rest_s)
         self._observe()
         for host in self._mesh.hosts:
             for key, amount in gauges.usage(host) if host.has_power else ():
@@ -107,7 +147,7 @@ class Run:
         self.record.is_over = True
         self._observe()
         end = time.monotonic() + judges.HEALS_WITHIN_S
-        while True:  # the sidecar hears a moment later that a client has gone
+        while not mesh.has_restarted_services:  # the sidecar hears a moment later that a client has gone
             self.record.figures = gauges.figures(mesh, self._called)
             if time.monotonic() > end or not any(it.active for it in self.record.figures.values()):
                 return

@@ -24,6 +24,13 @@ def log(mesh: Mesh, client: Client) -> list[Event]:
     return [Event(**json.loads(line)) for line in whole_lines]
 
 
+def written_keys(mesh: Mesh) -> frozenset[str]:
+    mesh.put("/v1/kv/ledger/", {})  # or an empty ledger is a 404
+    return frozenset(
+        it.removeprefix("ledger/") for it in json.loads(mesh.get("/v1/kv/ledger/?keys&consistent"))
+    )
+
+
 def figures(mesh: Mesh, scenes: list[Scene]) -> dict[str, Figures]:
     """Scraped through the agent, as Prometheus does it."""
     page = mesh.get(f"/v1/agent/metrics/sidecar?instance={DATACENTER}/{mesh.front.name}/{CALLER}")

@@ -1,22 +1,44 @@
 """The disk of every host: Debian with the scenes' programs, which is kept, and today's Weft on top."""
 
+import contextlib
 import fcntl
 import hashlib
 import os
 import shutil
 import subprocess
 import sys
+import tempfile
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.proving.scene import CODE, load_all
+from tests.proving.scene import CODE, WHEELS, load_all
+from tests.support import peers
 from tests.support.debian import add_packages, install_weft, make_tree
 from tests.support.hosts import fit_clock
+from tests.support.released import SECOND_RELEASE, released_source
 from tests.support.sources import PROJECT
 
+PROGRAMS = ("debootstrap", "systemd-nspawn", "go", "gcc")
 PACKAGES = ("etcd-server",)
+IDLE_UNITS = ("systemd-logind.service", "getty.target")  # they only cost time and inotify instances
 HERE = Path(__file__).parent
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft" / "proving"
+
+
+def lack() -> str:
+    """Why no host can be booted here, if that is so."""
+    if missing := [peers.DEBIAN_PACKAGES.get(it, it) for it in PROGRAMS if not peers.find(it)]:
+        return f"first run: apt-get install {' '.join(missing)}"
+    return "" if os.geteuid() == 0 else "booting hosts needs root"
+
+
+@contextlib.contextmanager
+def folder() -> Iterator[Path]:
+    """For the trees and hosts of one run."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="run-", dir=CACHE) as made:
+        yield Path(made)
 
 
 def prepare() -> tuple[Path, list[Path]]:
@@ -29,22 +51,35 @@ def prepare() -> tuple[Path, list[Path]]:
         return _with_libraries(_debian(packages)), list(programs)
 
 
-def make(tree: Path) -> None:
+def make(tree: Path, source: Path = PROJECT) -> None:
     """`tree` is on the file system of CACHE, because it shares the kept files by hard links."""
     kept, programs = prepare()
     subprocess.run(["cp", "--archive", "--link", kept, tree], check=True)
     for program in programs:
         shutil.copy(program, tree / "usr/local/bin")
-    _install(tree, PROJECT)
+    _install(tree, source)
     fit_clock(tree)
+    for unit in IDLE_UNITS:
+        (tree / "etc/systemd/system" / unit).symlink_to("/dev/null")
     (tree / "usr/local/bin/weft").symlink_to("/opt/weft/bin/weft")
     shutil.copytree(HERE, tree / CODE.lstrip("/") / "tests/proving")
 
 
+def make_released(tree: Path) -> None:
+    """With the last release installed, and today's Weft at hand."""
+    make(tree, released_source(tree.parent, SECOND_RELEASE, ()))
+    _build_wheel(PROJECT, tree / WHEELS.lstrip("/"))
+    shutil.copy(PROJECT / "systemd/weft-server.service", tree / WHEELS.lstrip("/"))
+
+
+def _build_wheel(source: Path, target: Path) -> None:
+    build = [sys.executable, "-P", "-m", "hatchling", "build", "--target=wheel", f"--directory={target}"]
+    subprocess.run(build, cwd=source, check=True, capture_output=True)
+
+
 def _install(tree: Path, source: Path) -> None:
     """Replaces Weft and its units, and keeps the libraries. pip compiles each module."""
-    wheel = [sys.executable, "-m", "hatchling", "build", "--target=wheel", f"--directory={tree}/opt/wheel"]
-    subprocess.run(wheel, cwd=source, check=True, capture_output=True)
+    _build_wheel(source, tree / "opt/wheel")
     install = "/opt/weft/bin/pip install --quiet --no-index --no-deps --force-reinstall /opt/wheel/*.whl"
     subprocess.run(["chroot", tree, "sh", "-c", f"{install} && rm -r /opt/wheel"], check=True)
     for unit in (source / "systemd").glob("*.service"):

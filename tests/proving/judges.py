@@ -1,4 +1,4 @@
-"""The five judges. Each reads a record and names what is wrong. None knows Weft's code."""
+"""The six judges. Each reads a record and names what is wrong. None knows Weft's code."""
 
 from collections.abc import Iterator
 from itertools import pairwise
@@ -56,6 +56,22 @@ def no_stays_no(record: Record) -> Iterator[str]:
             yield f"{client.name} was never refused"
 
 
+def writes_stay(record: Record) -> Iterator[str]:
+    """After each step, every acknowledged write is there, but those between a backup and its restore."""
+    writes = [it for client, log in record.logs.items() if client.scene == "ledger" for it in log]
+    for step in record.steps:
+        undone = [(saved, restored) for saved, restored in record.restores if restored <= step.read_at]
+        lost = [
+            it.at - record.began
+            for it in writes
+            if it.kind == "call" and it.at < step.read_at and it.text not in step.keys
+            if not any(saved <= it.at and float(it.text) <= restored for saved, restored in undone)
+        ]
+        if lost:
+            yield f"after {step.name}, {len(lost)} writes are lost, from {lost[0]:.0f} s to {lost[-1]:.0f} s"
+            return
+
+
 def nothing_grows(record: Record) -> Iterator[str]:
     """Growth is when all of the last third lies far above all of the first. A peak is none."""
     for (user, resource), samples in record.usage.items():
@@ -69,7 +85,7 @@ def nothing_grows(record: Record) -> Iterator[str]:
             yield f"the journal of {host} has {len(lines)} traceback(s): {lines[0]:.300}"
 
 
-JUDGES = (clients_truth, figures_agree, it_heals, no_stays_no, nothing_grows)
+JUDGES = (clients_truth, figures_agree, it_heals, no_stays_no, writes_stay, nothing_grows)
 
 
 def findings(record: Record) -> list[str]:

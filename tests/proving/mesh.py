@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shlex
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -9,12 +10,11 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.proving.scene import Scene
+from tests.proving.scene import DATACENTER, KEYS, LEAF_S, Scene
 from tests.support.hosts import WALL_CLOCK, Host, Lan
 
-DATACENTER = "harbour"
 CALLER = "shop"  # the service of all clients
-KEYS = "/var/lib/private/weft-server/keys"
+SECRETS = ("operator.key", "management.token", "services.token", "agents.join", "ca.pem")
 WAIT_S = 90.0
 _UNIT = """
 [Unit]
@@ -43,30 +43,89 @@ class Mesh:
         self.hosts = [*self.servers, *self.vms]
         self.back, self.front = self.vms[0], self.vms[-1]
         self.chance = Random()  # the chain seeds it before each step
+        self.others: list[Host] = []  # machines outside of the cluster
+        self.etcd: Host | None = None  # has the log, if it is set before `form`
+        self.tree = tree  # of machines that are set up from now on
+        self.secrets: dict[str, str] = {}  # the operator's current ones, by the names of their files
+        self.revoked: set[str] = set()
+        self.founding_file = ""  # servers.join of the first day
+        self.founding_file_admits = True
+        self.backup: tuple[float, dict[str, str], bool] | None = None  # the time and both of these, then
+        self.restores: list[tuple[float, float]] = []
+        self.has_restarted_services = False  # their sidecars then count from 0
+        self._lan = lan
+        self._under_weft_run: list[str] = []
 
     def form(self) -> None:
         first = self.servers[0]
         self._start_server(first, "init = true\n")
         self.until(lambda: first.path(f"{KEYS}/agents.join").exists(), "the first server writes its keys")
-        keys = {it.name: it.read_text() for it in first.path(KEYS).iterdir()}
-        for host in self.hosts:
-            for name in ("management.token", "services.token", "agents.join", "ca.pem"):
-                host.write(name, keys[name])
+        self.until(lambda: first.path(f"{KEYS}/services.token").exists(), "the first server writes its keys")
+        self.share({it: first.path(f"{KEYS}/{it}").read_text() for it in SECRETS})
+        self.founding_file = first.path(f"{KEYS}/servers.join").read_text()
         for host in self.servers[1:]:
-            host.write("/etc/weft/server/servers.join", keys["servers.join"])
-        self.weft("ca config --leaf-ttl 60s", at=first)
+            host.write("/etc/weft/server/servers.join", self.founding_file)
+        self.weft(f"ca config --leaf-ttl {LEAF_S}s", at=first)
         each(self._start_server, self.servers[1:])
         join = f"weft join {first.address} --datacenter {DATACENTER} --token-file agents.join"
         each(lambda host: host.run(join), self.vms)
+
+    def add_host(self, name: str) -> Host:
+        self.others.append(self._lan.host(name, self.tree))
+        return self.others[-1]
+
+    def start_etcd(self) -> None:
+        url = f"http://{self.etcd.address}:2379"
+        self.start(self.etcd, "log", f"etcd --listen-client-urls {url} --advertise-client-urls {url}")
+        self.until(lambda: self.etcd.run(f"curl -sSf {url}/health"), "etcd answers")
+
+    def share(self, secrets: dict[str, str]) -> None:
+        """Puts the operator's files and the servers' addresses into /root of each machine."""
+        self.secrets |= {name: it.strip() for name, it in secrets.items()}
+        files = {**self.secrets, "servers": " ".join(it.address for it in self.servers)}
+        del files["operator.key"]
+        for host in (it for it in self.hosts if it.has_power):
+            for name, text in files.items():
+                (new := host.path("/root/new-file")).touch(0o600)
+                new.write_text(f"{text}\n")
+                new.rename(new.with_name(name))
+
+    def operator_key(self, server: Host) -> str:
+        return server.run(f"head -n 1 {KEYS}/operator.key").strip()
+
+    def install_server(self, server: Host, join_file: str, settings: str = "") -> None:
+        """Boots an emptied server, and gives it its files. The first one still has `init = true`."""
+        server.power_on()
+        self.share({})
+        server.write("/etc/weft/server/servers.join", join_file)
+        self._configure(server, ("init = true\n" if server is self.servers[0] else "") + settings)
+
+    def restart_server(self, server: Host) -> None:
+        """Returns when the next one may restart."""
+        server.run("systemctl restart weft-server")
+        self.until(lambda: self.get("/v1/catalog/nodes?consistent", at=server), f"{server.name} follows")
+
+    def restart_services(self) -> None:
+        self.has_restarted_services = True
+        units = {self.back: " ".join(self._under_weft_run)}
+        each(
+            lambda vm: vm.run(f"systemctl restart 'weft-service@*' {units.get(vm, '')}", timeout_s=120),
+            self.vms,
+        )
 
     def weft(self, typed: str, at: Host | None = None, check: bool = True) -> str:
         """The operator's command."""
         return (at or self.front).run(f"WEFT_HTTP_TOKEN_FILE=management.token weft {typed}", check=check)
 
-    def get(self, path: str) -> str:
+    def get(self, path: str, at: Host | None = None, flags: str = "") -> str:
         """The operator's request to the HTTP API."""
-        token = '--header "X-Consul-Token: $(cat management.token)"'
-        return self.front.run(f"curl -sS --fail-with-body --max-time 20 {token} '127.0.0.1:8500{path}'")
+        flags += ' --header "X-Consul-Token: $(cat management.token)"'
+        return (at or self.front).run(
+            f"curl -sS --fail-with-body --max-time 20 {flags} '127.0.0.1:8500{path}'"
+        )
+
+    def put(self, path: str, body: object, at: Host | None = None) -> str:
+        return self.get(path, at, f"--request PUT --data {shlex.quote(json.dumps(body))}")
 
     def start(self, host: Host, name: str, typed: str) -> None:
         """Runs a program as the unit `name`."""
@@ -77,6 +136,7 @@ class Mesh:
     def run(self, scene: Scene, typed: str, flags: str = "") -> None:
         """Starts the scene's application under `weft run`, as a unit with the scene's name."""
         service = f"--service {scene.name} --port {scene.port} --token-file services.token"
+        self._under_weft_run.append(scene.name)
         self.start(self.back, scene.name, f"weft run {service} {flags} -- {typed}")
 
     def enable(self, scene: Scene, typed: str) -> None:
@@ -152,10 +212,14 @@ class Mesh:
         return json.loads(self.get("/v1/operator/raft/configuration"))["Servers"]
 
     def _start_server(self, host: Host, more: str = "") -> None:
-        host.write(
-            "/etc/weft/server.toml", f'bind = "{host.address}"\ndatacenter = "{DATACENTER}"\n{more}', 0o644
-        )
+        self._configure(host, more)
         host.run("systemctl enable --now weft-server")
+
+    def _configure(self, host: Host, more: str) -> None:
+        if self.etcd:
+            more += f'consensus = "etcd://{self.etcd.address}:2379/weft/{DATACENTER}?plaintext=allow"\n'
+        settings = f'bind = "{host.address}"\ndatacenter = "{DATACENTER}"\n{more}'
+        host.write("/etc/weft/server.toml", settings, 0o644)
 
 
 def each(function: Callable[[Any], Any], items: list[Any]) -> list[Any]:

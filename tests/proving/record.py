@@ -24,6 +24,8 @@ class Taken:
     allowance: Allowance = field(default_factory=Allowance)
     error: str = ""  # a command failed, or what the step waited for did not come
     ailments: list[str] = field(default_factory=list)  # what was still wrong when the time to heal was over
+    read_at: float = 0.0  # when the mesh was whole, and the writer's keys were read
+    keys: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True)
@@ -44,4 +46,5 @@ class Record:
     logs: dict[Client, list[Event]] = field(default_factory=dict)
     figures: dict[str, Figures] = field(default_factory=dict)
     usage: dict[tuple[str, str], list[int]] = field(default_factory=dict)  # by user and resource
+    restores: list[tuple[float, float]] = field(default_factory=list)  # backup's start, restore's end
     journals: dict[str, str] = field(default_factory=dict)

@@ -10,6 +10,10 @@ from pathlib import Path
 from typing import Any
 
 CODE = "/opt/proving"  # where a host has tests/proving
+WHEELS = "/opt/upgrade"  # where a host of the last release has today's wheel and units
+KEYS = "/var/lib/private/weft-server/keys"
+DATACENTER = "harbour"
+LEAF_S = 60
 PAUSE_S = 300.0  # of a reader that pauses, unless the run ends before
 EVERY_SCENE = "*"
 Function = Callable[..., Any]
@@ -22,6 +26,7 @@ class Allowance:
     scenes: tuple[str, ...] = ()
     for_s: float = 0.0
     kept: bool = False  # also the connections that clients keep
+    until_whole: bool = False  # the step ends only when the mesh has healed
 
 
 @dataclass(frozen=True)
@@ -34,6 +39,7 @@ class Client:
         "connection"  # the event that is one request to Weft; "call" if HTTP calls share a connection
     )
     pauses: bool = False  # for PAUSE_S, in the middle of an answer
+    steady: bool = False  # the mesh is whole only when it gets its answers again
 
 
 @dataclass(frozen=True)
@@ -51,7 +57,9 @@ class Scene:
     port: int = 0
     packages: tuple[str, ...] = ()
     always: bool = False  # SCENES cannot leave it out
+    on_request: bool = False  # only `make chains` has it
     start: Function | None = None
+    check: Function | None = None
     finish: Function | None = None
     clients: dict[Client, Function] = field(default_factory=dict)
     steps: list[Step] = field(default_factory=list)
@@ -59,6 +67,11 @@ class Scene:
     def starts(self, function: Function) -> Function:
         """`function(mesh)` starts the programs."""
         self.start = function
+        return function
+
+    def checks(self, function: Function) -> Function:
+        """`function(mesh)` lists what is not whole yet, after each step."""
+        self.check = function
         return function
 
     def finishes(self, function: Function) -> Function:

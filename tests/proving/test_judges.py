@@ -4,7 +4,7 @@ from itertools import islice
 
 import pytest
 
-from tests.proving import chain
+from tests.proving import chain, plans
 from tests.proving.judges import findings
 from tests.proving.record import Event, Figures, Record, Taken
 from tests.proving.scene import EVERY_SCENE, Allowance, Client, load_all
@@ -124,6 +124,41 @@ def test_a_step_must_work_and_the_mesh_must_heal() -> None:
 )
 def test_a_leak_is_growth_and_a_peak_or_a_start_is_none(samples: list[int], grows: bool) -> None:
     assert bool(findings(Record(usage={("sidecar", "open files"): samples}))) == grows
+
+
+@pytest.mark.parametrize(
+    ("keys", "restores", "is_lost"),
+    [
+        ("0.9 1.9 2.9", [], False),  # the last write came after the read
+        ("0.9 2.9", [], True),
+        ("0.9 2.9", [(1.5, 2.5)], False),
+        ("0.9 2.9", [(2.1, 2.5)], True),  # it was acknowledged before the backup
+        ("0.9", [(1.5, 2.5)], True),  # the third was sent after the restore
+        ("0.9 2.9", [(1.5, 4.5)], True),  # that restore came later
+    ],
+)
+def test_only_its_restore_may_lose_a_write(keys: str, restores: list, is_lost: bool) -> None:
+    step = Taken("step", 0, 3, read_at=3.5, keys=frozenset(keys.split()))
+    writes = "0 start; 1 call 0.9; 2 call 1.9; 2.5 miss; 3 call 2.9; 4 call 3.9; 5 end"
+    found = findings(ended(Client("ledger", "writer"), writes, step, restores=restores))
+    assert [it.split(",")[0] for it in found] == ["writes stay: after step"] * is_lost
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_twenty_chains_have_each_kind_of_step_and_each_rotation_on_both_sides_of_a_backup(seed: int) -> None:
+    def has(*parts: tuple[str, ...]) -> bool:
+        chains = (iter(it.steps) for it in drawn)
+        return any(all(any(it in part for it in steps) for part in parts) for steps in chains)
+
+    drawn = plans.draw(seed)
+    assert drawn == plans.draw(seed) != plans.draw(seed + 1)
+    assert [len(it.steps) for it in drawn] == [8] * 20
+    assert [it.variant for it in drawn if it.variant] == ["etcd", "etcd", "peered"]
+    names = {name for it in drawn for name in it.steps}
+    assert {*plans.KINDS, "upgrade"} == names <= {step.name for scene in load_all() for step in scene.steps}
+    for rotation in plans.ROTATIONS:
+        assert has((rotation,), plans.REPLACEMENTS, ("back-up",), plans.RESTORES)
+        assert has(("back-up",), (rotation,), plans.RESTORES, plans.REPLACEMENTS)
 
 
 def test_a_traceback_is_a_finding() -> None:

@@ -248,11 +248,11 @@ class BootedHost(Host):
     def free_disk(self) -> None:
         self._lan.run("sh", "-ec", f'mount -o remount,size={DISK} "$0" && rm -f "$0/filler"', str(self._disk))
 
-    def empty_disk(self) -> None:
-        """It loses its power and all that it wrote. `power_on` boots it as a new machine."""
+    def empty_disk(self, tree: Path | None = None) -> None:
+        """It loses its power and all that it wrote. `power_on` boots it as a new machine, of `tree`."""
         self.power_off()
         self._lan.run("umount", str(self._disk))
-        self._original = None
+        self._tree, self._original = tree or self._tree, None
         self._make_disk()
 
     def clone(self, name: str) -> "BootedHost":

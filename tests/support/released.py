@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,9 @@ SECOND_RELEASE = "9ff5510fd12b367b823861df45ffb78a7f374b06"
 RELEASES = (FIRST_RELEASE, SECOND_RELEASE)
 
 
-def released_source(folder: Path, commit: str = FIRST_RELEASE) -> Path:
-    """Its packages, unpacked below `folder`. Skips the test where the history does not reach back to it."""
-    done = subprocess.run(["git", "-C", PROJECT, "archive", commit, *ROOTS], capture_output=True)
+def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[str] = ROOTS) -> Path:
+    """Its `paths`, or all files, below `folder`. Skips the test where the history does not reach back."""
+    done = subprocess.run(["git", "-C", PROJECT, "archive", commit, *paths], capture_output=True)
     if done.returncode:
         said = done.stderr.decode().strip()
         pytest.skip(f"the released version is not in this clone (git fetch --unshallow): {said}")

@@ -25,7 +25,7 @@ def transfer_leader(mesh):
 
 
 @scene.step()
-def back_up(mesh):
+def save_snapshot(mesh):
     mesh.weft("snapshot save backup.snap")
     mesh.weft("snapshot inspect backup.snap && rm backup.snap")
 

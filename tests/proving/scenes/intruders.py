@@ -2,11 +2,12 @@
 
 import json
 import subprocess
+from pathlib import Path
 
 from tests.proving.scene import Scene
 
 scene = Scene("intruders", port=8200, packages=("curl",), always=True)
-API = ["https://10.0.0.1:8501", "https://10.0.0.2:8501", "https://10.0.0.3:8501", "http://127.0.0.1:8500"]
+AGENT = "http://127.0.0.1:8500"
 STATUS = "curl --silent --max-time 5 --output /dev/null --write-out '%{http_code}'"
 HUNG_UP = (16, 18, 35, 52, 55, 56, 92)  # curl's exit codes for a connection or stream that the peer ends
 AS_STRANGER = f"{STATUS} 127.0.0.1:{scene.port}"
@@ -31,16 +32,20 @@ def leak_token(mesh):
     front = mesh.front
     token = json.loads(mesh.weft("acl token create --service-identity thief --format json"))
     front.write("new/header", f"X-Consul-Token: {token['SecretID']}")
-    leaf = json.loads(front.run(f"curl -sSf -H @new/header {API[-1]}/v1/agent/connect/ca/leaf/thief"))
+    leaf = json.loads(front.run(f"curl -sSf -H @new/header {AGENT}/v1/agent/connect/ca/leaf/thief"))
     front.write("new/leaf.pem", leaf["CertPEM"] + leaf["PrivateKeyPEM"])
     (sidecar,) = mesh.until(lambda: json.loads(mesh.get(f"/v1/health/connect/{scene.name}")), "a target")
     front.write("new/target", f"https://{mesh.back.address}:{sidecar['Service']['Port']}")
-    tries = [with_certificate("new"), *(with_token("new", it) for it in API)]
+    tries = [with_certificate("new"), *(with_token("new", it) for it in apis(front.run("cat servers")))]
     mesh.until(lambda: all(front.run(it) == "200" for it in tries), "the thief gets in")
     mesh.weft(f"acl token delete {token['AccessorID']}")
     mesh.weft(f"acl token delete --revoke-credentials {token['AccessorID']}")
     mesh.until(lambda: all(front.run(it, check=False) != "200" for it in tries), "the thief is out", 20)
     front.run("mkdir -p loot && mv new/* loot")
+
+
+def apis(servers):
+    return [*(f"https://{it}:8501" for it in servers.split()), AGENT]
 
 
 def with_token(folder, api):
@@ -69,7 +74,7 @@ def denied_caller(log):
 
 @scene.client(barred=True)
 def deleted_token(log):
-    for api in API:
+    for api in apis(Path("servers").read_text()):
         if log.goes_on(0.5):
             attempt(log, with_token("loot", api))
 

@@ -1,4 +1,6 @@
-"""Redis beside a sidecar unit: a SUBSCRIBE, on which only the server sends."""
+"""Redis beside a sidecar unit: a SUBSCRIBE, on which only the server sends, and short calls."""
+
+import random
 
 from tests.proving.scene import Scene
 
@@ -20,3 +22,10 @@ def redis_subscribe(log):
         feed.subscribe("ticks")
         log.connected()
         log.follow(int(it["data"]) for it in feed.listen())
+
+
+@scene.client(steady=True)
+def redis_echo(log):
+    while log.goes_on(1):
+        word = f"{random.getrandbits(64):x}"
+        log.answered(log.run("redis-cli", "-p", str(scene.port), "echo", word), f"{word}\n".encode())

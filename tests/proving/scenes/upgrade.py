@@ -1,0 +1,24 @@
+"""docs/operating/upgrading.md, in a mesh that was set up with the last release."""
+
+from tests.proving.scene import EVERY_SCENE, WHEELS, Scene
+
+scene = Scene("upgrade", on_request=True)
+INSTALL = f"/opt/weft/bin/pip install --quiet --no-index --no-deps --force-reinstall {WHEELS}/*.whl"
+
+
+def upgrade_servers(mesh):
+    mesh.weft("snapshot save before.snap")
+    leader = mesh.leader()
+    for server in sorted(mesh.servers, key=lambda it: it is leader):
+        server.run(f"{INSTALL} && cp {WHEELS}/weft-server.service /etc/systemd/system/")
+        server.run("systemctl daemon-reload")
+        mesh.restart_server(server)
+
+
+@scene.step(EVERY_SCENE, kept=True, until_whole=True)
+def upgrade(mesh):
+    """Each service has one instance, so its restart costs calls."""
+    upgrade_servers(mesh)
+    for vm in mesh.vms:
+        vm.run(f"{INSTALL} && systemctl restart weft-agent")
+    mesh.restart_services()
