@@ -83,6 +83,82 @@ class JoinResponse(_message.Message):
 Global___JoinResponse: _TypeAlias = JoinResponse  # noqa: Y015
 
 @_typing.final
+class RejoinRequest(_message.Message):
+    """PUT /v1/join/again, as JSON: an agent whose certificate the servers no longer take asks for its name back.
+    The answer is a JoinResponse.
+    """
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOIN_FIELD_NUMBER: _builtins.int
+    CHAIN_DER_FIELD_NUMBER: _builtins.int
+    SIGNATURE_FIELD_NUMBER: _builtins.int
+    ACL_SECRET_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    WAS_SEATED_FIELD_NUMBER: _builtins.int
+    signature: _builtins.bytes
+    """of the CSR, by that certificate's key; see registry/identity/old_key.py"""
+    acl_secret: _builtins.str
+    """from the JoinResponse"""
+    node_id: _builtins.str
+    was_seated: _builtins.bool
+    """servers that remember removals have known this agent"""
+    @_builtins.property
+    def join(self) -> Global___JoinRequest:
+        """without a token, only an unexpired certificate is replaced"""
+
+    @_builtins.property
+    def chain_der(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """the last certificate, leaf first"""
+
+    def __init__(
+        self,
+        *,
+        join: Global___JoinRequest | None = ...,
+        chain_der: _abc.Iterable[_builtins.bytes] | None = ...,
+        signature: _builtins.bytes = ...,
+        acl_secret: _builtins.str = ...,
+        node_id: _builtins.str = ...,
+        was_seated: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["join", b"join"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_secret", b"acl_secret", "chain_der", b"chain_der", "join", b"join", "node_id", b"node_id", "signature", b"signature", "was_seated", b"was_seated"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RejoinRequest: _TypeAlias = RejoinRequest  # noqa: Y015
+
+@_typing.final
+class ClusterResponse(_message.Message):
+    """GET /v1/join/cluster, as JSON. Agents of 9ff5510 refuse unknown fields, so these are not in Cluster."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLUSTER_FIELD_NUMBER: _builtins.int
+    IS_RESTORED_FIELD_NUMBER: _builtins.int
+    NOW_UNIX_MS_FIELD_NUMBER: _builtins.int
+    is_restored: _builtins.bool
+    """its state comes from a snapshot"""
+    now_unix_ms: _builtins.int
+    @_builtins.property
+    def cluster(self) -> Global___Cluster: ...
+    def __init__(
+        self,
+        *,
+        cluster: Global___Cluster | None = ...,
+        is_restored: _builtins.bool = ...,
+        now_unix_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "is_restored", b"is_restored", "now_unix_ms", b"now_unix_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ClusterResponse: _TypeAlias = ClusterResponse  # noqa: Y015
+
+@_typing.final
 class RenewRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -287,11 +363,17 @@ class Hello(_message.Message):
     TAGGED_ADDRESSES_FIELD_NUMBER: _builtins.int
     META_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
+    HAS_STAYED_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     """UUID"""
     address: _builtins.str
     """where the node is reached by others"""
     version: _builtins.str
+    seat: _builtins.str
+    """Tells the agent from a copy of its data directory; see registry/identity/seats.py."""
+    has_stayed: _builtins.bool
+    """servers have accepted this data directory at this seat before"""
     @_builtins.property
     def tagged_addresses(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -304,10 +386,12 @@ class Hello(_message.Message):
         tagged_addresses: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         meta: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         version: _builtins.str = ...,
+        seat: _builtins.str = ...,
+        has_stayed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "meta", b"meta", "node_id", b"node_id", "tagged_addresses", b"tagged_addresses", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "has_stayed", b"has_stayed", "meta", b"meta", "node_id", b"node_id", "seat", b"seat", "tagged_addresses", b"tagged_addresses", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -354,9 +438,26 @@ class LeaseReply(_message.Message):
     AGENT_ADDRESSES_FIELD_NUMBER: _builtins.int
     GRPC_ADDRESSES_FIELD_NUMBER: _builtins.int
     HTTPS_ADDRESSES_FIELD_NUMBER: _builtins.int
+    WAITS_FIELD_NUMBER: _builtins.int
+    HELD_BY_FIELD_NUMBER: _builtins.int
+    IS_SEATED_FIELD_NUMBER: _builtins.int
+    IS_FAILED_FIELD_NUMBER: _builtins.int
+    NOW_UNIX_MS_FIELD_NUMBER: _builtins.int
+    RESTORED_INDEX_FIELD_NUMBER: _builtins.int
     keepalive_ms: _builtins.int
     signing_key_id: _builtins.bytes
     """Of the root that signs now. An agent whose certificate another one has signed asks for the next one soon."""
+    waits: _builtins.bool
+    """Only to a Hello with a seat. No lease yet: the server waits for a sign of life from the node's last seat."""
+    held_by: _builtins.str
+    """That sign has come, from the machine at this address. The stream ends."""
+    is_seated: _builtins.bool
+    """the log names this agent's seat"""
+    is_failed: _builtins.bool
+    """the catalog does not list the node as alive yet"""
+    now_unix_ms: _builtins.int
+    restored_index: _builtins.int
+    """of the last restore; when it changes, the agent syncs"""
     @_builtins.property
     def agent_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the servers' ports for agents: in the first answer, and where they have changed since."""
@@ -375,10 +476,16 @@ class LeaseReply(_message.Message):
         agent_addresses: _abc.Iterable[_builtins.str] | None = ...,
         grpc_addresses: _abc.Iterable[_builtins.str] | None = ...,
         https_addresses: _abc.Iterable[_builtins.str] | None = ...,
+        waits: _builtins.bool = ...,
+        held_by: _builtins.str = ...,
+        is_seated: _builtins.bool = ...,
+        is_failed: _builtins.bool = ...,
+        now_unix_ms: _builtins.int = ...,
+        restored_index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "https_addresses", b"https_addresses", "keepalive_ms", b"keepalive_ms", "signing_key_id", b"signing_key_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_failed", b"is_failed", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -134,6 +134,7 @@ class RedeemJoinToken(_message.Message):
     KEY_DIGEST_FIELD_NUMBER: _builtins.int
     LEAF_FIELD_NUMBER: _builtins.int
     ACL_TOKEN_FIELD_NUMBER: _builtins.int
+    RETURNING_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     secret_code: _builtins.bytes
     node: _builtins.str
@@ -144,6 +145,10 @@ class RedeemJoinToken(_message.Message):
     def acl_token(self) -> _acl_pb2.AclToken:
         """what the agent is allowed by; absent where there is no access control"""
 
+    @_builtins.property
+    def returning(self) -> Global___Returning:
+        """level 25"""
+
     def __init__(
         self,
         *,
@@ -153,14 +158,74 @@ class RedeemJoinToken(_message.Message):
         key_digest: _builtins.bytes = ...,
         leaf: Global___AgentLeaf | None = ...,
         acl_token: _acl_pb2.AclToken | None = ...,
+        returning: Global___Returning | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "leaf", b"leaf"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "leaf", b"leaf", "returning", b"returning"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "id", b"id", "key_digest", b"key_digest", "leaf", b"leaf", "node", b"node", "secret_code", b"secret_code"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acl_token", b"acl_token", "id", b"id", "key_digest", b"key_digest", "leaf", b"leaf", "node", b"node", "returning", b"returning", "secret_code", b"secret_code"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RedeemJoinToken: _TypeAlias = RedeemJoinToken  # noqa: Y015
+
+@_typing.final
+class Returning(_message.Message):
+    """The agent was a member before, and has shown its last key."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    MEMBER_INDEX_FIELD_NUMBER: _builtins.int
+    IS_CERTIFIED_FIELD_NUMBER: _builtins.int
+    member_index: _builtins.int
+    """It has proven that it is the member with this create index. Such a member needs no token. 0: no proof."""
+    is_certified: _builtins.bool
+    """a root of this cluster has signed its last certificate"""
+    def __init__(
+        self,
+        *,
+        member_index: _builtins.int = ...,
+        is_certified: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_certified", b"is_certified", "member_index", b"member_index"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Returning: _TypeAlias = Returning  # noqa: Y015
+
+@_typing.final
+class SeatAgent(_message.Message):
+    """Says which machine holds a member's lease. Refused unless the member's modify index is the expected one."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NODE_FIELD_NUMBER: _builtins.int
+    EXPECTED_INDEX_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
+    IS_CHALLENGED_FIELD_NUMBER: _builtins.int
+    DEFENCES_FIELD_NUMBER: _builtins.int
+    node: _builtins.str
+    expected_index: _builtins.int
+    seat: _builtins.str
+    is_challenged: _builtins.bool
+    defences: _builtins.int
+    def __init__(
+        self,
+        *,
+        node: _builtins.str = ...,
+        expected_index: _builtins.int = ...,
+        seat: _builtins.str = ...,
+        is_challenged: _builtins.bool = ...,
+        defences: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["defences", b"defences", "expected_index", b"expected_index", "is_challenged", b"is_challenged", "node", b"node", "seat", b"seat"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SeatAgent: _TypeAlias = SeatAgent  # noqa: Y015
 
 @_typing.final
 class AgentLeaf(_message.Message):
@@ -296,7 +361,7 @@ Global___AgentReport: _TypeAlias = AgentReport  # noqa: Y015
 @_typing.final
 class RemoveAgent(_message.Message):
     """Ends a membership: certificates, token of the access control list, and the node. Value: "removed", or ""
-    when there was none.
+    when there was none. From level 25, the removal is remembered.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
