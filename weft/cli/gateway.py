@@ -8,6 +8,7 @@ import click
 from .api_client import takes_address
 from .check_options import port_option
 from .gateway_certificate import certificate
+from .gateway_token import token
 from .instance_options import supervise
 from .options import host_option
 from .sidecar_options import sidecar_options
@@ -52,6 +53,7 @@ def command() -> None:
 
 
 command.add_command(certificate)
+command.add_command(token)
 
 
 def _role(function: Callable[..., Any]) -> click.Command:
