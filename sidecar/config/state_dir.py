@@ -92,6 +92,9 @@ class StateDir:
             return None
         resources = {resource.name: resource for resource in delta.upserts}
         owner = resources["proxy"].proxy.instance_key if "proxy" in resources else ""
+        if owner != self._instance_key and owner.split("/", 2)[2:] == self._instance_key.split("/", 2)[2:]:
+            log.warning("cached configuration ignored", error=f"it is of {owner}, and this is another node")
+            return None
         if owner != self._instance_key:
             raise DataDirProblem(
                 f"{self._config} belongs to instance {owner!r}; give each instance its own --state-dir"

@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import orjson
 
-from ..kernel.credential import Credential
+from ..kernel.credential import ADDRESSES_HEADER, ADDRESSES_MAX, Credential
 from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.limits import SIDECAR_PORTS
 from ..kernel.peers import split_qualified
@@ -138,6 +138,12 @@ class Registration:
         self._leave_maintenance()
         return Credential.from_json(orjson.dumps(answer))
 
+    def resume(self, sidecar_port: int) -> None:
+        """Registers it with the port at which its sidecar listens already. The credential stays."""
+        instance = replace(self.instance, sidecar_port=self.instance.sidecar_port or sidecar_port)
+        self._api.anew(ENDING_S).call("PUT", "/v1/agent/service/register", {}, instance.definition())
+        self._leave_maintenance()
+
     def _leave_maintenance(self) -> None:
         """In which an interrupted end has left it."""
         for each in with_sidecars(self._api, self.instance.id):
@@ -149,17 +155,43 @@ class Registration:
 
     def tell(self, is_well: bool, note: str) -> None:
         verb = "pass" if is_well else "fail"
-        self._api.call("PUT", f"/v1/agent/check/{verb}/{self.instance.check_id}", {"note": note})
+        path = f"/v1/agent/check/{verb}/{self.instance.check_id}"
+        self._api.anew(ENDING_S).call("PUT", path, {"note": note})
 
-    def is_heard(self) -> bool:
-        """Whether the registry answers: not, where all machines are switched off at once."""
+    def outage(self) -> WeftError | None:
+        """Why no leader answers; None if one does. An agent answers much else without its servers."""
         try:
-            self._api.anew(ENDING_S).get("/v1/status/leader")
-        except Unavailable:
-            return False
-        except ApiError:
-            pass  # that is an answer too
-        return True
+            self._api.anew(ENDING_S).get(f"/v1/catalog/service/{self.instance.service}", consistent="")
+        except Unavailable as error:
+            return error
+        except ApiError as error:
+            return error if error.status >= 500 else None
+        return None
+
+    def servers(self) -> tuple[str, ...]:
+        """The addresses that a new credential would have; none from older servers."""
+        api = self._anonymous()
+        api.get("/v1/status/peers")
+        return tuple(filter(None, api.answer_headers.get(ADDRESSES_HEADER, "").split(",")))[:ADDRESSES_MAX]
+
+    def trust_domain(self) -> str:
+        """Of the cluster that answers; "" without an answer."""
+        try:
+            return str(self._anonymous().get("/v1/connect/ca/roots")["TrustDomain"])
+        except WeftError:
+            return ""
+
+    def _anonymous(self) -> ApiClient:
+        """For public facts. A restored cluster may not know our token."""
+        return self._api.as_token("anonymous").anew(ENDING_S)
+
+    def node(self) -> str | None:
+        """The agent's node. None on a clone of another machine, and "" where no agent tells."""
+        try:
+            membership = self._api.anew(ENDING_S).get("/v1/agent/membership") if self.is_local else {}
+        except WeftError:
+            return ""
+        return None if membership.get("State") == "clone" else str(membership.get("Node", ""))
 
     def remove(self) -> None:
         try:

@@ -9,6 +9,7 @@ it stops everything.
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import signal
 import tempfile
@@ -25,14 +26,15 @@ from ..kernel.aio import Tasks
 from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.files import write_private
 from ..kernel.programs import ourselves
-from .api_client import START_PAUSE_S, START_S, ApiError
+from .api_client import ApiError
 from .application import FORWARDED, Application, Program
 from .application_check import LOOPBACK, Checks, Verdict, check, listens, strangers_on
 from .child_process import SIGNALLED, Child, reap
 from .instance import TTL_S, Registration
 from .instance_claim import Claim
+from .instance_credential import KeptCredential
 from .sidecar_options import SUPERVISOR_VARIABLE
-from .upstream_readiness import unanswered
+from .upstream_readiness import page, public_port, unanswered
 
 if TYPE_CHECKING:
     from ..redirect.holder import Holder
@@ -41,7 +43,10 @@ LOOK_S = 0.25  # between two looks at what is not there yet
 WATCH_S = 1.0  # and at an application that is well
 REPORT_S = TTL_S / 3
 STARTS_MAX = 3  # of a sidecar that has never served
-AGAIN_S = 1.0  # before a registry is asked again, or a sidecar that has died is started
+AGAIN_S = 1.0  # before a sidecar is started again that has died soon after its start
+STEADY_S = 5.0  # one that has run for longer is started again at once
+CONNECTED_S = 2.0  # between two looks at whether the sidecar has a server
+STRANDED_S = 30.0  # for a sidecar to reach servers that answer; it tries one at least every 10 s
 UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
 SILENT_S = 10.0  # for the application to listen, before the log says that it does not
 NOTICE_S = 1.0  # for callers, also those of peers, to hear that a gateway leaves
@@ -73,7 +78,7 @@ class InstanceSupervisor:
         self._plan = plan
         self._tasks = Tasks()
         self._claim = Claim(registration)
-        self._is_ours = False  # the id, and the state directory
+        self._credential: KeptCredential | None = None  # once the id and the state directory are ours
         self._sidecar: Child | None = None
         self._application = Application(plan.application) if plan.application else None
         self._hurried = asyncio.Event()
@@ -81,8 +86,10 @@ class InstanceSupervisor:
         self._is_job = plan.application is not None and not registration.instance.port
         self._signal = 0  # that began the end
         self._strangers: frozenset[int] = frozenset()
-        self._absence: WeftError | None = None  # why the registry did not register the instance
-        self._is_from_cache = False  # the credential may have been withdrawn since
+        self._has_served = False
+        self._must_resume = False  # the registry may lack the instance, or have it with other settings
+        self._refusal = ""  # of the last report
+        self._is_outage = False  # at the time of the drain
 
     async def run(self) -> int:
         """The exit code: the application's, or 0 where a signal has stopped a service. For a job that a
@@ -144,11 +151,17 @@ class InstanceSupervisor:
     async def _begin(self) -> None:
         if not await self._claim.take():
             self._plan = replace(self._plan, state_dir=None)
-        self._is_ours = True
-        await self._register()
-        self._spawn(self._keep_sidecar(), "sidecar")
+        state_dir = self._plan.state_dir
+        path = (state_dir or self._folder) / "credential"
+        self._credential = credential = KeptCredential(self._registration, path, outlives_us=bool(state_dir))
+        await credential.obtain()
+        if credential.is_old:
+            systemd.notify("STATUS=no server answers; it serves if its last certificate is still valid")
+        self._spawn(self._keep_sidecar(credential), "sidecar")
+        self._spawn(self._keep_connected(credential), "servers")
         while not await asyncio.to_thread(self._ready.exists):  # noqa: ASYNC110 - another process makes it
             await asyncio.sleep(LOOK_S / 5)
+        self._has_served, self._must_resume = True, credential.is_old
         if self._holder is not None:
             self._holder.update()
             self._spawn(self._holder.follow(), "redirect")
@@ -161,7 +174,7 @@ class InstanceSupervisor:
             self._application.start(is_job=self._is_job, held=self._claim.for_application)
             self._spawn(self._watch_application(self._application), "application")
         else:
-            if self._registration.instance.kind and not self._is_from_cache:
+            if self._registration.instance.kind and not credential.is_old:
                 await self._is_told(Verdict(is_well=True))
             self._announce()  # a unit that waits for us may be the program itself
         self._spawn(self._report(), "health")
@@ -170,66 +183,52 @@ class InstanceSupervisor:
     def _ready(self) -> Path:
         return self._folder / "ready"
 
-    @property
-    def _credential(self) -> Path:
-        """Kept where there is a place, so that a machine that starts while the registry is away serves."""
-        return (self._plan.state_dir or self._folder) / "credential"
-
-    async def _register(self) -> None:
-        """Once a registry answers that has a leader. Raises Refused."""
-        is_told, begun = False, time.monotonic()
-        while not await self._is_registered():
-            is_refused = isinstance(self._absence and self._absence.__cause__, ConnectionRefusedError)
-            may_be_starting = (
-                is_refused and self._registration.is_local and time.monotonic() < begun + START_S
-            )
-            if self._credential.exists() and not may_be_starting:
-                log.warning("no registry answers: the instance goes on as it was registered last")
-                self._is_from_cache = True
-                return
-            if not is_told:
-                log.warning(
-                    "waiting for a registry that can register the instance", reason=str(self._absence)
-                )
-                is_told = True
-            await asyncio.sleep(START_PAUSE_S if may_be_starting else AGAIN_S)
-
-    async def _is_registered(self) -> bool:
-        """Tries once. Raises Refused where trying again is no use."""
-        try:
-            credential = await asyncio.to_thread(self._registration.make)
-        except (Unavailable, ApiError) as error:
-            if isinstance(error, ApiError) and error.status < 500:
-                raise
-            self._absence = error
-            log.debug("not registered", reason=str(error))
-            return False
-        if self._plan.state_dir is not None:
-            self._plan.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        credential.write(self._credential)
-        return True
-
-    async def _keep_sidecar(self) -> None:
-        flags = ["--credential", str(self._credential), "--ready-file", str(self._ready)]
+    async def _keep_sidecar(self, credential: KeptCredential) -> None:
+        flags = ["--credential", str(credential.path), "--ready-file", str(self._ready)]
         if self._plan.state_dir is not None:
             flags.append(f"--state-dir={self._plan.state_dir}")
-        has_served = False
         for starts in itertools.count(1):
             self._sidecar = Child(
                 (*ourselves(), "sidecar", *self._plan.sidecar, *flags),
                 {**self._plan.environment, SUPERVISOR_VARIABLE: str(os.getpid())},
             )
+            begun = time.monotonic()
             if await self._sidecar.ended() == 2:
                 raise EnvironmentProblem("the sidecar rejected its settings; see the line above")
-            if self._registration.instance.kind and not self._announced and not self._is_from_cache:
-                raise EnvironmentProblem("the gateway did not start; see the line above")
-            has_served = has_served or self._ready.exists()
-            if not has_served and starts >= STARTS_MAX and not self._is_from_cache:
-                raise EnvironmentProblem("the sidecar did not start; see the line above")
+            if not credential.is_old and not self._announced:
+                if self._registration.instance.kind:
+                    raise EnvironmentProblem("the gateway did not start; see the line above")
+                if not self._has_served and starts >= STARTS_MAX:
+                    raise EnvironmentProblem("the sidecar did not start; see the line above")
             self._ready.unlink(missing_ok=True)
             log.error("the sidecar has ended; it is started again")
-            await asyncio.sleep(AGAIN_S)
-            await self._is_registered()  # where it still is, the sidecar is given another credential
+            if time.monotonic() - begun < STEADY_S:
+                await asyncio.sleep(AGAIN_S)
+            await credential.replace()
+
+    async def _keep_connected(self, credential: KeptCredential) -> None:
+        """Leads a sidecar without a server to the servers' new addresses. If that does not help one that has
+        no certificate to lose, it is replaced: the servers may have another root."""
+        replace_at = math.inf
+        while True:
+            await asyncio.sleep(CONNECTED_S)
+            state = await asyncio.to_thread(page, self._ready, "/ready")
+            is_serving = await asyncio.to_thread(self._ready.exists)
+            if state.get("registry_connected", is_serving):
+                replace_at = math.inf
+                continue
+            await credential.follow_servers()
+            is_lost = state.get("reason") == "certificate expired" or (
+                not is_serving and (credential.is_old or self._has_served)
+            )
+            if not is_lost or await asyncio.to_thread(self._registration.outage) is not None:
+                replace_at = math.inf
+                continue
+            replace_at = min(replace_at, time.monotonic() + STRANDED_S)
+            if time.monotonic() >= replace_at and self._sidecar is not None:
+                log.warning("the registry answers, but the sidecar does not reach it; it is replaced")
+                self._sidecar.kill()
+                replace_at = math.inf
 
     async def _await_upstreams(self) -> None:
         """Until each has an instance, so that the application's first call is answered."""
@@ -277,6 +276,8 @@ class InstanceSupervisor:
                 seen = verdict
                 if not (verdict.is_well or self._over.done() or self._registration.instance.kind):
                     log.warning("the application is not ready", reason=verdict.note)
+            if self._must_resume and verdict.is_well and not self._announced:
+                self._announce()  # callers still know the instance, and no registry may answer for long
             if (verdict != told or now - told_at >= REPORT_S) and await self._is_told(verdict):
                 if verdict.is_well and not self._announced:
                     self._announce()
@@ -286,18 +287,34 @@ class InstanceSupervisor:
     async def _is_told(self, verdict: Verdict) -> bool:
         registration = self._registration
         try:
+            if self._must_resume:
+                port = await asyncio.to_thread(public_port, self._ready)
+                await asyncio.to_thread(registration.resume, port)
+                self._must_resume = False
             if verdict.host and verdict.host != (registration.instance.local_address or LOOPBACK[0]):
                 await asyncio.to_thread(registration.move_application, verdict.host)
             await asyncio.to_thread(registration.tell, verdict.is_well, verdict.note)
         except ApiError as error:
-            log.warning("the registry does not take the instance's health", reason=str(error))
-            if error.status == 404 and self._sidecar is not None:  # it has forgotten the instance
-                self._sidecar.signal(signal.SIGTERM)  # and gets it again with another sidecar
-                await asyncio.sleep(AGAIN_S)
+            if str(error) != self._refusal:
+                log.warning("the registry does not take the instance's health", reason=str(error))
+            self._refusal = str(error)
+            if error.status == 404:
+                await self._register_again()
             return False
         except Unavailable:
             return False
+        self._refusal = ""
         return True
+
+    async def _register_again(self) -> None:
+        """The registry has forgotten the instance. The next sidecar's registration brings it back. In an
+        outage, the sidecar that serves must stay."""
+        sidecar = self._sidecar
+        if await asyncio.to_thread(self._registration.outage):
+            self._must_resume = True
+        elif sidecar is not None and await asyncio.to_thread(self._ready.exists):
+            sidecar.signal(signal.SIGTERM)
+            await asyncio.sleep(AGAIN_S)
 
     async def _verdict(self) -> Verdict:
         instance = self._registration.instance
@@ -339,7 +356,8 @@ class InstanceSupervisor:
 
     async def _drain(self) -> None:
         """A second signal ends it."""
-        if not await asyncio.to_thread(self._registration.is_heard):
+        if await asyncio.to_thread(self._registration.outage):  # no caller would hear of it
+            self._is_outage = True
             return
         if self._registration.instance.kind:  # a gateway waits for its own connections, on SIGTERM
             with contextlib.suppress(WeftError, TimeoutError):
@@ -376,15 +394,8 @@ class InstanceSupervisor:
         await self._stop_application()
         if self._sidecar is not None:
             await self._stop_sidecar(self._sidecar)
-        if not self._is_ours:
-            return
-        was_registered = self._credential.exists()
-        self._credential.unlink(missing_ok=True)
-        try:
-            await asyncio.to_thread(self._registration.remove)
-        except WeftError as error:
-            if was_registered:
-                log.warning("not deregistered", reason=str(error))
+        if self._credential is not None:
+            await self._credential.give_up(is_outage=self._is_outage)
         await self._tasks.close()
 
 

@@ -1,4 +1,4 @@
-"""Asks a running sidecar which upstreams have no healthy instance."""
+"""Asks a running sidecar for its state, such as the upstreams without a healthy instance."""
 
 import contextlib
 import http.client
@@ -13,14 +13,25 @@ NO_LISTENER = ":0"
 
 def unanswered(ready: Path) -> list[str]:
     """Upstreams that nobody could answer, as the sidecar sees them."""
+    snapshot = page(ready, "/config").get("snapshot")
+    return awaited(snapshot) if snapshot else []
+
+
+def public_port(ready: Path) -> int:
+    """Where other sidecars call this one; 0 if it does not tell."""
+    snapshot = page(ready, "/config").get("snapshot")
+    return int(snapshot["inbound"]["listen"].rpartition(":")[2]) if snapshot else 0
+
+
+def page(ready: Path, path: str) -> dict[str, Any]:
+    """A page of the admin port that the ready file names. It is empty while no sidecar serves."""
     try:
         sidecar = http.client.HTTPConnection(json.loads(ready.read_text())["admin"], timeout=TIMEOUT_S)
         with contextlib.closing(sidecar):
-            sidecar.request("GET", "/config")
-            snapshot = json.load(sidecar.getresponse())["snapshot"]
+            sidecar.request("GET", path)
+            return dict(json.load(sidecar.getresponse()))
     except (OSError, http.client.HTTPException, ValueError):
-        return []  # it is being replaced
-    return awaited(snapshot)
+        return {}
 
 
 def awaited(snapshot: Mapping[str, Any]) -> list[str]:

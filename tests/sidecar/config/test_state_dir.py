@@ -76,6 +76,11 @@ def test_another_instances_state_is_refused(state: StateDir, tmp_path: Path) -> 
         other.load_config()
 
 
+def test_the_state_from_before_the_node_was_renamed_is_no_cache(state: StateDir, tmp_path: Path) -> None:
+    state.save_config(make.all_resources(), 1)
+    assert StateDir(tmp_path / "deep" / "state", "dc1/node2/web-1").load_config() is None
+
+
 def test_another_version_is_refused_and_left_alone(state: StateDir, tmp_path: Path) -> None:
     state.save_config(make.all_resources(), 1)
     path = files(tmp_path)[0]

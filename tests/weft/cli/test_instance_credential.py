@@ -1,0 +1,118 @@
+"""What a supervisor does with its credential when servers are down, have moved or are another cluster's."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from weft.cli import instance_credential
+from weft.cli.api_client import ApiError
+from weft.cli.instance import Instance
+from weft.cli.instance_credential import KeptCredential
+from weft.kernel.credential import Credential, load
+from weft.kernel.errors import Unavailable
+
+OLD = Credential("dc1/vm1/orders", "o" * 43, "-----BEGIN CERTIFICATE-----", ("10.0.0.1:8502",), "a.consul")
+NEW = replace(OLD, secret="n" * 43)
+NO_SERVERS = ApiError(500, "No known Consul servers")
+
+
+class Registry:
+    """Stands for a `Registration`. `answers` are those to the next registrations."""
+
+    instance, is_local = Instance("orders", "orders"), False
+
+    def __init__(self):
+        self.answers = [NEW]
+        self.absence = self.removal = None
+        self.node_name, self.domain, self.addresses = "vm1", OLD.trust_domain, ()
+
+    def make(self):
+        if isinstance(answer := self.answers.pop(0), Exception):
+            raise answer
+        return answer
+
+    def remove(self):
+        if self.removal:
+            raise self.removal
+
+    def outage(self):
+        return self.absence
+
+    def node(self):
+        return self.node_name
+
+    def trust_domain(self):
+        return self.domain
+
+    def servers(self):
+        return self.addresses
+
+
+@pytest.fixture
+def registry():
+    return Registry()
+
+
+@pytest.fixture
+def kept(registry, tmp_path, monkeypatch):
+    monkeypatch.setattr(instance_credential, "AGAIN_S", 0)
+    OLD.write(tmp_path / "credential")
+    return KeptCredential(registry, tmp_path / "credential", outlives_us=True)
+
+
+async def test_a_stop_that_the_servers_hear_of_leaves_no_credential(kept):
+    await kept.give_up(is_outage=False)
+    assert not kept.path.exists()
+
+
+@pytest.mark.parametrize("removal", [None, Unavailable("no registry answers")], ids=["agent", "nobody"])
+async def test_a_restart_without_servers_goes_on_with_the_credential(kept, registry, removal):
+    registry.absence, registry.removal = NO_SERVERS, removal
+    await kept.give_up(is_outage=False)
+    await asyncio.wait_for(kept.obtain(), 10)
+    assert (kept.is_old, load(kept.path)) == (True, OLD)
+    registry.absence = None
+    await kept.replace()
+    assert (kept.is_old, load(kept.path)) == (False, NEW)
+
+
+async def test_a_damaged_credential_is_not_used(kept, registry):
+    kept.path.write_text("{")
+    registry.answers = [NO_SERVERS, NEW]
+    await kept.obtain()
+    assert load(kept.path) == NEW
+
+
+@pytest.mark.parametrize(("node", "refusal"), [(None, ApiError(409, "a clone")), ("vm2", NO_SERVERS)])
+@pytest.mark.parametrize("step", [KeptCredential.obtain, KeptCredential.replace])
+async def test_a_copy_of_a_machine_waits_for_a_credential_of_its_own(kept, registry, node, refusal, step):
+    registry.node_name, registry.answers = node, [refusal, refusal, NEW]
+    await step(kept)
+    assert load(kept.path) == NEW
+
+
+async def test_a_refused_token_ends_the_instance_and_names_the_remedy(kept, registry):
+    registry.answers = [ApiError(403, "ACL not found")]
+    with pytest.raises(ApiError, match="ACL not found; give a token that may register orders"):
+        await kept.replace()
+
+
+async def test_a_cluster_that_waits_for_its_restore_does_not_end_the_instance(kept, registry):
+    registry.domain, registry.answers = "empty.consul", [ApiError(403, "ACL not found")]
+    await kept.obtain()
+    assert kept.is_old
+
+
+@pytest.mark.parametrize(
+    ("told", "written"),
+    [
+        (("10.0.0.9:8502",), ("10.0.0.9:8502",)),
+        ((), OLD.registry_addresses),
+        (("?",), OLD.registry_addresses),
+    ],
+)
+async def test_new_addresses_keep_the_secret(kept, registry, told, written):
+    registry.addresses = told
+    await kept.follow_servers()
+    assert load(kept.path) == replace(OLD, registry_addresses=written)
