@@ -1,47 +1,80 @@
-"""`weft leave`: removes this machine from its cluster, and undoes `weft join` and `weft enable`."""
+"""`weft leave`: removes this machine from its cluster, with every unit of Weft but a server's."""
 
 import contextlib
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 
-from . import redirect_names, systemd_units
-from .api_client import ApiClient, takes_address
-from .disable import enabled, put_away
-from .enable import SERVICE
-from .join import AGENT, SETTINGS_FILE, TOKEN_FILE
+from ..kernel.errors import WeftError
+from ..redirect import nft
+from . import redirect_names, redirect_units, systemd_units
+from .api_client import ApiClient, may_take_address
+from .join import AGENT
+from .leave_servers import Departure
 from .output import say
+from .unit_state import weft_units
 
-STATES = ("weft-agent", "weft-service")
+# Template -> the folder of its instances' settings and secrets.
+PROXIES = {"weft-gateway": "gateways", "weft-service": "services", "weft-sidecar": "sidecars"}
+SUFFIXES = (".env", ".token", ".credential")
+AGENT_FILES = ("join-token", "agent.toml", "names.token")
 
 
 @click.command()
-@takes_address
-def command(api: ApiClient) -> None:
-    """Remove this machine and its services from the cluster. Only the weft program stays installed.
+@may_take_address
+def command(connect: Callable[[], ApiClient]) -> None:
+    """Remove this machine, its services and its gateways from the cluster. The weft program stays installed.
 
-    The command first stops each service without failing a request. The token needs `agent:write` for this
-    node.
+    The command first stops each service without failing a request. It needs no token if the agent joined with
+    a join token. If no server answers, it prints the command that removes the node later.
     """
     systemd_units.require()
-    for service in enabled():
-        put_away(service)
-    api.call("PUT", "/v1/agent/leave")
+    departure = Departure(connect())
+    systemd_units.stop(*_proxy_units())
+    _remove_redirects()
+    departure.ask_agent()
     systemd_units.stop(AGENT)
+    left_to_do = departure.tell_servers()
     redirect_names.remove()
-    for state in STATES:
-        shutil.rmtree(Path("/var/lib/private") / state, ignore_errors=True)
+    _remove_files()
+    say("This machine has left the cluster.")
+    if left_to_do:
+        say(f"warning: {left_to_do}", err=True)
+    if others := [it for it in systemd_units.SETTINGS.glob("*") if not it.name.startswith("server")]:
+        say(f"Your own files stay in: {', '.join(sorted(map(str, others)))}", err=True)
+
+
+def _proxy_units() -> list[str]:
+    """Those that systemd knows. Another one has at most files."""
+    return [unit for unit in weft_units() if unit.partition("@")[0] in PROXIES]
+
+
+def _remove_redirects() -> None:
+    for service in redirect_units.configured():
+        try:
+            redirect_units.turn_off(service, keeps_sidecar=False)
+        except WeftError as error:
+            say(f"warning: {error}; then run: weft redirect off --service {service}", err=True)
+    with contextlib.suppress(WeftError):  # without nft there are no rules
+        for rules in nft.loaded():
+            if not rules.is_held:
+                nft.remove_guard(rules.service)
+
+
+def _remove_files() -> None:
+    settings, names = systemd_units.SETTINGS, ("weft-agent", "weft-redirect", *PROXIES)
+    units = [it for name in names for it in systemd_units.UNITS.glob(f"{name}[.@]*")]
+    for name in names:
+        shutil.rmtree(Path("/var/lib/private") / name, ignore_errors=True)
         for parent in ("/var/lib", "/run"):
-            systemd_units.remove_state(Path(parent) / state)
-    systemd_units.remove(
-        TOKEN_FILE, SETTINGS_FILE, systemd_units.UNITS / AGENT, systemd_units.UNITS / SERVICE
-    )
-    for folder in (
-        systemd_units.SETTINGS / "services",
-        systemd_units.SETTINGS / "agent.d",
-        systemd_units.SETTINGS,
-    ):
+            systemd_units.remove_state(Path(parent) / name)
+    for drop_ins in filter(Path.is_dir, units):
+        systemd_units.remove_state(drop_ins)
+    folders = [settings / it for it in (*PROXIES.values(), "redirects")]
+    files = [it for folder in folders for it in folder.glob("*") if it.suffix in SUFFIXES]
+    systemd_units.remove(*units, *files, *(settings / it for it in AGENT_FILES))
+    for folder in (*folders, settings / "agent.d", settings):
         with contextlib.suppress(OSError):  # somebody else's files are in it
             folder.rmdir()
-    say("This machine has left the cluster.")
