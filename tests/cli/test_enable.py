@@ -9,6 +9,7 @@ import pytest
 
 from registry.identity.join_text import JoinText
 from weft.cli import join, run, systemd_units, unit_program
+from weft.kernel.errors import EnvironmentProblem
 
 
 @pytest.fixture
@@ -110,3 +111,19 @@ def test_a_path_that_systemd_cannot_start_is_refused(machine, tmp_path, monkeypa
     assert run(["enable", "web"]) == 1
     assert "install Weft in" in capsys.readouterr().err
     assert not machine.exists()
+
+
+def test_settings_that_do_not_start_are_taken_back(machine, monkeypatch, capsys):
+    def start(unit):
+        if (machine / "weft/services/web.token").read_text() == "wrong\n":
+            raise EnvironmentProblem(f"{unit} does not start: ACL not found")
+
+    monkeypatch.setattr(systemd_units, "start", start)
+    monkeypatch.setattr(systemd_units, "stop", lambda *_: None)
+    assert run(["enable", "web", "--token", "wrong"]) == 1
+    assert capsys.readouterr().err.endswith("ACL not found; web is not enabled\n")
+    assert list((machine / "weft/services").iterdir()) == []
+    assert run(["enable", "web", "--port", "9001", "--token", "right"]) == 0
+    assert run(["enable", "web", "--port", "9002", "--token", "wrong"]) == 1
+    assert "WEFT_PORT=9001" in (machine / "weft/services/web.env").read_text()
+    assert (machine / "weft/services/web.token").read_text() == "right\n"

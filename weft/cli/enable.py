@@ -1,11 +1,13 @@
 """`weft enable`: a service of this machine joins the mesh, now and at each boot."""
 
+import contextlib
 import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from ..kernel.errors import EnvironmentProblem
 from . import systemd_units
 from .api_client import may_take_address
 from .check_options import check_options, meta_option, port_option
@@ -62,10 +64,30 @@ def command(
     systemd_units.require()
     systemd_units.install(SERVICE)
     environment, token = files_of(service)
-    systemd_units.write(environment, systemd_units.environment_file(said), 0o644)
-    systemd_units.write(token, f"{token_text(api.token, 'token') or 'anonymous'}\n")
-    systemd_units.start(unit_of(service))
+    before = {path: path.read_text() for path in (environment, token) if path.exists()}
+    secret = token_text(api.token, "token") or "anonymous"
+    try:
+        _start(service, {environment: systemd_units.environment_file(said), token: f"{secret}\n"})
+    except EnvironmentProblem as error:
+        raise EnvironmentProblem(f"{error}; {_undo(service, before)}") from None
     say(f"Enabled: {service}, as {instance.id}")
+
+
+def _start(service: str, files: dict[Path, str]) -> None:
+    for path, text in files.items():
+        systemd_units.write(path, text, 0o600 if path.suffix == ".token" else 0o644)
+    systemd_units.start(unit_of(service))
+
+
+def _undo(service: str, before: dict[Path, str]) -> str:
+    """Settings that fail would restart the unit for ever. Returns what holds now."""
+    if not before:
+        systemd_units.stop(unit_of(service))
+        systemd_units.remove(*files_of(service))
+        return f"{service} is not enabled"
+    with contextlib.suppress(EnvironmentProblem):
+        _start(service, before)
+    return f"{service} keeps its earlier settings and token"
 
 
 def _variables(given: dict[str, Any]) -> dict[str, str]:

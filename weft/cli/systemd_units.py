@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
+from ..kernel import linux
 from ..kernel.errors import EnvironmentProblem
 from . import unit_program
 from .output import say
@@ -29,6 +30,7 @@ def require() -> None:
         )
     if os.geteuid() != 0:
         raise EnvironmentProblem("only root may install units: run this with sudo")
+    linux.require()
 
 
 def require_runnable(name: str = "weft-agent.service") -> None:
