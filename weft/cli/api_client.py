@@ -254,7 +254,8 @@ def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiCl
     def found(context: click.Context, _option: click.Parameter, value: str | None) -> Any:
         def make() -> ApiClient:
             try:
-                address = value or _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
+                given = value or _former_address(context, name)
+                address = given or _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
                 root = context.meta.get("ca_file") or _from_environment(ROOT_VARIABLES)
                 context.meta[ASKED] = api = ApiClient(address, _token(context), root)
                 return api
@@ -288,6 +289,16 @@ def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiCl
     for option in options:
         function = option(function)
     return function
+
+
+def _former_address(context: click.Context, name: str) -> str:
+    """Released versions also read the address from WEFT_API or WEFT_CONNECT. A boolean there is `--api`."""
+    text = _from_environment((f"WEFT_{name.upper()}",)) if context.auto_envvar_prefix else ""
+    try:
+        click.BOOL.convert(text, None, context)
+    except click.BadParameter:
+        return text
+    return ""
 
 
 def _remembered(
