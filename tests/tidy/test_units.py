@@ -82,3 +82,14 @@ def test_the_program_takes_its_flags(unit: Path, when: str) -> None:
     assert command is not None
     known = {option for parameter in command.params for option in parameter.opts}
     assert {flag for flag in flags if flag.startswith("--")} <= known
+
+
+@pytest.mark.parametrize("unit", UNITS, ids=lambda unit: str(unit.name))
+def test_it_never_gives_up_and_pauses_after_an_error(unit: Path, tmp_path: Path) -> None:
+    said = settings(unit)
+    assert (said["StartLimitIntervalSec"], said["Restart"]) == ("0", "on-failure")
+    assert "RestartPreventExitStatus" not in said
+    command = shlex.split(said["ExecStopPost"].lstrip("-").replace("$$", "$").replace("sleep", "echo"))
+    for code, status, pause in (("exited", "1", "4\n"), ("exited", "0", ""), ("killed", "KILL", "")):
+        environment = {"EXIT_CODE": code, "EXIT_STATUS": status}
+        assert subprocess.run(command, env=environment, capture_output=True, text=True).stdout == pause

@@ -1,0 +1,63 @@
+"""A unit is installed only with a program that its dynamic user can run."""
+
+import sys
+from pathlib import Path
+
+import pytest
+
+from weft.cli import run, systemd_units, unit_program
+from weft.cli.unit_program import obstacle, working_copy
+
+
+@pytest.mark.parametrize("folder", ["/root", "/home", "/tmp", "/var/tmp", "/run/user"])
+def test_a_unit_does_not_see_homes_and_temporary_files(folder):
+    assert obstacle([Path(folder, "venv/bin/weft")]).startswith(f"Weft's units cannot see {folder}, ")
+
+
+def test_a_program_of_the_system_runs():
+    assert obstacle([Path("/bin/sh")]) == ""
+    assert "is missing" in obstacle([Path("/opt/no such folder/weft")])
+
+
+@pytest.fixture
+def venv(tmp_path, monkeypatch):
+    """It counts as visible. pytest's own folders above it count as readable."""
+    real = Path.stat
+    monkeypatch.setattr(
+        Path, "stat", lambda it, **how: real(Path("/") if it in tmp_path.parents else it, **how)
+    )
+    monkeypatch.setattr(unit_program, "HIDDEN", (str(tmp_path / "home"),))
+    (tmp_path / "venv/bin").mkdir(parents=True)
+    (tmp_path / "venv/bin/weft").write_text(f"#!{tmp_path}/venv/bin/python\n")
+    (tmp_path / "venv/bin/python").symlink_to("/bin/sh")
+    for part in (".", "venv", "venv/bin", "venv/bin/weft"):
+        (tmp_path / part).chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "venv/bin/python"))
+    monkeypatch.setattr(sys, "prefix", str(tmp_path / "venv"))
+    return tmp_path / "venv"
+
+
+@pytest.mark.parametrize(("part", "mode"), [(".", 0o700), ("bin", 0o750), ("bin/weft", 0o744)])
+def test_an_install_under_a_strict_umask_is_refused_with_the_mend(venv, part, mode):
+    assert obstacle([venv / "bin/weft"]) == ""
+    (venv / part).chmod(mode)
+    assert obstacle([venv / "bin/weft"]).endswith(f"run: chmod -R o+rX {venv}")
+
+
+def test_a_python_in_a_home_is_refused_before_anything_changes(venv, tmp_path, monkeypatch, capsys):
+    (venv / "bin/python").unlink()
+    (venv / "bin/python").symlink_to(tmp_path / "home/.pyenv/python")
+    monkeypatch.setattr(systemd_units, "require", lambda: None)
+    for name in ("SETTINGS", "UNITS"):
+        monkeypatch.setattr(systemd_units, name, tmp_path / "etc")
+    assert run(["enable", "web"]) == 1
+    (line,) = capsys.readouterr().err.splitlines()
+    assert ".pyenv/python; install Weft in /opt/weft" in line
+    assert not (tmp_path / "etc").exists()
+
+
+def test_an_installed_unit_gets_our_program_only_if_its_own_cannot_run(venv, tmp_path, monkeypatch):
+    monkeypatch.setattr(unit_program, "ours", lambda: "/opt/weft/bin/weft")
+    unit = "[Service]\nExecStart={} agent\nNice=5\n"
+    assert working_copy(unit.format(venv / "bin/weft")) == unit.format(venv / "bin/weft")
+    assert working_copy(unit.format(tmp_path / "home/weft")) == unit.format("/opt/weft/bin/weft")

@@ -1,0 +1,75 @@
+"""The reason for a unit's trouble, from what systemd and the journal say."""
+
+import json
+
+import pytest
+
+from weft.cli import unit_state
+from weft.cli.unit_state import state_of, weft_units
+
+UNIT = "weft-agent.service"
+FAILED = (
+    f"{UNIT}: Main process exited, code=exited, status=1/FAILURE",
+    f"{UNIT}: Failed with result 'exit-code'.",
+    f"Failed to start {UNIT} - Weft agent.",
+)
+WARNING = '{"reason":"no route","event":"not joined","level":"warning"}'
+
+
+@pytest.fixture
+def machine(monkeypatch):
+    def set_up(runs, **properties):
+        shown = {"LoadState": "loaded", "UnitFileState": "enabled", "ActiveState": "activating"}
+        shown |= {"SubState": "auto-restart", "InvocationID": f"run{len(runs) - 1}", **properties}
+        entries = [{"MESSAGE": it, "INVOCATION_ID": f"run{n}"} for n, run in enumerate(runs) for it in run]
+        said = {
+            "systemctl": "\n".join(f"{name}={value}" for name, value in shown.items()),
+            "journalctl": "\n".join(map(json.dumps, entries)),
+        }
+        monkeypatch.setattr(unit_state, "_output", lambda program, *_: said[program])
+        return state_of(UNIT)
+
+    return set_up
+
+
+@pytest.mark.parametrize(
+    ("lines", "reason"),
+    [
+        ([WARNING, "weft: the join token has expired"], "the join token has expired"),
+        (["weft: port 8443 is taken", "weft: it did not start; see the line above"], "port 8443 is taken"),
+        (
+            ["Traceback (most recent call last):", '  File "x"', "ImportError: no grpc"],
+            "ImportError: no grpc",
+        ),
+        (
+            [f"{UNIT}: Failed to locate executable /x", f"{UNIT}: Failed at step EXEC"],
+            "Failed to locate executable /x",
+        ),
+        ([f"{UNIT}: Watchdog timeout (limit 30s)!"], "Watchdog timeout (limit 30s)!"),
+        ([WARNING, '{"event":"ready","level":"info"}', "{broken", None], "not joined: no route"),
+        ([list(b"weft: bad \xff")], "bad \ufffd"),
+    ],
+)
+def test_the_reason_is_the_cause_and_not_the_last_lines(machine, lines, reason):
+    state = machine([["weft: mended long ago"], [*lines, *FAILED]])
+    assert (state.is_crashing, state.reason) == (True, reason)
+
+
+def test_a_unit_that_systemd_has_just_restarted_is_judged_by_its_last_run(machine):
+    state = machine([["weft: refused", *FAILED], ["Starting"]], SubState="start", NRestarts=3)
+    assert (state.is_crashing, state.reason) == (True, "refused")
+
+
+@pytest.mark.parametrize(("active", "restarts"), [("activating", 0), ("active", 3)])
+def test_a_mended_error_is_forgotten(machine, active, restarts):
+    state = machine([["weft: refused"], ["Starting"]], ActiveState=active, SubState="", NRestarts=restarts)
+    assert (state.is_crashing, state.last_error) == (False, "")
+
+
+def test_a_unit_that_waits_says_what_for(machine):
+    assert machine([[WARNING]], SubState="start", StatusText="waits for s1").reason == "waits for s1"
+
+
+def test_without_systemd_there_are_no_units(monkeypatch, tmp_path):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    assert (state_of(UNIT).is_installed, weft_units()) == (False, [])
