@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.proving.scene import DATACENTER, KEYS, LEAF_S, Scene
+from tests.proving.scene import DATACENTER, KEYS, LEAF_S, WHEELS, Scene
 from tests.support.hosts import WALL_CLOCK, Host, Lan
 
 CALLER = "shop"  # the service of all clients
@@ -67,8 +67,7 @@ class Mesh:
             host.write("/etc/weft/server/servers.join", self.founding_file)
         self.weft(f"ca config --leaf-ttl {LEAF_S}s", at=first)
         each(self._start_server, self.servers[1:])
-        join = f"weft join {first.address} --datacenter {DATACENTER} --token-file agents.join"
-        each(lambda host: host.run(join), self.vms)
+        each(self._join, self.vms)
 
     def add_host(self, name: str) -> Host:
         self.others.append(self._lan.host(name, self.tree))
@@ -210,6 +209,14 @@ class Mesh:
 
     def _peers(self) -> list[dict[str, Any]]:
         return json.loads(self.get("/v1/operator/raft/configuration"))["Servers"]
+
+    def _join(self, vm: Host) -> None:
+        server = self.servers[0].address
+        if vm.path(WHEELS).exists():  # the last release's `weft join` knows only dc1
+            vm.write("/etc/weft/agent.toml", f'server = ["{server}"]\ndatacenter = "{DATACENTER}"\n', 0o644)
+            vm.run("cp agents.join /etc/weft/join-token && systemctl enable --now weft-agent")
+        else:
+            vm.run(f"weft join {server} --datacenter {DATACENTER} --token-file agents.join")
 
     def _start_server(self, host: Host, more: str = "") -> None:
         self._configure(host, more)
