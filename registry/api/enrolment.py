@@ -8,11 +8,13 @@ from google.protobuf import json_format
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
 
 from ..catalog.state import State
-from ..catalog.tables.join_tokens import JOIN_TOKENS, WATCH_JOIN_TOKENS, JoinToken, delete_join_token
+from ..catalog.tables.join_tokens import WATCH_JOIN_TOKENS, JoinToken, delete_join_token
 from ..catalog.tables.leaves import leaves_of
 from ..catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, remove_agent
+from ..identity.join_codes import live_tokens
 from ..local_services.errors import Undecodable
 from ..local_services.fields import Fields, decode_object, read_whole
+from . import cluster_secrets
 from .errors import BadRequest, BodyTooLarge
 from .handling import Answer, Call, ReadRequest
 from .permission import ACL_READ, ACL_WRITE, INSIDE, OPEN, OPERATOR_READ, OPERATOR_WRITE
@@ -30,6 +32,10 @@ async def create(call: Call) -> Reply:
     """Creates a join token. Only this response contains its secret."""
     wish = decode_object(call.body) if call.body.strip() else {}
     wanted = read_whole(wish, "", _wish)
+    if wanted.is_for_server:
+        cluster_secrets.require_management(call)
+        row, line = await call.parts.server.secrets.make_token(round(wanted.ttl_s * 1000), wanted.description)
+        return call.json({"Token": str(line), **shown(row)})
     row, text = await call.parts.server.enroller.make_token(
         wanted.prefix or wanted.node,
         round(wanted.ttl_s * 1000),
@@ -46,20 +52,26 @@ class _Wish(NamedTuple):
     ttl_s: float
     description: str
     reusable: bool
+    is_for_server: bool
 
 
 def _wish(fields: Fields) -> _Wish:
     """Raises BadRequest, Undecodable."""
     node, prefix, reusable = fields.text("Node"), fields.text("NodePrefix"), fields.boolean("Reusable")
-    if bool(node) == bool(prefix) and not (reusable and not node):
+    is_for_server = fields.boolean("Server")
+    if is_for_server and (node or prefix or reusable):
+        raise BadRequest("Server: the token admits one server; leave out Node, NodePrefix and Reusable")
+    if not is_for_server and bool(node) == bool(prefix) and not (reusable and not node):
         raise BadRequest("Give one of Node and NodePrefix: who may join by the token")
     ttl_s = fields.duration_s("ExpirationTTL") if fields.has("ExpirationTTL") else TTL_S_DEFAULT
-    return _Wish(node, prefix, ttl_s, fields.text("Description"), reusable)
+    return _Wish(node, prefix, ttl_s, fields.text("Description"), reusable, is_for_server)
 
 
 def list_tokens(reading: ReadRequest) -> Answer:
-    """Lists unexpired join tokens, including used ones, without their secrets."""
-    found = reading.state.read(tuple(reading.state[JOIN_TOKENS].values()), WATCH_JOIN_TOKENS)
+    """Lists the join tokens that work, and the used ones until they expire, without their secrets."""
+    state, parts = reading.state, reading.parts
+    rows = live_tokens(state, parts.server.secrets.held.keyring, parts.writer.now_ms())
+    found = state.read(tuple(rows), WATCH_JOIN_TOKENS)
     return Answer([shown(row) for row in found.rows], found.index, found.keys)
 
 
@@ -80,6 +92,8 @@ def shown(row: JoinToken) -> Json:
         "ExpirationTime": rfc3339(row.expires_ms),
         "RedeemedBy": row.redeemed_by,
         "Reusable": row.reusable,
+        "Server": row.is_for_server,
+        "Valid": row.reusable or not row.redeemed_by,
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
     }
@@ -136,6 +150,7 @@ async def join(call: Call) -> Reply:
 
 
 ROUTES: tuple[Route, ...] = (
+    *cluster_secrets.ROUTES,
     write("PUT", "/v1/join", join, OPEN),
     write("PUT", "/v1/join-token", create, ACL_WRITE),
     write("DELETE", "/v1/join-token/:id", delete, ACL_WRITE),

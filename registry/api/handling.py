@@ -35,6 +35,7 @@ from ..operator.cluster_info import ClusterInfo
 from ..operator.forward import LeaderClient
 from ..operator.proxies import Proxies
 from ..operator.restore import Restorer
+from ..operator.secrets_keeper import SecretsKeeper
 from ..operator.servers import Members
 from ..operator.session_timers import SessionTimers
 from ..operator.snapshot_saver import SnapshotSaver
@@ -70,6 +71,7 @@ class ServerParts:
     peer_links: PeerLinks
     restorer: Restorer
     enroller: Enroller
+    secrets: SecretsKeeper
     cluster_info: ClusterInfo
     dns: DnsResolver  # answers on behalf of agents
     key_sets: KeySets  # of auth methods

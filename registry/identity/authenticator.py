@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Protocol
 
 from ca.errors import KeyUnusable
-from ca.sealing import NONCE_BYTES, Keyring
+from ca.sealing import NONCE_BYTES, Keyring, OperatorKey
 
 from ..acl.authorizer import Authorizer
 from ..acl.browser_sessions import BrowserSession, SessionBox, halves_of
@@ -19,7 +19,7 @@ from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AuthMethod
 from ..catalog.tables.acl_binding_rules import BindingRule
 from ..catalog.tables.acl_roles import Grants
-from ..catalog.tables.acl_tokens import TOKENS, Token, get_token
+from ..catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, Token, get_token
 from ..catalog.tables.ui_sessions import SignOut, is_signed_out
 from .errors import TokenUnknown
 from .management import ManagementToken, accessor_of
@@ -42,29 +42,49 @@ class RemoteTokenLookup(Callers, Protocol):
         """Returns when `caller` can tell who has this token. Its rights are no older than `since`."""
 
 
+class Secrets(Protocol):
+    """What is in force on this server now (`held_secrets.HeldSecrets`)."""
+
+    keyring: Keyring
+
+    def management(self) -> ManagementToken | None: ...
+
+    def revoked(self) -> tuple[str, ...]: ...
+
+
 class Authenticator:
     """Answers for one server. `now_ms` is the wall clock, in Unix milliseconds."""
 
     def __init__(
         self,
         *,
-        keyring: Keyring,
+        secrets: Secrets,
         datacenter: str,
         default_allow: bool,
-        management: ManagementToken | None,
         now_ms: Callable[[], int],
         entropy: Callable[[int], bytes],
         reset_index: Callable[[], int] = lambda: 0,
     ) -> None:
         self.default_allow = default_allow
-        self.management = management
-        self.sessions = SessionBox(keyring.keys)
-        self._keyring = keyring
+        self._secrets = secrets
+        self._keyring = secrets.keyring
         self._resolver = TokenResolver(datacenter, default_allow=default_allow)
         self._now_ms = now_ms
         self._entropy = entropy
         self._reset_index = reset_index
-        self._box: tuple[str, SecretBox] | None = None
+        self._box: tuple[str, tuple[OperatorKey, ...], SecretBox] | None = None
+        self._sessions: tuple[tuple[OperatorKey, ...], SessionBox] | None = None
+
+    @property
+    def management(self) -> ManagementToken | None:
+        return self._secrets.management()
+
+    @property
+    def sessions(self) -> SessionBox:
+        keys = self._keyring.keys
+        if self._sessions is None or self._sessions[0] is not keys:
+            self._sessions = (keys, SessionBox(keys))
+        return self._sessions[1]
 
     def caller(self, state: State, secret: str) -> Caller:
         """Who has this token; "" is anonymous. Raises TokenUnknown."""
@@ -75,8 +95,8 @@ class Authenticator:
         return caller
 
     def _by_secret(self, state: State, secret: str) -> Caller:
-        if self.management and self.management.is_it(secret):
-            return Caller(_MANAGEMENT, self.management.accessor_id)
+        if (management := self.management) and management.is_it(secret):
+            return Caller(_MANAGEMENT, management.accessor_id)
         if secret and state.cluster is None:
             raise TokenUnknown("ACL not found")  # nothing can have been written yet
         box = self.box(state) if secret else None
@@ -85,7 +105,7 @@ class Authenticator:
             if box
             else self._resolver.anonymous(state)
         )
-        if found is None:
+        if found is None or found.token.accessor_id in self._secrets.revoked():
             raise TokenUnknown("ACL not found")
         return Caller(found.may, found.token.accessor_id, found.is_anonymous)
 
@@ -102,6 +122,8 @@ class Authenticator:
 
     def token(self, state: State, accessor_id: str) -> Token | None:
         """The row of a token; of the operator's also before a server has written it."""
+        if accessor_id in self._secrets.revoked():
+            return None
         given = self.management
         is_it = given is not None and given.accessor_id == accessor_id
         return get_token(state, accessor_id) or (_management_token(accessor_id) if is_it else None)
@@ -128,6 +150,11 @@ class Authenticator:
         rows = (row for row in state[TOKENS].values() if GLOBAL_MANAGEMENT_ID in row.grants.policies)
         return [row for row in rows if row.accessor_id != given.accessor_id and _is_of_file(row, box)]
 
+    def is_of_another_token(self, state: State, token: ManagementToken) -> bool:
+        """Whether a row with another accessor has this secret."""
+        rows = (state[TOKENS_BY_CODE].get((code,)) for code in self.box(state).codes(token.secret))
+        return any(row and row.accessor_id != token.accessor_id for row in rows)
+
     def reset_index(self) -> int:
         """The index that an operator has written down to allow another bootstrap; 0: none."""
         return self._reset_index()
@@ -144,9 +171,10 @@ class Authenticator:
         """What seals and opens token secrets of this cluster, which must be named."""
         assert state.cluster is not None
         cluster_id = state.cluster.id  # a restored snapshot may bring another one
-        if self._box is None or self._box[0] != cluster_id:
-            self._box = (cluster_id, SecretBox(self._keyring.keys, cluster_id))
-        return self._box[1]
+        keys = self._keyring.keys
+        if self._box is None or self._box[0] != cluster_id or self._box[1] is not keys:
+            self._box = (cluster_id, keys, SecretBox(keys, cluster_id))
+        return self._box[2]
 
 
 def _management_token(accessor_id: str) -> Token:

@@ -48,7 +48,7 @@ class CertificateKeys:
     """A sealed key is `<fingerprint of the operator key>:<nonce and ciphertext in base64>`."""
 
     def __init__(self, keyring: Keyring, entropy: Entropy) -> None:
-        self._keys = keyring.keys
+        self._keyring = keyring
         self._entropy = entropy
 
     def sealed(self, state: State, entry: InlineCertificate) -> InlineCertificate:
@@ -104,16 +104,16 @@ class CertificateKeys:
                     log.info("certificate key sealed anew", certificate=row.name)
 
     def _is_current(self, entry: InlineCertificate) -> bool:
-        return entry.private_key.startswith(self._keys[0].fingerprint)
+        return entry.private_key.startswith(self._keyring.keys[0].fingerprint)
 
     def _seal(self, state: State, entry: InlineCertificate, key: str) -> InlineCertificate:
-        nonce, operator = self._entropy(NONCE_BYTES), self._keys[0]
+        nonce, operator = self._entropy(NONCE_BYTES), self._keyring.keys[0]
         sealed = nonce + _cipher(state, operator).encrypt(nonce, key.encode(), entry.name.encode())
         return replace(entry, private_key=f"{operator.fingerprint}:{base64.b64encode(sealed).decode()}")
 
     def _open(self, state: State, entry: InlineCertificate) -> str:
         fingerprint, _, text = entry.private_key.partition(":")
-        for operator in (it for it in self._keys if it.fingerprint == fingerprint):
+        for operator in (it for it in self._keyring.keys if it.fingerprint == fingerprint):
             with suppress(InvalidTag, ValueError):
                 sealed = base64.b64decode(text)
                 nonce, rest = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]

@@ -17,11 +17,13 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from weft.kernel.errors import ConfigError
 
 PREFIX = "weft-join"  # lets scanners of repositories find one that was left there
+SERVER_PREFIX = "weft-server-join"
 PINS_MAX = 4  # roots of servers; a rotation has two
 _TEXT = re.compile(
     rf"{PREFIX}\.(?P<id>[0-9a-f]{{16}})\.(?P<secret>[A-Za-z0-9_-]{{43}})"
     rf"(?P<pins>(?:\.[A-Za-z0-9_-]{{43}}){{1,{PINS_MAX}}})"
 )
+_ADDRESS = re.compile(r"([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\]):[0-9]{1,5}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,8 @@ class JoinText:
     def parse(cls, text: str) -> Self:
         """Raises ConfigError; the message never holds the text."""
         found = _TEXT.fullmatch(text.strip())
+        if text.strip().startswith(SERVER_PREFIX):
+            raise ConfigError("this join token admits a server; make an agent's without --server")
         if not found:
             raise ConfigError(
                 "the join token is not one: copy the whole line that `weft join-token create` prints"
@@ -45,6 +49,26 @@ class JoinText:
 
     def __str__(self) -> str:
         return ".".join((PREFIX, self.id, self.secret, *map(_encoded, self.pins)))
+
+
+@dataclass(frozen=True, slots=True)
+class ServerJoinText:
+    """A server's token: `weft-server-join.<id>.<secret>.<pin>@<host:port>,...`, with the HTTPS listeners."""
+
+    token: JoinText
+    servers: tuple[str, ...]
+
+    @classmethod
+    def parse(cls, text: str, where: str) -> Self:
+        """Raises ConfigError; the message never holds the text."""
+        token, _, listed = text.strip().replace(SERVER_PREFIX, PREFIX, 1).partition("@")
+        servers = tuple(listed.split(","))
+        if not (_TEXT.fullmatch(token) and all(map(_ADDRESS.fullmatch, servers))):
+            raise ConfigError(f"{where}: copy the whole line that `weft join-token create --server` prints")
+        return cls(JoinText.parse(token), servers)
+
+    def __str__(self) -> str:
+        return f"{str(self.token).replace(PREFIX, SERVER_PREFIX, 1)}@{','.join(self.servers)}"
 
 
 def _encoded(digest: bytes) -> str:

@@ -18,12 +18,12 @@ _PURPOSE = b"weft server proof 1"
 
 
 class ServerProof:
-    """Of the cluster in `view`; as with tokens, the first key is shown, and each is accepted."""
+    """Of the cluster in `view`; as with tokens, the first key is shown, and each trusted one is accepted."""
 
     def __init__(self, keyring: Keyring, view: Callable[[], State]) -> None:
         self._keyring = keyring
         self._view = view
-        self._known: tuple[str, tuple[str, ...]] = ("", ())  # of the cluster with this id
+        self._known: tuple[object, tuple[str, ...]] = (None, ())  # of this cluster id and these keys
 
     def metadata(self) -> tuple[str, str]:
         """What goes into the metadata of a call. Raises NotReady before the cluster is named."""
@@ -38,7 +38,7 @@ class ServerProof:
         cluster = self._view().cluster
         if cluster is None:
             raise NotReady("the cluster is not named yet; retry later")
-        if self._known[0] != cluster.id:
-            secrets = tuple(derive(key, cluster.id, _PURPOSE).hex() for key in self._keyring.keys)
-            self._known = (cluster.id, secrets)
+        keys = self._keyring.trusted
+        if self._known[0] != (cluster.id, keys):
+            self._known = ((cluster.id, keys), tuple(derive(key, cluster.id, _PURPOSE).hex() for key in keys))
         return self._known[1]

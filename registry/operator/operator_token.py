@@ -5,6 +5,7 @@ tokens work everywhere. Each server tells in its own entry of the catalog which 
 takes the operator's key to make. Once all tell the same, the rows of the tokens before are deleted.
 """
 
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import partial
 
@@ -18,21 +19,28 @@ from ..errors import CommandRefused
 from ..identity.authenticator import Authenticator
 from ..replica.port import Log
 from ..replica.writer import Writer
-from .servers import TOKEN_META, Members, registered
+from .servers import SECRETS_META, TOKEN_META, Members, registered
 
 log = structlog.get_logger(__name__)
 
 
 class OperatorToken:
-    """`members` is None where the consensus engine keeps its own. Its methods raise what Log.propose does."""
+    """`members` is None where the consensus engine keeps its own. `ended` hears the accessors of replaced
+    tokens. The methods raise what Log.propose does."""
 
     def __init__(
-        self, replica: Log, writer: Writer, members: Members | None, authenticator: Authenticator
+        self,
+        replica: Log,
+        writer: Writer,
+        members: Members | None,
+        authenticator: Authenticator,
+        ended: Callable[[list[str]], None] | None = None,
     ) -> None:
         self._log = replica
         self._writer = writer
         self._members = members
         self._authenticator = authenticator
+        self._ended = ended
         self._seen: object = None  # the tokens that were last looked through
         self._unlike: tuple[str, ...] = ()  # the servers that had another one then
 
@@ -52,7 +60,7 @@ class OperatorToken:
     async def end_replaced(self) -> None:
         """For the leader: deletes the tokens before this one, once no server has them in its file."""
         state = self._log.view()
-        unlike = self._without_it(state)
+        unlike = self.unlike(state)
         if state[TOKENS] is self._seen and unlike == self._unlike:
             return
         others = self._authenticator.replaced(state)
@@ -60,12 +68,14 @@ class OperatorToken:
             log.warning(
                 "more than one management token is valid until all servers have the same", unlike=unlike
             )
+        if others and not unlike and self._ended:
+            self._ended([row.accessor_id for row in others])
         for row in others if not unlike else ():
             log.info("a management token ends: every server has another one", accessor=row.accessor_id)
             await self._writer.propose(partial(delete_acl, token=row.accessor_id))
         self._seen, self._unlike = state[TOKENS], unlike
 
-    def _without_it(self, state: State) -> tuple[str, ...]:
+    def unlike(self, state: State) -> tuple[str, ...]:
         """Servers that have not told of the token that this one has, also those that are away."""
         own = self._authenticator.management_code
         known = {row.server_id: row for row in registered(state)}
@@ -73,5 +83,10 @@ class OperatorToken:
         return tuple(
             known[it].node.name if it in known else it
             for it in ids
-            if it not in known or known[it].service.meta.get(TOKEN_META) != own
+            if it not in known or not _agrees(known[it].service.meta, own)
         )
+
+
+def _agrees(meta: Mapping[str, str], code: str) -> bool:
+    """A new server without a token takes the one that the log will name."""
+    return meta.get(TOKEN_META, code if SECRETS_META in meta else None) == code

@@ -1,6 +1,7 @@
 """A server's own entry in the catalog: its node, that it is alive, and where it listens."""
 
 import asyncio
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
@@ -16,13 +17,14 @@ from ..catalog.rows import NO_INDEXES
 from ..catalog.schema import COMMAND_VERSION
 from ..catalog.state import State
 from ..catalog.tables.checks import NODE_ALIVE_ID, NODE_ALIVE_NAME, NODE_ALIVE_OUTPUT, PASSING, Check
+from ..catalog.tables.cluster_secrets import WATCH_SECRETS
 from ..catalog.tables.nodes import NODES, Node, watch_node
 from ..catalog.tables.services import SERVICES, Service
-from ..errors import CommandRefused
+from ..errors import CommandRefused, NotReady
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .renaming import moving, nodes_of
-from .servers import AGENT_META, API_VERSION_META, GRPC_META, HTTPS_META, TOKEN_META, VERSION_META, Members
+from .servers import AGENT_META, API_VERSION_META, GRPC_META, HTTPS_META, VERSION_META, Members, find
 
 log = structlog.get_logger(__name__)
 
@@ -45,13 +47,15 @@ class SelfRegistration:
         https_port: int = 0,
         agent_port: int = 0,
         members: Members | None = None,
-        token_code: str = "",
+        secrets_meta: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self._log = replica
         self._writer = writer
         self._node = node
         self._members = members
-        named = {
+        self._port = port
+        self._secrets_meta = secrets_meta
+        self._meta = {
             ID_META: server_id,
             GRPC_META: str(grpc_port or ""),
             HTTPS_META: str(https_port or ""),
@@ -59,12 +63,13 @@ class SelfRegistration:
             API_VERSION_META: CONSUL_VERSION,
             VERSION_META: __version__,
             LEVEL_META: str(COMMAND_VERSION),
-            TOKEN_META: token_code,
         }
+
+    @property
+    def _service(self) -> Service:
+        node, named = self._node, {**self._meta, **self._secrets_meta()}
         meta = {name: value for name, value in named.items() if value}
-        self._service = Service(
-            node.name, SERVER_SERVICE, SERVER_SERVICE, node.datacenter, port=port, meta=meta
-        )
+        return Service(node.name, SERVER_SERVICE, SERVER_SERVICE, node.datacenter, port=self._port, meta=meta)
 
     async def tell(self) -> None:
         """Registers, and ends what the server was under another name. Raises ConfigError when another server
@@ -97,11 +102,17 @@ class SelfRegistration:
         known = state[SERVICES].get((self._node.name, SERVER_SERVICE))
         other = known.meta.get(ID_META, "") if known else ""
         members = {member.id for member in self._members.members()} if self._members else set()
-        if other in members and other != self._service.meta.get(ID_META):
-            raise ConfigError(
-                f"--node-name {self._node.name}: another server of the cluster has it ({other}); "
-                "give this one a name of its own"
+        if other not in members or other == self._meta[ID_META]:
+            return
+        if (holder := find(state, other)) and not holder.alive:
+            raise NotReady(
+                f"the dead server {other} still has the node name {self._node.name}: wait until autopilot "
+                f"removes it, or run: weft operator raft remove-peer --id {other}"
             )
+        raise ConfigError(
+            f"--node-name {self._node.name}: another server of the cluster has it ({other}); "
+            "give this one a name of its own"
+        )
 
     async def keep(self) -> None:
         """For ever: registers again when the entry has gone or changed, as after a restored snapshot."""
@@ -112,7 +123,7 @@ class SelfRegistration:
                 log.info("the server's own entry is written anew", node=self._node.name)
                 # Where a copy of the data directory runs too, both do this for ever.
                 await asyncio.sleep(RETRY_S)
-            await self._log.wait((watch_node(self._node.name),), state.index, RECHECK_S)
+            await self._log.wait((watch_node(self._node.name), WATCH_SECRETS), state.index, RECHECK_S)
 
     def _is_told(self, state: State) -> bool:
         node = state[NODES].get((self._node.name,))

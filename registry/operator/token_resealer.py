@@ -33,13 +33,17 @@ class TokenResealer:
         self._authenticator = authenticator
         self._entropy = entropy
         self._done: object = None  # the tokens in which the last look found nothing to do
+        self._first = ""  # fingerprint of the key that they were sealed with
 
     async def look(self) -> None:
         """Raises what Log.propose raises."""
         state = self._log.view()
-        if state.cluster is None or state[TOKENS] is self._done or not all_servers_know(state, RESEAL_LEVEL):
+        if state.cluster is None:
             return
-        if len(self._authenticator.box(state).fingerprints) == 1:
+        first, *older = self._authenticator.box(state).fingerprints
+        if first != self._first:
+            self._first, self._done = first, None
+        if not older or state[TOKENS] is self._done or not all_servers_know(state, RESEAL_LEVEL):
             return
         await self._log.read_index()
         state = self._log.view()

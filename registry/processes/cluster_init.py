@@ -5,90 +5,83 @@
     <data dir>/keys/cert.pem, key.pem           this server's certificate, which it renews itself
     <data dir>/keys/agents.join                 a join token for the other machines
     <data dir>/keys/services.token              registers services, and may do nothing else
+    <data dir>/keys/joining                     present until the cluster has admitted this server
 
-All are mode 0600.
+All are mode 0600. The server keeps them current.
 """
 
-import base64
+import asyncio
+import hashlib
 import os
-import uuid
 from collections.abc import Sequence
-from dataclasses import dataclass, field
-from datetime import UTC, datetime, timedelta
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from datetime import datetime, timedelta
 from pathlib import Path
-from typing import Any, Self
 
 import orjson
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
+from ca import operator_key
 from ca.bundle import chain_to_pem
+from ca.errors import KeyUnusable
 from ca.provider import private_pem
-from ca.sealing import OPERATOR_KEY_BYTES
-from ca.server_identity import issue_server, new_server_root
+from ca.server_identity import issue_server
+from weft.kernel.clock import utc_now
 from weft.kernel.errors import ConfigError, DataDirProblem
-from weft.kernel.files import read_secret, write_private
+from weft.kernel.files import read_secret, read_token, write_private
 
+from ..host import machine_name
+from ..identity.cluster_secrets import ClusterSecrets
+from ..identity.join_text import PREFIX, SERVER_PREFIX, ServerJoinText
+from ..identity.management import accessor_of
 from ..identity.serial import new_serial
 from ..replica.peer_tls import dns_names, server_name
-from .data_keys import KEYS
+from .server_joining import fetch_secrets
 
+KEYS = "keys"
+DATACENTER_DEFAULT = "dc1"
+JOINING_FILE = "joining"
 SERVERS_FILE, AGENTS_FILE, SERVICES_FILE = "servers.join", "agents.join", "services.token"
 CERTIFICATE_TTL = timedelta(days=366)
 ALWAYS_NAMED = ("localhost", "127.0.0.1", "::1")
-_FIELDS = ("Datacenter", "Servers", "ServerCAPEM", "ServerCAKeyPEM", "OperatorKey", "ManagementToken")
 
 
 @dataclass(frozen=True, slots=True)
-class ClusterSecrets:
-    """`servers` are where the first ones are found, `host:port`."""
+class _Joining:
+    """Lets a new server start again: with the same token, which is used up by then, or with another file."""
 
-    datacenter: str
-    servers: tuple[str, ...]
-    root_pem: str
-    root_key_pem: str = field(repr=False)
-    operator_key: str = field(repr=False)
-    management_token: str = field(repr=False)
-
-    @classmethod
-    def new(cls, datacenter: str, server: str, now: datetime) -> Self:
-        key = ec.generate_private_key(ec.SECP256R1())
-        root = new_server_root(datacenter, key, new_serial(os.urandom), now)
-        return cls(
-            datacenter=datacenter,
-            servers=(server,),
-            root_pem=root.public_bytes(Encoding.PEM).decode(),
-            root_key_pem=private_pem(key).decode(),
-            operator_key=base64.b64encode(os.urandom(OPERATOR_KEY_BYTES)).decode(),
-            management_token=str(uuid.UUID(bytes=os.urandom(16), version=4)),
-        )
-
-    @classmethod
-    def read(cls, path: Path) -> Self:
-        """Raises ConfigError."""
-        try:
-            said: dict[str, Any] = orjson.loads(read_secret(path, "servers' join"))
-            values = [said[name] for name in _FIELDS]
-            return cls(values[0], tuple(values[1]), *values[2:])
-        except (orjson.JSONDecodeError, KeyError, TypeError):
-            raise ConfigError(
-                f"{path}: is not the file {SERVERS_FILE} that the first server has made; copy that one"
-            ) from None
-
-    def to_json(self) -> bytes:
-        values = (self.datacenter, list(self.servers), self.root_pem, self.root_key_pem)
-        document = dict(zip(_FIELDS, (*values, self.operator_key, self.management_token), strict=True))
-        return orjson.dumps(document, option=orjson.OPT_INDENT_2 | orjson.OPT_APPEND_NEWLINE)
+    asker: str = field(default_factory=lambda: os.urandom(32).hex(), repr=False)
+    source: str = ""  # digest of the join file that the keys came from
+    is_by_token: bool = False
 
 
 class OwnKeys:
-    """The files of one server, as options of `weft server` take them."""
+    """The files of one server, as options of `weft server` take them.
 
-    def __init__(self, data_dir: Path, shared: ClusterSecrets, hosts: Sequence[str]) -> None:
+    `may_found`: the server has `--init`, and no token that proves its cluster alive. `has_old_keys`: this
+    start did not make the keys. `generation` is that of `servers.join` at the start.
+    """
+
+    def __init__(
+        self,
+        data_dir: Path,
+        shared: ClusterSecrets,
+        hosts: Sequence[str],
+        *,
+        may_found: bool = False,
+        has_old_keys: bool = True,
+    ) -> None:
         """`hosts` are the names and addresses at which others reach this server."""
         folder = data_dir / KEYS
-        self.shared = shared
+        self.shared, self.generation = shared, shared.rotating.generation
+        self.may_found, self.has_old_keys = may_found, has_old_keys
+        self.servers_file, self._joining = folder / SERVERS_FILE, folder / JOINING_FILE
+        self.is_joining = self._joining.exists()
+        self.is_first_start = self.is_joining or not has_old_keys
+        self.share_dir: Path | None = None
+        self._is_kept = False
         self.agents_file, self.services_file = folder / AGENTS_FILE, folder / SERVICES_FILE
         self.root, self.certificate, self.key = (folder / name for name in ("ca.pem", "cert.pem", "key.pem"))
         self.operator, self.management = folder / "operator.key", folder / "management.token"
@@ -106,20 +99,55 @@ class OwnKeys:
         self.renew(now)
 
     def renew(self, now: datetime) -> None:
-        """Makes the certificate again where half of its life is over, or it names other hosts."""
+        """Makes the certificate again where half of its life is over, or it names other hosts.
+
+        Raises IssueRefused where the clock is outside the root's life and there is no certificate to keep.
+        """
         if not self._is_good(now):
-            root = x509.load_pem_x509_certificate(self.shared.root_pem.encode())
-            root_key = load_pem_private_key(self.shared.root_key_pem.encode(), None)
-            assert isinstance(root_key, ec.EllipticCurvePrivateKey)  # we have made it
+            root, root_key = self.shared.root, self.shared.root_key
+            if self.certificate.exists() and not root.not_valid_before_utc <= now < root.not_valid_after_utc:
+                return
             key = ec.generate_private_key(ec.SECP256R1())
             serial = new_serial(os.urandom)
             made = issue_server(root, root_key, key.public_key(), self._hosts, serial, now, CERTIFICATE_TTL)
             write_private(self.key, private_pem(key))
             write_private(self.certificate, chain_to_pem([made.leaf_der]))
 
+    def keep(self, shared: ClusterSecrets) -> None:
+        """Updates the files, but keeps an edit that waits for a restart. Raises EnvironmentProblem."""
+        if self._is_kept and shared == self.shared:
+            return
+        before, now = self.shared.rotating, shared.rotating
+        # The parts come first: after a crash, a stale part beside a new servers.join would pass for an edit.
+        with suppress(KeyUnusable):
+            first = operator_key.read_file(self.operator).keys[0]
+            if first != now.key and (first == before.key or first in now.retired):
+                write_private(self.operator, f"{shared.operator_key}\n".encode())
+        with suppress(ConfigError):
+            token = read_token(self.management)
+            if token != now.token and (token == before.token or accessor_of(token) in now.revoked):
+                write_private(self.management, f"{now.token}\n".encode())
+        if shared != self.shared:
+            write_private(self.servers_file, shared.to_json())
+        self.shared, self._is_kept = shared, True
+
+    def has_joined(self) -> None:
+        """From now on, the server ignores `--join-file`. Raises DataDirProblem."""
+        _remove(self._joining)
+        self.is_joining = False
+
+    def put_token(self, path: Path, token: str) -> None:
+        """An empty token removes the file. Raises EnvironmentProblem."""
+        shared = [self.share_dir / path.name] if self.share_dir and path == self.services_file else []
+        for file in (*shared, path):
+            if token:
+                write_private(file, f"{token}\n".encode())
+            else:
+                _remove(file)
+
     def share(self, folder: Path) -> None:
-        """What services need to find this server and register, as far as it is there. Raises
-        EnvironmentProblem."""
+        """Keeps in `folder` what services need to register with this server. Raises EnvironmentProblem."""
+        self.share_dir = folder
         for path in (self.root, self.services_file):
             if path.exists():
                 write_private(folder / path.name, path.read_bytes())
@@ -128,9 +156,8 @@ class OwnKeys:
         if not (self.certificate.exists() and self.key.exists()):
             return False
         found = x509.load_pem_x509_certificate(self.certificate.read_bytes())
-        return found.not_valid_after_utc - now > CERTIFICATE_TTL / 2 and set(self._hosts) <= set(
-            _names(found)
-        )
+        is_fresh = found.not_valid_before_utc <= now < found.not_valid_after_utc - CERTIFICATE_TTL / 2
+        return is_fresh and set(self._hosts) <= set(_names(found))
 
 
 def _names(certificate: x509.Certificate) -> list[str]:
@@ -141,28 +168,87 @@ def _names(certificate: x509.Certificate) -> list[str]:
 def own_keys(
     data_dir: Path, datacenter: str, address: str, hosts: Sequence[str], *, init: bool, join_file: Path | None
 ) -> OwnKeys | None:
-    """The keys in a data directory, which come there at the first start: new ones (`init`), or those of
-    another server (`join_file`). None where there are none and nobody asks for any. `address` is where other
-    servers find this one. Raises ConfigError, DataDirProblem, EnvironmentProblem."""
-    ours = data_dir / KEYS / SERVERS_FILE
-    now = datetime.now(UTC)
-    if ours.exists():
-        shared = ClusterSecrets.read(ours)
-    elif join_file is not None or init:
-        shared = (
-            ClusterSecrets.new(datacenter, address, now)
-            if join_file is None
-            else ClusterSecrets.read(join_file)
-        )
-        _make_folder(ours.parent)
-        write_private(ours, shared.to_json())
-    else:
+    """The keys in a data directory, which come there at the first start: new ones (`init`), or the cluster's
+    (`join_file`). None where there are none and nobody asks for any. `address` is where other servers find
+    this one. `datacenter` is "" unless the operator names one.
+
+    Raises ConfigError, DataDirProblem, EnvironmentProblem, Unavailable.
+    """
+    folder, now = data_dir / KEYS, utc_now()
+    ours, joining = folder / SERVERS_FILE, _read_joining(folder)
+    if join_file is not None and (joining or not ours.exists()):
+        joining = _take(join_file, folder, joining or _Joining(), datacenter)
+    is_new = not ours.exists()
+    if is_new and not init:
         return None
-    if shared.datacenter != datacenter:
-        raise ConfigError(f"--datacenter {datacenter}: {join_file or ours} is of {shared.datacenter}")
-    found = OwnKeys(data_dir, shared, hosts)
+    if is_new:
+        _make_folder(folder)
+        write_private(ours, ClusterSecrets.new(datacenter or DATACENTER_DEFAULT, address, now).to_json())
+    shared = ClusterSecrets.read(ours)
+    _check_datacenter(datacenter, shared, ours)
+    may_found = init and not (joining and joining.is_by_token)
+    found = OwnKeys(data_dir, shared, hosts, may_found=may_found, has_old_keys=not is_new)
     found.write(now)
     return found
+
+
+def _take(join_file: Path, folder: Path, joining: _Joining, datacenter: str) -> _Joining:
+    """Makes the secrets of a join file this server's, unless they are already."""
+    text, where = read_secret(join_file, "servers' join").strip(), str(join_file)
+    source, is_by_token = hashlib.sha256(text.encode()).hexdigest(), text.startswith(SERVER_PREFIX)
+    if source == joining.source:
+        return joining
+    if text.startswith(PREFIX):
+        raise ConfigError(
+            f"{where}: is not the file {SERVERS_FILE}, but an agent's token; make a server's with: "
+            "weft join-token create --server"
+        )
+    if is_by_token:
+        token = ServerJoinText.parse(text, where)
+        _write_joining(folder, joining)
+        shared = asyncio.run(fetch_secrets(token, machine_name(), joining.asker))
+    else:
+        shared = ClusterSecrets.parse(text, where)
+    if not shared.root_key_pem:
+        raise ConfigError(f"{where}: its servers have their own certificates; give it as --ca-key-file")
+    _check_datacenter(datacenter, shared, join_file)
+    _write_joining(folder, replace(joining, source=""))
+    if (folder / SERVERS_FILE).exists():  # of a join file that did not admit this server
+        for name in ("ca.pem", "cert.pem", "operator.key", "management.token"):
+            _remove(folder / name)
+    write_private(folder / SERVERS_FILE, shared.to_json())
+    joining = replace(joining, source=source, is_by_token=is_by_token)
+    _write_joining(folder, joining)
+    return joining
+
+
+def _check_datacenter(datacenter: str, shared: ClusterSecrets, file: Path) -> None:
+    if datacenter not in ("", shared.datacenter):
+        raise ConfigError(
+            f"--datacenter {datacenter}: {file} is of {shared.datacenter}; leave the option out"
+        )
+
+
+def _read_joining(folder: Path) -> _Joining | None:
+    path = folder / JOINING_FILE
+    try:
+        return _Joining(**orjson.loads(read_secret(path, "joining"))) if path.exists() else None
+    except (orjson.JSONDecodeError, TypeError):
+        return _Joining()
+
+
+def _write_joining(folder: Path, joining: _Joining) -> None:
+    _make_folder(folder)
+    write_private(folder / JOINING_FILE, orjson.dumps(asdict(joining)))
+
+
+def _remove(path: Path) -> None:
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        raise DataDirProblem(
+            f"cannot remove {path} ({error.strerror}): make its directory writable"
+        ) from error
 
 
 def _make_folder(path: Path) -> None:

@@ -24,9 +24,8 @@ from ..catalog.state import State
 from ..catalog.tables.authority import read_authority
 from ..catalog.tables.roots import active_root
 from ..identity.errors import KeyMismatch
+from .cluster_init import KEYS
 from .settings import ServerSettings
-
-KEYS = "keys"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,9 @@
 """What a member of a cluster waits for after it has begun to listen."""
 
 import asyncio
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from typing import Any
 
 import structlog
 
@@ -9,15 +12,57 @@ from weft.kernel.errors import Unavailable
 from ..catalog.tables.authority import WATCH_AUTHORITY, read_authority
 from ..errors import Conflict
 from ..identity.signing_key import SigningKey
+from ..operator.bootstrap import Bootstrap
+from ..operator.second_cluster import SecondClusterGuard
 from ..replica.port import Log
+from ..replica.replica import Replica
 from ..replica.writer import Writer
-from .own_node import ensure_cluster
+from .own_node import check_datacenter, ensure_cluster
 from .settings import ServerSettings
 
 log = structlog.get_logger(__name__)
 
 NAME_RETRY_S = 0.1  # whoever leads names the cluster; the others look this often
 KEY_RECHECK_S = 60.0
+
+
+Watch = Callable[[Callable[[], Coroutine[Any, Any, None]], str], None]
+"""Starts a named task that the process must not go on without."""
+
+
+class Formation:
+    """Makes a server a member of a named cluster. With etcd, every server that may write belongs."""
+
+    def __init__(self, replica: Log, settings: ServerSettings, watch: Watch) -> None:
+        self._log = replica
+        self._settings = settings
+        self._watch = watch
+
+    async def check(self) -> None:
+        """Before anything listens. Raises CannotForm where this server has founded a second cluster."""
+        if self._settings.cluster and isinstance(self._log, Replica):
+            guard = SecondClusterGuard(self._log, self._settings.data_dir)
+            await guard.check()
+            self._watch(guard.watch, "calls of an old cluster")
+
+    async def run(self, writer: Writer) -> None:
+        """Raises CannotForm, ConfigError."""
+        settings, replica = self._settings, self._log
+        if (cluster := settings.cluster) and isinstance(replica, Replica):
+            own = cluster.own
+            bootstrap = Bootstrap(
+                replica,
+                cluster.bootstrap_expect,
+                cluster.retry_join,
+                has_old_keys=bool(own and own.may_found and own.has_old_keys),
+                generation=own.generation if own else None,
+            )
+            await bootstrap.run()
+            self._watch(bootstrap.belongs, "membership")
+            # The guard knows a restored state by its other id.
+            settings = replace(settings, cluster_id=settings.cluster_id or replica.cluster_id)
+        await until_named(replica, writer, settings)
+        check_datacenter(settings, replica.view())
 
 
 async def until_named(replica: Log, writer: Writer, settings: ServerSettings) -> None:

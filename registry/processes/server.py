@@ -52,12 +52,10 @@ from ..mesh.compile import ProxyCompiler
 from ..mesh.compile import Settings as CompileSettings
 from ..operator.agents import ReportsToLeader
 from ..operator.aggregator import Aggregator
-from ..operator.bootstrap import Bootstrap
 from ..operator.canaries import Canaries
 from ..operator.experiments import Experiments
 from ..operator.forward import LeaderClient
 from ..operator.leader_loop import LeaderLoop, begin_addressing
-from ..operator.operator_token import OperatorToken
 from ..operator.proxies import Proxies
 from ..operator.restore import Restorer
 from ..operator.self_registration import SelfRegistration
@@ -81,12 +79,12 @@ from ..rpc.registration import Registration
 from ..rpc.server import GrpcServer
 from ..rpc.servers import Servers
 from ..ui.prometheus import Prometheus
-from .access import authenticator_of
 from .agents_port import AgentsPort, AgentsPortParts
 from .data_keys import Keys, keys_of
 from .log_engine import open_log
 from .own_node import check_datacenter, ensure_cluster, node_name, node_of
-from .readiness import check_operator_key, until_named
+from .readiness import Formation, check_operator_key
+from .server_secrets import ServerSecrets
 from .settings import ServerSettings
 
 log = structlog.get_logger(__name__)
@@ -109,6 +107,7 @@ class Registry:
         self.identity: ServerTls
         self.leaves: ServiceLeaves
         self.authenticator: Authenticator | None
+        self.secrets: ServerSecrets
         self.aggregator: Aggregator
         self.canaries: Canaries
         self.proxies: Proxies
@@ -126,6 +125,7 @@ class Registry:
         self.node = ""
         self._clock = SystemClock()
         self._writer = Writer(replica, self._clock, os.urandom)
+        self._formation = Formation(replica, settings, self._watch)
         self._closers: list[Callable[[], object]] = []
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
 
@@ -146,9 +146,13 @@ class Registry:
         self.audit = open_audit(settings.audit, self._clock)
         self._closers.append(self.audit.close)
         check_datacenter(settings, state)
+        await self._formation.check()
         self.node = node_name(settings, self.log)
         keys = keys_of(settings, state)
         self.identity = self._face(keys)
+        mine = (self.log, self._writer, self._members, keys.operator)
+        self.secrets = ServerSecrets(settings, *mine, lambda: self.identity.root_pem, self._clock)
+        self.authenticator, keys = self.secrets.authenticator, replace(keys, operator=self.secrets.keyring)
         signing = SigningKey(keys.operator)
         self.issuer = Issuer(self.log, self._writer, signing, self._clock, os.urandom)
         adopted = FileKey(keys.adopted) if keys.adopted else None
@@ -164,11 +168,12 @@ class Registry:
             self._watch(
                 lambda: self._join_in(self._self_registration(), parts.runner, signing), "becoming ready"
             )
+            await self.secrets.until_kept(self._failure)
             return
         self_registration = self._self_registration()
         try:
             await self_registration.tell()
-            if token := self._operator_token():
+            if token := self.secrets.token:
                 await token.write()
             await begin_addressing(self._writer)
             await self.definitions.load()
@@ -231,7 +236,6 @@ class Registry:
             lambda state: grpc_addresses(state, self.grpc),
             self._owner,
         )
-        self.authenticator = authenticator_of(self.settings, keys.operator, self._clock)
         registration = Registration(agent, runner, credentials, self.log, self.authenticator)
         gate = Interceptor(self.audit, self.limits)
         self._port = port = AgentsPort(self._needs(keys, to_leader, proof, gate))
@@ -256,6 +260,7 @@ class Registry:
             peer_links=self.peer_links,
             restorer=Restorer(self.log, self._writer, keys.operator, os.urandom),
             enroller=port.enroller,
+            secrets=self.secrets.keeper,
             cluster_info=port.cluster_info,
             dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=()), draw),
             key_sets=KeySets(monotonic),
@@ -393,26 +398,19 @@ class Registry:
             https_port=https_port,
             agent_port=agent_port,
             members=self._members,
-            token_code=self.authenticator.management_code if self.authenticator else "",
+            secrets_meta=self.secrets.meta,
         )
 
     async def _join_in(
         self, self_registration: SelfRegistration, runner: CheckRunner, signing: SigningKey
     ) -> None:
         """From a server that knows nobody to a member that does its part."""
-        await self._form()
-        await until_named(self.log, self._writer, self.settings)
-        check_datacenter(self.settings, self.log.view())
+        await self._formation.run(self._writer)
+        await self.secrets.settle()
         await self_registration.begin()
         self._begin_work(self_registration, runner)
+        self._watch(self.secrets.run, "the cluster's secrets")
         await check_operator_key(self.log, signing)
-
-    async def _form(self) -> None:
-        """In etcd there is nothing to form: whoever may write to it belongs."""
-        if (cluster := self.settings.cluster) and isinstance(self.log, Replica):
-            formation = Bootstrap(self.log, cluster.bootstrap_expect, cluster.retry_join)
-            await formation.run()
-            self._watch(formation.belongs, "membership")
 
     def _begin_work(self, self_registration: SelfRegistration, runner: CheckRunner) -> None:
         self._watch(self_registration.keep, "presence")
@@ -422,8 +420,7 @@ class Registry:
         self.tasks.spawn(self.aggregator.run(), "measurements for the leader")
         self.tasks.spawn(self.canaries.run(), "canaries")
         experiments = Experiments(self._writer, self.aggregator, self.audit)
-        token = self._operator_token()
-        acl = self.authenticator
+        token, acl = self.secrets.token, self.authenticator
         resealer = TokenResealer(self.log, self._writer, acl, os.urandom) if acl else None
         loop = LeaderLoop(
             self.log, self._writer, self._members, self.session_timers, token, experiments, resealer
@@ -432,11 +429,6 @@ class Registry:
         self.tasks.spawn(self.rotation.run(), "rotation of the CA")
         self.tasks.spawn(self.peer_links.run(), "streams to peers")
         self.tasks.spawn(self._port.lives.run(), "lives of agents")
-
-    def _operator_token(self) -> OperatorToken | None:
-        if self.authenticator is None:
-            return None
-        return OperatorToken(self.log, self._writer, self._members, self.authenticator)
 
     def _watch(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
         """Runs what the process must not go on without."""

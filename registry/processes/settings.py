@@ -16,6 +16,7 @@ from ..local_services.definitions import NO_DEFINITIONS, DefinitionPaths
 from ..local_services.scripts import ScriptPolicy
 from ..operator.snapshot_saver import Schedule
 from ..ui.settings import DEFAULT_UI, UiSettings
+from .cluster_init import OwnKeys
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +40,7 @@ class ClusterSettings:
     files: ServerFiles
     bootstrap_expect: int
     retry_join: tuple[str, ...]
+    own: OwnKeys | None = None  # None: the operator gave the certificates
 
 
 @dataclass(frozen=True, slots=True)

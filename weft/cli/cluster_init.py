@@ -1,9 +1,7 @@
 """`weft server --init` and `--join-file`: creates a cluster's certificates, keys and tokens."""
 
 import asyncio
-import contextlib
 from collections.abc import Callable, Mapping
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,20 +9,16 @@ import click
 import structlog
 from click.decorators import FC
 
+from ..kernel.clock import utc_now
 from ..kernel.errors import WeftError
-from .api_client import ApiClient, ApiError
+from ..kernel.files import read_certificates
 from .output import say
 
 if TYPE_CHECKING:
     from registry.processes.cluster_init import OwnKeys
     from registry.processes.server import Registry
 
-RENEW_LOOK_S = 24 * 3600.0
-RETRY_S = 1.0
-FOR_YEARS = "87600h"
-MADE_BY = "made by weft server --init"
-ANY_SERVICE = "any-service"
-ANY_SERVICE_RULES = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'
+RENEW_LOOK_S = 5.0  # a clock may jump at any time
 TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
 MAY_BE_BLANK = (*TLS_FILES, "join_file")
 BLANK = "\n"  # what units of systemd give for a file that is not there
@@ -43,8 +37,8 @@ def founding_options(function: FC) -> FC:
         "--join-file",
         type=click.Path(path_type=Path),
         metavar="FILE",
-        help="Join a cluster with the `servers.join` file of its first server. Needed at the first start "
-        "only.",
+        help="Join a cluster with a token from `weft join-token create --server`, or with a server's "
+        "`servers.join`. Needed at the first start only.",
     )
     share = click.option(
         "--share-dir",
@@ -72,7 +66,7 @@ def with_own_keys(given: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | Non
             raise click.UsageError(
                 f"Missing option {' and '.join(lacking)}: a server needs all three TLS files"
             )
-        return given, None
+        return {**given, "datacenter": given["datacenter"] or _certified_datacenter(given["tls_cert"])}, None
     own = _own_keys(given)
     if own is None:
         raise click.UsageError(
@@ -86,10 +80,29 @@ def with_own_keys(given: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | Non
         made["operator_key_file"] = own.operator
     if given["management_token"] is None and given["management_token_file"] is None:
         made["management_token_file"] = own.management
-    found = {**given, **made, "retry_join": given["retry_join"] or own.shared.servers}
-    if given["init"]:
+    found = {**given, **made, "datacenter": own.shared.datacenter}
+    if given["consensus"]:  # servers meet in etcd
+        return found, own
+    found["retry_join"] = given["retry_join"] or own.shared.servers
+    if own.may_found:
+        found["retry_join"] = tuple(dict.fromkeys((*given["retry_join"], *own.shared.servers)))
         found["bootstrap_expect"] = given["bootstrap_expect"] or 1
     return found, own
+
+
+def _certified_datacenter(certificate: Path) -> str:
+    """The datacenter that a server's certificate names, unless it names several."""
+    from cryptography import x509
+
+    from registry.processes.cluster_init import DATACENTER_DEFAULT
+    from registry.replica.peer_tls import dns_names, server_name
+
+    try:
+        names = dns_names(x509.load_pem_x509_certificates(read_certificates(certificate, "--tls-cert"))[0])
+    except (WeftError, ValueError):  # the server says what is wrong with the file
+        return DATACENTER_DEFAULT
+    named = [it for name in names if name == server_name(it := name.partition(".")[2].rpartition(".")[0])]
+    return named[0] if len(named) == 1 else DATACENTER_DEFAULT
 
 
 def _is_blank(path: Path | None) -> bool:
@@ -116,65 +129,33 @@ def _own_keys(given: Mapping[str, Any]) -> "OwnKeys | None":
     )
 
 
-def tend(
-    own: "OwnKeys", given: Mapping[str, Any], tell: "Callable[[Registry], None]"
-) -> "Callable[[Registry], None]":
+def tend(own: "OwnKeys", tell: "Callable[[Registry], None]") -> "Callable[[Registry], None]":
     """`tell`, and then what is to be done with our own keys while the server runs."""
 
     def told(registry: "Registry") -> None:
         tell(registry)
         registry.tasks.spawn(_renew(own), "the server's certificate")
-        if given["init"]:
-            registry.tasks.spawn(_let_in(own, registry.http, given["share_dir"]), "files for those who join")
+        if files := registry.secrets.files:
+            registry.tasks.spawn(_tell_of_files(own, files.is_founded), "the files of a new cluster")
 
     return told
 
 
 async def _renew(own: "OwnKeys") -> None:
+    said = ""
     while True:
         await asyncio.sleep(RENEW_LOOK_S)
         try:
-            await asyncio.to_thread(own.renew, datetime.now(UTC))
+            await asyncio.to_thread(own.renew, utc_now())
         except WeftError as error:
-            log.error("the server's certificate is not renewed", reason=str(error))
+            if said != str(error):
+                log.error("the server's certificate is not renewed", reason=str(error))
+            said = str(error)
 
 
-async def _let_in(own: "OwnKeys", http: str, share_dir: Path | None) -> None:
-    """The files by which machines and services join."""
-    api = ApiClient(http, own.shared.management_token)
-    is_new = await _kept(own.agents_file, _agents_token, api)
-    if await _kept(own.services_file, _services_token, api) and share_dir:
-        own.share(share_dir)
-    if is_new:
-        folder = own.agents_file.parent
-        say(
-            f"this cluster is new: {own.management} has all permissions, {folder / 'servers.join'} lets "
-            f"more servers join, {own.agents_file} lets agents join, {own.services_file} registers services"
-        )
-
-
-async def _kept(path: Path, make: Callable[[ApiClient], str], api: ApiClient) -> bool:
-    """Whether the token in the file is new. It is made once the cluster has a leader."""
-    from ..kernel.files import write_private
-
-    while not path.exists():  # noqa: ASYNC240 - a look at our own small file
-        try:
-            write_private(path, f"{await asyncio.to_thread(make, api)}\n".encode())
-            return True
-        except WeftError as error:
-            log.debug("cannot make a token yet", file=str(path), reason=str(error))
-            await asyncio.sleep(RETRY_S)
-    return False
-
-
-def _agents_token(api: ApiClient) -> str:
-    wish = {"Reusable": True, "ExpirationTTL": FOR_YEARS, "Description": MADE_BY}
-    return str(api.call("PUT", "/v1/join-token", None, wish)["Token"])
-
-
-def _services_token(api: ApiClient) -> str:
-    policy = {"Name": ANY_SERVICE, "Rules": ANY_SERVICE_RULES, "Description": MADE_BY}
-    with contextlib.suppress(ApiError):  # it is there already, or the next call is refused too
-        api.call("PUT", "/v1/acl/policy", None, policy)
-    wish = {"Policies": [{"Name": ANY_SERVICE}], "Description": MADE_BY}
-    return str(api.call("PUT", "/v1/acl/token", None, wish)["SecretID"])
+async def _tell_of_files(own: "OwnKeys", is_founded: asyncio.Event) -> None:
+    await is_founded.wait()
+    say(
+        f"this cluster is new: {own.management} has all permissions, {own.servers_file} lets "
+        f"more servers join, {own.agents_file} lets agents join, {own.services_file} registers services"
+    )

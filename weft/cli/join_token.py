@@ -1,4 +1,4 @@
-"""`weft join-token`: manages the tokens that let agents join a cluster."""
+"""`weft join-token`: manages the tokens that let agents and servers join a cluster."""
 
 from typing import Any
 
@@ -10,7 +10,7 @@ from .output import say, show, show_result, takes_format
 
 @click.group()
 def command() -> None:
-    """Manage the tokens that let agents join.
+    """Manage the tokens that let agents and servers join.
 
     A token admits one node, once. A reusable token admits many nodes. Every token expires.
     """
@@ -26,33 +26,45 @@ def command() -> None:
     is_flag=True,
     help="Admit any number of new nodes. --node-prefix restricts their names.",
 )
+@click.option("--server", is_flag=True, help="Admit one new server, which gets all keys of the cluster.")
 @click.option(
     "--ttl",
     default="1h",
     show_default=True,
     metavar="DURATION",
-    help="Lifetime of the token, 1s to 720h. With --reusable, up to 87840h.",
+    help="Lifetime of the token, 1s to 720h. With --reusable, up to 87840h. With --server, up to 24h.",
 )
 @click.option("--description", default="", metavar="TEXT")
 @takes_address
 @takes_format
 def create(
-    api: ApiClient, form: str, node: str, node_prefix: str, reusable: bool, ttl: str, description: str
+    api: ApiClient,
+    form: str,
+    node: str,
+    node_prefix: str,
+    reusable: bool,
+    server: bool,
+    ttl: str,
+    description: str,
 ) -> None:
     """Create a join token and print it. The token cannot be shown again.
 
     \b
       weft join-token create --node vm-1 > vm-1.join; chmod 600 vm-1.join
+      weft join-token create --server > servers.join; chmod 600 servers.join
 
     Copy the file to the new machine. The token contains a fingerprint of the servers' root certificate. The
-    agent sends the secret only to a server with that root.
+    machine sends the secret only to a server with that root.
     """
-    if bool(node) == bool(node_prefix) and not (reusable and not node):
-        raise click.UsageError("give one of --node and --node-prefix, or --reusable")
+    if server and (node or node_prefix or reusable):
+        raise click.UsageError("--server admits one server: leave out --node, --node-prefix and --reusable")
+    if not server and bool(node) == bool(node_prefix) and not (reusable and not node):
+        raise click.UsageError("give one of --node and --node-prefix, or --reusable, or --server")
     body = {
         "Node": node,
         "NodePrefix": node_prefix,
         "Reusable": reusable,
+        "Server": server,
         "ExpirationTTL": ttl,
         "Description": description,
     }
@@ -69,7 +81,7 @@ def create(
 @takes_address
 @takes_format
 def list_(api: ApiClient, form: str) -> None:
-    """List unexpired join tokens, including used ones."""
+    """List the join tokens that work, and the used ones until they expire."""
     rows = api.get("/v1/join-tokens")
     shown = [
         (row["ID"], _whom(row), row["ExpirationTime"], row["RedeemedBy"] or "-", row["Description"] or "-")
@@ -95,6 +107,8 @@ def revoke(api: ApiClient, form: str, token_id: str) -> None:
 
 
 def _whom(row: dict[str, Any]) -> str:
+    if row.get("Server"):
+        return "a server"
     if row["Node"]:
         return f"node {row['Node']}"
     return f"{'new nodes' if row['Reusable'] else 'a node'} {row['NodePrefix']}*"

@@ -7,6 +7,7 @@ import click
 from .api_client import ApiClient, takes_address
 from .output import say, show, show_result, takes_format
 from .raft_recover import recover
+from .rotate import rotate_key, rotate_management_token
 
 CONFIGURATION = "/v1/operator/raft/configuration"
 AUTOPILOT = "/v1/operator/autopilot/configuration"
@@ -14,7 +15,11 @@ AUTOPILOT = "/v1/operator/autopilot/configuration"
 
 @click.group()
 def command() -> None:
-    """Manage the cluster: Raft peers, autopilot, agents."""
+    """Manage the cluster: Raft peers, autopilot, agents, secrets."""
+
+
+command.add_command(rotate_key)
+command.add_command(rotate_management_token)
 
 
 @command.group()

@@ -23,6 +23,7 @@ from .snapshot_options import schedule, snapshot_options
 from .ui_options import ui_options, ui_settings
 
 if TYPE_CHECKING:
+    from registry.processes.cluster_init import OwnKeys
     from registry.processes.server import Registry
     from registry.processes.settings import AclSettings, ClusterSettings, ServerSettings
 
@@ -93,7 +94,13 @@ def _address(text: str) -> str:
     help=f"Another server's address. The default port is {SERVER_PORT}. May be repeated. This server "
     "retries until it gets an answer.",
 )
-@click.option("--datacenter", default="dc1", show_default=True, callback=datacenter_name, metavar="NAME")
+@click.option(
+    "--datacenter",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="[default: that of the data directory, the join file or --tls-cert; else dc1]",
+)
 @click.option(
     "--node-name",
     default="",
@@ -216,13 +223,13 @@ def command(**given: Any) -> None:
     from .process_lifecycle import serve
 
     given, own = with_own_keys(given)
-    settings = settings_of(given)
+    settings = settings_of(given, own)
     logs.configure(given["log_level"])
-    tell = tend(own, given, _tell) if own else _tell
+    tell = tend(own, _tell) if own else _tell
     serve(lambda: Registry.start(settings), tell, given["ready_file"])
 
 
-def settings_of(given: dict[str, Any]) -> "ServerSettings":
+def settings_of(given: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerSettings":
     """Raises ConfigError where options do not go together."""
     from registry.processes.settings import ServerSettings
 
@@ -235,7 +242,7 @@ def settings_of(given: dict[str, Any]) -> "ServerSettings":
         leaf_ttl=None,
         default_allow=given["default_intention"] == "allow",
         operator_key_file=given["operator_key_file"],
-        cluster=_cluster(given),
+        cluster=_cluster(given, own),
         agent_port=given["agent_port"],
         xds_port=xds_port(given["xds_port"], given["http_port"]),
         agent_timeouts=agent_timeouts(given),
@@ -252,7 +259,7 @@ def settings_of(given: dict[str, Any]) -> "ServerSettings":
     )
 
 
-def _cluster(given: dict[str, Any]) -> "ClusterSettings":
+def _cluster(given: dict[str, Any], own: "OwnKeys | None") -> "ClusterSettings":
     from registry.identity.server_files import ServerFiles
     from registry.processes.settings import ClusterSettings
     from registry.replica.peer_tls import server_name
@@ -274,6 +281,7 @@ def _cluster(given: dict[str, Any]) -> "ClusterSettings":
         ),
         bootstrap_expect=given["bootstrap_expect"],
         retry_join=given["retry_join"],
+        own=own,
     )
 
 

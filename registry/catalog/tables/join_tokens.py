@@ -1,9 +1,9 @@
-"""Join tokens, which let agents into the cluster. `members.py` redeems them."""
+"""Join tokens, which let agents and servers into the cluster. `members.py` redeems those of agents."""
 
 import re
 from dataclasses import dataclass, field
 
-from weft.pb.catalog.v1 import enrolment_pb2
+from weft.pb.catalog.v1 import enrolment_pb2, secrets_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl.secrets import CODE_BYTES
@@ -16,6 +16,7 @@ from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import WatchKey
 from ..table import Expiry, Table
+from .cluster_secrets import SECRETS_LEVEL
 
 ENROLMENT_LEVEL = Level(13)  # join tokens and members
 REUSABLE_LEVEL = Level(18)
@@ -30,6 +31,9 @@ JOIN_TOKEN_TTL_MS_MAX = 30 * 24 * 60 * 60 * 1000
 REUSABLE_TTL_MS_MAX = 10 * 366 * 24 * 60 * 60 * 1000
 """The servers' root ends by then."""
 
+SERVER_TTL_MS_MAX = 24 * 60 * 60 * 1000
+"""A server's token buys every key of the cluster."""
+
 _ID = re.compile(r"[0-9a-f]{16}")
 _FIELDS = ("id", "secret_code", "node", "prefix", "description", "expires_ms", "reusable")
 
@@ -40,6 +44,7 @@ class JoinToken:
 
     `node` is whom it lets in; with `prefix`, how that name begins. `redeemed_by` is "" until it was used,
     then who did so last; `key_digest` is of the key that this member's first certificate is for.
+    `coded_by` is the fingerprint of the operator key of `secret_code`; older tokens lack it.
     """
 
     id: str
@@ -52,7 +57,13 @@ class JoinToken:
     redeemed_by: str = ""
     key_digest: bytes = b""
     reusable: bool = False
+    coded_by: str = ""
     indexes: Indexes = NO_INDEXES
+
+    @property
+    def is_for_server(self) -> bool:
+        """Such a token covers no node, so it admits no agent."""
+        return not (self.node or self.prefix)
 
     def covers(self, node: str) -> bool:
         """Whether a node of this name may join by it."""
@@ -75,9 +86,18 @@ def create_join_token(stamp: Stamp, row: JoinToken) -> Command:
     command = new_command(stamp, ENROLMENT_LEVEL)
     if row.reusable:
         command.version = REUSABLE_LEVEL
-    given = {name: getattr(row, name) for name in _FIELDS}
-    command.create_join_token.token.CopyFrom(enrolment_pb2.JoinToken(**given))
+    keyed = keyed_token_to_pb(row)
+    if row.coded_by:
+        command.version = SECRETS_LEVEL
+        command.change_secrets.create_token.CopyFrom(keyed)
+    else:
+        command.create_join_token.token.CopyFrom(keyed.token)
     return command
+
+
+def keyed_token_to_pb(row: JoinToken) -> secrets_pb2.CreateKeyedJoinToken:
+    token = enrolment_pb2.JoinToken(**{name: getattr(row, name) for name in _FIELDS})
+    return secrets_pb2.CreateKeyedJoinToken(token=token, coded_by=row.coded_by)
 
 
 def delete_join_token(stamp: Stamp, token_id: str) -> Command:
@@ -89,7 +109,13 @@ def delete_join_token(stamp: Stamp, token_id: str) -> Command:
 
 @handles("create_join_token")
 def _apply_create_join_token(draft: Draft, command: enrolment_pb2.CreateJoinToken) -> str:
-    row = JoinToken(**{name: getattr(command.token, name) for name in _FIELDS}, created_ms=draft.now_ms)
+    return put_join_token(draft, command.token, "")
+
+
+def put_join_token(draft: Draft, token: enrolment_pb2.JoinToken, coded_by: str) -> str:
+    """Returns the id. Raises Conflict, InvalidCommand."""
+    given = {name: getattr(token, name) for name in _FIELDS}
+    row = JoinToken(**given, created_ms=draft.now_ms, coded_by=coded_by)
     _validate(row, draft.now_ms)
     if (row.id,) in draft.state[JOIN_TOKENS]:
         raise Conflict(f"join token {row.id} exists already")
@@ -102,11 +128,14 @@ def _apply_create_join_token(draft: Draft, command: enrolment_pb2.CreateJoinToke
 def _validate(row: JoinToken, now_ms: int) -> None:
     refuse_unless(_ID.fullmatch(row.id), "ID: must be 16 hexadecimal digits")
     refuse_unless(len(row.secret_code) == CODE_BYTES, "Secret: is missing")
-    if not row.reusable or row.node:  # without a name, a reusable one is for all
+    is_for_server = row.is_for_server and row.coded_by
+    if row.node or not (row.reusable or is_for_server):  # without a name, a reusable one is for all
         rules.name("NodePrefix" if row.prefix else "Node", row.node)
     refuse_unless(row.prefix or not row.reusable, "Reusable: a token for one node is used once")
     rules.text("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     longest_ms = REUSABLE_TTL_MS_MAX if row.reusable else JOIN_TOKEN_TTL_MS_MAX
+    if is_for_server:
+        longest_ms = SERVER_TTL_MS_MAX
     refuse_unless(
         JOIN_TOKEN_TTL_MS_MIN <= row.expires_ms - now_ms <= longest_ms,
         f"ExpirationTTL: use 1s to {longest_ms // 3_600_000}h",

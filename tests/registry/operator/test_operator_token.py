@@ -16,6 +16,7 @@ from registry.catalog.tables.acl_roles import Grants
 from registry.catalog.tables.acl_tokens import ACL_HEAD, Token
 from registry.identity.authenticator import Authenticator
 from registry.identity.errors import TokenUnknown
+from registry.identity.held_secrets import HeldSecrets
 from registry.identity.management import ManagementToken
 from registry.operator.operator_token import OperatorToken
 from registry.operator.servers import TOKEN_META
@@ -50,10 +51,9 @@ class Cluster:
     async def start(self, name: str, token: str, *, tells: bool = True) -> None:
         """Or start again, with another file. `tells` False: it is of a version that has no code to tell."""
         authenticator = Authenticator(
-            keyring=KEYS,
+            secrets=HeldSecrets(self.view, KEYS, ManagementToken(token) if token else None),
             datacenter="dc1",
             default_allow=False,
-            management=ManagementToken(token) if token else None,
             now_ms=lambda: 1000,
             entropy=os.urandom,
         )

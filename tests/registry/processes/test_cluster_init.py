@@ -62,9 +62,9 @@ def test_a_certificate_is_made_again_for_another_address_or_in_time(tmp_path: Pa
     second = certificate(moved)
     assert first != second
     assert moved is not None
-    moved.renew(second.not_valid_before_utc + CERTIFICATE_TTL / 2 - timedelta(days=1))
+    moved.renew(second.not_valid_after_utc - CERTIFICATE_TTL / 2 - timedelta(days=1))
     assert certificate(moved) == second
-    moved.renew(second.not_valid_before_utc + CERTIFICATE_TTL / 2 + timedelta(days=1))
+    moved.renew(second.not_valid_after_utc - CERTIFICATE_TTL / 2 + timedelta(days=1))
     assert certificate(moved) != second
 
 

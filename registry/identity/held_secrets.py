@@ -1,0 +1,168 @@
+"""The operator keys and the management token that are in force on one server.
+
+Three sources meet here: what the operator gave at the start, the server's own `servers.join`, and the row in
+the log. The newer of the last two wins. What the operator gave counts only while it is news, so a stale file
+brings nothing back. Every answer is as new as the applied state, so no row comes before its key.
+"""
+
+import os
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+import orjson
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from ca.sealing import NONCE_BYTES, OPERATOR_KEY_BYTES, Keyring, OperatorKey
+
+from ..acl.secrets import derive
+from ..catalog.state import State
+from ..catalog.tables.cluster_secrets import SECRETS, SecretsRow
+from .cluster_secrets import REVOKED_MAX, ClusterSecrets, Rotating
+from .management import ManagementToken
+
+_ROTATING = b"rotating secrets"
+
+
+class RootBox:
+    """Seals for the holders of the key of the servers' root (AES-256-GCM)."""
+
+    def __init__(self, shared: ClusterSecrets) -> None:
+        scalar = shared.root_key.private_numbers().private_value.to_bytes(OPERATOR_KEY_BYTES, "big")
+        self._cipher = AESGCM(derive(OperatorKey(scalar), "", b"weft server secrets 1"))
+
+    def seal(self, plain: bytes, purpose: bytes) -> bytes:
+        nonce = os.urandom(NONCE_BYTES)
+        return nonce + self._cipher.encrypt(nonce, plain, purpose)
+
+    def open(self, sealed: bytes, purpose: bytes) -> str:
+        """ "" where it is empty, or another root has sealed it."""
+        try:
+            return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], purpose).decode()
+        except (InvalidTag, ValueError):
+            return ""
+
+
+class HeldSecrets:
+    """`shared` is the server's `servers.join`, and None where it has its own certificates."""
+
+    def __init__(
+        self,
+        view: Callable[[], State],
+        keyring: Keyring,
+        token: ManagementToken | None,
+        shared: ClusterSecrets | None = None,
+        *,
+        is_unproven: bool = False,
+    ) -> None:
+        """`is_unproven`: the token comes from a join file of unknown age, and waits for `prove`."""
+        self.keyring: Keyring = _LiveKeyring(self._keys)
+        self.given_keys, self.given_token = keyring, token
+        self.box = RootBox(shared) if shared else None
+        self._view = view
+        self._is_unproven = is_unproven
+        self._held = shared.rotating if shared else None
+        self._is_key_edited = shared is not None and keyring.keys[0] != shared.rotating.key
+        self._is_token_edited = bool(shared and token and not token.is_it(shared.management_token))
+        self._row = SecretsRow()
+        self._logged: Rotating | None = None
+        self._revoked: tuple[str, ...] = ()
+        self._keyring, self._token = keyring, token
+        self._decide()
+
+    def management(self) -> ManagementToken | None:
+        self._follow()
+        return self._token
+
+    def revoked(self) -> tuple[str, ...]:
+        """Accessors of former management tokens, also where a restore has brought their rows back."""
+        self._follow()
+        return self._revoked
+
+    def rotating(self) -> Rotating | None:
+        """The cluster's secrets without the operator's pending edits. None with own certificates."""
+        self._follow()
+        return self._held
+
+    def is_logged(self, wanted: Rotating) -> bool:
+        self._follow()
+        return wanted == self._logged and wanted.revoked == self._row.revoked
+
+    def sealed(self, wanted: Rotating) -> bytes:
+        assert self.box is not None  # there is no Rotating without it
+        return self.box.seal(orjson.dumps(wanted.document()), _ROTATING)
+
+    def new_key(self) -> OperatorKey | None:
+        """The key that the operator has put first by hand, until the cluster has it."""
+        held, first = self.rotating(), self.given_keys.keys[0]
+        return first if held and self._is_key_edited and not held.knows(first) else None
+
+    def prove(self) -> None:
+        self._is_unproven = False
+        self._decide()
+
+    def revoke(self, accessors: Iterable[str]) -> None:
+        self._follow()
+        self._remember(tuple(accessors))
+        self._decide()
+
+    def _keys(self) -> Keyring:
+        self._follow()
+        return self._keyring
+
+    def _follow(self) -> None:
+        row = self._view()[SECRETS]
+        if row is self._row:
+            return
+        self._row, self._logged = row, None
+        revoked = row.revoked
+        if self.box and self._held:
+            if text := self.box.open(row.sealed, _ROTATING):
+                self._logged = Rotating.parse(text, "in the log")
+                self._held = self._held.merged(self._logged)
+            else:  # a restored snapshot of servers with another root
+                revoked = (*revoked, row.accessor_id)
+        self._remember(revoked)
+        self._decide()
+
+    def _remember(self, accessors: tuple[str, ...]) -> None:
+        if self._held:
+            self._held = self._held.remembering(revoked=accessors)
+        else:
+            self._revoked = tuple(dict.fromkeys((*accessors, *self._revoked)))[:REVOKED_MAX]
+
+    def _decide(self) -> None:
+        held, given, token = self._held, self.given_keys, self.given_token
+        if held:
+            self._revoked = held.revoked
+        if token and token.accessor_id in self._revoked:
+            token = None
+        if held and not held.generation:
+            self._keyring = Keyring(given.trusted, (*given.keys, *held.retired))
+        elif held:
+            extra = slice(0 if self._is_key_edited else 1, None)
+            coming = (it for it in given.trusted[extra] if not held.knows(it))
+            self._keyring = Keyring((held.key, *coming), (*held.retired, *given.keys[extra]))
+        if held and (token is None or (held.generation and not self._is_token_edited)):
+            token = ManagementToken(held.token)
+        self._token = None if self._is_unproven else token
+
+
+class _LiveKeyring(Keyring):
+    def __init__(self, current: Callable[[], Keyring]) -> None:
+        self._current = current
+
+    @property
+    def keys(self) -> tuple[OperatorKey, ...]:
+        return self._current().keys
+
+    @property
+    def trusted(self) -> tuple[OperatorKey, ...]:
+        return self._current().trusted
+
+
+def first_generation(held: Rotating, given: Keyring, token: str) -> Rotating:
+    """What the log takes first. A key that the operator removed before then stays gone."""
+    following = held.followed_by(given.keys[0], token)
+    kept = (it for it in following.retired if it != held.key or it in given.keys)
+    return replace(following, retired=tuple(kept))

@@ -1,0 +1,52 @@
+"""The secrets of join tokens. A row holds only an HMAC under an operator key."""
+
+import hmac
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from ca.sealing import Keyring
+from weft.kernel.credential import SECRET_ENTROPY_BYTES, new_secret
+
+from ..acl.secrets import derive
+from ..catalog.feature_level import all_servers_know
+from ..catalog.state import State
+from ..catalog.tables.cluster_secrets import SECRETS, SECRETS_LEVEL
+from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken
+from ..errors import NotReady
+from .join_text import JoinText, pins_of
+
+ID_BYTES = 8
+
+
+def codes(state: State, keyring: Keyring, secret: str) -> Iterator[bytes]:
+    """What a token's row may hold for this secret: one code per operator key, the newest first."""
+    if state.cluster is None:
+        raise NotReady("the cluster has no name yet; retry later")
+    for key in keyring.keys:
+        yield hmac.digest(derive(key, state.cluster.id, b"weft join code 1"), secret.encode(), "sha256")
+
+
+def with_secret(
+    state: State, keyring: Keyring, wish: JoinToken, roots_pem: str, entropy: Callable[[int], bytes]
+) -> tuple[JoinToken, JoinText]:
+    """The row with a new id and secret, and its text. Raises NotReady."""
+    text = JoinText(entropy(ID_BYTES).hex(), new_secret(entropy(SECRET_ENTROPY_BYTES)), pins_of(roots_pem))
+    names_key = wish.is_for_server or all_servers_know(state, SECRETS_LEVEL)
+    coded_by = keyring.keys[0].fingerprint if names_key else ""
+    code = next(codes(state, keyring, text.secret))
+    return replace(wish, id=text.id, secret_code=code, coded_by=coded_by), text
+
+
+def row_of(state: State, keyring: Keyring, token_id: str, secret: str) -> JoinToken | None:
+    """None unless the secret is the row's. Raises NotReady."""
+    row = state[JOIN_TOKENS].get((token_id,))
+    known = row.secret_code if row else b""
+    matches = [hmac.compare_digest(code, known) for code in codes(state, keyring, secret)]
+    return row if any(matches) else None
+
+
+def live_tokens(state: State, keyring: Keyring, now_ms: int) -> Iterator[JoinToken]:
+    """Leaves out tokens that have expired, and those whose operator key is gone."""
+    keys, first = {"", *(it.fingerprint for it in keyring.keys)}, state[SECRETS].first_key
+    rows = state[JOIN_TOKENS].values()
+    return (row for row in rows if row.expires_ms > now_ms and (row.coded_by or first) in keys)

@@ -1,0 +1,224 @@
+"""Keeps the log's row of secrets as new as this server's, rotates them, and hands them to new servers."""
+
+import hashlib
+import os
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from functools import partial
+
+import structlog
+
+from ca.sealing import OPERATOR_KEY_BYTES, OperatorKey
+from weft.kernel.errors import ConfigError
+
+from ..catalog.cross_table.cluster_secrets import SERVER_TOKEN_REFUSED, redeem_server_token, set_secrets
+from ..catalog.feature_level import all_servers_know
+from ..catalog.state import State
+from ..catalog.tables.acl_tokens import TOKENS
+from ..catalog.tables.authority import read_authority
+from ..catalog.tables.cluster_secrets import SECRETS, SECRETS_LEVEL
+from ..catalog.tables.config_entries import read_config_entries
+from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
+from ..catalog.tables.peer_links import PEER_LINKS
+from ..config_entries.ingress_gateways import InlineCertificate
+from ..errors import CredentialRefused, InvalidCommand, NotReady
+from ..identity import join_codes
+from ..identity.authenticator import Authenticator
+from ..identity.cluster_secrets import REVOKED_MAX, ClusterSecrets, Rotating
+from ..identity.held_secrets import HeldSecrets, first_generation
+from ..identity.join_text import ServerJoinText
+from ..identity.management import ManagementToken
+from ..replica.port import Log
+from ..replica.writer import Writer
+from .operator_token import OperatorToken
+from .servers import HTTPS_META, SECRETS_META, addresses, registered
+
+log = structlog.get_logger(__name__)
+
+WAS_REVOKED = "this management token was revoked, and stays so; make a new one"
+_BY_HAND = 'rotate {0} by hand, as "Rotate {0}" in docs/operating/cluster.md says'
+
+
+class SecretsKeeper:
+    """Its methods raise what Log.propose raises.
+
+    `base` gives the parts of `servers.join` that do not rotate. `store` brings the server's files up to date.
+    `token` is None without access control.
+    """
+
+    def __init__(
+        self,
+        replica: Log,
+        writer: Writer,
+        held: HeldSecrets,
+        authenticator: Authenticator | None,
+        token: OperatorToken | None,
+        base: Callable[[Rotating], ClusterSecrets],
+        store: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.held = held
+        self._log = replica
+        self._writer = writer
+        self._authenticator = authenticator
+        self._token = token
+        self._base = base
+        self._store = store
+
+    def current(self) -> ClusterSecrets:
+        """What a restore or a new server needs. Raises NotReady."""
+        held, token = self.held.rotating(), self.held.management()
+        if held and token is None:
+            raise NotReady("this server has not got the cluster's secrets yet; ask another one")
+        if held is None or not held.generation:
+            key, *others = self.held.keyring.keys
+            held = Rotating(key, token.secret if token else "", 0, 0, tuple(others), self.held.revoked())
+        return self._base(held)
+
+    def sealed_by_older_keys(self, state: State) -> int:
+        """Counts the secrets that the leader has yet to seal with the current key."""
+        ca_key = read_authority(state).rows.key
+        entries = (row.entry for row in read_config_entries(state, InlineCertificate.KIND).rows)
+        sealers = (
+            ca_key.sealed_by if ca_key else "",
+            *(row.secret.sealed_by for row in state[TOKENS].values()),
+            *(row.secret.sealed_by for row in state[PEER_LINKS].values() if row.dials),
+            *(it.private_key.partition(":")[0] for it in entries if isinstance(it, InlineCertificate)),
+        )
+        older = {key.fingerprint for key in self.held.keyring.keys[1:]}
+        return sum(it in older for it in sealers)
+
+    # Without being asked
+
+    async def look(self) -> None:
+        """Writes what this server knows and the log does not: an edit by hand, or what a restore undid."""
+        if self._news() is not None:
+            await self._log.read_index()
+            if (write := self._news()) is not None:
+                await write()
+
+    def _news(self) -> Callable[[], Awaitable[object]] | None:
+        state = self._log.view()
+        ca_key, keys = read_authority(state).rows.key, self.held.keyring.keys
+        if ca_key is None or all(it.fingerprint != ca_key.sealed_by for it in keys):
+            return None  # the keys of another cluster must not replace these
+        if not all_servers_know(state, SECRETS_LEVEL):
+            return None
+        if held := self.held.rotating():
+            wanted = self._wanted(state, held)
+            return partial(self._write, wanted) if wanted and not self.held.is_logged(wanted) else None
+        row = state[SECRETS]
+        added = [it for it in self.held.revoked() if it not in (row.accessor_id, *row.revoked)]
+        if not added and (row.first_key or all(it.coded_by for it in state[JOIN_TOKENS].values())):
+            return None
+        kept = (row.sealed, row.admits_from, row.accessor_id, (*added, *row.revoked)[:REVOKED_MAX])
+        return partial(self._writer.propose, lambda stamp: set_secrets(stamp, row, *kept))
+
+    def _wanted(self, state: State, held: Rotating) -> Rotating | None:
+        """A token from an edited file becomes the cluster's once every server has it."""
+        own = self.held.management()
+        if own is None or self._token is None:
+            return None
+        if not held.generation:
+            is_agreed = not self._token.unlike(state)
+            return first_generation(held, self.held.given_keys, own.secret) if is_agreed else None
+        key = self.held.new_key() or held.key
+        token = held.token if own.is_it(held.token) or self._token.unlike(state) else own.secret
+        return held if (key, token) == (held.key, held.token) else held.followed_by(key, token)
+
+    async def _write(self, wanted: Rotating) -> None:
+        before, sealed = self._log.view()[SECRETS], self.held.sealed(wanted)
+        await self._writer.propose(
+            lambda stamp: set_secrets(
+                stamp, before, sealed, wanted.admits_from, wanted.accessor_id, wanted.revoked
+            )
+        )
+        await self._log.read_index()  # a follower may know less than it has written
+        log.info(
+            "the cluster's secrets are in the log",
+            generation=wanted.generation,
+            key=wanted.key.fingerprint,
+            accessor=wanted.accessor_id,
+        )
+
+    # For an operator
+
+    async def rotate_key(self) -> None:
+        """Raises InvalidCommand where the servers could not all follow."""
+        held = await self._rotatable(_BY_HAND.format("the operator key"))
+        await self._rotate(held.followed_by(OperatorKey(os.urandom(OPERATOR_KEY_BYTES)), held.token))
+
+    async def rotate_token(self, secret: str) -> None:
+        """A repetition changes nothing. Raises InvalidCommand."""
+        held = await self._rotatable(_BY_HAND.format("the management token"))
+        assert self._authenticator is not None  # a cluster has access control
+        assert self._token is not None
+        try:
+            new = ManagementToken(secret)
+        except ConfigError as error:
+            raise InvalidCommand(str(error)) from None
+        if new.accessor_id in held.revoked:
+            raise InvalidCommand(WAS_REVOKED)
+        state = self._log.view()
+        if self._authenticator.is_of_another_token(state, new):
+            raise InvalidCommand("Token: another token has this secret; make a new one")
+        if not new.is_it(held.token):
+            own = self._authenticator.management
+            ended = [row.accessor_id for row in self._authenticator.replaced(state)]
+            before = replace(held, revoked=(*ended, own.accessor_id if own else "", *held.revoked))
+            await self._rotate(before.followed_by(held.key, secret))
+        await self._token.write()
+
+    async def _rotate(self, following: Rotating) -> None:
+        await self._write(replace(following, admits_from=following.generation))
+        await self._store()
+
+    async def _rotatable(self, remedy: str) -> Rotating:
+        await self._check_shared(remedy)
+        state = self._log.view()
+        if apart := [it.node.name for it in registered(state) if SECRETS_META not in it.service.meta]:
+            raise InvalidCommand(f"the servers {', '.join(apart)} have their own certificates: {remedy}")
+        held = self.held.rotating()
+        assert held is not None  # checked above
+        if not held.generation:
+            raise InvalidCommand(
+                "the servers do not all have the same key and token yet: finish the rotation by hand, "
+                "or retry in a few seconds"
+            )
+        return held
+
+    async def _check_shared(self, remedy: str) -> None:
+        if self.held.rotating() is None:
+            raise InvalidCommand(
+                f"this server did not get its keys from --init or --join-file: {remedy}"
+            )
+        await self.look()
+        if not all_servers_know(self._log.view(), SECRETS_LEVEL):
+            raise InvalidCommand(f"a server runs an older version: upgrade all servers, or {remedy}")
+
+    # New servers
+
+    async def make_token(self, ttl_ms: int, description: str) -> tuple[JoinToken, ServerJoinText]:
+        """Raises InvalidCommand."""
+        await self._check_shared("give the new server the same files as the others")
+        state = self._log.view()
+        wish = JoinToken("", b"", "", description=description, expires_ms=self._writer.now_ms() + ttl_ms)
+        row, text = join_codes.with_secret(
+            state, self.held.keyring, wish, self.current().root_pem, os.urandom
+        )
+        await self._writer.propose(partial(create_join_token, row=row))
+        made = self._log.view()[JOIN_TOKENS].get((row.id,)) or row
+        return made, ServerJoinText(text, addresses(state, HTTPS_META, ""))
+
+    async def admit(self, token_id: str, secret: str, node: str, asker: str) -> ClusterSecrets:
+        """Redeems a token. `asker` is a secret by which the same server may ask again.
+
+        Raises CredentialRefused, NotReady.
+        """
+        row = join_codes.row_of(self._log.view(), self.held.keyring, token_id, secret)
+        if row is None or not row.is_for_server:
+            raise CredentialRefused(SERVER_TOKEN_REFUSED)
+        if self.held.rotating() is None:
+            raise NotReady("this server has its own certificates; ask another one")
+        digest = hashlib.sha256(asker.encode()).digest()
+        await self._writer.propose(lambda stamp: redeem_server_token(stamp, row, node, digest))
+        return self.current()

@@ -1,0 +1,191 @@
+"""Keeps `agents.join` and `services.token` on every server.
+
+A file that works stays. One that does not is replaced by the cluster's, or removed where that was revoked.
+"""
+
+import asyncio
+import os
+import uuid
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+import structlog
+
+from ca.errors import KeyUnusable
+from ca.sealing import NONCE_BYTES
+from weft.kernel.errors import ConfigError
+from weft.kernel.files import read_token
+
+from ..catalog.cross_table.cluster_secrets import keep_agents_token
+from ..catalog.feature_level import all_servers_know
+from ..catalog.state import State
+from ..catalog.tables.acl_policies import POLICIES_BY_NAME, Policy
+from ..catalog.tables.acl_roles import Grants
+from ..catalog.tables.acl_tokens import TOKENS, Token
+from ..catalog.tables.cluster_secrets import AGENTS_TOKEN, SECRETS_LEVEL
+from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, delete_join_token
+from ..identity import join_codes
+from ..identity.authenticator import Authenticator
+from ..identity.errors import TokenUnknown
+from ..identity.held_secrets import HeldSecrets
+from ..identity.join_text import JoinText, pins_of
+from ..operator.servers import registered
+from ..replica.port import Log
+from ..replica.writer import Writer
+from .cluster_init import OwnKeys
+
+log = structlog.get_logger(__name__)
+
+MADE_BY = "made by weft server --init"
+ANY_SERVICE = "any-service"
+ANY_SERVICE_RULES = 'service_prefix "" { policy = "write" }\nnode_prefix "" { policy = "read" }'
+AGENTS_TTL_MS = 87_600 * 3_600_000  # ten years, as the servers' root
+OFFER_S = 10.0  # for the server that has the agents.join of an older version to share it
+_PURPOSE = b"agents.join"
+
+
+class JoinFiles:
+    """`is_founded` is set once this server has made the tokens of a new cluster."""
+
+    def __init__(
+        self,
+        replica: Log,
+        writer: Writer,
+        held: HeldSecrets,
+        authenticator: Authenticator,
+        own: OwnKeys,
+        monotonic: Callable[[], float],
+    ) -> None:
+        assert held.box is not None  # the server has its own keys
+        self.is_founded = asyncio.Event()
+        self._log = replica
+        self._writer = writer
+        self._keyring, self._box = held.keyring, held.box
+        self._authenticator = authenticator
+        self._own = own
+        self._monotonic = monotonic
+        self._seen: tuple[object, ...] = ()
+        self._missed_at: float | None = None
+
+    async def look(self) -> None:
+        """Raises what Log.propose raises, and EnvironmentProblem."""
+        paths = (self._own.agents_file, self._own.services_file)
+        agents, services = await asyncio.to_thread(lambda: [_read(path) for path in paths])
+        if self._facts(agents, services) == self._seen and self._missed_at is None:
+            return
+        await self._log.read_index()
+        if all_servers_know(self._log.view(), SECRETS_LEVEL):
+            await self._share(self._log.view(), agents)
+        state, facts = self._log.view(), self._facts(agents, services)
+        wanted = (self._agents_text(state, agents), self._services_secret(state, services))
+        for path, old, new in zip(paths, (agents, services), wanted, strict=True):
+            if new != old:
+                await asyncio.to_thread(self._own.put_token, path, new)
+                log.info("a join file is written" if new else "a join file no longer works", file=str(path))
+        self._seen = facts
+
+    def _facts(self, *files: str) -> tuple[object, ...]:
+        state = self._log.view()
+        trees = (_Same(state[JOIN_TOKENS]), _Same(state[TOKENS]), _Same(self._keyring.keys))
+        return (*files, *trees, state[AGENTS_TOKEN], all_servers_know(state, SECRETS_LEVEL))
+
+    def _stored(self, state: State) -> str:
+        return self._box.open(state[AGENTS_TOKEN].sealed, _PURPOSE)
+
+    def _row(self, state: State, line: str) -> JoinToken | None:
+        """The row of a text that admits agents."""
+        text = _parsed(line)
+        if text is None or not set(text.pins) & set(pins_of(self._own.shared.root_pem)):
+            return None
+        row = join_codes.row_of(state, self._keyring, text.id, text.secret)
+        return row if row and row.expires_ms > self._writer.now_ms() else None
+
+    def _agents_text(self, state: State, line: str) -> str:
+        return next((it for it in (line, self._stored(state)) if self._row(state, it)), "")
+
+    def _services_secret(self, state: State, secret: str) -> str:
+        with suppress(TokenUnknown):
+            if secret and self._authenticator.caller(state, secret):
+                return secret
+        made = (row for row in state[TOKENS].values() if row.description == MADE_BY and row.secret.code)
+        policy = state[POLICIES_BY_NAME].get((ANY_SERVICE,))
+        for row in sorted(made, key=lambda it: -it.created_ms):
+            if policy and row.grants == Grants((policy.id,)):
+                with suppress(KeyUnusable):
+                    return self._authenticator.box(state).open(row.secret, row.accessor_id)
+        return ""
+
+    async def _share(self, state: State, line: str) -> None:
+        """Sees that the log has the text of agents.join, unless an operator has revoked it."""
+        missed_at, self._missed_at = self._missed_at, None
+        if self._stored(state):
+            return
+        made = [row for row in state[JOIN_TOKENS].values() if row.description == MADE_BY and row.reusable]
+        if not made:
+            is_new = not state[AGENTS_TOKEN].sealed and (ANY_SERVICE,) not in state[POLICIES_BY_NAME]
+            if is_new and self._own.may_found:
+                await self._create(state, self._services_rows(state))
+                self.is_founded.set()
+        elif self._row(state, line) in made:
+            await self._store(state, line)
+        elif (text := _parsed(line)) and (dead := [row for row in made if row.id == text.id]):
+            await self._create(state)  # its operator key is gone
+            await self._writer.propose(partial(delete_join_token, token_id=dead[0].id))
+        else:
+            self._missed_at = self._monotonic() if missed_at is None else missed_at
+            if len(registered(state)) == 1 or self._monotonic() - self._missed_at > OFFER_S:
+                await self._create(state)
+
+    async def _create(self, state: State, services: tuple[Policy, Token] | None = None) -> None:
+        ends_ms = self._writer.now_ms() + AGENTS_TTL_MS
+        wish = JoinToken("", b"", "", prefix=True, description=MADE_BY, expires_ms=ends_ms, reusable=True)
+        row, text = join_codes.with_secret(state, self._keyring, wish, self._own.shared.root_pem, os.urandom)
+        await self._store(state, str(text), row, services)
+
+    async def _store(
+        self,
+        state: State,
+        line: str,
+        row: JoinToken | None = None,
+        services: tuple[Policy, Token] | None = None,
+    ) -> None:
+        sealed = self._box.seal(line.encode(), _PURPOSE)
+        await self._writer.propose(
+            lambda it: keep_agents_token(it, state[AGENTS_TOKEN], sealed, row, services)
+        )
+        await self._log.read_index()
+
+    def _services_rows(self, state: State) -> tuple[Policy, Token]:
+        policy_id, accessor_id, secret = (str(uuid.UUID(bytes=os.urandom(16), version=4)) for _ in range(3))
+        sealed = self._authenticator.box(state).seal(secret, accessor_id, os.urandom(NONCE_BYTES))
+        policy = Policy(policy_id, ANY_SERVICE, MADE_BY, ANY_SERVICE_RULES)
+        return policy, Token(accessor_id, sealed, MADE_BY, Grants((policy_id,)))
+
+
+class _Same:
+    """Compares a large immutable value by identity."""
+
+    def __init__(self, value: object) -> None:
+        self.value = value
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Same) and other.value is self.value
+
+    def __hash__(self) -> int:
+        return id(self.value)
+
+
+def _read(path: Path) -> str:
+    try:
+        return read_token(path, may_be_empty=True)
+    except ConfigError:
+        return ""
+
+
+def _parsed(line: str) -> JoinText | None:
+    try:
+        return JoinText.parse(line)
+    except ConfigError:
+        return None

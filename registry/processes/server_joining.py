@@ -1,0 +1,64 @@
+"""A new server's first word to its cluster: it redeems a join token for the current secrets."""
+
+import asyncio
+import ssl
+import time
+from http import HTTPStatus
+
+import aiohttp
+
+from weft.kernel.bodies import BodyTooLarge, read_whole
+from weft.kernel.errors import ConfigError, Unavailable, WeftError
+from weft.kernel.limits import PRIVATE_FILE_BYTES_MAX
+from weft.kernel.systemd import notify
+
+from ..agent_join.joining import discover_root
+from ..identity.cluster_secrets import ClusterSecrets
+from ..identity.join_text import ServerJoinText
+
+ASK_S = 15.0  # an election, and a little
+PATIENCE_S = 30.0  # then the start fails with the reason, and systemd tries again
+RETRY_S = 1.0
+PATH = "/v1/join/server"
+
+
+async def fetch_secrets(text: ServerJoinText, node: str, asker: str) -> ClusterSecrets:
+    """Asks the token's servers in turn. Raises ConfigError where they refuse, and Unavailable."""
+    ends = time.monotonic() + PATIENCE_S
+    body = {"ID": text.token.id, "Secret": text.token.secret, "Node": node, "Asker": asker}
+    while True:
+        reasons = []
+        for server in text.servers:
+            try:
+                status, answer = await _ask(server, text, body)
+            except WeftError as error:
+                reasons.append(str(error))
+                continue
+            if status == HTTPStatus.OK:
+                return ClusterSecrets.parse(answer, f"the answer of {server}")
+            reasons.append(f"{server} refuses: {' '.join(answer.decode(errors='replace').split())[:300]}")
+            if status in (HTTPStatus.BAD_REQUEST, HTTPStatus.FORBIDDEN):
+                raise ConfigError(reasons[-1])
+        if time.monotonic() >= ends:
+            raise Unavailable(
+                f"no server takes the join token ({'; '.join(reasons)}): start the cluster's servers, or "
+                "make another token with: weft join-token create --server"
+            )
+        notify(f"STATUS=has not joined yet: {reasons[-1]}"[:500])
+        await asyncio.sleep(RETRY_S)
+
+
+async def _ask(server: str, text: ServerJoinText, body: dict[str, str]) -> tuple[int, bytes]:
+    """The secret goes only to a server that the pinned root vouches for."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # this root signs only servers of one datacenter, whose name is unknown
+    context.load_verify_locations(cadata=await discover_root(server, text.token.pins))
+    try:
+        async with (
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(ASK_S)) as session,
+            session.put(f"https://{server}{PATH}", json=body, ssl=context, allow_redirects=False) as answer,
+        ):
+            return answer.status, await read_whole(answer.content, PRIVATE_FILE_BYTES_MAX)
+    except (aiohttp.ClientError, BodyTooLarge, TimeoutError, OSError) as error:
+        raise Unavailable(f"{server} does not answer ({error or type(error).__name__})") from None

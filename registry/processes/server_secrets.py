@@ -1,0 +1,166 @@
+"""The life cycle of a server's secrets, wired: what is in force, the log's row, and the files."""
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+
+import structlog
+
+from ca.errors import KeyUnusable
+from ca.sealing import Keyring
+from weft.kernel.clock import Clock
+from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
+
+from ..catalog.tables.acl_tokens import get_token
+from ..catalog.tables.authority import WATCH_AUTHORITY, read_authority
+from ..catalog.tables.cluster_secrets import SECRETS, WATCH_SECRETS
+from ..errors import Conflict
+from ..host import join
+from ..identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets, Rotating
+from ..identity.held_secrets import HeldSecrets
+from ..identity.signing_key import SigningKey
+from ..operator.operator_token import OperatorToken
+from ..operator.secrets_keeper import SecretsKeeper
+from ..operator.servers import SECRETS_META, TOKEN_META, Members, registered
+from ..replica.port import Log
+from ..replica.writer import Writer
+from .access import authenticator_of
+from .join_files import JoinFiles
+from .settings import ServerSettings
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 1.0
+RETRY_S = 0.2
+FOUNDING_S = 60.0  # a founder needs nobody else, so only a fault takes this long
+REFOUNDING_S = 20.0  # it listens for its old cluster first, which may be there without a leader
+JOINING_S = 5.0  # the others may not run yet
+
+
+class ServerSecrets:
+    """`members` is None with etcd. `root_pem` gives the servers' roots."""
+
+    def __init__(
+        self,
+        settings: ServerSettings,
+        replica: Log,
+        writer: Writer,
+        members: Members | None,
+        given: Keyring,
+        root_pem: Callable[[], str],
+        clock: Clock,
+    ) -> None:
+        self._settings, self._log, self._members, self._root_pem = settings, replica, members, root_pem
+        self._own = own = settings.cluster.own if settings.cluster else None
+        self._held = held = HeldSecrets(
+            replica.view,
+            given,
+            settings.acl.management if settings.acl else None,
+            own.shared if own else None,
+            is_unproven=bool(own and own.is_joining),
+        )
+        self.keyring = held.keyring
+        self.authenticator = acl = authenticator_of(settings, held, clock)
+        ended = held.revoke if settings.cluster else None
+        self.token = OperatorToken(replica, writer, members, acl, ended) if acl else None
+        self.keeper = SecretsKeeper(replica, writer, held, acl, self.token, self._document, self._store)
+        self.files = JoinFiles(replica, writer, held, acl, own, clock.monotonic) if own and acl else None
+        self._storing = asyncio.Lock()
+        self._kept: asyncio.Future[object] = asyncio.get_running_loop().create_future()
+
+    def meta(self) -> dict[str, str]:
+        """What this server's entry in the catalog tells the others."""
+        code = self.authenticator.management_code if self.authenticator else ""
+        return {TOKEN_META: code, SECRETS_META: "shared" if self._own else ""}
+
+    async def settle(self) -> None:
+        """Catches up, and compares this server's files with the cluster. Raises ConfigError, KeyUnusable."""
+        while True:
+            try:
+                await self._log.read_index()
+                break
+            except (Unavailable, EnvironmentProblem) as error:
+                log.debug("the cluster's secrets are not known yet", reason=str(error))
+                await asyncio.sleep(RETRY_S)
+        state, own = self._log.view(), self._own
+        # With Raft, the others were asked before this server became a member.
+        if own and own.is_joining and self._members is None and own.generation < state[SECRETS].admits_from:
+            raise ConfigError(STALE_JOIN_FILE)
+        if read_authority(state).rows.key is not None:
+            SigningKey(self._keys_to_check()).of(state)
+        await self._prove()
+        self._tell_of_stale_files()
+
+    def _keys_to_check(self) -> Keyring:
+        """A new key counts only beside one of this cluster: alone, it is another cluster's or a slip."""
+        held, given = self._held.rotating(), self._held.given_keys
+        is_alone = held and self._held.new_key() and not any(map(held.knows, given.keys))
+        return given if is_alone else self.keyring
+
+    async def _prove(self) -> None:
+        """Lets a new server's token work. While older servers run, the log cannot replace a stale one."""
+        own, held, token = self._own, self._held.rotating(), self._held.given_token
+        if not (own and own.is_joining and held and token):
+            return
+        state = self._log.view()
+        told = {it.service.meta.get(TOKEN_META, "") for it in registered(state)} - {""}
+        is_stale = told and token.is_it(held.token) and get_token(state, token.accessor_id) is None
+        if held.generation or not is_stale or token.code(self.keyring.keys[0]) in told:
+            self._held.prove()
+            await asyncio.to_thread(own.has_joined)
+
+    def _tell_of_stale_files(self) -> None:
+        token, held = self._held.given_token, self._held.rotating()
+        if token and token.accessor_id in self._held.revoked():
+            say = log.info if held else log.error
+            say("the given management token was revoked, and is ignored", accessor=token.accessor_id)
+        if held and (key := self._held.given_keys.keys[0]) in held.retired:
+            log.info("the given operator key was replaced, and seals nothing", fingerprint=key.fingerprint)
+
+    async def run(self) -> None:
+        """For ever, on a member of a cluster."""
+        said = ""
+        while True:
+            index, trouble = self._log.view().index, ""
+            for step in (self._prove, self.keeper.look, self._store, self._keep_join_files):
+                try:
+                    await step()
+                except (Conflict, Unavailable, KeyUnusable) as error:
+                    log.debug("the cluster's secrets wait", reason=str(error))
+                except WeftError as error:
+                    trouble = str(error)
+            if trouble and trouble != said:
+                log.warning("the cluster's secrets are not kept up to date", reason=trouble)
+            said = trouble
+            await self._log.wait((WATCH_SECRETS, WATCH_AUTHORITY), index, LOOK_S)
+
+    async def _keep_join_files(self) -> None:
+        if self.files and read_authority(self._log.view()).rows.key is not None:
+            await self.files.look()
+            if not self._kept.done():
+                self._kept.set_result(None)
+
+    async def _store(self) -> None:
+        async with self._storing:
+            if self._own and (held := self._held.rotating()):
+                await asyncio.to_thread(self._own.keep, self._document(held))
+
+    def _document(self, rotating: Rotating) -> ClusterSecrets:
+        if self._members:
+            servers = [it.address for it in self._members.members()]
+        else:
+            servers = [join(it.host, it.service.port) for it in registered(self._log.view())]
+        known = tuple(sorted(filter(None, servers)))
+        if self._own:
+            return replace(self._own.shared, servers=known or self._own.shared.servers, rotating=rotating)
+        return ClusterSecrets(self._settings.datacenter, known, self._root_pem(), "", rotating)
+
+    async def until_kept(self, failure: "asyncio.Future[BaseException]") -> None:
+        """At a server's first start, waits a bounded time for its join files. Raises the server's failure."""
+        own, cluster = self._own, self._settings.cluster
+        if own is None or cluster is None or not own.is_first_start or cluster.bootstrap_expect > 1:
+            return
+        wait_s = (REFOUNDING_S if own.has_old_keys else FOUNDING_S) if own.may_found else JOINING_S
+        await asyncio.wait((self._kept, failure), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
+        if failure.done():
+            raise failure.result()
