@@ -1,4 +1,4 @@
-"""What the leader does for the others: says who is dead, removes who is dead for good, drops what expired.
+"""What the leader does for the others: says who is dead, and removes who is dead for good.
 
 Every server runs this; whoever does not lead only writes the row of its own management token. Each step is a
 command or a change of the members, so a leader that is replaced in between leaves nothing half-done.
@@ -16,7 +16,6 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.command import Stamp
 from ..catalog.cross_table.registrations import deregister_node, deregister_services
-from ..catalog.expiry import expire, expiry_due
 from ..catalog.feature_level import ID_META, is_on_own_node, server_rows
 from ..catalog.tables.autopilot import AUTOPILOT
 from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, NODE_ALIVE_OUTPUT, PASSING, update_check
@@ -36,7 +35,6 @@ from .upgrade import tell_of_changed_rules
 log = structlog.get_logger(__name__)
 
 LOOK_S = 1.0
-HOUSEKEEPING_S = 15.0  # how late what has expired is dropped; nothing waits for it
 SILENT_OUTPUT = "The leader does not hear this server"
 
 
@@ -70,16 +68,13 @@ class LeaderLoop:
         self._token = token
         self._experiments = experiments
         self._resealer = resealer
-        self._rounds = 0
 
     async def run(self) -> None:
         """For ever."""
         tell_of_changed_rules(self._log.view())
         await self._write_token()
-        every = round(HOUSEKEEPING_S / LOOK_S)
         while True:
             await asyncio.sleep(LOOK_S)
-            self._rounds += 1
             await self._write_token()
             if not self._log.status().is_leader:
                 continue
@@ -91,8 +86,6 @@ class LeaderLoop:
                 await self._end_sessions()
                 if self._experiments:
                     await self._experiments.look()
-                if self._rounds % every == 0:
-                    await self._expire()
                 if self._resealer:
                     await self._resealer.look()
             except WeftError as error:
@@ -110,11 +103,6 @@ class LeaderLoop:
         """Those that nobody has renewed in time."""
         for row in self._session_timers.over(self._log.view()):
             await self._refusable(partial(end_session, session_id=row.id, expected_index=row.indexes.create))
-
-    async def _expire(self) -> None:
-        """`apply` itself never looks at a clock."""
-        while expiry_due(self._writer.view(), self._writer.now_ms()):
-            await self._writer.propose(expire)
 
     async def _look_after_servers(self) -> None:
         if self._members is None:

@@ -63,6 +63,7 @@ from ..operator.servers import GRPC_META, grpc_addresses, others
 from ..operator.session_timers import SessionTimers
 from ..operator.snapshot_saver import saver
 from ..operator.taps import TapHub
+from ..operator.timekeeper import Timekeeper
 from ..operator.token_resealer import TokenResealer
 from ..peering.links import PeerLinks
 from ..peering.parts import PeeringParts
@@ -123,9 +124,10 @@ class Registry:
         self.agents = ""  # host:port for agents
         self.xds = XdsListener(settings.data_dir, lambda: grpc_addresses(replica.view(), self.grpc))
         self.node = ""
-        self._clock = SystemClock()
+        self._clock = replica.clock
         self._writer = Writer(replica, self._clock, os.urandom)
         self._formation = Formation(replica, settings, self._watch)
+        self._timekeeper = Timekeeper(replica, self._writer)
         self._closers: list[Callable[[], object]] = []
         self._failure: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
 
@@ -173,6 +175,7 @@ class Registry:
         self_registration = self._self_registration()
         try:
             await self_registration.tell()
+            await self._timekeeper.look()
             if token := self.secrets.token:
                 await token.write()
             await begin_addressing(self._writer)
@@ -426,6 +429,7 @@ class Registry:
             self.log, self._writer, self._members, self.session_timers, token, experiments, resealer
         )
         self.tasks.spawn(loop.run(), "duties of the leader")
+        self.tasks.spawn(self._timekeeper.run(), "time of the log")
         self.tasks.spawn(self.rotation.run(), "rotation of the CA")
         self.tasks.spawn(self.peer_links.run(), "streams to peers")
         self.tasks.spawn(self._port.lives.run(), "lives of agents")
