@@ -7,8 +7,9 @@ from ..local_services.fields import Fields, decode_object, read_whole
 from .errors import BadRequest
 from .handling import Call
 from .permission import ACL_WRITE, OPEN, OPERATOR_READ
+from .rescue import rescue
 from .respond import JSON_TYPE, Reply
-from .route import Route, ask, secret, write
+from .route import Route, ask, write
 
 log = structlog.get_logger(__name__)
 
@@ -72,7 +73,7 @@ def _request(fields: Fields) -> list[str]:
 
 ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/join/server", join, OPEN),
-    secret(ask("/v1/operator/keys", keys, ACL_WRITE)),
+    rescue(ask("/v1/operator/keys", keys, ACL_WRITE)),
     write("POST", "/v1/operator/rotate-key", rotate_key, ACL_WRITE),
     write("POST", "/v1/operator/rotate-management-token", rotate_management_token, ACL_WRITE),
     ask("/v1/operator/secrets", show, OPERATOR_READ),

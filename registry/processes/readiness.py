@@ -37,13 +37,13 @@ class Formation:
         self._log = replica
         self._settings = settings
         self._watch = watch
+        self._guard: SecondClusterGuard | None = None
 
     async def check(self) -> None:
         """Before anything listens. Raises CannotForm where this server has founded a second cluster."""
         if self._settings.cluster and isinstance(self._log, Replica):
-            guard = SecondClusterGuard(self._log, self._settings.data_dir)
-            await guard.check()
-            self._watch(guard.watch, "calls of an old cluster")
+            self._guard = SecondClusterGuard(self._log, self._settings.data_dir)
+            await self._guard.check()
 
     async def run(self, writer: Writer) -> None:
         """Raises CannotForm, ConfigError."""
@@ -59,6 +59,8 @@ class Formation:
             )
             await bootstrap.run()
             self._watch(bootstrap.belongs, "membership")
+            if self._guard:  # not earlier: it would take the old cluster's calls from `bootstrap`
+                self._watch(self._guard.watch, "calls of an old cluster")
             # The guard knows a restored state by its other id.
             settings = replace(settings, cluster_id=settings.cluster_id or replica.cluster_id)
         await until_named(replica, writer, settings)
