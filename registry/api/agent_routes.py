@@ -2,6 +2,7 @@
 
 from . import (
     agent,
+    agent_condition,
     agent_health,
     agent_membership,
     agent_monitor,
@@ -24,6 +25,7 @@ from .permission import (
 from .route import Route, ask, diagnostic, of_process, write
 
 ROUTES: tuple[Route, ...] = (
+    diagnostic(ask("/v1/agent/condition", agent_condition.condition, OPERATOR_READ)),
     write("POST", "/v1/agent/connect/authorize", authorize.authorize, INSIDE),
     write("PUT", "/v1/agent/force-leave/:node", agent_membership.force_leave, OPERATOR_WRITE),
     diagnostic(ask("/v1/agent/health/service/id/:id", agent_health.by_id, INSIDE)),

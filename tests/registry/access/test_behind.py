@@ -27,6 +27,7 @@ DIAGNOSTICS = (
     *("/v1/agent/monitor", "/v1/agent/self", "/v1/agent/service/amber-here", "/v1/agent/services"),
     *("/v1/agent/version", "/v1/mesh/proxies", "/v1/mesh/scrape-targets", "/v1/ui-session"),
     *("/v1/internal/ui/metrics-proxy/", "/v1/internal/acl/authorize", "/v1/acl/templated-policy/preview/"),
+    "/v1/agent/condition",
 )
 """What SECURITY.md says that a server shows by its last rights. DNS does so at any time."""
 

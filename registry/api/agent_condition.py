@@ -1,0 +1,38 @@
+"""`/v1/agent/condition`: what `weft doctor` compares between the servers. An agent forwards it."""
+
+from weft.kernel.disk import space_at
+
+from ..operator.servers import HTTPS_META, registered
+from ..replica.replica import Replica
+from .handling import Call
+from .respond import Reply
+from .views import rfc3339
+
+
+async def condition(call: Call) -> Reply:
+    """Returns this server's cluster, log and disk, and where the servers are. It needs no leader."""
+    log, server = call.parts.log, call.parts.server
+    state, status = log.view(), log.status()
+    space = space_at(server.data_dir) if server.data_dir else None
+    members = {it.id for it in server.members.members()} if server.members else None
+    named = state.cluster.id if state.cluster else ""
+    servers = [
+        {"Node": it.node.name, "Address": it.address(HTTPS_META), "Alive": it.alive}
+        for it in registered(state)
+        if it.address(HTTPS_META) and (members is None or it.server_id in members)
+    ]
+    return call.json(
+        {
+            "ClusterID": log.cluster_id if isinstance(log, Replica) else named,
+            "Datacenter": call.parts.datacenter,
+            "Engine": "etcd" if members is None else "raft",
+            "Term": status.term,
+            "LastIndex": status.last_index,
+            "LogTime": rfc3339(state.time_ms),
+            "Disk": {"Path": str(server.data_dir), "Free": space.free, "Total": space.total}
+            if space
+            else None,
+            "Servers": servers,
+            "ServerCAPEM": server.tls.root_pem,
+        }
+    )

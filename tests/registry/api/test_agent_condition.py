@@ -1,0 +1,15 @@
+"""`/v1/agent/condition`."""
+
+from datetime import datetime
+from pathlib import Path
+
+from tests.support.registry import running_registry
+
+
+async def test_a_server_tells_its_cluster_its_log_and_its_disk(tmp_path: Path) -> None:
+    async with running_registry(data_dir=tmp_path) as client:
+        found, log = await client.get("/v1/agent/condition"), client.registry.log
+        assert found["ClusterID"] == log.cluster_id
+        assert 0 < datetime.fromisoformat(found["LogTime"]).timestamp() <= log.view().time_ms / 1000
+        assert found["Disk"]["Path"] == str(tmp_path)
+        assert 0 < found["Disk"]["Free"] <= found["Disk"]["Total"]
