@@ -37,7 +37,7 @@ async def test_each_broken_step_is_named(capsys):
             assert "west does not export orders" in await doctor(east)
             await export(west, "east", "orders")
             await imported(east, "west", "orders")
-            assert "weft intention create SOURCE@east orders" in await doctor(west)
+            assert "east sees orders, but no intention" in await doctor(west)
             assert f"orders@west does not answer at 127.0.0.1:{port}: no connection" in await doctor(east)
             host, _, tls_port = west.registry.grpc.rpartition(":")
             assert await asyncio.to_thread(handshake_failure, host, int(tls_port), "a.weft") == ""

@@ -1,13 +1,16 @@
 """`weft doctor`: checks this machine and the mesh for problems."""
 
+import os
+import shlex
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 import click
 
 from ..kernel.errors import ConfigError, EnvironmentProblem
-from .api_client import ApiClient, is_address_given, takes_address
-from .doctor_finding import Finding
+from .api_client import ROOT_VARIABLES, TOKEN_FILE_VARIABLES, ApiClient, is_address_given, takes_address
+from .doctor_finding import Finding, Step, note, problem
 from .output import show_result, takes_format
 
 OUR_NAMES = ("weft", "registry", "sidecar", "ca")
@@ -32,34 +35,67 @@ LOOPBACK = (
 def command(context: click.Context, api: ApiClient, form: str, credential_path: Path | None) -> None:
     """Check this machine and the mesh for problems.
 
-    The local checks cover Weft's requirements, redirects and exposed listeners. The mesh checks cover the
-    leader, this machine's membership, sidecars, certificate expiry, and services that have no allowed caller.
-    The command changes nothing.
+    The local checks cover Weft's requirements, its units, the disk, the agent's certificate, redirects and
+    exposed listeners. They need no token, but some need root. The mesh checks cover each server's cluster,
+    clock and disk, the backup, nodes, sidecars, certificates, and services that have no allowed caller.
+
+    A remedy follows its finding, as lines "on MACHINE: COMMAND". Run them as root, in their order. Doctor
+    itself changes nothing.
 
     The command exits 1 if it finds a problem. An unreachable registry counts as a problem only if you gave
-    its address.
+    its address, or if this machine has Weft's units.
     """
-    from .doctor_queries import look
+    from . import doctor_machine
+    from .doctor_causes import examine
 
-    found = [*_findings(credential_path), *look(api, is_given=is_address_given(context))]
-    document = [{"Level": it.level, "Text": it.text} for it in found]
-    show_result(form, document, *(f"{it.level:8} {it.text}" for it in found))
+    machine = doctor_machine.read()
+    mesh = examine(machine, api, _flags(context, api), is_given=is_address_given(context))
+    found = [*_findings(machine.name, credential_path), *mesh]
+    show_result(form, [_document(it) for it in found], *(line for it in found for line in _lines(it)))
     problems = sum(it.level == "problem" for it in found)
     if problems:
         raise EnvironmentProblem(f"{problems} problem(s) found; fix those marked above")
 
 
-def _findings(credential_path: Path | None) -> Iterator[Finding]:
+def _document(finding: Finding) -> dict[str, object]:
+    """`Text` is whole without `Remedy`."""
+    text = "; ".join((finding.text, *map(str, finding.remedy)))
+    remedy = [{"On": it.machine, "Run": it.command} for it in finding.remedy]
+    return {"Level": finding.level, "Text": text} | ({"Remedy": remedy} if remedy else {})
+
+
+def _lines(finding: Finding) -> list[str]:
+    return [f"{finding.level:8} {finding.text}", *(f"{'':10} {it}" for it in finding.remedy)]
+
+
+def _flags(context: click.Context, api: ApiClient) -> str:
+    """By which a remedy reaches the same registry from any shell here. A token is never printed."""
+    files = {
+        "--token-file": ""
+        if context.meta.get("token")
+        else _file(context, "token_file", TOKEN_FILE_VARIABLES),
+        "--ca-file": _file(context, "ca_file", ROOT_VARIABLES),
+    }
+    flags = {"--http-addr": api.registry if is_address_given(context) else "", **files}
+    return shlex.join(word for flag in flags.items() if flag[1] for word in flag)
+
+
+def _file(context: click.Context, name: str, variables: Sequence[str]) -> str:
+    path = context.meta.get(name) or next(filter(None, map(os.environ.get, variables)), "")
+    return str(Path(path).absolute()) if path else ""
+
+
+def _findings(here: str, credential_path: Path | None) -> Iterator[Finding]:
     import importlib.metadata
 
     from . import doctor_redirects
 
     yield from clashes(importlib.metadata.packages_distributions())
-    yield _memory_files()
-    yield _event_loop()
+    yield _memory_files(here)
+    yield _event_loop(here)
     if credential_path is not None:
-        yield _credential(credential_path)
-    yield from doctor_redirects.findings()
+        yield _credential(here, credential_path)
+    yield from doctor_redirects.findings(here)
     yield Finding("note", LOOPBACK)
 
 
@@ -77,35 +113,40 @@ def clashes(installed: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
         yield Finding("ok", "no other package takes the import names of Weft")
 
 
-def _memory_files() -> Finding:
-    import os
+def _memory_files(here: str) -> Finding:
+    from ..kernel import linux
 
     try:
-        handle = os.memfd_create("weft-doctor")
-    except (AttributeError, OSError):
-        return Finding("problem", "anonymous memory files are missing: Weft needs Linux 3.17 or newer")
+        linux.require()
+    except EnvironmentProblem as error:
+        return problem(str(error))
+    handle = linux.memfd_create("weft-doctor")
     try:
         reachable = Path(f"/proc/self/fd/{handle}").exists()
     finally:
         os.close(handle)
     if not reachable:
-        return Finding("problem", "/proc is not mounted; TLS keys are loaded through it")
+        return problem(
+            "/proc is not mounted; TLS keys are loaded through it", Step(here, "mount -t proc proc /proc")
+        )
     return Finding("ok", "TLS keys load from memory")
 
 
-def _event_loop() -> Finding:
+def _event_loop(here: str) -> Finding:
     import importlib.util
 
     if importlib.util.find_spec("uvloop") is None:
-        return Finding("note", "uvloop is not installed; a sidecar then needs far more CPU")
+        step = Step(here, f"{shlex.quote(sys.executable)} -m pip install uvloop")
+        return note("uvloop is not installed; a sidecar then needs far more CPU", step)
     return Finding("ok", "uvloop is installed")
 
 
-def _credential(path: Path) -> Finding:
+def _credential(here: str, path: Path) -> Finding:
     from ..kernel.credential import load
 
     try:
         credential = load(path)
     except ConfigError as error:
-        return Finding("problem", str(error))
+        step = Step(here, f"chmod 600 {shlex.quote(str(path.absolute()))}")
+        return problem(str(error), *([step] if "chmod 600" in str(error) else []))
     return Finding("ok", f"{path} is the credential of {credential.instance_key}")

@@ -1,101 +1,127 @@
 """Sans-IO. Turns responses of the HTTP API into the mesh findings of `weft doctor`."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from datetime import datetime, timedelta
+from shlex import quote
 from typing import Any
 
-from ..kernel.limits import CLOCK_SKEW_S
 from ..kernel.peers import qualified
-from .doctor_finding import Finding, bounded, listed
+from .doctor_cluster import span
+from .doctor_finding import Finding, Step, bounded, listed, note, problem
+from .doctor_remedies import BACKUPS, Remedies, looked_at
 from .failing_checks import ailments, is_maintenance
 from .options import is_loopback
 
-NOTED_SKEW_S = 5  # an answer tells whole seconds, and takes a while
+BACKUP_AGE = timedelta(days=8)  # a weekly backup is never this old
 ROOT_LEFT = timedelta(days=3)  # with the longest certificates it is replaced earlier, by itself
 SERVER_LEFT = timedelta(days=14)
 AGENT_CHECK = "serfHealth"  # whether servers hear a node's agent
 ALIVE = 1
+SIDECAR = "-sidecar-proxy"
 Row = Mapping[str, Any]
 
 
-def leader(registry: str, address: str) -> Finding:
-    if address:
-        return Finding("ok", f"the registry at {registry} answers, and {address} leads")
-    return Finding("problem", f"the registry at {registry} has no leader: start its servers that are missing")
-
-
-def clocks(here: datetime, there: datetime) -> Finding:
-    """By what this machine and an answer say of the same moment."""
-    ahead_s = round((here - there).total_seconds())
-    if abs(ahead_s) <= NOTED_SKEW_S:
-        return Finding("ok", "the clocks of this machine and of the registry agree")
-    where = (
-        f"this machine's clock is {abs(ahead_s)} s {'ahead of' if ahead_s > 0 else 'behind'} the registry's"
-    )
-    level = "problem" if abs(ahead_s) > CLOCK_SKEW_S else "note"
-    return Finding(level, f"{where}, and certificates tolerate {CLOCK_SKEW_S} s: set both clocks by NTP")
-
-
-def member(node: str, rows: Iterable[Row]) -> Finding:
-    """Whether servers hear the agent of `node`. `rows` as agent/members."""
+def member(node: str, rows: Iterable[Row], remedies: Remedies) -> Iterator[Finding]:
+    """Whether the agent of this machine holds a lease. `rows` as agent/members."""
     status = next((row["Status"] for row in rows if row["Name"] == node), None)
     if status == ALIVE:
-        return Finding("ok", f"{node} is a member of the cluster, and its agent is alive")
-    if status is None:
-        return Finding(
-            "note",
-            f"{node} has not joined, so servers do not know whether it is alive: weft join-token create "
-            f"--node {node}",
-        )
-    return Finding("problem", f"servers have lost contact with {node}: see the log of its agent")
-
-
-def health(checks: Sequence[Row]) -> Iterator[Finding]:
-    """`checks` are the critical ones as health/state has them."""
-    if checks:
-        yield from bounded(map(_unwell, checks), "/v1/health/state/critical")
+        yield Finding("ok", f"{node} is a member of the cluster, and its agent is alive")
+    elif status is None:
+        text = f"{node} has not joined, so servers do not know whether it is alive"
+        yield note(text, *(remedies.agent_joins(node) if remedies.server else ()))
     else:
+        yield problem(f"servers have lost contact with {node}", remedies.log_of(node), explains=[node])
+
+
+def silent(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) -> Iterator[Finding]:
+    """Nodes that the leader does not hear. `checks` are the critical ones; `members` as agent/members."""
+    nodes = [it["Node"] for it in checks if it["CheckID"] == AGENT_CHECK]
+    agents = [it["Name"] for it in members if it.get("Tags", {}).get("role") == "node"]
+    servers = {it["Name"] for it in members}.difference(agents)
+    if agents and set(agents) <= set(nodes) and remedies.address and remedies.has_units:
+        # So it looks after a restore at new addresses. An agent that is told a known address loses nothing.
+        steps = (Step(it, f"weft join {remedies.joined_at}") for it in agents)
+        text = f"servers hear no agent: {listed(agents)} may know only the addresses of former servers"
+        if len(agents) > 1:
+            yield problem(text, *steps, explains=agents)
+        else:
+            yield note(text, *steps)
+    for node in nodes:
+        who = (
+            f"the leader does not hear the server {node}"
+            if node in servers
+            else f"servers do not hear {node}"
+        )
+        if node == remedies.here:
+            yield problem(who, remedies.log_of(node), explains=[node])
+        else:
+            text = f"{who}; start the machine if it is off, or else look at it"
+            yield problem(text, looked_at(node), explains=[node])
+
+
+def health(checks: Sequence[Row], explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+    """`checks` are the critical ones as health/state has them."""
+    if not checks:
         yield Finding("ok", "no check of a node or service is critical")
+    failing = {
+        (it["Node"], it["ServiceID"] + SIDECAR) for it in checks
+    }  # a sidecar's check follows its service
+    own = (it for it in checks if (it["Node"], it["ServiceID"]) not in failing)
+    left = (it for it in own if not _is_explained(it["Node"], it["ServiceName"], explained))
+    yield from bounded((_unwell(it, remedies) for it in left), remedies.reader("catalog services"))
 
 
-def _unwell(check: Row) -> Finding:
-    name = f"{check['ServiceID']} on {check['Node']}" if check["ServiceID"] else check["Node"]
+def _is_explained(node: str, service: str, explained: Collection[str]) -> bool:
+    return node in explained or f"{node}/{service.removesuffix(SIDECAR)}" in explained
+
+
+def _unwell(check: Row, remedies: Remedies) -> Finding:
+    node, instance = check["Node"], check["ServiceID"]
+    name = f"{instance} on {node}" if instance else node
     (line,) = ailments([{"Service": {"ID": name}, "Checks": [check]}], {}, datetime.min)
     if is_maintenance(check):
-        return Finding("note", f"{line}; end it there with: weft maint --disable")
-    if check["CheckID"] == AGENT_CHECK:
-        return Finding("problem", f"{line}; start its agent, or: weft operator remove-agent {check['Node']}")
-    service = check["ServiceName"]
-    return Finding("problem", f"{line}" + (f"; see: weft catalog instances {service}" if service else ""))
+        words = "maint --disable" + (f" --service {quote(instance)}" if instance else "")
+        return note(line, remedies.reader(words) if node == remedies.here else Step(node, f"weft {words}"))
+    if not instance:
+        return problem(f"{line}; mend what the check tests")
+    step = remedies.reader(f"catalog instances {quote(check['ServiceName'])}")
+    return problem(f"{line}; start or mend the application", step)
 
 
-def connections(found: Row) -> Iterator[Finding]:
+def connections(found: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
     """`found` as mesh/proxies."""
     rows: Sequence[Row] = found["Proxies"]
     wrong = [row for row in rows if row["State"] in ("absent", "refused")]
     if wrong:
-        yield from bounded(map(_disconnected, wrong), "weft proxies")
+        left = (it for it in wrong if not _is_explained(_node_of(it), it["Service"], explained))
+        yield from bounded((_disconnected(it, remedies) for it in left), remedies.reader("proxies"))
     elif rows:
         yield Finding("ok", f"sidecars are connected to the registry ({len(rows)})")
     else:
-        yield Finding("note", "there are no sidecars: weft services register --sidecar registers one")
-    if found["Silent"]:
-        silent = listed(found["Silent"])
-        yield Finding("problem", f"these servers did not report their sidecars: {silent}; see: weft members")
+        yield note("there are no sidecars; weft enable and weft run start one for a service")
+    for name in found["Silent"]:
+        yield problem(f"the server {name} did not report its sidecars", looked_at(name), explains=[name])
 
 
-def _disconnected(row: Row) -> Finding:
+def _node_of(row: Row) -> str:
+    return str(row["Instance"].split("/")[1])
+
+
+def _disconnected(row: Row, remedies: Remedies) -> Finding:
+    node, service = _node_of(row), row["Service"]
     if row["State"] == "refused":
-        return Finding(
-            "problem",
+        return problem(
             f"the sidecar of {row['Instance']} cannot use a part of its configuration: {row['Refused']}; fix "
             "the config entry or its registration",
+            remedies.reader(f"proxies {quote(service)}"),
         )
-    return Finding(
-        "problem",
-        f"the sidecar of {row['Instance']} is not connected to the registry: start it with weft sidecar, or "
-        "deregister it",
-    )
+    text, subject = f"the sidecar of {row['Instance']} is not connected to the registry", f"{node}/{service}"
+    if node != remedies.here:
+        return problem(text, looked_at(node), explains=[subject])
+    if unit := remedies.unit_of(service):
+        return problem(text, remedies.local(f"systemctl restart {quote(unit)}"), explains=[subject])
+    step = remedies.reader(f"services deregister {quote(row['Instance'].split('/', 2)[2])}")
+    return problem(f"{text}; start it as before, or else remove the instance", step, explains=[subject])
 
 
 def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) -> Iterator[Finding]:
@@ -108,8 +134,7 @@ def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) ->
     }
     hidden = [name for name, is_hidden in sidecars.items() if is_hidden]
     if hidden and not all(map(is_loopback, addresses)):
-        yield Finding(
-            "problem",
+        yield problem(
             f"other machines do not reach sidecars on loopback: {listed(hidden)}; register them with this "
             "machine's address, or give it to the agent with --advertise",
         )
@@ -117,24 +142,37 @@ def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) ->
         yield Finding("ok", "sidecars of this machine listen where others reach them")
 
 
-def root(roots: Iterable[Row], now: datetime) -> Finding:
+def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
     """How long the CA's root lasts. `roots` as connect/ca/roots."""
     active = next((row for row in roots if row["Active"]), None)
     if active is None:
-        return Finding("problem", "the CA has no root yet: its leader makes one; see the log of the servers")
+        text = "the CA has no root yet, which the leader makes"
+        return problem(text, remedies.log_of(remedies.server or remedies.here, is_server=True))
     begins, ends = (datetime.fromisoformat(active[name]) for name in ("NotBefore", "NotAfter"))
     told = f"the CA's root lasts until {active['NotAfter']}"
     if ends - now > min(ROOT_LEFT, (ends - begins) / 10):
         return Finding("ok", told)
-    return Finding("problem", f"{told}, and should have been replaced by now: weft ca rotate")
+    return problem(f"{told}, and should have been replaced by now", remedies.operator("ca rotate"))
 
 
-def server_certificate(ends: datetime, now: datetime) -> Finding:
-    """Of the server that answers over https."""
-    told = f"the server's certificate lasts until {ends:%Y-%m-%dT%H:%M:%SZ}"
+def server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
+    """Of a server that answers over https. One that has its own keys renews it long before this."""
+    told = f"the certificate of the server {name} lasts until {ends:%Y-%m-%dT%H:%M:%SZ}"
     if ends - now > SERVER_LEFT:
         return Finding("ok", told)
-    return Finding("problem", f"{told}: replace it with one of weft tls cert create")
+    flags = f"--node {quote(name)} --address {quote(host)} --datacenter {quote(datacenter)}"
+    step = Step("the machine that has weft-server-ca-key.pem", f"weft tls cert create {flags}")
+    return problem(f"{told}; create a new one, and replace the server's two files with it", step)
+
+
+def backup(last: Row, now: datetime, remedies: Remedies) -> Finding:
+    """`last` as operator/backup."""
+    step = remedies.operator(f"backup {BACKUPS}")
+    if not last["Time"]:
+        return note("the cluster has no backup yet", step)
+    age = now - datetime.fromisoformat(last["Time"])
+    told = f"the last good backup is {span(max(age.total_seconds(), 0))} old"
+    return problem(told, step) if age > BACKUP_AGE else Finding("ok", told)
 
 
 def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allow: bool) -> Finding:
@@ -152,9 +190,8 @@ def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allo
     ]
     if not names:
         return Finding("ok", "each service of the mesh may be called by somebody")
-    return Finding(
-        "note",
-        f"nobody may call {listed(names)}; an intention allows it: weft intention create SOURCE {names[0]}",
+    return note(
+        f"nobody may call {listed(names)}; that is right for a client, and any other needs an intention"
     )
 
 

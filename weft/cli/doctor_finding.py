@@ -1,26 +1,61 @@
 """One result of `weft doctor`, and functions that shorten long lists of results."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
 SHOWN_MAX = 10  # of a kind; a mesh may have thousands
 
 
+class Step(NamedTuple):
+    """One line for the shell of root, on the machine with this name or address."""
+
+    machine: str
+    command: str
+
+    def __str__(self) -> str:
+        return f"on {self.machine}: {self.command}"
+
+
 class Finding(NamedTuple):
-    """`level` is "ok", "note" or "problem"; only a problem fails the command."""
+    """`level` is "ok", "note" or "problem"; only a problem fails the command.
+
+    `explains` names what it is about, as "node" or "node/service". Later findings about those are its
+    consequences, and doctor leaves them out.
+    """
 
     level: str
     text: str
+    remedy: tuple[Step, ...] = ()
+    explains: tuple[str, ...] = ()
 
 
-def bounded(found: Iterable[Finding], rest: str) -> Iterator[Finding]:
+def problem(text: str, *remedy: Step, explains: Iterable[str] = ()) -> Finding:
+    return Finding("problem", text, remedy, tuple(explains))
+
+
+def note(text: str, *remedy: Step) -> Finding:
+    return Finding("note", text, remedy)
+
+
+def is_consequence(finding: Finding, explained: Collection[str]) -> bool:
+    """Whether earlier findings cover all that it is about."""
+    return bool(finding.explains) and all(
+        it in explained or it.partition("/")[0] in explained for it in finding.explains
+    )
+
+
+def has_problem(found: Iterable[Finding]) -> bool:
+    return any(it.level == "problem" for it in found)
+
+
+def bounded(found: Iterable[Finding], rest: Step) -> Iterator[Finding]:
     """The first of them, and how many more there are. `rest` is a command that shows all."""
     rows = iter(found)
     yield from islice(rows, SHOWN_MAX)
     if more := [it.level for it in rows]:
         level = "problem" if "problem" in more else more[0]
-        yield Finding(level, f"and {len(more)} more; see: {rest}")
+        yield Finding(level, f"and {len(more)} more", (rest,))
 
 
 def listed(names: Sequence[str]) -> str:

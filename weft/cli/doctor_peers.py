@@ -4,18 +4,20 @@ import socket
 import ssl
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from shlex import quote
 from typing import Any
 
 from ..kernel.peers import qualified
-from .doctor_finding import Finding, bounded, listed
+from .doctor_finding import Finding, Step, bounded, listed, note, problem
+from .doctor_remedies import Remedies
 
 PROBE_S = 3.0
 PROBES_MAX = 32  # they run at the same time
 Row = Mapping[str, Any]
 _REMEDIES = {
-    "PENDING": "nobody has used the token; run weft peering accept in that cluster",
+    "PENDING": "nobody has used the token, which the other cluster gives to weft peering accept",
     "ESTABLISHING": "the first exchange is under way",
-    "TERMINATED": "the peer has deleted it; invite it again, or run weft peering delete",
+    "TERMINATED": "the peer has deleted it; a new token revives it",
 }
 _ALERTS = {
     "TLSV1_UNRECOGNIZED_NAME": "a gateway has no route to it; see weft peering status in both clusters",
@@ -23,22 +25,24 @@ _ALERTS = {
 }
 
 
-def peering(row: Row) -> Iterator[Finding]:
+def peering(row: Row, remedies: Remedies) -> Iterator[Finding]:
     """`row` is one of /v1/peerings."""
     name, state, link = row["Name"], row["State"], row["Link"]
+    status = remedies.reader(f"peering status {quote(name)}")
     if state == "ACTIVE":
         yield Finding("ok", f"the peering with {name} is active")
     else:
         level = "note" if state in ("PENDING", "ESTABLISHING") else "problem"
-        why = _REMEDIES.get(state) or link["LastError"] or f"see weft peering status {name}"
-        yield Finding(level, f"the peering with {name} is {state.lower()}: {why}")
+        why = _REMEDIES.get(state) or link["LastError"] or "its stream is down"
+        step = remedies.operator(f"peering invite {quote(name)}") if state == "TERMINATED" else status
+        yield Finding(level, f"the peering with {name} is {state.lower()}: {why}", (step,))
     if closed := link["ExportedNotAllowed"]:
-        remedy = f"weft intention create SOURCE@{name} {closed[0]}"
-        yield Finding("note", f"{name} sees {listed(closed)}, but no intention lets it call: {remedy}")
+        text = f"{name} sees {listed(closed)}, but no intention lets one of its services call"
+        yield note(f"{text}; name the caller as a source with @{name}")
     if hidden := link["AllowedNotExported"]:
         yield Finding("note", f"{name} may call {listed(hidden)}, but exported-services has no such export")
     warnings = (Finding("note", f"peering with {name}: {it}") for it in link["Warnings"])
-    yield from bounded(warnings, f"weft peering status {name}")
+    yield from bounded(warnings, status)
 
 
 def crossings(views: list[Row]) -> Iterator[Finding]:
@@ -53,7 +57,8 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
             elif found := resources.get(f"endpoints/{row['Target']}"):
                 well = next((it for it in found["endpoints"].get("endpoints", ()) if it.get("healthy")), None)
                 if well is None:
-                    yield Finding("problem", f"{target} has no healthy instance; run weft doctor there")
+                    step = Step(f"a server of {row['Peer']}", "weft doctor")
+                    yield problem(f"{target} has no healthy instance", step)
                     continue
                 hops = [(it["Address"], it["Port"]) for it in row["Gateways"]]
                 for hop in hops or [(well["address"], well["port"])]:

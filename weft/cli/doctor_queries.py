@@ -1,31 +1,29 @@
 """The read-only queries that `weft doctor` sends to a registry. They stop at the first unanswered one."""
 
-import ssl
 import time
-from collections.abc import Iterator
-from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
+from collections.abc import Collection, Iterator
+from datetime import datetime
 from typing import Any
 
-from ..kernel.errors import Unavailable
 from . import doctor_checks as mesh
 from . import doctor_peers
 from .api_client import NO_TOKEN, ApiClient, ApiError
-from .doctor_finding import Finding
+from .doctor_finding import Finding, bounded, is_consequence, note
+from .doctor_remedies import Remedies
 
 PATIENCE_S, PATIENCE_WHOLE_S = 5.0, 15.0  # for each answer, and for all
 LEAST_S = 0.1
-FORBIDDEN = 403
+FORBIDDEN, NOT_FOUND = 403, 404
 NOBODY = "weft-doctor"  # a caller and a service that no intention names
 
 
-class _Questions:
+class Questions:
     """Notes what the token may not ask, what else was refused, and why answers lack rows. `asked` knows what
     came with the newest answer."""
 
     def __init__(self, api: ApiClient) -> None:
         self._api = api
-        self._ends = time.monotonic() + PATIENCE_WHOLE_S
+        self._left_s = PATIENCE_WHOLE_S
         self.asked = api
         self.forbidden: dict[str, str] = {}  # with the registry's reason
         self.failed: list[str] = []
@@ -33,81 +31,62 @@ class _Questions:
 
     def get(self, path: str, about: str, **query: str) -> Any:
         """None where the registry refuses to tell of `about`. Raises Unavailable."""
-        left_s = self._ends - time.monotonic()
-        self.asked = self._api.anew(max(min(PATIENCE_S, left_s), LEAST_S))
+        began = time.monotonic()
+        self.asked = self._api.anew(max(min(PATIENCE_S, self._left_s), LEAST_S))
         try:
             found = self.asked.get(path, **query)
         except ApiError as refusal:
             if refusal.status == FORBIDDEN:
                 self.forbidden[about] = refusal.text
-            else:
+            elif refusal.status != NOT_FOUND:  # an older version, or a server, lacks some routes
                 self.failed.append(f"{about}: {refusal.text}")
             return None
+        finally:
+            self._left_s -= time.monotonic() - began
         self.why_missing = self.asked.why_missing(is_empty=False) or self.why_missing
         return found
 
 
-def look(api: ApiClient, *, is_given: bool) -> Iterator[Finding]:
-    """Where no registry answers, that is a problem if its address was given."""
-    questions = _Questions(api)
-    try:
-        address = questions.get("/v1/status/leader", "the leader")
-    except Unavailable as error:
-        yield Finding("problem" if is_given else "note", str(error))
-        return
-    if address is None:
-        told = "; ".join(questions.failed) or "it refuses to name the leader"
-        yield Finding("problem", f"{api.registry} reports no cluster ({told}): see its log")
-        return
-    now, date = datetime.now(UTC), questions.asked.date
-    yield mesh.leader(api.registry, address)
-    if date:
-        yield mesh.clocks(now, parsedate_to_datetime(date))
-    if not address:
-        return
-    try:
-        yield from _certificates(questions, now)
-        if nodes := questions.get("/v1/catalog/nodes", "nodes"):
-            services = questions.get("/v1/agent/services", "services") or {}
-            yield from _agent(questions, services, [row["Address"] for row in nodes])
-            yield from _mesh(questions)
-            yield from _peers(questions, services)
-        else:
-            questions.why_missing = questions.asked.why_missing(is_empty=True)
-    except Unavailable as error:
-        yield Finding("problem", f"the registry stopped answering: {error}")
-    yield from (Finding("note", f"could not check {told}") for told in questions.failed)
-    yield _rights(api, questions)
-
-
-def _certificates(questions: _Questions, now: datetime) -> Iterator[Finding]:
+def look(
+    questions: Questions, now: datetime, explained: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
+    """At a registry that has a leader. `explained` grows while the caller takes the findings."""
     if found := questions.get("/v1/connect/ca/roots", "the CA"):
-        yield mesh.root(found["Roots"], now)
-    if ends := questions.asked.certificate_ends:
-        yield mesh.server_certificate(datetime.fromtimestamp(ssl.cert_time_to_seconds(ends), UTC), now)
+        yield mesh.root(found["Roots"], now, remedies)
+    if remedies.server and (last := questions.get("/v1/operator/backup", "the backup")):
+        yield mesh.backup(last, now, remedies)
+    if nodes := questions.get("/v1/catalog/nodes", "nodes"):
+        services = questions.get("/v1/agent/services", "services") or {}
+        members = questions.get("/v1/agent/members", "members")
+        is_whole = members is not None and not questions.asked.why_missing(is_empty=not members)
+        if found := questions.get("/v1/agent/self", "the agent"):
+            node = found["Member"]
+            is_listed = any(it["Name"] == node["Name"] for it in members or ())
+            if (is_whole or is_listed) and node["Name"] not in explained:
+                yield from mesh.member(node["Name"], members, remedies)
+            yield from mesh.out_of_reach(services.values(), node["Addr"], [it["Address"] for it in nodes])
+        yield from _mesh(questions, members or [], explained, remedies)
+        yield from _peers(questions, services, remedies)
+    else:
+        questions.why_missing = questions.asked.why_missing(is_empty=True)
 
 
-def _agent(questions: _Questions, services: dict[str, Any], addresses: list[str]) -> Iterator[Finding]:
-    """Whether it is heard, and its sidecars are in reach. `addresses` are those of all nodes."""
-    found = questions.get("/v1/agent/self", "the agent")
-    if found is None:
-        return
-    node = found["Member"]
-    rows = questions.get("/v1/agent/members", "members", filter=f'Name == "{node["Name"]}"')
-    if rows or (rows is not None and not questions.asked.why_missing(is_empty=True)):
-        yield mesh.member(node["Name"], rows)
-    yield from mesh.out_of_reach(services.values(), node["Addr"], addresses)
-
-
-def _mesh(questions: _Questions) -> Iterator[Finding]:
-    """How instances are, whose sidecar is connected, and who may be called."""
+def _mesh(
+    questions: Questions, members: list[Any], explained: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
+    """Which nodes are heard, whose sidecar is connected, how instances are, and who may be called."""
     checks = questions.get("/v1/health/state/critical", "checks")
-    if checks is not None:
-        yield from mesh.health(checks)
+    silent = mesh.silent([it for it in checks or () if it["Node"] not in explained], members, remedies)
+    yield from bounded((it for it in silent if not is_consequence(it, explained)), remedies.reader("members"))
     found = questions.get("/v1/mesh/proxies", "sidecars")
+    if found is not None:
+        yield from mesh.connections(found, explained, remedies)
+    if checks is not None:
+        yield from mesh.health(
+            [it for it in checks if it["CheckID"] != mesh.AGENT_CHECK], explained, remedies
+        )
     if found is None:
         return
-    yield from mesh.connections(found)
     intentions = questions.get("/v1/connect/intentions", "intentions")
     if not found["Proxies"] or intentions is None or questions.asked.why_missing(is_empty=False):
         return
@@ -117,11 +96,11 @@ def _mesh(questions: _Questions) -> Iterator[Finding]:
         yield mesh.uncalled(services, intentions, default_allow=check["Allowed"])
 
 
-def _peers(questions: _Questions, services: dict[str, Any]) -> Iterator[Finding]:
+def _peers(questions: Questions, services: dict[str, Any], remedies: Remedies) -> Iterator[Finding]:
     """Each peering, and the calls that the sidecars of this machine make to peers."""
     rows = questions.get("/v1/peerings", "peerings") or []
     for row in rows:
-        yield from doctor_peers.peering(row)
+        yield from doctor_peers.peering(row, remedies)
     callers = {
         it["Proxy"]["DestinationServiceName"]: it["ID"]
         for it in services.values()
@@ -134,7 +113,13 @@ def _peers(questions: _Questions, services: dict[str, Any]) -> Iterator[Finding]
     yield from doctor_peers.crossings(list(filter(None, views)))
 
 
-def _rights(api: ApiClient, questions: _Questions) -> Finding:
+def gaps(api: ApiClient, questions: Questions) -> Iterator[Finding]:
+    """What doctor could not see."""
+    yield from (note(f"could not check {told}") for told in questions.failed)
+    yield _rights(api, questions)
+
+
+def _rights(api: ApiClient, questions: Questions) -> Finding:
     if questions.forbidden:
         why = next(iter(questions.forbidden.values())) if api.token else NO_TOKEN
         return Finding("note", f"not checked: {', '.join(questions.forbidden)}; {why}")

@@ -5,13 +5,15 @@ from collections.abc import Iterator
 from enum import StrEnum
 from ipaddress import IPv4Address
 from pathlib import Path
+from shlex import quote
 
 from ..kernel.errors import EnvironmentProblem
 from ..kernel.transparent import VIRTUAL_RANGE
 from ..redirect import machine, nft
 from ..redirect.nft import Loaded
 from . import redirect_units
-from .doctor_finding import Finding
+from .doctor_finding import Finding, Step, problem
+from .enable import files_of
 
 NETFILTER = Path("/proc/sys/net/netfilter")
 CONNTRACK_FULL = 0.8  # the kernel drops new connections at 1
@@ -25,9 +27,12 @@ class State(StrEnum):
 
 
 _PROBLEMS = {
-    State.NO_SIDECAR: "the sidecar of {service} does not listen on port {port}; start it in transparent mode",
-    State.STOPPED: "the redirect of {service} has stopped; run: systemctl restart weft-redirect@{service}",
-    State.LEFT_OVER: "the guard of {service} is left over; run: weft redirect off --service {service}",
+    State.NO_SIDECAR: (
+        "the sidecar of {service} does not listen on port {port}; start it in transparent mode",
+        "systemctl restart weft-service@{service}",
+    ),
+    State.STOPPED: ("the redirect of {service} has stopped", "systemctl restart weft-redirect@{service}"),
+    State.LEFT_OVER: ("the guard of {service} is left over", "weft redirect off --service {service}"),
 }
 
 
@@ -42,7 +47,7 @@ def states() -> Iterator[tuple[Loaded, State]]:
             yield it, State.STOPPED if it.service in configured else State.LEFT_OVER
 
 
-def findings() -> Iterator[Finding]:
+def findings(here: str) -> Iterator[Finding]:
     """None on a machine without redirects."""
     try:
         found = list(states())
@@ -52,11 +57,13 @@ def findings() -> Iterator[Finding]:
         return
     for it, state in found:
         if state is State.ON:
-            yield from _of_running(it)
+            yield from _of_running(it, here)
         else:
-            yield Finding("problem", _PROBLEMS[state].format(service=it.service, port=it.port))
+            text, command = (each.format(service=it.service, port=it.port) for each in _PROBLEMS[state])
+            has_unit = state is not State.NO_SIDECAR or files_of(it.service)[0].exists()
+            yield problem(text, *([Step(here, command)] if has_unit else []))
     if found:
-        yield from (Finding("problem", text) for text in _machine_problems())
+        yield from _machine_problems(here, found[0][0].service)
 
 
 def name_problems(service: str) -> Iterator[str]:
@@ -70,25 +77,28 @@ def name_problems(service: str) -> Iterator[str]:
     yield f"{name} does not resolve here; see `weft redirect names`, and check the agent's DNS token"
 
 
-def _of_running(it: Loaded) -> Iterator[Finding]:
+def _of_running(it: Loaded, here: str) -> Iterator[Finding]:
     yield Finding("ok", f"connections of {it.caught} go through the sidecar of {it.service}")
-    yield from (Finding("problem", text) for text in name_problems(it.service))
+    yield from (problem(text, Step(here, "weft redirect names")) for text in name_problems(it.service))
     for unit in redirect_units.uncaught(it.service):
-        yield Finding("problem", f"{unit} started before its redirect; run: systemctl restart {unit}")
+        yield problem(f"{unit} started before its redirect", Step(here, f"systemctl restart {quote(unit)}"))
     if it.caught == f"uid {machine.listener_uid(it.port)}":
         yield Finding("note", f"the sidecar of {it.service} is caught too; give the application its own user")
 
 
-def _machine_problems() -> Iterator[str]:
+def _machine_problems(here: str, service: str) -> Iterator[Finding]:
     try:
         machine.check_range_unused()
     except EnvironmentProblem as error:
-        yield str(error)
+        yield problem(str(error), Step(here, "ip route"))
     if not machine.has_route():
-        yield f"there is no route to {VIRTUAL_RANGE}; restart the redirect, which adds one"
+        step = Step(here, f"systemctl restart {redirect_units.unit_of(service)}")
+        text = f"there is no route to {VIRTUAL_RANGE}; restart the redirect, which adds one"
+        yield problem(text, *([step] if service in redirect_units.configured() else []))
     try:
         count, most = (int((NETFILTER / f"nf_conntrack_{it}").read_text()) for it in ("count", "max"))
     except OSError:
         return
     if most and count > most * CONNTRACK_FULL:
-        yield f"the kernel tracks {count} of at most {most} connections; raise net.netfilter.nf_conntrack_max"
+        step = Step(here, f"sysctl net.netfilter.nf_conntrack_max={2 * most}")
+        yield problem(f"the kernel tracks {count} of at most {most} connections", step)

@@ -6,23 +6,11 @@ from typing import Any
 import pytest
 
 from weft.cli import doctor_checks as mesh
-from weft.cli.doctor_finding import SHOWN_MAX, Finding, bounded, listed
+from weft.cli.doctor_finding import SHOWN_MAX, Finding, Step, bounded, listed
+from weft.cli.doctor_remedies import Remedies
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
-
-
-def test_a_cluster_without_a_leader_is_a_problem() -> None:
-    assert mesh.leader("http://r:8500", "10.0.0.1:8300").level == "ok"
-    assert mesh.leader("http://r:8500", "").level == "problem"
-
-
-@pytest.mark.parametrize(
-    ("ahead_s", "level", "told"),
-    [(1, "ok", "agree"), (-20, "note", "20 s behind"), (20, "note", "20 s ahead"), (-61, "problem", "NTP")],
-)
-def test_clocks_that_differ_are_named(ahead_s: int, level: str, told: str) -> None:
-    found = mesh.clocks(NOW + timedelta(seconds=ahead_s), NOW)
-    assert (found.level, told in found.text) == (level, True)
+HERE = Remedies("vm9", "--token-file /t", True, "s1", "10.0.0.1:8501", ("weft-agent", "weft-service@shop"))
 
 
 @pytest.mark.parametrize(
@@ -31,7 +19,7 @@ def test_clocks_that_differ_are_named(ahead_s: int, level: str, told: str) -> No
 )
 def test_an_agent_has_to_be_heard(status: int, level: str, told: str) -> None:
     rows = [{"Name": "vm1", "Status": status}] if status else []
-    found = mesh.member("vm1", rows)
+    (found,) = mesh.member("vm1", rows, HERE)
     assert (found.level, told in found.text) == (level, True)
 
 
@@ -47,15 +35,51 @@ def check(**more: str) -> dict[str, str]:
     return row | {"ServiceID": "web-1", "ServiceName": "web"} | more
 
 
+def told(found: Any) -> list[list[str]]:
+    return [[it.level, it.text, *map(str, it.remedy)] for it in found]
+
+
 def test_what_is_unwell_is_named_with_its_mend() -> None:
-    agent = check(CheckID="serfHealth", ServiceID="", ServiceName="", Output="silent")
     maintained = check(CheckID="_service_maintenance:web-1", Notes="new disk")
-    assert list(mesh.health([check(), agent, maintained])) == [
-        ("problem", "web-1 on vm1 is critical: refused; see: weft catalog instances web"),
-        ("problem", "vm1 is critical: silent; start its agent, or: weft operator remove-agent vm1"),
-        ("note", "web-1 on vm1 is in maintenance: new disk; end it there with: weft maint --disable"),
+    assert told(mesh.health([check(), maintained], (), HERE)) == [
+        [
+            "problem",
+            "web-1 on vm1 is critical: refused; start or mend the application",
+            "on vm9: weft catalog instances web --token-file /t",
+        ],
+        ["note", "web-1 on vm1 is in maintenance: new disk", "on vm1: weft maint --disable --service web-1"],
     ]
-    assert [it.level for it in mesh.health([])] == ["ok"]
+    assert [it.level for it in mesh.health([], (), HERE)] == ["ok"]
+
+
+@pytest.mark.parametrize("cause", ["vm1", "vm1/web"])
+def test_consequences_are_left_out(cause: str) -> None:
+    assert not list(mesh.health([check(), check(ServiceName="web-sidecar-proxy")], {cause}, HERE))
+    assert not list(mesh.connections({"Proxies": [proxy("absent")], "Silent": []}, {cause}, HERE))
+    assert len(list(mesh.health([check(Node="vm2")], {cause}, HERE))) == 1
+
+
+def silent(*nodes: str) -> list[list[str]]:
+    members = [
+        {"Name": it, "Tags": {"role": "node" if "vm" in it else "consul"}} for it in ("s1", "vm1", "vm2")
+    ]
+    return told(mesh.silent([check(Node=it, CheckID="serfHealth") for it in nodes], members, HERE))
+
+
+@pytest.mark.parametrize("node", ["s1", "vm1"])
+def test_a_silent_node_is_neither_removed_nor_taken_for_stopped(node: str) -> None:
+    ((_, _, *steps),) = silent(node)
+    assert steps == [f"on {node}: weft doctor"]
+
+
+def test_agents_are_told_the_address_of_servers_that_hear_none() -> None:
+    assert silent("vm1", "vm2")[0][2:] == ["on vm1: weft join 10.0.0.1", "on vm2: weft join 10.0.0.1"]
+
+
+@pytest.mark.parametrize(("days", "level"), [(None, "note"), (-3, "ok"), (7, "ok"), (9, "problem")])
+def test_only_an_old_backup_is_a_problem(days: int | None, level: str) -> None:
+    time = days and (NOW - timedelta(days=days)).isoformat()
+    assert mesh.backup({"Time": time}, NOW, HERE).level == level
 
 
 def proxy(state: str, number: int = 1) -> dict[str, str]:
@@ -64,24 +88,24 @@ def proxy(state: str, number: int = 1) -> dict[str, str]:
 
 def test_sidecars_that_are_away_or_refuse_are_named() -> None:
     rows = [proxy("synced"), proxy("waiting"), proxy("absent", 3), proxy("refused", 4)]
-    away, refuses, silent = mesh.connections({"Proxies": rows, "Silent": ["s3"]})
+    away, refuses, silent = mesh.connections({"Proxies": rows, "Silent": ["s3"]}, (), HERE)
     assert ("web-3 is not connected" in away.text, "port 70000" in refuses.text) == (True, True)
     assert "s3" in silent.text
     assert {away.level, refuses.level, silent.level} == {"problem"}
-    assert [it.level for it in mesh.connections({"Proxies": rows[:2], "Silent": []})] == ["ok"]
+    assert [it.level for it in mesh.connections({"Proxies": rows[:2], "Silent": []}, (), HERE)] == ["ok"]
 
 
 def test_of_thousands_a_few_are_told() -> None:
     rows = [proxy("absent", number) for number in range(10_000)]
-    found = list(mesh.connections({"Proxies": rows, "Silent": []}))
+    found = list(mesh.connections({"Proxies": rows, "Silent": []}, (), HERE))
     assert len(found) == SHOWN_MAX + 1
-    assert found[-1] == ("problem", f"and {10_000 - SHOWN_MAX} more; see: weft proxies")
+    assert found[-1][:2] == ("problem", f"and {10_000 - SHOWN_MAX} more")
     assert listed([str(number) for number in range(12)]).endswith("9 and 2 more")
 
 
 def test_a_problem_behind_many_notes_counts() -> None:
     found = [Finding("note", "")] * SHOWN_MAX + [Finding("note", ""), Finding("problem", "")]
-    assert list(bounded(found, "x"))[-1] == ("problem", "and 2 more; see: x")
+    assert told(bounded(found, Step("vm1", "x")))[-1] == ["problem", "and 2 more", "on vm1: x"]
 
 
 @pytest.mark.parametrize(
@@ -108,13 +132,13 @@ def test_the_root_has_to_last(days: int, left: int, level: str) -> None:
         "NotAfter": ends.isoformat(),
         "NotBefore": (ends - timedelta(days=days)).isoformat(),
     }
-    assert mesh.root([row | {"Active": False}, row], NOW).level == level
-    assert mesh.root([], NOW).level == "problem"
+    assert mesh.root([row | {"Active": False}, row], NOW, HERE).level == level
+    assert mesh.root([], NOW, HERE).level == "problem"
 
 
 def test_the_certificate_of_a_server_has_to_last() -> None:
-    assert mesh.server_certificate(NOW + timedelta(days=100), NOW).level == "ok"
-    assert mesh.server_certificate(NOW + timedelta(days=10), NOW).level == "problem"
+    assert mesh.server_certificate(NOW + timedelta(days=100), NOW, "s1", "10.0.0.1", "dc1").level == "ok"
+    assert mesh.server_certificate(NOW + timedelta(days=10), NOW, "s1", "10.0.0.1", "dc1").level == "problem"
 
 
 def intention(source: str, destination: str, action: str = "allow", **more: Any) -> dict[str, Any]:
@@ -144,4 +168,4 @@ def test_a_service_that_nobody_may_call_is_named(
 ) -> None:
     found = mesh.uncalled(["orders", "orders"], intentions, default_allow=default_allow)
     assert found.level == ("ok" if is_callable else "note")
-    assert is_callable or "weft intention create SOURCE orders" in found.text
+    assert is_callable or "nobody may call orders" in found.text

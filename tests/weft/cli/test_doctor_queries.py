@@ -14,6 +14,9 @@ from weft.cli.api_client import NO_TOKEN, ROWS_HIDDEN
 ROOT = {"Active": True, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2999-01-01T00:00:00Z"}
 PROXY = {"Instance": "dc1/vm1/web", "Service": "web", "State": "synced", "Refused": ""}
 SOUND: dict[str, Any] = {
+    "/v1/agent/membership": None,
+    "/v1/agent/condition": {"Servers": []},
+    "/v1/acl/token/self": {"Policies": []},
     "/v1/status/leader": "10.0.0.1:8300",
     "/v1/connect/ca/roots": {"Roots": [ROOT]},
     "/v1/catalog/nodes": [{"Address": "10.0.0.1"}],
@@ -39,8 +42,12 @@ def sound(fake: FakeRegistry) -> FakeRegistry:
 def levels(capsys: pytest.CaptureFixture[str]) -> dict[str, list[str]]:
     """By level, what was said."""
     found: dict[str, list[str]] = {"ok": [], "note": [], "problem": []}
+    level = ""
     for line in capsys.readouterr().out.splitlines():
-        found[line.split()[0]].append(line[9:])
+        if line.startswith(" "):
+            found[level][-1] += f"; {line.strip()}"
+        else:
+            found[level := line.split()[0]].append(line[9:])
     return found
 
 
@@ -133,8 +140,7 @@ def test_a_real_registry_answers_what_is_asked(capsys: pytest.CaptureFixture[str
         dev.intention("*", "*", "deny")
         assert run(["doctor", "--http-addr", dev.http]) == 1
     found = levels(capsys)
-    loopback, unwell, away = found["problem"]
+    loopback, away = found["problem"]
     assert "web-sidecar-proxy" in loopback
-    assert "is critical" in unwell
     assert "is not connected" in away
     assert "nobody may call web" in found["note"][-1]

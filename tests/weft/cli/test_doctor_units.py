@@ -1,0 +1,64 @@
+"""What `weft doctor` says about this machine's units, with no registry to ask."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import free_port
+from tests.weft.cli.test_doctor_checks import HERE, told
+from weft.cli import doctor_units
+from weft.cli.api_client import ApiClient
+from weft.cli.doctor_causes import examine
+from weft.cli.doctor_machine import Machine
+from weft.cli.unit_state import UnitState
+
+
+def crashing(name: str, error: str) -> dict[str, UnitState]:
+    return {name: UnitState(name, True, True, "activating", "auto-restart", "exit-code", 3, last_error=error)}
+
+
+def problems(units: dict[str, UnitState]) -> list[list[str]]:
+    machine = Machine("vm1", units, {"http_port": free_port()})
+    found = examine(machine, ApiClient(machine.registry), "", is_given=False)
+    return [it[1:] for it in told(found) if it[0] == "problem"]
+
+
+def test_a_stopped_agent_is_the_only_problem_of_its_machine() -> None:
+    units = {"weft-agent": UnitState("weft-agent", True, True)} | crashing("weft-service@web", "no registry")
+    assert problems(units) == [["weft-agent on vm1 is stopped", "on vm1: systemctl start weft-agent"]]
+
+
+def test_an_agent_that_runs_is_not_told_to_start() -> None:
+    assert problems({"weft-agent": UnitState("weft-agent", True, True, "active")})[0][1:] == [
+        "on vm1: systemctl restart weft-agent"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("unit", "error", "command"),
+    [
+        ("weft-server", "/etc/weft/server.toml: not TOML (line 2)", "${EDITOR:-vi} /etc/weft/server.toml"),
+        ("weft-server", "this server was removed from its cluster", "mv /var/lib/private/weft-server "),
+        ("weft-server", "it no longer admits servers: weft join-token create --server", "create --server"),
+        (
+            "weft-agent",
+            "10.0.0.1:8501 refuses: the join token has expired",
+            "weft join 10.0.0.1 --token-file",
+        ),
+        ("weft-agent", "KeyError: 'a'", "journalctl --no-pager -n 50 -u weft-agent"),
+    ],
+)
+def test_the_last_error_chooses_the_remedy(unit: str, error: str, command: str) -> None:
+    (found,) = doctor_units.failing(Machine("vm9", crashing(unit, error)), [unit], HERE)
+    assert error in found.text
+    assert any(command in it.command for it in found.remedy)
+
+
+def test_a_misspelt_key_is_corrected(tmp_path: Path) -> None:
+    error = "/etc/weft/server.toml: there is no setting 'bnd'; is it bind?"
+    (found,) = doctor_units.failing(Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE)
+    settings = tmp_path / "server.toml"
+    settings.write_text('bnd = "bnd"\nbnd_more = 1\n')
+    subprocess.run(["sh", "-c", found.remedy[0].command.replace("/etc/weft", str(tmp_path))], check=True)
+    assert settings.read_text() == 'bind = "bnd"\nbnd_more = 1\n'

@@ -1,0 +1,136 @@
+"""Sans-IO. The commands that `weft doctor` advises. None of them deletes data."""
+
+from dataclasses import dataclass
+from shlex import quote
+
+from .doctor_finding import Step
+
+SERVER, AGENT = "weft-server", "weft-agent"
+SERVER_STATE = "/var/lib/private/weft-server"  # /var/lib/weft-server is only systemd's link to it
+MANAGEMENT_TOKEN = "/var/lib/weft-server/keys/management.token"
+SERVERS_JOIN = "/etc/weft/server/servers.join"
+BACKUPS = "/var/backups/weft"
+NEW_MACHINE = "the new machine"
+
+
+@dataclass(frozen=True, slots=True)
+class Remedies:
+    """`here` is this machine. `server` is a working server, and `address` is its HTTPS address.
+
+    `flags` make another command reach the registry as doctor does. With `is_operator`, they also give it all
+    rights. Otherwise the operator's commands run on `server`, with the token that lies there.
+    """
+
+    here: str
+    flags: str = ""
+    is_operator: bool = False
+    server: str = ""
+    address: str = ""
+    units: tuple[str, ...] = ()  # of this machine
+
+    @property
+    def has_units(self) -> bool:
+        """Doctor takes the other machines to be like this one."""
+        return bool(self.units)
+
+    def unit_of(self, service: str) -> str:
+        return next((it for it in self.units if it == f"weft-service@{service}"), "")
+
+    def log_of(self, machine: str, *, is_server: bool = False) -> Step:
+        """Of the machine's server or agent."""
+        if not self.has_units:
+            return self.reader("debug --duration 10s")
+        return journal(machine, SERVER if is_server or SERVER in self.units else AGENT)
+
+    def local(self, command: str) -> Step:
+        return Step(self.here, command)
+
+    def reader(self, words: str) -> Step:
+        """A command that needs no more rights than doctor has."""
+        return Step(self.here, f"weft {words} {self.flags}".strip())
+
+    def operator(self, words: str) -> Step:
+        if self.is_operator or not self.server:
+            return self.reader(words)
+        return Step(self.server, f"weft {words} --token-file {MANAGEMENT_TOKEN}")
+
+    def delivered(self, words: str, machine: str, path: str, cut: str = "") -> tuple[Step, ...]:
+        """Puts the secret that an operator's command prints into a file of `machine`. `cut` filters it."""
+        maker = self.operator(words)
+        made = f"/root/{path.rpartition('/')[2]}"
+        steps = [Step(maker.machine, f"(umask 077; {maker.command}{cut} > {quote(made)})")]
+        if maker.machine != machine:
+            source = maker.machine if maker.machine == self.here else host_of(self.address)
+            source = f"[{source}]" if ":" in source else source
+            steps.append(Step(machine, f"scp {quote(f'{source}:{made}')} /root/"))
+        if path != made:
+            steps.append(Step(machine, f"install -D -m 600 {quote(made)} {quote(path)}"))
+        return tuple(steps)
+
+    def agent_joins(self, node: str, flags: str = "") -> tuple[Step, ...]:
+        """This machine joins as `node`, with a new join token."""
+        path = f"/root/{node}.join"
+        token = self.delivered(f"join-token create --node {quote(node)}", self.here, path)
+        if not self.has_units:
+            return token  # the agent's own message says where the file goes
+        return *token, self.local(f"weft join {self.joined_at} {flags}--token-file {quote(path)}")
+
+    def server_token(self, machine: str) -> tuple[Step, ...]:
+        return self.delivered("join-token create --server", machine, SERVERS_JOIN)
+
+    def server_joins_anew(self, machine: str, *, has_own_keys: bool = True) -> tuple[Step, ...]:
+        """A server puts its data aside, and joins the cluster as a new one."""
+        return (
+            Step(machine, f"systemctl stop {SERVER}"),
+            Step(machine, f"mv {SERVER_STATE} {SERVER_STATE}.aside-$(date +%s)"),
+            *(self.server_token(machine) if has_own_keys and self.server else ()),
+            Step(machine, f"systemctl start {SERVER}"),
+        )
+
+    def new_server(self) -> tuple[Step, ...]:
+        """On a machine that has Weft and the server's unit."""
+        settings = """echo "bind = '$(hostname -I | cut -d' ' -f1)'" > /etc/weft/server.toml"""
+        steps = (settings, f"systemctl enable --now {SERVER}")
+        return *self.server_token(NEW_MACHINE), *(Step(NEW_MACHINE, it) for it in steps)
+
+    def started(self, machine: str, verb: str = "start") -> Step:
+        """Where the server does not start, doctor reads the reason there."""
+        return (
+            Step(machine, f"systemctl {verb} {SERVER} || weft doctor")
+            if self.has_units
+            else looked_at(machine)
+        )
+
+    def restarted(self, machine: str) -> Step:
+        return self.started(machine, "restart")
+
+    @property
+    def joined_at(self) -> str:
+        """A server, as `weft join` takes it."""
+        return quote(self.address.removesuffix(":8501"))
+
+
+def looked_at(machine: str) -> Step:
+    """For a cause that only that machine can see."""
+    return Step(machine, "weft doctor")
+
+
+def journal(machine: str, unit: str) -> Step:
+    return Step(machine, f"journalctl --no-pager -n 50 -u {quote(unit)}")
+
+
+def clock_set(machine: str, ahead_s: int = 0) -> Step:
+    """`ahead_s` is known where a majority has outvoted the clock. It serves a machine without NTP."""
+    by_hand = f" || date --set='{-ahead_s:+} seconds'" if ahead_s else ""
+    return Step(machine, f"timedatectl set-ntp true{by_hand}")
+
+
+def largest_files(machine: str, path: str) -> Step:
+    """Only a person can tell what may be deleted."""
+    mount = f'"$(df --output=target {quote(path)} | tail -1)"'
+    return Step(machine, f"find {mount} -xdev -type f -size +1M -printf '%k KiB %p\\n' | sort -rn | head")
+
+
+def host_of(address: str) -> str:
+    """Of `host:port`."""
+    return address.rpartition(":")[0].strip("[]")

@@ -1,0 +1,142 @@
+"""Sans-IO. What `weft doctor` says about this machine's units and its agent."""
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+from .doctor_finding import Finding, Step, note, problem
+from .doctor_remedies import AGENT, BACKUPS, SERVER, Remedies, clock_set, journal
+
+if TYPE_CHECKING:
+    from .doctor_machine import Machine
+    from .unit_state import UnitState
+
+Row = Mapping[str, Any]
+SECRET_ID = " | awk '/^SecretID/ {print $2}'"
+_OUTSIDE = re.compile("founded a second cluster|recovered from that server|removed from its cluster")
+_MISSPELT = re.compile(r"(/etc/weft/\w+\.toml): there is no setting '([\w-]+)'; is it (\w+)\?")
+_SETTINGS = re.compile(r"/etc/weft/[\w./@-]+\.(toml|env|hcl|json)")
+_PORT_TAKEN = re.compile(r"(?=.*(?:in use|is taken)).*?(?:port |:)(\d{2,5})\b")
+
+
+def stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    """Units that somebody has stopped. No other fault explains that."""
+    for name, unit in machine.units.items():
+        if unit.active == "inactive" and not unit.has_failed and not name.startswith("weft-redirect@"):
+            step = remedies.local(f"systemctl start {quote(name)}")
+            yield problem(f"{name} on {machine.name} is stopped", step, explains=[_subject(machine, name)])
+
+
+def address(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    if machine.moved_to:
+        edit = f"""sed -i.bak 's/^bind *=.*/bind = "{machine.moved_to}"/' /etc/weft/server.toml"""
+        yield problem(
+            f"the server binds {machine.settings['bind']}, but the address of {machine.name} is now "
+            f"{machine.moved_to}",
+            remedies.local(edit),
+            remedies.local(f"systemctl restart {SERVER}"),
+            explains=[machine.name],
+        )
+
+
+def failing(machine: "Machine", names: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+    for name, unit in machine.units.items():
+        if name not in names:
+            continue
+        if unit.is_running:
+            yield Finding("ok", f"{name} runs")
+        elif unit.is_crashing:
+            text = f"{name} on {machine.name} fails: {unit.reason}"
+            yield problem(text, *_mend(machine, name, unit, remedies), explains=[_subject(machine, name)])
+
+
+def waiting(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    """Units that have started and are not ready. Most wait for something that is a fault itself."""
+    for name, unit in machine.units.items():
+        if unit.active == "activating" and not unit.is_crashing:
+            text = f"{name} on {machine.name} is not ready: {unit.reason}"
+            yield problem(text, journal(machine.name, name), explains=[_subject(machine, name)])
+
+
+def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
+    """Of the unit of a service or a gateway."""
+    template, _, instance = name.partition("@")
+    if template == "weft-gateway":
+        token = remedies.delivered(f"gateway token {quote(instance)}", machine.name, path)
+    else:
+        words = f"acl token create --service-identity {quote(instance)}"
+        token = remedies.delivered(words, machine.name, path, SECRET_ID)
+    why = "has been deleted, or has expired" if machine.tokens[name] else "is missing"
+    return problem(
+        f"the token of {name} on {machine.name} {why} ({path})",
+        *token,
+        remedies.local(f"systemctl restart {quote(name)}"),
+        explains=[_subject(machine, name)],
+    )
+
+
+def _subject(machine: "Machine", name: str) -> str:
+    """What the unit's trouble explains: the whole node, or one service on it."""
+    template, _, instance = name.partition("@")
+    service = f"{instance}-gateway" if template == "weft-gateway" else instance
+    return f"{machine.name}/{service}" if instance else machine.name
+
+
+def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) -> tuple[Step, ...]:
+    reason, restart = unit.reason, remedies.local(f"systemctl restart {quote(name)}")
+    if name == SERVER and _OUTSIDE.search(reason):
+        return remedies.server_joins_anew(machine.name, has_own_keys=machine.has_own_keys)
+    if name == SERVER and "join-token create --server" in reason and remedies.server:
+        return *remedies.server_token(machine.name), restart
+    if misspelt := _MISSPELT.search(reason):
+        path, wrong, right = misspelt.groups()
+        return remedies.local(f"sed -i.bak -E 's/^( *){wrong}( *=)/\\1{right}\\2/' {path}"), restart
+    if path := _SETTINGS.search(reason):
+        return remedies.local(f"${{EDITOR:-vi}} {path[0]}"), restart
+    if port := _PORT_TAKEN.match(reason):
+        return (remedies.local(f"ss -Hlntup 'sport = :{port[1]}'"),)
+    if name == AGENT and remedies.server:
+        if "membership.json" in reason:
+            damaged = "/var/lib/weft-agent/membership.json"
+            return remedies.local(f"mv {damaged} {damaged}.aside"), *remedies.agent_joins(machine.name)
+        if re.search("join.token|credentials| refuses: ", reason):
+            return remedies.agent_joins(machine.name)
+    return (restart,) if unit.active == "failed" else (journal(machine.name, name),)
+
+
+def membership(row: Row, host_name: str, remedies: Remedies) -> Iterator[Finding]:
+    """`row` is the local agent's /v1/agent/membership."""
+    node, state = row["Node"], row["State"]
+    if state == "joined":
+        ends = row["CertificateEnds"]
+        yield Finding("ok", f"the agent of {node} is at {row['Address']}; its certificate lasts until {ends}")
+    elif state == "joining":
+        yield note(f"the agent of {node} is joining: {row['Reason']}")
+    elif state in _STATES:
+        text = f"the agent of {node} {_STATES[state]}: {row['Reason']}"
+        yield problem(text, *_return(row, host_name, remedies), explains=[remedies.here, node])
+
+
+_STATES = {
+    "expired": "has an expired certificate and no valid join token",
+    "removed": "was removed from the cluster",
+    "clone": "is a clone",
+    "foreign cluster": "finds another cluster at its servers' addresses",
+    "wrong clock": "has a wrong clock",
+    "no server": "holds no lease",
+}
+
+
+def _return(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
+    node, state = row["Node"], row["State"]
+    if state == "wrong clock":
+        return (clock_set(remedies.here),)
+    if state == "no server" or not remedies.server:
+        return (journal(remedies.here, AGENT),) if remedies.has_units else (remedies.reader("members"),)
+    if state == "foreign cluster":
+        return (remedies.operator(f"snapshot restore {BACKUPS}/backup.snap"),)
+    if state == "clone":
+        node = host_name if host_name != node else f"{node}-{re.sub('[^0-9a-f]+', '-', row['Address'])}"
+        return remedies.agent_joins(node, f"--node-name {quote(node)} ")
+    return remedies.agent_joins(node)
