@@ -168,6 +168,7 @@ AGENT = (
     ),
     get("/v1/agent/health/service/id/~-here", SERVICE_READ),
     get("/v1/agent/health/service/name/~-svc", SERVICE_READ),
+    get("/v1/agent/condition", "operator:read"),
     get("/v1/agent/host", "operator:read"),
     put("/v1/agent/join/192.0.2.1", HOME_WRITE, status=400),
     put("/v1/agent/leave", HOME_WRITE),
