@@ -15,6 +15,9 @@ SERVER_TOML = 'init = true\nnode_name = "s1"\nhttp_port = 9500\ndns_port = 0\n'
 KEYS = "/var/lib/weft-server/keys"
 APPLICATION = "/usr/bin/python3 -m http.server --bind 127.0.0.1 9001"
 TOKEN = "from json import load; from sys import stdin; print(load(stdin)['SecretID'])"
+CALL = "from urllib.request import urlopen; print(urlopen('http://127.0.0.1:9004', timeout=10).status)"
+GATEWAY = "weft-gateway@.service"
+PROXIES = ("weft-service@shop", "weft-service@web", "weft-gateway@ingress")
 OTHER_NAME_SERVER = """
 import socket
 with socket.socket(type=socket.SOCK_DGRAM) as server:
@@ -117,10 +120,90 @@ def test_names_resolve_beside_another_server_of_systemd_resolved(joined: Booted)
         joined.run("systemctl", "daemon-reload")
 
 
-def test_nothing_is_left_of_a_machine_that_leaves(joined: Booted) -> None:
-    joined.write("/root/vm1.token", joined.run("cat", f"{KEYS}/management.token"), "0600")
-    assert "has left" in weft(joined, "leave --token-file /root/vm1.token")
-    look = "find /etc /var/lib /run -xdev -path '*weft*' 2>/dev/null"
-    left = joined.run("sh", "-c", look, check=False).splitlines()
-    assert [path for path in left if "server" not in path] == ["/etc/weft"]
-    assert "vm1" not in operator(joined, "catalog nodes")
+def test_enable_prints_why_the_unit_does_not_start(joined: Booted) -> None:
+    said = joined.run("sh", "-c", "/opt/weft/bin/weft enable orders 2>&1", check=False)
+    assert "lacks permission 'service:write'" in said.splitlines()[-1]
+    assert joined.shows("weft-service@orders", "ActiveState") == "inactive"
+
+
+@pytest.fixture(scope="module")
+def serving(joined: Booted) -> Booted:
+    """`web` calls `shop`, and an ingress gateway runs as docs/operating/gateways.md says."""
+    operator(joined, "intention create --allow web shop")
+    joined.run("systemd-run", "--quiet", "--unit=shop", *APPLICATION.replace("9001", "9003").split())
+    for typed in ("shop --port 9003", "web --upstream shop=9004"):
+        weft(joined, f"enable {typed} --token-file {KEYS}/services.token")
+    joined.write(f"/etc/systemd/system/{GATEWAY}", (PROJECT / "systemd" / GATEWAY).read_text())
+    joined.write("/etc/weft/gateways/ingress.token", operator(joined, "gateway token ingress --api"), "0600")
+    joined.write("/etc/weft/gateways/ingress.env", "WEFT_API=true\n")
+    joined.run("systemctl", "enable", "--now", "weft-gateway@ingress")
+    eventually(lambda: is_whole(joined), "the mesh is whole", 60)
+    return joined
+
+
+def is_called(machine: Booted) -> bool:
+    return machine.run("python3", "-c", CALL, check=False) == "200"
+
+
+def is_whole(machine: Booted) -> bool:
+    passing = all("passing" in operator(machine, f"catalog instances {it}") for it in ("shop", "api-gateway"))
+    return passing and operator(machine, "proxies").count("synced") == len(PROXIES) and is_called(machine)
+
+
+def start_server(machine: Booted) -> None:
+    machine.start("weft-server")
+    eventually(lambda: is_whole(machine), "the mesh is whole again", 90)
+
+
+def test_services_and_gateways_restart_while_the_servers_are_down(serving: Booted) -> None:
+    serving.run("systemctl", "stop", "weft-server")
+    serving.run("systemctl", "restart", *PROXIES)
+    assert is_called(serving)
+    serving.run("systemctl", "restart", "weft-agent", *PROXIES)  # as at a reboot: the agent forgets tokens
+    assert is_called(serving)
+    start_server(serving)
+
+
+def test_sidecars_follow_the_servers_without_a_restart(serving: Booted) -> None:
+    def processes() -> list[str]:
+        pids = [serving.shows(unit, "MainPID") for unit in PROXIES]
+        return [serving.run("cat", f"/proc/{pid}/task/{pid}/children") for pid in pids]
+
+    before = processes()
+    serving.run("systemctl", "stop", "weft-server")
+    serving.write("/etc/weft/server.toml", f"{SERVER_TOML}grpc_port = 9502\n")
+    start_server(serving)
+    assert processes() == before
+
+
+def test_a_stop_while_the_servers_are_down_reaches_the_catalog_later(serving: Booted) -> None:
+    serving.run("systemctl", "stop", "weft-server")
+    serving.run("systemctl", "stop", "weft-service@web")
+    serving.start("weft-server")
+    eventually(lambda: "web" not in operator(serving, "catalog services"), "the agent tells the server", 60)
+
+
+def left_behind(machine: Booted) -> list[str]:
+    look = (
+        "find /etc /var/lib /run -xdev -path '*weft*' 2>/dev/null; systemctl list-units -q --plain 'weft-*'"
+    )
+    left = machine.run("sh", "-c", look, check=False).splitlines()
+    return [it for it in left if "server" not in it and it != "/etc/weft"]
+
+
+def test_nothing_is_left_of_a_machine_that_leaves(serving: Booted) -> None:
+    assert weft(serving, "leave 2>&1") == "This machine has left the cluster."
+    assert left_behind(serving) == []
+    for listing in ("catalog nodes", "operator agents", "acl token list"):
+        assert "vm1" not in operator(serving, listing)
+
+
+def test_a_machine_leaves_without_its_agent_and_without_servers(machine: Booted) -> None:
+    machine.write("/root/vm1.join", operator(machine, "join-token create --node-prefix vm"), "0600")
+    weft(machine, "join 127.0.0.1 --token-file /root/vm1.join --node-name vm1")
+    machine.run("systemctl", "stop", "weft-agent", "weft-server")
+    remedy = weft(machine, "leave 2>&1").rpartition("run on a server: weft ")[2]
+    assert left_behind(machine) == []
+    machine.start("weft-server")
+    operator(machine, remedy)
+    assert "vm1" not in operator(machine, "operator agents")
