@@ -16,25 +16,40 @@ from ca.authority import PublicKey, csr_public_key
 from ca.sealing import NONCE_BYTES, Keyring
 from weft.kernel.credential import SECRET_ENTROPY_BYTES, new_secret
 from weft.kernel.spiffe import AgentId
-from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
+from weft.pb.agent.v1.agent_pb2 import RejoinRequest
+from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf, Returning
 
 from ..acl.secrets import derive
-from ..catalog.feature_level import is_server_node
+from ..catalog.feature_level import all_servers_know, is_server_node
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity
 from ..catalog.tables.acl_tokens import Token, get_token
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
+from ..catalog.tables.last_restore import LAST_RESTORE
 from ..catalog.tables.leaves import serial_bytes
-from ..catalog.tables.members import MEMBERS, NAME_TAKEN, REFUSED, record_agent_leaf, redeem_join_token
+from ..catalog.tables.members import (
+    MEMBERS,
+    NAME_TAKEN,
+    REFUSED,
+    REMOVED,
+    RETURN_LEVEL,
+    Member,
+    is_invitation,
+    record_agent_leaf,
+    redeem_join_token,
+    refuse_removed,
+)
 from ..catalog.tables.nodes import NODES
-from ..errors import Conflict, CredentialRefused, NotReady
+from ..errors import Conflict, CredentialRefused, InvalidCommand, NotReady
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from .authenticator import Authenticator
 from .issuer import FENCED_ATTEMPTS, Issuer, Leaf, ends_ms
 from .join_text import JoinText, pins_of
+from .old_key import OldCertificate, old_certificate
 
 ID_BYTES = 8
+SIGNED_BEFORE_MS = 5000  # a first certificate is signed before its membership is in the log
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,8 +117,61 @@ class Enroller:
         await self._log.read_index()
         state = self._log.view()
         code = self._proven(state, token_id, secret)
-        identity = _identity(state, node)
         _check_name(state, token_id, node)
+        return await self._redeem(state, token_id, code, node, csr_der)
+
+    async def rejoin(self, request: RejoinRequest) -> Enrolled:
+        """Gives the holder of a node's last key a certificate again. Raises InvalidCommand, and as `join`."""
+        asked, node = request.join, request.join.node
+        await self._log.read_index()
+        state = self._log.view()
+        old = old_certificate(state, _identity(state, node), request)
+        member, row = state[MEMBERS].get((node,)), state[JOIN_TOKENS].get((asked.token_id,))
+        is_current = old.is_certified and old.not_after_ms > self._writer.now_ms()
+        is_proven = member is not None and self._is_of(member, old, request.acl_secret)
+        if member is None:
+            refuse_removed(state, node, row)
+            # Older servers left no record of a removal, but nothing else ended such a membership.
+            if is_current and not (request.was_seated or state[LAST_RESTORE] or is_invitation(row)):
+                raise Conflict(f"{REMOVED} of {node}")
+        if not all_servers_know(state, RETURN_LEVEL):
+            if is_invitation(row) or (member is None and not is_current):
+                return await self.join(asked.token_id, asked.secret, node, asked.csr_der)
+            raise InvalidCommand("an agent gets its name back only when all servers are upgraded")
+        returning = Returning(
+            member_index=member.indexes.create if member and is_proven else 0, is_certified=old.is_certified
+        )
+        if is_proven and is_current:  # as good as a renewal; a restore has lost the certificate's record
+            return await self._redeem(state, "", b"", node, asked.csr_der, returning)
+        if not asked.token_id:
+            raise CredentialRefused("the agent has no join token")
+        code = self._proven(state, asked.token_id, asked.secret)
+        listed = state[NODES].get((node,))
+        if not (old.is_certified and listed and listed.id == request.node_id):
+            _check_name(state, asked.token_id, node)
+        return await self._redeem(state, asked.token_id, code, node, asked.csr_der, returning)
+
+    def _is_of(self, member: Member, old: OldCertificate, acl_secret: str) -> bool:
+        """Whether the certificate belongs to this membership, and not to one that it has replaced.
+
+        The member's ACL token shows that even after the certificate's root has retired.
+        """
+        _, secret = self._opened(member.node)
+        if secret and hmac.compare_digest(secret.encode(), acl_secret.encode()):
+            return True
+        since_ms = member.joined_ms - (0 if secret else SIGNED_BEFORE_MS)
+        return old.is_certified and since_ms < old.issued_ms <= self._writer.now_ms()
+
+    async def _redeem(
+        self,
+        state: State,
+        token_id: str,
+        code: bytes,
+        node: str,
+        csr_der: bytes,
+        returning: Returning | None = None,
+    ) -> Enrolled:
+        identity = _identity(state, node)
         self._issuer.spend(f"agent/{node}")
         key = csr_public_key(csr_der)
         acl_token = self._acl_token(state, node)
@@ -118,6 +186,7 @@ class Enroller:
                     key_digest=_digest(key),
                     leaf=leaf,
                     acl_token=acl_token,
+                    returning=returning,
                 )
             )
 

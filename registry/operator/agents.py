@@ -21,8 +21,7 @@ from ..catalog.cross_table import liveness
 from ..catalog.cross_table.liveness import REPORTS_PER_COMMAND_MAX
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID, PASSING
-from ..catalog.tables.leaves import leaves_of
-from ..catalog.tables.members import MEMBERS, Member, agent_leaf_key
+from ..catalog.tables.members import MEMBERS, Member
 from ..catalog.tables.nodes import NODES, Node
 from ..errors import NotReady
 from ..identity.server_proof import ServerProof
@@ -151,11 +150,11 @@ class AgentLiveness:
         if judge.is_new(now):
             judge.expect(sum(judge.told(name) is None for (name,), _ in state[MEMBERS].items()), now)
         for members in _batches(state):
-            now_ms = self._writer.now_ms()
+            now_ms, settled_ms = self._writer.now_ms(), self._writer.settled_ms()
             for member in members:
                 unheard_s = judge.unheard_s(member.node, now)
                 if unheard_s or sweep or member.node in fresh or member.silent_ms:
-                    found = _standing(state, member, unheard_s, now_ms)
+                    found = _standing(state, member, unheard_s, now_ms, settled_ms)
                     reports += self._reports(state, member, found, judge.told(member.node))
             await asyncio.sleep(0)
         await self._write(reports)
@@ -187,10 +186,11 @@ def _batches(state: State) -> Iterator[list[Member]]:
         yield found
 
 
-def _standing(state: State, member: Member, unheard_s: float, now_ms: int) -> AgentStatus:
-    silent_s = max(0, now_ms - member.silent_ms) / 1000 if member.silent_ms else None
-    leaves = leaves_of(state, agent_leaf_key(member.node))
-    certified = any(leaf.not_after_ms > now_ms for leaf in leaves)
+def _standing(state: State, member: Member, unheard_s: float, now_ms: int, settled_ms: int) -> AgentStatus:
+    """A jump of the clock does not count as silence."""
+    passed_s = min((now_ms - member.silent_ms) / 1000, max((settled_ms - member.silent_ms) / 1000, unheard_s))
+    silent_s = max(0.0, passed_s) if member.silent_ms else None
+    certified = liveness.is_certified(state, member.node, now_ms)
     return AgentStatus(unheard_s, silent_s, _listed(state, member.node), certified)
 
 

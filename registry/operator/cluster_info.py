@@ -6,6 +6,7 @@ from weft.pb.agent.v1 import agent_pb2 as pb
 
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.state import State
+from ..catalog.tables.last_restore import LAST_RESTORE
 from ..catalog.tables.roots import active_root, read_roots
 from ..catalog.tables.services import watch_service
 from ..identity.enroller import Enrolled
@@ -53,6 +54,11 @@ class ClusterInfo:
         """Of the root that signs now; b"" while there is none."""
         root = active_root(self._view())
         return _octets(root.signing_key_id) if root else b""
+
+    def restored_index(self) -> int:
+        """Of the last restore; 0 if there was none."""
+        row = self._view()[LAST_RESTORE]
+        return row.index if row else 0
 
     def joined(self, found: Enrolled) -> pb.JoinResponse:
         """What a new member gets."""

@@ -1,21 +1,24 @@
 """weft.agent.v1.Agents: certificates that follow the first, and leases."""
 
 import asyncio
-from collections.abc import Callable
 from typing import Any
 
 import grpc
 import structlog
 
+from weft.kernel.clock import Clock
 from weft.kernel.svid import AgentPeer
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 
 from ..catalog import limits, rules
+from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
+from ..catalog.tables.members import SEAT_CHARS_MAX
 from ..catalog.tables.nodes import Node, validate_node
 from ..identity.agent_proof import ENDED, AgentProof
 from ..identity.enroller import Enroller
 from ..identity.errors import Unauthenticated
+from ..identity.seats import Candidate, Seats
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
 from ..operator.cluster_info import ClusterInfo, certificate
@@ -40,14 +43,17 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         enroller: Enroller,
         cluster_info: ClusterInfo,
         lease_table: LeaseTable,
-        monotonic: Callable[[], float],
+        seats: Seats,
+        clock: Clock,
     ) -> None:
         self._log = replica
         self._proof = proof
         self._enroller = enroller
         self._cluster_info = cluster_info
         self._lease_table = lease_table
-        self._monotonic = monotonic
+        self._seats = seats
+        self._clock = clock
+        self._monotonic = clock.monotonic
 
     async def Renew(self, request: pb.RenewRequest, context: Context) -> pb.RenewResponse:
         try:
@@ -60,7 +66,9 @@ class Agents(agent_pb2_grpc.AgentsServicer):
     async def Lease(self, request_iterator: object, context: Context) -> None:  # type: ignore[override]
         try:
             peer = await self._member(context)
-            await self._hold(peer, await _hello(peer, context), context)
+            told = await _hello(peer, context)
+            if await self._is_seated(peer, told, context):
+                await self._hold(peer, told, context)
         except Exception as error:
             await abort(context, error)
 
@@ -77,6 +85,19 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         if not self._proof.in_force(peer):
             raise Unauthenticated(ENDED)
 
+    async def _is_seated(self, peer: AgentPeer, told: pb.Hello, context: Context) -> bool:
+        """False when the agent was told that another machine holds its node. Raises Unauthenticated."""
+        candidate = Candidate(peer.identity.node, told)
+        while not await self._seats.admits(candidate):
+            if candidate.held_by:
+                log.warning("a clone of an agent is refused", node=candidate.node, address=told.address)
+                await context.write(pb.LeaseReply(held_by=candidate.held_by))
+                return False
+            await context.write(pb.LeaseReply(waits=True))
+            await self._seats.pause(candidate, self._lease_table.keepalive_s)
+            self._check(peer)
+        return True
+
     async def _hold(self, peer: AgentPeer, told: pb.Hello, context: Context) -> None:
         """Until the agent hangs up. Raises LeaseEnded, Superseded, Unauthenticated."""
         lease = self._lease_table.begin(peer.identity.node, told, self._monotonic())
@@ -84,22 +105,31 @@ class Agents(agent_pb2_grpc.AgentsServicer):
         try:
             while True:
                 addresses = self._cluster_info.agent_addresses()
-                await context.write(self._reply(() if addresses is known else addresses))
+                # Only a heartbeat that follows this reply is surely newer than the challenge.
+                was_challenged = self._seats.is_challenged(lease.node)
+                await context.write(self._reply(lease, () if addresses is known else addresses))
                 known = addresses
                 if not await self._heard(lease, context):
                     return
                 self._check(peer)
+                if not await self._seats.keeps(lease.node, told, defend=was_challenged):
+                    raise Superseded(f"another machine holds the node {lease.node}")
         finally:
             self._lease_table.end(lease)
 
-    def _reply(self, addresses: tuple[str, ...]) -> pb.LeaseReply:
+    def _reply(self, lease: Held, addresses: tuple[str, ...]) -> pb.LeaseReply:
         cluster = self._cluster_info.cluster() if addresses else pb.Cluster()
+        alive = self._log.view()[CHECKS].get((lease.node, NODE_ALIVE_ID))
         return pb.LeaseReply(
             keepalive_ms=round(self._lease_table.keepalive_s * 1000),
             signing_key_id=self._cluster_info.signing_key_id(),
             agent_addresses=addresses,
             grpc_addresses=cluster.grpc_addresses,
             https_addresses=cluster.https_addresses,
+            is_seated=self._seats.is_taken(lease.node),
+            is_failed=alive is None or alive.status != PASSING,
+            now_unix_ms=int(self._clock.wall() * 1000),
+            restored_index=self._cluster_info.restored_index(),
         )
 
     async def _heard(self, lease: Held, context: Context) -> bool:
@@ -134,6 +164,7 @@ async def _hello(peer: AgentPeer, context: Context) -> pb.Hello:
         raise ProtocolViolation("the first message of a lease is Hello")
     told = first.hello
     rules.text("Version", told.version, limits.META_VALUE_CHARS_MAX)
+    rules.text("Seat", told.seat, SEAT_CHARS_MAX)
     row = Node(
         peer.identity.node,
         told.address,

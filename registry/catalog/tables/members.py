@@ -10,9 +10,9 @@ from ...errors import Conflict, CredentialRefused
 from .. import rules
 from ..acl_rules import WATCH_ACL
 from ..columns import Layout
-from ..command import Stamp, handles, new_command
+from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft
-from ..feature_level import ID_META, SERVER_SERVICE
+from ..feature_level import ID_META, SERVER_SERVICE, all_servers_know
 from ..rows import NO_INDEXES, Indexes
 from ..rules import refuse_unless
 from ..state import State, WatchKey
@@ -21,11 +21,16 @@ from .acl_tokens import TOKENS, Token, put_token, token_from_pb, token_to_pb
 from .join_tokens import ENROLMENT_LEVEL, JOIN_TOKENS, JoinToken
 from .leaves import LEAVES, LeafRecord, leaves_of, put_leaf, serial_bytes
 from .nodes import NODES
+from .removed_agents import REMOVED_AGENTS, remember_removal
 from .services import SERVICES
+
+RETURN_LEVEL = Level(25)  # agents that return, their seats, and removals that are remembered
 
 JOINED, AGAIN = "joined", "again"
 DIGEST_BYTES = 32  # SHA-256
+SEAT_CHARS_MAX = 128  # two short digests take 33
 NAME_TAKEN = "has joined already: use another name"
+REMOVED = "an operator has removed the agent"
 REFUSED = "the join token is not (or no longer) valid: make another with weft join-token create"
 
 
@@ -34,6 +39,7 @@ class Member:
     """A node whose agent has joined. Key: node. Its certificates are leaves of `agent_leaf_key`.
 
     `silent_ms` is when the leader found that it is not heard any more; 0 while it is.
+    `registry/identity/seats.py` explains `seat`, `is_challenged` and `defences`.
     """
 
     node: str
@@ -41,12 +47,16 @@ class Member:
     accessor_id: str = ""  # of its token in the access control list; "" without one
     joined_ms: int = 0
     silent_ms: int = 0
+    key_digest: bytes = b""  # of the key that it returned with; the answer may be lost
+    seat: str = ""
+    is_challenged: bool = False
+    defences: int = 0
     indexes: Indexes = NO_INDEXES
 
 
 WATCH_MEMBERS: WatchKey = ("members",)
 MEMBERS = Table(
-    Layout("member", Member, unshared=("node", "accessor_id")),
+    Layout("member", Member, unshared=("node", "accessor_id", "seat")),
     place=14,
     key=("node",),
     watches=lambda _: (WATCH_MEMBERS,),
@@ -76,13 +86,15 @@ def redeem_join_token(
     key_digest: bytes,
     leaf: enrolment_pb2.AgentLeaf,
     acl_token: Token | None,
+    returning: enrolment_pb2.Returning | None = None,
 ) -> Command:
     """Value: JOINED, or AGAIN where the same key comes once more.
 
     CredentialRefused unless the token is in force, for this node, and unused; Conflict when the name is
     another member's and the token does not name it, or the roots have changed since the signature.
+    A `returning` agent keeps its membership, or gets a new one unless an operator has removed it.
     """
-    command = new_command(stamp, ENROLMENT_LEVEL)
+    command = new_command(stamp, ENROLMENT_LEVEL if returning is None else RETURN_LEVEL)
     sent = token_to_pb(acl_token) if acl_token else None
     command.redeem_join_token.CopyFrom(
         enrolment_pb2.RedeemJoinToken(
@@ -92,6 +104,7 @@ def redeem_join_token(
             key_digest=key_digest,
             leaf=leaf,
             acl_token=sent,
+            returning=returning,
         )
     )
     return command
@@ -106,31 +119,96 @@ def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolmen
     return command
 
 
-def remove_agent(stamp: Stamp, node: str) -> Command:
-    """Value: "removed", or "" when there was no such member."""
-    command = new_command(stamp, ENROLMENT_LEVEL)
+def remove_agent(stamp: Stamp, node: str, state: State | None = None) -> Command:
+    """Value: "removed", or "" when there was no such member.
+
+    The removal is remembered if all servers of `state` can do that.
+    """
+    remembers = state is not None and all_servers_know(state, RETURN_LEVEL)
+    command = new_command(stamp, RETURN_LEVEL if remembers else ENROLMENT_LEVEL)
     command.remove_agent.node = node
+    return command
+
+
+def seat_agent(stamp: Stamp, wanted: Member) -> Command:
+    """Writes the seat of a row that was read. Conflict if the member has changed since."""
+    command = new_command(stamp, RETURN_LEVEL)
+    command.seat_agent.CopyFrom(
+        enrolment_pb2.SeatAgent(
+            node=wanted.node,
+            expected_index=wanted.indexes.modify,
+            seat=wanted.seat,
+            is_challenged=wanted.is_challenged,
+            defences=wanted.defences,
+        )
+    )
     return command
 
 
 @handles("redeem_join_token")
 def _apply_redeem_join_token(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -> str:
     """A token that was used answers the key that used it, and others only if it is reusable."""
-    row = _valid(draft, command)
     member = draft.state[MEMBERS].get((command.node,))
+    is_returning = command.HasField("returning")
+    if member is not None and is_returning and _is_proven(member, command):
+        return _readmit(draft, member, command)
+    row = _valid(draft, command)
     same = (row.redeemed_by, row.key_digest) == (command.node, command.key_digest)
     if same and member is not None and member.join_token == row.id:
         put_leaf(draft, agent_leaf_key(command.node), command.leaf)
         return AGAIN
-    if row.redeemed_by and not row.reusable:
-        raise CredentialRefused("the join token was used already: make another")
+    if is_returning:
+        refuse_removed(draft.state, command.node, row)
+    if not (member is None and command.returning.is_certified and row.redeemed_by == command.node):
+        _refuse_used(row)
     _may_have(draft, row, command.node)
     accessor_id = _replace_acl_token(draft, member, command)
     _withdraw_leaves(draft, command.node)
-    draft.put(JOIN_TOKENS, replace(row, redeemed_by=command.node, key_digest=command.key_digest), force=True)
-    draft.put(MEMBERS, Member(command.node, row.id, accessor_id, draft.now_ms))
+    _use(draft, row, command)
+    digest = command.key_digest if is_returning else b""
+    draft.put(MEMBERS, Member(command.node, row.id, accessor_id, draft.now_ms, key_digest=digest))
+    draft.delete_key(REMOVED_AGENTS, command.node)
     put_leaf(draft, agent_leaf_key(command.node), command.leaf)
     return JOINED
+
+
+def _is_proven(member: Member, command: enrolment_pb2.RedeemJoinToken) -> bool:
+    is_same_key = bool(command.id and member.key_digest) and member.key_digest == command.key_digest
+    return is_same_key or command.returning.member_index == member.indexes.create
+
+
+def _readmit(draft: Draft, member: Member, command: enrolment_pb2.RedeemJoinToken) -> str:
+    """Withdraws nothing, because the agent may be a copy of one that runs."""
+    if command.id:
+        row = _valid(draft, command)
+        if row.redeemed_by != command.node:
+            _refuse_used(row)
+        _use(draft, row, command)
+        if (member.accessor_id,) not in draft.state[TOKENS]:
+            draft.put(MEMBERS, replace(member, accessor_id=_replace_acl_token(draft, None, command)))
+    put_leaf(draft, agent_leaf_key(command.node), command.leaf)
+    return AGAIN
+
+
+def _refuse_used(row: JoinToken) -> None:
+    if row.redeemed_by and not row.reusable:
+        raise CredentialRefused("the join token was used already: make another")
+
+
+def _use(draft: Draft, row: JoinToken, command: enrolment_pb2.RedeemJoinToken) -> None:
+    draft.put(JOIN_TOKENS, replace(row, redeemed_by=command.node, key_digest=command.key_digest), force=True)
+
+
+def is_invitation(row: JoinToken | None) -> bool:
+    """Whether an operator has made the token for this one node, and nobody has used it."""
+    return row is not None and not row.prefix and not row.redeemed_by
+
+
+def refuse_removed(state: State, node: str, row: JoinToken | None) -> None:
+    """Raises Conflict if an operator has removed the node's agent, and the token is no later consent."""
+    removal = state[REMOVED_AGENTS].get((node,))
+    if removal and not is_invitation(row) and (row is None or row.created_ms <= removal.removed_ms):
+        raise Conflict(f"{REMOVED} of {node}")
 
 
 def _valid(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -> JoinToken:
@@ -189,12 +267,25 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
 @handles("remove_agent")
 def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str:
     row = draft.state[MEMBERS].get((command.node,))
+    if draft.has_level(RETURN_LEVEL) and rules.NAME.fullmatch(command.node):
+        remember_removal(draft, command.node)  # also of a node that was reaped, which may return
     if row is None:
         return ""
     if (command.node,) in draft.state[NODES] and not is_server(draft, command.node):
         draft.delete_key(NODES, command.node)
     delete_member(draft, row)
     return "removed"
+
+
+@handles("seat_agent")
+def _apply_seat_agent(draft: Draft, command: enrolment_pb2.SeatAgent) -> str:
+    row = draft.state[MEMBERS].get((command.node,))
+    if row is None or row.indexes.modify != command.expected_index:
+        raise Conflict(f"the agent of {command.node[:128]!r} has changed meanwhile")
+    rules.text("Seat", command.seat, SEAT_CHARS_MAX)
+    seated = replace(row, seat=command.seat, is_challenged=command.is_challenged, defences=command.defences)
+    draft.put(MEMBERS, seated)
+    return ""
 
 
 def delete_member(draft: Draft, row: Member) -> None:

@@ -1,0 +1,28 @@
+"""Agents that an operator has removed. Their reusable join token must not bring them back."""
+
+from dataclasses import dataclass
+
+from ..columns import Layout
+from ..draft import Draft
+from ..table import Table
+
+REMOVED_AGENTS_MAX = 20_000
+"""The oldest removal is forgotten beyond this: machines that scale in and out leave many names behind."""
+
+
+@dataclass(frozen=True, slots=True)
+class RemovedAgent:
+    """Key: node. The row goes when an agent joins under that name."""
+
+    node: str
+    removed_ms: int
+
+
+REMOVED_AGENTS = Table(Layout("removed_agent", RemovedAgent, unshared=("node",)), place=60, key=("node",))
+_BY_AGE = REMOVED_AGENTS.index("removed_ms", "node")
+
+
+def remember_removal(draft: Draft, node: str) -> None:
+    if len(draft.state[REMOVED_AGENTS]) >= REMOVED_AGENTS_MAX:
+        draft.delete(REMOVED_AGENTS, next(iter(draft.state[_BY_AGE].values())))
+    draft.put(REMOVED_AGENTS, RemovedAgent(node, draft.now_ms))

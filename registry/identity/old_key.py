@@ -1,0 +1,68 @@
+"""How an agent shows that it holds the key of a certificate which TLS no longer takes.
+
+It signs its new CSR with the old key. The signature is worthless for any other key.
+"""
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from weft.kernel.spiffe import AgentId
+from weft.kernel.svid import UntrustedPeer, Verifier, issued_unix_s
+from weft.pb.agent.v1.agent_pb2 import RejoinRequest
+
+from ..catalog.state import State
+from ..catalog.tables.roots import read_roots
+from ..errors import CredentialRefused
+
+_PURPOSE = b"weft agent rejoin 1\0"
+_ALGORITHM = ec.ECDSA(hashes.SHA256())
+
+
+@dataclass(frozen=True, slots=True)
+class OldCertificate:
+    """Anybody can make one that is not `is_certified`: no root of this cluster has signed that."""
+
+    is_certified: bool
+    issued_ms: int
+    not_after_ms: int
+
+
+def sign_csr(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> bytes:
+    return old_key.sign(_PURPOSE + csr_der, _ALGORITHM)
+
+
+def old_certificate(state: State, identity: AgentId, request: RejoinRequest) -> OldCertificate:
+    """Raises CredentialRefused unless the caller has the key of a certificate that names `identity`."""
+    try:
+        leaf = x509.load_der_x509_certificate(request.chain_der[0])
+        key = leaf.public_key()
+        names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+        if uris != [identity.uri] or not isinstance(key, ec.EllipticCurvePublicKey):
+            raise ValueError("another agent's")
+        key.verify(request.signature, _PURPOSE + request.join.csr_der, _ALGORITHM)
+    except (
+        IndexError,
+        ValueError,
+        InvalidSignature,
+        UnsupportedAlgorithm,
+        x509.InvalidVersion,
+        x509.DuplicateExtension,
+        x509.ExtensionNotFound,
+        x509.UnsupportedGeneralNameType,
+    ):
+        raise CredentialRefused(f"the request shows no key of the agent {identity.node}") from None
+    issued_s, ends_s = issued_unix_s(leaf), leaf.not_valid_after_utc.timestamp()
+    roots = [it.certificate_der for it in read_roots(state).rows if it.trust_domain == identity.trust_domain]
+    try:
+        Verifier({identity.trust_domain: roots}).agent(
+            request.chain_der, datetime.fromtimestamp(min(issued_s, ends_s), UTC)
+        )
+    except UntrustedPeer:
+        return OldCertificate(False, 0, 0)
+    return OldCertificate(True, int(issued_s * 1000), int(ends_s * 1000))

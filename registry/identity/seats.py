@@ -1,0 +1,136 @@
+"""Which machine holds a member's lease, when a copy of the data directory has the same certificate.
+
+A seat is a few digests of where an agent runs (`registry/agent_join/place.py`). Seats that share a digest are
+the same machine. The log names one seat for each member. An agent at another seat challenges it:
+
+- The server of the seat's lease hears a heartbeat, and writes a defence. The challenger is a clone.
+- No defence comes. The agent has moved, and takes the seat.
+
+Agents of 9ff5510 name no seat. They are always admitted, and they defend their node.
+"""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from weft.kernel.errors import WeftError
+from weft.pb.agent.v1.agent_pb2 import Hello
+
+from ..catalog.feature_level import all_servers_know
+from ..catalog.tables.members import MEMBERS, RETURN_LEVEL, WATCH_MEMBERS, Member, seat_agent
+from ..catalog.tables.nodes import NODES
+from ..errors import Conflict
+from ..replica.port import Log
+from ..replica.writer import Writer
+
+HEARTBEATS = 7
+"""How many a challenger waits for. A defence takes two, and the holder may be changing servers."""
+
+HEARTBEATS_OF_FAILED = 2  # a holder that has only just returned still counts as failed
+
+WRITE_S = 1.0  # a heartbeat must get its reply, also without a leader
+
+
+@dataclass(slots=True)
+class Candidate:
+    """An agent that asks for a lease. `held_by` is the holder's address, once that has defended its seat."""
+
+    node: str
+    told: Hello
+    held_by: str = ""
+    challenged: Member | None = None
+    waited: int = 0
+
+
+def is_same_seat(one: str, other: str) -> bool:
+    return bool(one) and not set(one.split(".")).isdisjoint(other.split("."))
+
+
+class Seats:
+    """Decides by the log, so any server can."""
+
+    def __init__(self, log: Log, writer: Writer) -> None:
+        self._log = log
+        self._writer = writer
+
+    def is_taken(self, node: str) -> bool:
+        member = self._member(node)
+        return bool(member and member.seat)
+
+    def is_challenged(self, node: str) -> bool:
+        member = self._member(node)
+        return bool(member and member.is_challenged)
+
+    async def admits(self, candidate: Candidate) -> bool:
+        """One round. After False, `pause` and ask again, unless it is refused. Raises as Log.propose."""
+        seat, member = candidate.told.seat, self._member(candidate.node)
+        if member is None or not seat or member.seat == seat or not self._are_known():
+            return True
+        if is_same_seat(member.seat, seat) or self._is_first(member, candidate.told):
+            await self._try(replace(member, seat=seat))
+            return True
+        await self._log.read_index()
+        try:
+            return await self._contest(candidate)
+        except Conflict:
+            return False
+
+    def _is_first(self, member: Member, told: Hello) -> bool:
+        """Whether the log names no seat yet, and nothing says that another machine has the node."""
+        listed = self._log.view()[NODES].get((member.node,))
+        return not member.seat and (told.has_stayed or listed is None or listed.address == told.address)
+
+    async def _contest(self, candidate: Candidate) -> bool:
+        member, before = self._member(candidate.node), candidate.challenged
+        if member is None:
+            return False
+        if before and member.defences > before.defences:
+            listed = self._log.view()[NODES].get((member.node,))
+            candidate.held_by = listed.address if listed else "an unknown address"
+            return False
+        is_pending = before is not None and member.is_challenged and member.seat == before.seat
+        if is_pending and candidate.waited >= (HEARTBEATS_OF_FAILED if member.silent_ms else HEARTBEATS):
+            await self._write(replace(member, seat=candidate.told.seat, is_challenged=False))
+            return True
+        if not is_pending:
+            if not member.is_challenged:
+                await self._write(replace(member, is_challenged=True))
+            candidate.challenged, candidate.waited = member, 0
+        return False
+
+    async def pause(self, candidate: Candidate, heartbeat_s: float) -> None:
+        """For one heartbeat, or until the member changes."""
+        candidate.waited += 1
+        member = self._member(candidate.node)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(heartbeat_s):
+                while self._member(candidate.node) == member:
+                    await self._log.wait((WATCH_MEMBERS,), self._log.view().index, heartbeat_s)
+
+    async def keeps(self, node: str, told: Hello, *, defend: bool) -> bool:
+        """After a heartbeat: False if another machine has taken the seat."""
+        member = self._member(node)
+        if member is None:
+            return True
+        if told.seat and member.seat and not is_same_seat(member.seat, told.seat):
+            return False
+        if defend and member.is_challenged:
+            await self._try(replace(member, is_challenged=False, defences=member.defences + 1))
+        elif told.seat and not member.seat and self._are_known():
+            await self._try(replace(member, seat=told.seat))
+        return True
+
+    def _member(self, node: str) -> Member | None:
+        return self._log.view()[MEMBERS].get((node,))
+
+    def _are_known(self) -> bool:
+        return all_servers_know(self._log.view(), RETURN_LEVEL)
+
+    async def _write(self, wanted: Member) -> None:
+        await self._writer.propose(lambda stamp: seat_agent(stamp, wanted))
+
+    async def _try(self, wanted: Member) -> None:
+        """The lease does not depend on this write, and a later heartbeat or lease repeats it."""
+        with suppress(WeftError, TimeoutError):
+            async with asyncio.timeout(WRITE_S):
+                await self._write(wanted)
