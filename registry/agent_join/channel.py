@@ -9,7 +9,7 @@ from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 
 from ..replica.peer_tls import server_name
-from .errors import JoinRefused, ServersAway
+from .errors import CertificateRefused, JoinRefused, ServersAway
 from .files import Membership
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
@@ -57,6 +57,8 @@ class ServerChannel:
 
     def translated(self, error: grpc.aio.AioRpcError) -> JoinRefused | ServersAway:
         detail = " ".join((error.details() or "").split())[:300]
-        if error.code() in (grpc.StatusCode.UNAUTHENTICATED, grpc.StatusCode.INVALID_ARGUMENT):
+        if error.code() is grpc.StatusCode.UNAUTHENTICATED:
+            return CertificateRefused(f"{self.address} refuses this agent: {detail}")
+        if error.code() is grpc.StatusCode.INVALID_ARGUMENT:
             return JoinRefused(f"{self.address} refuses this agent: {detail}")
         return ServersAway(f"{self.address}: {error.code().name} {detail}")

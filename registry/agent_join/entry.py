@@ -3,15 +3,27 @@
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-import structlog
-
-from weft.kernel.clock import Clock
+from weft.kernel.errors import ConfigError
 
 from ..identity.join_text import JoinText
 from .files import Membership, MembershipFiles
 from .joining import Joiner
 
-log = structlog.get_logger(__name__)
+
+def kept_membership(directory: Path, node: str, datacenter: str, *, may_be_new: bool) -> Membership | None:
+    """The membership in `directory`, unless the agent is to become another node.
+
+    `node` and `datacenter` are as given, "" if not. `may_be_new`: the directory is a copy, and there is a
+    join token. Raises MembershipDamaged, ConfigError.
+    """
+    known = MembershipFiles(directory).load("" if may_be_new else node)
+    if known is None or node not in ("", known.node):
+        return None
+    if datacenter not in ("", known.datacenter):
+        raise ConfigError(
+            f"--datacenter {datacenter}: this agent has joined {known.datacenter}; leave the option out"
+        )
+    return known
 
 
 async def enter(
@@ -20,20 +32,11 @@ async def enter(
     servers: Sequence[str],
     node: str,
     datacenter: str,
-    clock: Clock,
     draw: Callable[[], float],
-) -> Membership | None:
-    """The membership that is kept in `directory`, or a new one by the token; None without either.
+) -> Membership:
+    """A new membership. Waits until a server answers.
 
-    A token is only used where it is needed, so it may stay in the agent's configuration. Joining waits until
-    a server answers. Raises JoinRefused, MembershipDamaged, ConfigError, EnvironmentProblem.
+    Raises JoinRefused, MembershipDamaged, ConfigError, EnvironmentProblem.
     """
     files = MembershipFiles(directory)
-    known = files.load(node)
-    if known is not None and (clock.wall() < known.not_after_s or not join_token):
-        if clock.wall() >= known.not_after_s:
-            log.error("the agent's certificate has ended: join anew, with another --join-token")
-        return known
-    if not join_token:
-        return None
     return await Joiner(servers, JoinText.parse(join_token), node, datacenter, files, draw).join()

@@ -2,8 +2,13 @@
 
 WeftError
 ├── JoinRefused       expected: a server says no to the join token (UsageError)
+│   ├── NameRefused           an operator has removed the agent, or another one has its name
+│   └── CertificateRefused    a server does not take the agent's certificate
 ├── NotOurServer      expected: no root of the token vouches for who answers
 ├── ServersAway       expected: no server answers (Unavailable)
+│   ├── OutOfDate             the server's certificate is not valid at this machine's time
+│   ├── ServerBusy            a server answers with an error
+│   └── ServerTooOld          a server lacks the endpoint
 └── MembershipDamaged expected: the file that holds the membership cannot be read (DataDirProblem)
 """
 
@@ -14,12 +19,32 @@ class JoinRefused(UsageError):
     """Expected. The join token was used, has ended, or is for another node."""
 
 
+class NameRefused(JoinRefused):
+    """Expected. Only a new token for this very node helps."""
+
+
+class CertificateRefused(JoinRefused):
+    """Expected. It has expired, or the servers have no record of it."""
+
+
 class NotOurServer(WeftError):
     """Expected. Whoever answers is not vouched for by a root that the join token names."""
 
 
 class ServersAway(Unavailable):
     """Expected. No server answers, or none has a leader; trying again is right."""
+
+
+class OutOfDate(ServersAway):
+    """Expected. Servers renew their certificates, so this machine's clock is the likely cause."""
+
+
+class ServerBusy(ServersAway):
+    """Expected. The server has proven its name, and cannot answer now."""
+
+
+class ServerTooOld(ServersAway):
+    """Expected. The server runs an earlier version."""
 
 
 class MembershipDamaged(DataDirProblem):

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Self
 
 import orjson
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -42,6 +43,11 @@ class Membership:
     grpc_addresses: tuple[str, ...] = ()
     acl_accessor_id: str = ""
     acl_secret: str = field(default="", repr=False)
+
+    @property
+    def chain_der(self) -> list[bytes]:
+        chain = x509.load_pem_x509_certificates(self.chain_pem.encode())
+        return [it.public_bytes(serialization.Encoding.DER) for it in chain]
 
     @classmethod
     def made_of(
@@ -77,7 +83,7 @@ class MembershipFiles:
         self._pending = directory / PENDING_KEY
 
     def load(self, node: str) -> Membership | None:
-        """None before the first join. Raises MembershipDamaged."""
+        """None before the first join. `node` "" takes that of any node. Raises MembershipDamaged."""
         if not self._path.exists():
             return None
         try:
@@ -85,6 +91,7 @@ class MembershipFiles:
             lists = {name: tuple(value) for name, value in fields.items() if isinstance(value, list)}
             found = Membership(**(fields | lists))
             serialization.load_pem_private_key(found.key_pem.encode(), password=None)
+            x509.load_pem_x509_certificates(f"{found.chain_pem}{found.registry_ca_pem}".encode())
         except ConfigError as error:
             raise MembershipDamaged(str(error)) from None
         except (ValueError, TypeError, AttributeError):
@@ -92,7 +99,7 @@ class MembershipFiles:
             raise MembershipDamaged(
                 f"{self._path}: is damaged; remove it, and join with a new token"
             ) from None
-        if found.node != node:
+        if node not in ("", found.node):
             raise MembershipDamaged(
                 f"{self._path}: is of node {found.node}, not of {node}; give that name, or another directory"
             )
@@ -101,10 +108,14 @@ class MembershipFiles:
     def save(self, membership: Membership) -> None:
         """Raises EnvironmentProblem."""
         write_private(self._path, orjson.dumps(asdict(membership)))
+
+    def save_joined(self, membership: Membership) -> None:
+        """Saves the answer to the pending key. Raises EnvironmentProblem."""
+        self.save(membership)
         self._pending.unlink(missing_ok=True)
 
     def pending_key(self) -> ec.EllipticCurvePrivateKey:
-        """The key to join with, the same until `save`. Raises WeftError."""
+        """The key to join with, the same until `save_joined`. Raises WeftError."""
         try:
             return FileKey(self._pending).key()
         except WeftError as error:

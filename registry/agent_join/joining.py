@@ -6,6 +6,7 @@ root vouches for.
 """
 
 import asyncio
+import re
 import ssl
 from collections.abc import Callable, Sequence
 from urllib.parse import urlsplit
@@ -15,32 +16,35 @@ import structlog
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 from google.protobuf import json_format
 
 from ca.bundle import der_to_pem
-from weft.kernel.bodies import BodyTooLarge, read_whole
 from weft.kernel.errors import WeftError
 from weft.kernel.systemd import notify
 from weft.kernel.tls import peer_chain
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from ..identity.join_text import JoinText, pin, pins_of
-from ..replica.peer_tls import server_name
-from .errors import JoinRefused, NotOurServer, ServersAway
+from ..identity.old_key import sign_csr
+from ..replica.peer_tls import dns_names, server_name
+from .errors import JoinRefused, NameRefused, NotOurServer, ServersAway, ServerTooOld
 from .files import Membership, MembershipFiles
+from .lookup import Door, one_line
 from .schedule import pause_s
 
 log = structlog.get_logger(__name__)
 
 TIMEOUT_S = 15.0  # an election, and a little
-ANSWER_BYTES_MAX = 1024 * 1024
 HTTPS_PORT = 8501
-HOSTNAME_MISMATCH = 62  # X509_V_ERR_HOSTNAME_MISMATCH
+_SERVER_NAME = re.compile(r"server\..+\.weft")
 
 
 class Joiner:
-    """`servers` are `host:port` of HTTPS listeners, or `http://host:port` on this machine's loopback."""
+    """`servers` are `host:port` of HTTPS listeners, or `http://host:port` on this machine's loopback.
+
+    With the `datacenter` "", the pinned server's certificate names it.
+    """
 
     def __init__(
         self,
@@ -54,7 +58,7 @@ class Joiner:
         self._servers = tuple(servers)
         self._text = text
         self._node = node
-        self._name = server_name(datacenter)
+        self._datacenter = datacenter
         self._files = files
         self._draw = draw
 
@@ -80,61 +84,95 @@ class Joiner:
                 await asyncio.sleep(pause_s(attempts // len(self._servers) + 2, 0.5 + self._draw() / 2))
                 continue
             membership = Membership.made_of(self._node, key, answer)
-            self._files.save(membership)
+            self._files.save_joined(membership)
             log.info("this agent has joined", node=self._node, server=server)
             return membership
 
     async def _ask(self, server: str, key: ec.EllipticCurvePrivateKey) -> pb.JoinResponse:
         """Raises JoinRefused, NotOurServer, ServersAway."""
-        plain = server.startswith("http://")
-        context = None if plain else _trusting(await discover_root(server, self._text.pins))
-        body = json_format.MessageToJson(self._request(key), indent=None)
-        url = f"{server if plain else f'https://{server}'}/v1/join"
-        more = {} if context is None else {"ssl": context, "server_hostname": self._name}
-        timeout = aiohttp.ClientTimeout(TIMEOUT_S)
-        try:
-            async with (
-                aiohttp.ClientSession(timeout=timeout) as session,
-                session.put(url, data=body, **more) as answer,  # type: ignore[arg-type]
-            ):
-                found = await read_whole(answer.content, ANSWER_BYTES_MAX)
-                return self._answered(server, answer.status, found.decode("utf-8", "replace"))
-        except BodyTooLarge as error:
-            raise ServersAway(f"{server}: {error}") from None
-        except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            if getattr(error.__cause__, "verify_code", 0) == HOSTNAME_MISMATCH:
-                raise NotOurServer(f"{server} is not {self._name}: give the servers' --datacenter") from None
-            raise ServersAway(f"{server} does not answer ({error or type(error).__name__})") from None
+        door = await pinned_door(server, self._text.pins, self._datacenter)
+        async with aiohttp.ClientSession() as session:
+            return await ask_to_join(session, door, self._text, self._node, key)
 
-    def _request(self, key: ec.EllipticCurvePrivateKey) -> pb.JoinRequest:
-        csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-        return pb.JoinRequest(
-            token_id=self._text.id,
-            secret=self._text.secret,
-            node=self._node,
-            csr_der=csr.public_bytes(Encoding.DER),
+
+async def ask_to_join(
+    session: aiohttp.ClientSession, door: Door, text: JoinText, node: str, key: ec.EllipticCurvePrivateKey
+) -> pb.JoinResponse:
+    """Raises JoinRefused, NotOurServer, ServersAway."""
+    answer = await _put(session, door, "/v1/join", _request(text, node, key))
+    if not set(text.pins) & set(pins_of(answer.cluster.registry_ca_pem)):
+        raise NotOurServer(f"{door.address} names other roots than the join token does")
+    return answer
+
+
+async def ask_to_rejoin(
+    session: aiohttp.ClientSession,
+    door: Door,
+    text: JoinText | None,
+    known: Membership,
+    key: ec.EllipticCurvePrivateKey,
+    request: pb.RejoinRequest,
+) -> pb.JoinResponse:
+    """Completes `request` with the proof of the last key, and sends it. Raises as `ask_to_join`."""
+    old_key = load_pem_private_key(known.key_pem.encode(), None)
+    if not isinstance(old_key, ec.EllipticCurvePrivateKey):
+        raise JoinRefused("the agent's stored key is not one that it has made")
+    request.join.CopyFrom(_request(text, known.node, key))
+    request.chain_der.extend(known.chain_der)
+    request.signature, request.acl_secret = sign_csr(old_key, request.join.csr_der), known.acl_secret
+    return await _put(session, door, "/v1/join/again", request)
+
+
+def _request(text: JoinText | None, node: str, key: ec.EllipticCurvePrivateKey) -> pb.JoinRequest:
+    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
+    return pb.JoinRequest(
+        token_id=text.id if text else "",
+        secret=text.secret if text else "",
+        node=node,
+        csr_der=csr.public_bytes(Encoding.DER),
+    )
+
+
+async def _put(
+    session: aiohttp.ClientSession, door: Door, path: str, request: pb.JoinRequest | pb.RejoinRequest
+) -> pb.JoinResponse:
+    """Raises JoinRefused where asking again would not help."""
+    status, text, _ = await door.call(
+        session, path, json_format.MessageToJson(request, indent=None), TIMEOUT_S
+    )
+    if status in (400, 403, 409):
+        raise (NameRefused if status == 409 else JoinRefused)(f"{door.address} refuses: {one_line(text)}")
+    if status != 200:
+        raise (ServerTooOld if status == 404 else ServersAway)(
+            f"{door.address} answers {status}: {one_line(text)}"
         )
-
-    def _answered(self, server: str, status: int, text: str) -> pb.JoinResponse:
-        """Raises JoinRefused where asking again would not help."""
-        if status in (400, 403, 409):
-            raise JoinRefused(f"{server} refuses: {' '.join(text.split())[:300]}")
-        if status != 200:
-            raise ServersAway(f"{server} answers {status}: {' '.join(text.split())[:300]}")
-        try:
-            answer = json_format.Parse(text, pb.JoinResponse())
-        except json_format.ParseError:
-            raise ServersAway(f"{server} answers something else: run the same version everywhere") from None
-        if not set(self._text.pins) & set(pins_of(answer.cluster.registry_ca_pem)):
-            raise NotOurServer(f"{server} names other roots than the join token does")
-        return answer
+    try:
+        return json_format.Parse(text, pb.JoinResponse(), ignore_unknown_fields=True)
+    except json_format.ParseError:
+        raise ServersAway(f"{door.address} answers something else: run the same version everywhere") from None
 
 
-async def discover_root(server: str, pins: Sequence[bytes]) -> str:
-    """The root among the certificates of who answers at `host:port` that a pin names, PEM. Nothing is sent.
+async def pinned_door(server: str, pins: Sequence[bytes], datacenter: str) -> Door:
+    """The server at `host:port`, to be verified by the root among its certificates that a pin names.
 
-    Raises NotOurServer, ServersAway.
+    Nothing is sent. Raises NotOurServer, ServersAway.
     """
+    if server.startswith("http://"):
+        return Door(server)
+    chain = await _certificates(server)
+    root = next((it for it in chain if pin(it) in pins), None)
+    if root is None:
+        raise NotOurServer(
+            f"{server} is not vouched for by the root that the join token names: check --server, or somebody "
+            "stands between"
+        )
+    # The next connection verifies this name too, so an unproven certificate may suggest it.
+    named = next((it for it in dns_names(chain[0]) if _SERVER_NAME.fullmatch(it)), server_name("dc1"))
+    context = trusting(der_to_pem(root.public_bytes(Encoding.DER)))
+    return Door(server, context, server_name(datacenter) if datacenter else named)
+
+
+async def _certificates(server: str) -> list[x509.Certificate]:
     parts = urlsplit(f"https://{server}")
     looking = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     looking.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -149,17 +187,11 @@ async def discover_root(server: str, pins: Sequence[bytes]) -> str:
         finally:
             writer.transport.abort()
     except (OSError, TimeoutError) as error:
-        raise ServersAway(f"{server} does not answer ({error or type(error).__name__})") from None
-    for der in chain:
-        if pin(x509.load_der_x509_certificate(der)) in pins:
-            return der_to_pem(der)
-    raise NotOurServer(
-        f"{server} is not vouched for by the root that the join token names: check --server, or somebody "
-        "stands between"
-    )
+        raise ServersAway(f"{server} does not answer ({str(error) or type(error).__name__})") from None
+    return [x509.load_der_x509_certificate(der) for der in chain]
 
 
-def _trusting(root_pem: str) -> ssl.SSLContext:
+def trusting(root_pem: str) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.load_verify_locations(cadata=root_pem)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 import grpc
 import structlog
@@ -18,22 +19,31 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
+from weft.kernel.limits import CLOCK_SKEW_S
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from ..liveness.limits import ANSWER_S
 from .channel import ServerChannel
-from .errors import JoinRefused, ServersAway
+from .errors import CertificateRefused, JoinRefused, ServersAway
 from .files import Membership, MembershipFiles
-from .schedule import patience_s, pause_s, refused_s, renew_at, retry_s, root_pause_s, stay_s
+from .schedule import SLEEP_S_MAX, patience_s, pause_s, refused_s, renew_at, retry_s, root_pause_s, stay_s
 
 log = structlog.get_logger(__name__)
 
 CONNECT_S = 3.0  # a handshake with a server that is busy with many others
+WAITING_S = (
+    8.0  # between two replies of a server that waits for the node's last seat: a heartbeat and a write
+)
+ADDRESSES_MAX = 32  # the current servers, and those before them
 
 
 class KeepAlive:
     """`hello` is what the agent says of its node, asked at each connection. `held_at` is the address of the
-    server that the lease is held at, "" while it is not."""
+    server that the lease is held at, "" while it is not. `failure` says why it is not, and is "" until an
+    attempt has failed. `heard` gets each reply.
+
+    All times are the servers', so that a wrong clock here neither hurries nor delays a renewal.
+    """
 
     def __init__(
         self,
@@ -42,9 +52,19 @@ class KeepAlive:
         hello: Callable[[], pb.Hello],
         clock: Clock,
         draw: Callable[[], float],
+        heard: Callable[[pb.LeaseReply], None] = lambda _: None,
     ) -> None:
         self.membership = membership
         self.held_at = ""
+        self.waits = False  # for the servers' decision on this agent's seat
+        self.failure = ""
+        self.is_refused = False  # a server has refused the certificate
+        self.clock_ahead_s = 0.0  # of the servers', when one last told its time
+        self._server_clock: float | None = None  # their time minus the monotonic clock
+        self._heard = heard
+        self._saving = asyncio.Lock()
+        self._allowed = asyncio.Event()
+        self._allowed.set()
         self._files = files
         self._hello = hello
         self._clock = clock
@@ -67,35 +87,103 @@ class KeepAlive:
             await asyncio.wait((self._lease,), timeout=ANSWER_S)
         await self._tasks.close()
 
+    def pause(self, is_paused: bool) -> None:
+        """A paused agent asks for no lease and no certificate."""
+        (self._allowed.clear if is_paused else self._allowed.set)()
+
+    def reconnect(self) -> None:
+        """Asks for a new lease at once, with a new Hello."""
+        self._renewed.set()
+
+    async def adopt(self, joined: Membership) -> None:
+        """Goes on with the answer to a join. Raises EnvironmentProblem."""
+        async with self._saving:
+            await asyncio.to_thread(self._files.save_joined, joined)
+            self._use(joined)
+
+    async def learn(self, told: pb.Cluster, now_ms: int) -> None:
+        """Tries these servers next. The known ones stay until a lease confirms the list."""
+        self._note_time(now_ms)
+        known = self.membership.agent_addresses
+        if not set(told.agent_addresses) <= set(known):
+            self._turn = 0
+            await self._change(
+                agent_addresses=tuple(dict.fromkeys((*told.agent_addresses, *known)))[:ADDRESSES_MAX]
+            )
+            self.reconnect()
+        if told.registry_ca_pem:
+            await self._change(registry_ca_pem=told.registry_ca_pem)
+
+    async def _change(self, **fields: Any) -> None:
+        """A full disk must not cost the lease, so a failure is only logged."""
+        async with self._saving:
+            if (changed := replace(self.membership, **fields)) != self.membership:
+                self.membership = changed
+                try:
+                    await asyncio.to_thread(self._files.save, changed)
+                except WeftError as error:
+                    log.warning("the servers' addresses are not saved", reason=str(error))
+
+    def _use(self, certified: Membership) -> None:
+        self.membership, self.is_refused, self.failure = certified, False, ""
+        self._other_root.clear()
+        self._renewed.set()
+
+    # Time
+
+    def own_time(self) -> float:
+        return self._clock.wall()
+
+    def server_time(self) -> float:
+        """Unix seconds; this machine's until a server has told its own."""
+        return (
+            self._clock.wall() if self._server_clock is None else self._server_clock + self._clock.monotonic()
+        )
+
+    def _note_time(self, now_ms: int) -> None:
+        if now_ms:
+            self._server_clock = now_ms / 1000 - self._clock.monotonic()
+            self.clock_ahead_s = self._clock.wall() - now_ms / 1000
+
     # The certificate
 
     async def _keep_certificate(self) -> None:
         while True:
             await self._until_due()
+            await self._allowed.wait()
             try:
                 await self.renew()
             except WeftError as error:
-                left_s = self.membership.not_after_s - self._clock.wall()
-                say = log.warning if left_s > 0 else log.error
-                say("the agent's certificate is not renewed", reason=str(error), left_s=round(left_s))
-                await asyncio.sleep(retry_s(self.membership.not_after_s, self._clock.wall(), self._draw()))
+                ends_s, now = self.membership.not_after_s, self.server_time()
+                if now < ends_s and not self.is_refused:  # else the agent's standing tells of it
+                    log.warning(
+                        "the agent's certificate is not renewed",
+                        reason=str(error),
+                        left_s=round(ends_s - now),
+                    )
+                await asyncio.sleep(retry_s(ends_s, now, self._draw()))
 
     async def _until_due(self) -> None:
-        now, known = self._clock.wall(), self.membership
-        due_s = renew_at(known.not_before_s, known.not_after_s, self._draw()) - now
-        try:
-            async with asyncio.timeout(max(0.0, due_s)):
-                await self._other_root.wait()
-                await asyncio.sleep(root_pause_s(known.not_after_s, now, self._draw()))
-        except TimeoutError:
-            return
+        draw = self._draw()
+        while True:
+            now, known = self.server_time(), self.membership
+            due_s = renew_at(known.not_before_s, known.not_after_s, draw) - now
+            if due_s <= 0:
+                return
+            if self._other_root.is_set():
+                await asyncio.sleep(min(due_s, root_pause_s(known.not_after_s, now, self._draw())))
+                return
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(due_s, SLEEP_S_MAX)):
+                    await self._other_root.wait()
 
     async def renew(self) -> None:
         """Asks for the next certificate, with a new key, and keeps it. Raises JoinRefused, ServersAway."""
         key = ec.generate_private_key(ec.SECP256R1())
         csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-        line = ServerChannel(self.membership, self._address())
-        timeout_s = patience_s(self.membership.not_after_s, self._clock.wall())
+        before = self.membership
+        line = ServerChannel(before, self._address())
+        timeout_s = patience_s(self.membership.not_after_s, self.server_time())
         try:
             answer = await line.renew(csr.public_bytes(Encoding.DER), timeout_s)
         except ServersAway:
@@ -103,13 +191,14 @@ class KeepAlive:
             raise
         finally:
             await line.close()
-        before = self.membership
         made = Membership.made_of(before.node, key, answer)
         kept = replace(made, acl_accessor_id=before.acl_accessor_id, acl_secret=before.acl_secret)
-        await asyncio.to_thread(self._files.save, kept)
-        self.membership = kept
-        self._other_root.clear()
-        self._renewed.set()
+        async with self._saving:
+            if self.membership.key_pem != before.key_pem:  # it has joined again meanwhile
+                return
+            await asyncio.to_thread(self._files.save, kept)
+            self._note_time((kept.not_before_s + CLOCK_SKEW_S) * 1000)  # old servers tell no other time
+            self._use(kept)
         log.info("the agent's certificate is renewed", until=kept.not_after_s)
 
     def _address(self) -> str:
@@ -124,27 +213,32 @@ class KeepAlive:
     # The lease
 
     async def _keep_lease(self) -> None:
-        failures, told = 0, ""
+        failures, told = 0, set[str]()
         while not self._ends:
+            await self._allowed.wait()
             self._renewed.clear()
             line = ServerChannel(self.membership, self._address())
             try:
                 if await self._hold(line):
-                    failures, told = 0, ""  # a certificate has come, or it is time for another server
+                    failures, told = 0, set()  # a certificate has come, or it is time for another server
                     continue
                 raise ServersAway(f"{line.address} has ended the lease")
             except WeftError as error:
                 failures = 1 if self.held_at else failures + 1
-                if str(error) != told:
+                told = set() if self.held_at else told
+                if line.address not in told:
                     log.warning("the agent's lease is not held", reason=str(error))
-                    told = str(error)
+                    told.add(line.address)
                 self._leave(line.address)
                 refused = isinstance(error, JoinRefused)
+                if not self._renewed.is_set():  # else it is about the last certificate or address
+                    self.failure = str(error)
+                    self.is_refused |= isinstance(error, CertificateRefused)
             finally:
-                self.held_at = ""
+                self.held_at, self.waits = "", False
                 await line.close()
             draw = 0.5 + self._draw() / 2
-            await asyncio.sleep(refused_s(draw) if refused else pause_s(failures, draw))
+            await self._renewed_within(refused_s(draw) if refused else pause_s(failures, draw))
 
     async def _hold(self, line: ServerChannel) -> bool:
         """Until there is another certificate, or it is time for another server: True; or this one has ended
@@ -153,10 +247,18 @@ class KeepAlive:
         try:
             await self._say(call, pb.LeaseRequest(hello=self._hello()), CONNECT_S)
             while True:
-                reply = await self._read(call, ANSWER_S if self.held_at else CONNECT_S)
+                within_s = ANSWER_S if self.held_at else WAITING_S if self.waits else CONNECT_S
+                reply = await self._read(call, within_s)
                 if reply is None:
                     return False
-                self.held_at = line.address
+                self.failure, self.is_refused, self.waits = "", False, reply.waits
+                self.held_at = "" if reply.waits or reply.held_by else line.address
+                self._note_time(reply.now_unix_ms)
+                self._heard(reply)
+                if reply.held_by:
+                    return True
+                if reply.waits:
+                    continue
                 await self._look_at(reply)
                 if await self._renewed_within(reply.keepalive_ms / 1000):
                     if self._ends:
@@ -199,15 +301,11 @@ class KeepAlive:
 
     async def _look_at(self, reply: pb.LeaseReply) -> None:
         known = self.membership
-        told = replace(
-            known,
+        await self._change(
             agent_addresses=_newer(known.agent_addresses, reply.agent_addresses),
             grpc_addresses=_newer(known.grpc_addresses, reply.grpc_addresses),
             https_addresses=_newer(known.https_addresses, reply.https_addresses),
         )
-        if told != known:
-            self.membership = told
-            await asyncio.to_thread(self._files.save, self.membership)
         if reply.signing_key_id and reply.signing_key_id.hex() != self.membership.signing_key_id:
             self._other_root.set()
 

@@ -13,6 +13,10 @@ PAUSE_S_MIN, PAUSE_S_MAX = 0.1, 2.0
 RETRY_S_MAX = 60.0
 PATIENCE_S_MIN, PATIENCE_S_MAX = 1.5, 10.0  # a handshake and a signature; an election
 REFUSED_S = 10.0  # before asking again whether this agent is a member after all
+LOOK_S = 0.5  # between two looks at a lease that may be lost
+SEARCH_S = 2.0  # between two searches for a server
+UNREACHED_S = 15.0  # a server that answers on HTTPS has had time to take a lease
+SLEEP_S_MAX = 2.0  # clocks jump, and machines are suspended
 
 
 def renew_at(not_before_s: float, not_after_s: float, draw: float) -> float:
@@ -39,6 +43,11 @@ def stay_s(draw: float) -> float:
 def refused_s(draw: float) -> float:
     """Before a server is asked again that has said that this agent is no member."""
     return REFUSED_S * (0.5 + draw / 2)
+
+
+def recover_in_s(is_refused: bool, draw: float) -> float:
+    """Until an agent without a lease asks again. A new join token ends the wait."""
+    return refused_s(draw) if is_refused else SEARCH_S * (0.5 + draw / 2)
 
 
 def pause_s(failures: int, draw: float) -> float:

@@ -6,11 +6,14 @@ a change costs a write for each service that it is about.
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from urllib.parse import quote
 
 import structlog
 
+from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
@@ -50,6 +53,15 @@ class SyncIntervals:
         return longest_s * (1 + self.draw()) / 2
 
 
+class Title(Enum):
+    """Whether the agent may write its node. A copy of its data directory has the same tokens."""
+
+    OWN = auto()
+    IF_FAILED = auto()  # it may be a copy, and cannot get the lease that would tell
+    PENDING = auto()
+    NONE = auto()
+
+
 class AntiEntropy:
     """Tells `servers` of `node` as `local` has it."""
 
@@ -61,9 +73,13 @@ class AntiEntropy:
         tokens: TokenStore,
         clock: Clock,
         pace: SyncIntervals,
+        title: Callable[[], Title] = lambda: Title.OWN,
     ) -> None:
+        self.title = title
+        self._woken = asyncio.Event()
+        self._asked = self._answered = 0  # calls of `look_again`, and those that a whole pass has followed
         self._local = local
-        self._node = node
+        self.node = node
         self._servers = servers
         self._tokens = tokens
         self._clock = clock
@@ -79,24 +95,47 @@ class AntiEntropy:
     async def run(self) -> None:
         """For ever."""
         while True:
-            index = self._local.view().index
+            self._woken.clear()
+            index, asked = self._local.view().index, self._asked
+            if self.title() in (Title.PENDING, Title.NONE):
+                self._told.set()
+                await self._woken.wait()
+                continue
             try:
-                await self._once()
+                await self._once(asked != self._answered)
             except WeftError as error:
                 await self._failed(error)
                 continue
             self._failures = 0
-            self._told_index = index
+            self._told_index, self._answered = index, asked
             self._told.set()
             left_s = self._look_at - self._clock.monotonic()
             if left_s > 0:
-                await self._local.wait((self._changes,), index, left_s)
+                await self._until_changed(index, left_s)
                 await asyncio.sleep(BATCH_S)
 
+    async def _until_changed(self, index: int, within_s: float) -> None:
+        tasks = Tasks()
+        try:
+            changed = tasks.spawn(self._local.wait((self._changes,), index, within_s), "a local change")
+            woken = tasks.spawn(self._woken.wait(), "a reason to look")
+            await asyncio.wait((changed, woken), return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            await tasks.close()
+
+    def look_again(self) -> None:
+        """The catalog may have lost this node's rows, or `title` may have changed."""
+        self._asked += 1
+        self._woken.set()
+
     async def told(self) -> None:
-        """Returns once servers were told of all that is registered now, or refused it."""
+        """Returns once servers were told of all that is registered now, or refused it.
+
+        It also returns when the agent has no title to its node.
+        """
         index = self._local.view().index_of(self._changes)  # registering again what is here changes nothing
-        while self._told_index < index:
+        asked = self._asked
+        while (self._told_index < index or self._answered < asked) and self.title() is not Title.NONE:
             self._told.clear()
             await self._told.wait()
 
@@ -106,26 +145,29 @@ class AntiEntropy:
         pause_s = self._pace.retry_in_s(self._failures)
         if self._failures == 1 or isinstance(error, NodeNameTaken):
             log.warning("the servers are not told of this node", reason=str(error), retry_s=round(pause_s, 1))
-        await asyncio.sleep(pause_s)
+        await asyncio.sleep(min(pause_s, RETRY_S))
+        with suppress(TimeoutError):
+            async with asyncio.timeout(pause_s - RETRY_S):
+                await self._woken.wait()
 
-    async def _once(self) -> None:
+    async def _once(self, must_look: bool) -> None:
         """Raises NoServers, OutcomeUnknown, ServerRefused, NodeNameTaken."""
         now = self._clock.monotonic()
-        if self._remote is None or now >= self._look_at:
+        if self._remote is None or now >= self._look_at or must_look or self.title() is not Title.OWN:
             self._remote = await self._look()
             self._look_at = now + self._pace.look_in_s()
-        steps = plan(held(self._local.view(), self._node), self._remote, NOT_OURS)
+        steps = plan(held(self._local.view(), self.node), self._remote, NOT_OURS)
         # The node comes first, what has gone second: whoever looks never sees an instance twice.
         for kind in (RegisterNode, Deregister, Register):
             await self._carry_out([step for step in steps if isinstance(step, kind)])
 
     async def _look(self) -> NodeState:
-        name = quote(self._node.name, safe="")
+        name = quote(self.node.name, safe="")
         found = (await self._read(f"/v1/catalog/node/{name}")).json()
         checks = await self._read(f"/v1/health/node/{name}")
         if checks.headers.get("X-Consul-Results-Filtered-By-ACLs"):
             log.warning('the agent token may not read all of this node: give it service_prefix "" read')
-        if found is None or found["Node"]["Node"] != self._node.name:  # or one in another letter case
+        if found is None or found["Node"]["Node"] != self.node.name:  # or one in another letter case
             return NodeState(None)
         remote = NodeState(found["Node"], found["Services"], {row["CheckID"]: row for row in checks.json()})
         self._check_name(remote)
@@ -141,10 +183,10 @@ class AntiEntropy:
         """Raises NodeNameTaken for a server's node, and that of another machine which is alive."""
         assert remote.node is not None
         alive = remote.checks.get(NODE_ALIVE_ID)
-        is_other = remote.node["ID"] not in ("", self._node.id)
+        is_other = remote.node["ID"] not in ("", self.node.id) or self.title() is not Title.OWN
         if SERVER_SERVICE in remote.services or (is_other and alive and alive["Status"] == PASSING):
             raise NodeNameTaken(
-                f"--node-name {self._node.name}: another machine has it ({remote.node['Address']}, "
+                f"--node-name {self.node.name}: another machine has it ({remote.node['Address']}, "
                 f"id {remote.node['ID']}): give this one a name of its own, or stop that one"
             )
 
@@ -182,13 +224,13 @@ class AntiEntropy:
         """Path, body and token."""
         match step:
             case RegisterNode():
-                return REGISTER, body(self._node), self._tokens.own
+                return REGISTER, body(self.node), self._tokens.own
             case Register(owner, service, checks):
                 token = self._tokens.of_service(owner) if owner else self._tokens.own
-                return REGISTER, body(self._node, service, checks), token
+                return REGISTER, body(self.node, service, checks), token
             case Deregister(service_id, check_id):
                 gone: dict[str, object] = {
-                    "Node": self._node.name,
+                    "Node": self.node.name,
                     "ServiceID": service_id,
                     "CheckID": check_id,
                 }

@@ -4,6 +4,8 @@ FORMAT      "weft agent 1"
 LOCK        held with flock while an agent runs
 node-id     a UUID, made at the first start: a node that comes back is the same one
 node-name   its name, and the id of the machine that had it
+trust-domain  of the cluster, for an agent that has not joined by a token
+membership.json, place.json  see `registry.agent_join`
 services/   registrations (`store`)
 tokens.json what they are registered with (`tokens`)
 xds-*       the xDS port, and the credentials of xDS proxies (`registry.ads`)
@@ -23,6 +25,7 @@ from ..replica.data_dir import check_rights, lock_directory
 
 FORMAT = "weft agent 1"
 _FORMAT_FILE, _ID_FILE, _NAME_FILE = "FORMAT", "node-id", "node-name"
+TRUST_DOMAIN_FILE = "trust-domain"
 _SETTING_UP = ("LOCK", "lost+found")
 _SMALL_BYTES_MAX = 256
 
@@ -66,6 +69,19 @@ class AgentDataDir:
         """Raises EnvironmentProblem."""
         if self.node_name() != name:
             write_private(self.path / _NAME_FILE, f"{name} {machine_id()}\n".encode())
+
+    def become_new_node(self, entropy: Callable[[int], bytes]) -> None:
+        """For a copy, which must not pass for its original. Raises EnvironmentProblem."""
+        self.node_id = str(uuid.UUID(bytes=entropy(16), version=4))
+        write_private(self.path / _ID_FILE, self.node_id.encode() + b"\n")
+        (self.path / _NAME_FILE).unlink(missing_ok=True)
+
+    def trust_domain(self) -> str:
+        return _read_small(self.path / TRUST_DOMAIN_FILE)
+
+    def keep_trust_domain(self, name: str) -> None:
+        """Raises EnvironmentProblem."""
+        write_private(self.path / TRUST_DOMAIN_FILE, f"{name}\n".encode())
 
     def close(self) -> None:
         if self._lock is not None:

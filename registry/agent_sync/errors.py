@@ -1,6 +1,7 @@
 """What an agent meets.
 
 ClientAgentError       expected
+├── ForeignServer      a server belongs to another cluster
 ├── NodeNameTaken      another machine that is alive has this node's name
 └── ServerRefused      a server answered, and not with what was asked for
 """
@@ -10,6 +11,10 @@ from weft.kernel.errors import Unavailable, UsageError, WeftError
 
 class ClientAgentError(WeftError):
     """Root of a client agent's errors."""
+
+
+class ForeignServer(ClientAgentError, Unavailable):
+    """Expected. The server has our servers' keys, and another state."""
 
 
 class NodeNameTaken(ClientAgentError, UsageError):

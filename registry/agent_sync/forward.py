@@ -23,13 +23,12 @@ from ..identity.management import token_of
 from ..operator.forward import FORWARDED
 from .cached_reads import CachedReads, wish_of
 from .headers import end_to_end
-from .server_client import CALL_S, OpenResponse, ServerClient, ServerRequest
+from .server_client import CALL_S, RESTORE_PATH, OpenResponse, ServerClient, ServerRequest
 
 log = structlog.get_logger(__name__)
 
 FORWARDS_MAX = 3500  # at once, parked ones included; below what a server takes from one address
 PARKED_MARGIN_S = 30.0  # what a blocking query may take beyond its wait and jitter
-UPLOAD_PATH = "/v1/snapshot"
 UPLOAD_S = 600.0  # a restored snapshot is answered once all of it is in force
 _OURS = frozenset(
     ("host", "content-length", "expect", "origin", "x-consul-token", "authorization", FORWARDED.lower())
@@ -64,7 +63,7 @@ class Forwarder:
             self._count -= 1
 
     async def _pass_on(self, request: web.BaseRequest) -> web.StreamResponse:
-        streams = request.method == "PUT" and request.rel_url.path == UPLOAD_PATH
+        streams = request.method == "PUT" and request.rel_url.path == RESTORE_PATH
         body = _blocks(request) if streams else await read_body(request) or None
         query = Query(request.rel_url.query)
         secret = token_of(query.text("token"), request.headers) or self._default_token()

@@ -1,15 +1,15 @@
 """Credentials of instances that are registered here: made by a server, which knows the instance first."""
 
 import asyncio
+from collections.abc import Callable
 
 from weft.kernel.credential import Credential
 
 from ..api.views import health_service
-from ..catalog.tables.nodes import Node
 from ..catalog.tables.services import SERVICES, split_instance_key
-from ..errors import NoServers, NotFound
+from ..errors import Conflict, NoServers, NotFound
 from ..replica.port import Log
-from .anti_entropy import REGISTER, AntiEntropy
+from .anti_entropy import REGISTER, AntiEntropy, Title
 from .errors import ServerRefused
 from .local_view import body
 from .server_client import ServerClient
@@ -19,33 +19,45 @@ KNOWN_WITHIN_S = 10.0
 
 
 class RemoteMinter:
-    """Asks `servers` for them, with the token that the service was registered with."""
+    """Asks `servers` for them, with the token that the service was registered with.
+
+    `refusal` says why the agent has no title to its node.
+    """
 
     def __init__(
-        self, local: Log, node: Node, servers: ServerClient, tokens: TokenStore, sync: AntiEntropy
+        self,
+        local: Log,
+        servers: ServerClient,
+        tokens: TokenStore,
+        sync: AntiEntropy,
+        refusal: Callable[[], str] = str,
     ) -> None:
         self._local = local
-        self._node = node
+        self._refusal = refusal
         self._servers = servers
         self._tokens = tokens
         self._sync = sync
 
     async def mint(self, instance_key: str, accessor_id: str = "") -> Credential:
-        """Raises NotFound where it was deregistered meanwhile, NoServers, OutcomeUnknown, ServerRefused."""
+        """Raises NotFound where it was deregistered meanwhile, NoServers, OutcomeUnknown, ServerRefused;
+        Conflict on a clone, because a new credential would end the original's."""
+        self._sync.look_again()  # a sidecar asks when it was refused, as after a restore
         try:
             async with asyncio.timeout(KNOWN_WITHIN_S):
                 await self._sync.told()
         except TimeoutError:
             raise NoServers("No known Consul servers") from None
+        if self._sync.title() is Title.NONE:
+            raise Conflict(self._refusal())
         _, _, service_id = split_instance_key(instance_key)
-        service = self._local.view()[SERVICES].get((self._node.name, service_id))
+        service = self._local.view()[SERVICES].get((self._sync.node.name, service_id))
         if service is None:
             raise NotFound(f"the service {service_id} is not registered here any more: register it again")
         told = await self._servers.ask(
             "PUT",
             f"{REGISTER}?credential",
             self._tokens.of_service(service_id),
-            body(self._node, health_service(service)),
+            body(self._sync.node, health_service(service)),
         )
         if told.status != 200:
             raise ServerRefused(f"the credential of {service_id}", told.status, told.body)

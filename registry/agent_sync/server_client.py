@@ -20,9 +20,13 @@ from multidict import MultiMapping
 from yarl import URL
 
 from weft.kernel.bodies import read_up_to
+from weft.kernel.errors import WeftError
 from weft.kernel.tls import trust_file
 
+from ..agent_join.lookup import Door
 from ..errors import NoServers, OutcomeUnknown
+from ..host import join
+from .cluster_guard import CheckedConnector, ClusterGuard
 from .server_list import ServerList
 
 log = structlog.get_logger(__name__)
@@ -34,6 +38,7 @@ SILENT_S = 0.5  # a refused connection takes a thousandth
 ANSWER_BYTES_MAX = 16 * 1024 * 1024  # of answers that the agent itself reads
 KEEPALIVE_S, KEEPALIVES = 10, 3  # a parked query learns within 40 s that its server has gone
 NO_LEADER = b"No cluster leader"  # nothing was written, nothing was read: another server may know one
+RESTORE_PATH = "/v1/snapshot"
 _REFUSAL_BYTES_MAX = 64 * 1024
 _SAFE = frozenset(("GET", "HEAD", "OPTIONS"))
 
@@ -95,26 +100,48 @@ class _Lost(Exception):
 
 
 class ServerClient:
-    """`server_list` chooses; `now` is a monotonic clock in seconds."""
+    """`server_list` chooses; `now` is a monotonic clock in seconds. `guard` checks the servers' cluster."""
 
-    def __init__(self, server_list: ServerList, trust: Trust, now: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        server_list: ServerList,
+        trust: Trust,
+        now: Callable[[], float],
+        guard: ClusterGuard | None = None,
+    ) -> None:
+        self._guard = guard
         self.server_list = server_list
         self._now = now
         self._trust = trust
         self._away_until = 0.0  # 0: a server answered last, or said at once that it does not
         self._roots_pem = trust.roots_pem
         self._made = trust.context() if trust.ca_file or self._roots_pem else None
-        self._session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, socket_factory=_watched_socket),  # callers are bounded
-            cookie_jar=aiohttp.DummyCookieJar(),
-            timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S),
-            trust_env=False,
-            auto_decompress=False,
-            skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding", "Content-Type"),
-        )
+        # Without a limit, because callers are bounded.
+        self._connectors = [
+            CheckedConnector(check, limit=0, socket_factory=_watched_socket) for check in (self._check, None)
+        ]
+        self._session, self._unchecked = map(_session, self._connectors)
 
     async def close(self) -> None:
         await self._session.close()
+        await self._unchecked.close()
+
+    @property
+    def foreign(self) -> Mapping[str, str]:
+        """The servers of other clusters, each with the reason."""
+        return self._guard.foreign if self._guard else {}
+
+    def reconnect(self) -> None:
+        """This machine has another address. Connections from the old one would only time out."""
+        self._away_until = 0.0
+        for connector in self._connectors:
+            connector.cut()
+
+    async def _check(self, url: URL) -> None:
+        """A server on plain HTTP is `weft dev`, which is a new cluster at each start."""
+        if self._guard and url.scheme == "https":
+            door = Door(join(url.raw_host or "", url.port or 0), self._context, self._trust.server_name)
+            await self._guard.check(self._unchecked, door)
 
     @property
     def _context(self) -> ssl.SSLContext | None:
@@ -156,7 +183,7 @@ class ServerClient:
         refused: OpenResponse | None = None
         for address in self.server_list.to_try(self._now()):
             try:
-                found = await self._ask(address, asked)
+                found = await self._ask(self._session, address, asked)
             except _NotTaken as error:
                 self._failed(address, error)
                 continue
@@ -172,21 +199,32 @@ class ServerClient:
                 return found
             self.server_list.failed(address, self._now())
             refused = found
-        if refused is None:
-            raise NoServers("No known Consul servers")
-        return refused
+        return refused or await self._restore_elsewhere(asked)
+
+    async def _restore_elsewhere(self, asked: ServerRequest) -> OpenResponse:
+        """Only a restore goes to another cluster, which it makes ours. Raises NoServers, OutcomeUnknown."""
+        is_restore = asked.method == "PUT" and asked.target.partition("?")[0] == RESTORE_PATH
+        for address in self.server_list.addresses if is_restore else ():
+            try:
+                if address in self.foreign:
+                    return await self._ask(self._unchecked, address, asked)
+            except _NotTaken:
+                continue
+            except _Lost as error:
+                raise OutcomeUnknown(f"the server {address} was lost before it answered") from error
+        raise NoServers("No known Consul servers")
 
     def _failed(self, address: str, error: Exception) -> None:
         log.debug("a server does not answer", server=address, reason=str(error))
         self.server_list.failed(address, self._now())
 
-    async def _ask(self, address: str, asked: ServerRequest) -> OpenResponse:
+    async def _ask(self, session: aiohttp.ClientSession, address: str, asked: ServerRequest) -> OpenResponse:
         """Raises _NotTaken, _Lost."""
         url = URL(_base(address) + asked.target, encoded=True)
         by_tls = url.scheme == "https"
         try:
             async with asyncio.timeout(asked.within_s):
-                response = await self._session.request(
+                response = await session.request(
                     asked.method,
                     url,
                     headers=asked.headers,
@@ -198,7 +236,7 @@ class ServerClient:
                 # Refusals are small, and tell whether another server is to be asked.
                 refused = response.status == 500
                 head = await read_up_to(response.content, _REFUSAL_BYTES_MAX) if refused else b""
-        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, WeftError) as error:
             raise _NotTaken(str(error) or type(error).__name__) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _Lost(str(error) or type(error).__name__) from error
@@ -243,6 +281,17 @@ async def _rest(content: aiohttp.StreamReader) -> bytes:
         if len(found) > ANSWER_BYTES_MAX:
             raise OutcomeUnknown(f"a server's answer is over {ANSWER_BYTES_MAX} bytes")
     return bytes(found)
+
+
+def _session(connector: CheckedConnector) -> aiohttp.ClientSession:
+    return aiohttp.ClientSession(
+        connector=connector,
+        cookie_jar=aiohttp.DummyCookieJar(),
+        timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S),
+        trust_env=False,
+        auto_decompress=False,
+        skip_auto_headers=("User-Agent", "Accept", "Accept-Encoding", "Content-Type"),
+    )
 
 
 def _base(address: str) -> str:

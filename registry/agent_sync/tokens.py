@@ -33,7 +33,7 @@ class TokenStore(AgentTokens):
         folder: Path,
         given: Mapping[str, str],
         alive: Callable[[], Collection[str]],
-        joined: str = "",
+        joined: Callable[[], str] = str,
     ) -> None:
         """Raises DataDirProblem, ConfigError."""
         for kind, secret in given.items():
@@ -91,7 +91,7 @@ class TokenStore(AgentTokens):
     @property
     def own(self) -> str:
         """For what is no service's: the node, and taking things away."""
-        return self.of("agent") or self._joined or self.of("default")
+        return self.of("agent") or self._joined() or self.of("default")
 
     async def _keep(self) -> None:
         async with self._turn:

@@ -26,6 +26,7 @@ from . import maintenance
 from .check_definition import CheckSpec, with_floor
 from .entrance import check_rows
 from .errors import InvalidDefinition, NoPortLeft, NotTtl, UnknownCheck, UnknownService
+from .moving import moved_check, moved_service
 from .permission import may_change_service, may_write_check
 from .registrar import Registrar
 from .rights import may_register
@@ -134,6 +135,21 @@ class LocalServices:
             for some, theirs in batches(rows, found):
                 kept = [self._continued(self._view(), check) for check in theirs]
                 await self._writer.propose(partial(register, node=self.node, services=some, checks=kept))
+
+    async def move(self, node: Node, lost: str) -> None:
+        """The node has another address. `lost` is the one before, if this machine no longer has it.
+
+        Raises what Log.propose raises; it may be called again then.
+        """
+        async with self._choosing_port:
+            self.node = node
+            services = {row.id: moved_service(row, lost, node.address) for row in self.services()}
+            checks = [
+                moved_check(it, services.get(it.service_id), lost, node.address) for it in self.checks()
+            ]
+            for some, theirs in batches(list(services.values()), checks):
+                kept = [self._continued(self._view(), check) for check in theirs]
+                await self._writer.propose(partial(register, node=node, services=some, checks=kept))
 
     def permit_local(self, row: Check) -> None:
         """Raises InvalidDefinition for a check that files of this machine may not define."""

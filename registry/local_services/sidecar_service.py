@@ -12,6 +12,7 @@ from .service_definition import ServiceSpec
 
 SUFFIX = "-sidecar-proxy"
 LOOPBACK = "127.0.0.1"
+LISTEN_CHECK_NAME = "Connect Sidecar Listening"
 LISTEN_CHECK_INTERVAL_MS = 1_000
 """Consul's is 10 s. A sidecar serves from its first passing check on and one loopback connect costs
 nothing, so that a new instance need not wait, nor a dead one linger, for ten."""
@@ -86,7 +87,7 @@ def _default_checks(row: Service, application: Service, host: str, port: int) ->
     listening = Check(
         node=row.node,
         id="",
-        name="Connect Sidecar Listening",
+        name=LISTEN_CHECK_NAME,
         status=CRITICAL,
         service_id=row.id,
         type="tcp",

@@ -7,46 +7,52 @@ told once they are back.
 import asyncio
 import os
 import random
-import socket
 import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Self
-from urllib.parse import urlsplit
+from typing import Any, Self
 
 import structlog
+from aiohttp import web
 
 from weft import __version__
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, WeftError
-from weft.kernel.files import read_certificates, read_key
+from weft.kernel.files import read_certificates, read_key, read_token
 from weft.kernel.tls import https_server_context
 from weft.pb.agent.v1.agent_pb2 import Hello
 
 from ..ads.listener import XdsListener
-from ..agent_join.entry import enter
+from ..agent_join.entry import enter, kept_membership
 from ..agent_join.files import Membership, MembershipFiles
-from ..agent_join.keepalive import KeepAlive
+from ..agent_join.member import Member, MemberParts
+from ..agent_join.place import Place
+from ..agent_join.recovery import JoinTokenSource
+from ..agent_join.standing import State
 from ..agent_sync.alias_rights import AliasRights
-from ..agent_sync.anti_entropy import AntiEntropy, SyncIntervals
+from ..agent_sync.anti_entropy import AntiEntropy, SyncIntervals, Title
 from ..agent_sync.cache import Cache
 from ..agent_sync.cached_reads import CachedReads
 from ..agent_sync.callers import DownPolicy, RemoteCallers
-from ..agent_sync.data_dir import AgentDataDir
+from ..agent_sync.cluster_guard import ClusterGuard
+from ..agent_sync.data_dir import TRUST_DOMAIN_FILE, AgentDataDir
 from ..agent_sync.discovery import Discovery
 from ..agent_sync.dns import ForwardingResolver, RemoteAnswers
 from ..agent_sync.forward import Forwarder
 from ..agent_sync.local_log import LocalLog
 from ..agent_sync.local_routes import LOCAL_ROUTES
 from ..agent_sync.minter import RemoteMinter
+from ..agent_sync.own_address import is_own, own_address
 from ..agent_sync.remote_alias import RemoteAlias
 from ..agent_sync.renaming import take_name
 from ..agent_sync.server_client import ServerClient, Trust
 from ..agent_sync.server_list import ServerList
 from ..agent_sync.store import Store
 from ..agent_sync.tokens import TokenStore
+from ..api import origin
+from ..api.errors import Forbidden
 from ..api.handling import Parts
 from ..api.server import Api
 from ..catalog.command import REQUEST_ID_BYTES, Stamp
@@ -65,12 +71,16 @@ from ..local_services.runner import CheckRunner, Elsewhere
 from ..local_services.scripts import ScriptPolicy
 from ..local_services.service_definition import NodeRef as DefinedAt
 from ..operator.scrape_targets import agent_meta
+from ..replica.peer_tls import server_name
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
+from . import agent_report
 
 log = structlog.get_logger(__name__)
 
 LOOPBACK = "127.0.0.1"
+DATACENTER = "dc1"  # of an agent that has no join token to learn it by
+ADDRESS_LOOK_S = 1.0  # services are unreachable until the agent sees a new address
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,8 +103,8 @@ class AgentSettings:
 
     data_dir: Path
     servers: tuple[str, ...]  # host:port of HTTPS, or http://host:port on this machine
-    trust: Trust
-    datacenter: str
+    trust: Trust  # the server's name follows from the datacenter
+    datacenter: str  # "" is that of the servers
     node_name: str  # "" keeps the data directory's, or takes the machine's
     advertise: str  # where others reach this machine; "" is what it uses towards the servers
     client_address: str  # where DNS and HTTPS are listened to
@@ -104,11 +114,18 @@ class AgentSettings:
     https: HttpsSettings | None = None  # None: clients of other machines are not served
     scripts: ScriptPolicy = ScriptPolicy.OFF  # whether checks may run programs on this machine
     definitions: DefinitionPaths = NO_DEFINITIONS  # services and checks of this machine
-    join_token: str = field(default="", repr=False)  # used where the agent is no member yet
+    join_token: str = field(default="", repr=False)
+    join_token_file: Path | None = None  # in place of `join_token`; read again whenever a token is needed
     down_policy: DownPolicy = DownPolicy.EXTEND_CACHE  # who may do what while no server can say
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
     xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one
     ui: UiSettings = DEFAULT_UI
+
+    def read_join_token(self) -> str:
+        """Empty where there is none. Raises ConfigError."""
+        return (
+            read_token(self.join_token_file, may_be_empty=True) if self.join_token_file else self.join_token
+        )
 
 
 class AgentProcess:
@@ -130,7 +147,11 @@ class AgentProcess:
         self._clock = SystemClock()
         self._draw = random.SystemRandom().random
         self._closers: list[Callable[[], object]] = []
-        self._keep_alive: KeepAlive | None = None
+        self.member: Member | None = None
+        self._home: AgentDataDir
+        self._place: Place
+        self._sync: AntiEntropy
+        self._followed = ""  # the trust domain of an agent that is no member
         self.xds = XdsListener(settings.data_dir, self._grpc_addresses)
 
     @classmethod
@@ -148,28 +169,31 @@ class AgentProcess:
 
     async def _start(self) -> None:
         settings = self.settings
-        home = AgentDataDir.open(settings.data_dir, os.urandom)
+        self._home = home = AgentDataDir.open(settings.data_dir, os.urandom)
         self._closers.append(home.close)
-        self.node = node = _node(settings, home)
-        read_paths(settings.definitions, DefinedAt(node.name, node.datacenter))  # before a token is used up
-        member = await self._enter(home)
+        self._followed = home.trust_domain()
+        await self._enter(home)
+        node = self.node
         log = LocalLog.open(Store(home.path), node, self._stamp)
         self._closers.append(log.close)
         writer = Writer(log, self._clock, os.urandom)
         agent = self.agent = LocalServices(writer, node, port_free, settings.scripts)
-        joined = member.acl_secret if member else ""
-        tokens = self._tokens = TokenStore(home.path, settings.tokens, lambda: _alive(agent), joined)
+        await self._move_services(node)
+        tokens = self._tokens = TokenStore(
+            home.path, settings.tokens, lambda: _alive(agent), self._joined_token
+        )
         now = self._clock.monotonic
         server_list = ServerList(settings.servers, self._draw, now())
-        self.servers = servers = ServerClient(server_list, self._trust(), now)
+        guard = ClusterGuard(self._trust_domain, self._follow_cluster, now)
+        self.servers = servers = ServerClient(server_list, self._trust(), now, guard)
         self._closers.append(servers.close)
-        self._callers = RemoteCallers(servers, settings.datacenter, self._clock, settings.down_policy)
+        self._callers = RemoteCallers(servers, node.datacenter, self._clock, settings.down_policy)
         self._closers.append(self._callers.close)
         pace = SyncIntervals(settings.sync_interval_s, self._draw)
-        sync = AntiEntropy(log, node, servers, tokens, self._clock, pace)
+        sync = self._sync = AntiEntropy(log, node, servers, tokens, self._clock, pace, self._title)
         rights, elsewhere = AliasRights(self._callers, tokens), RemoteAlias(servers, tokens).look
         runner = self._runner(log, home.path, rights, elsewhere)
-        minter = RemoteMinter(log, node, servers, tokens, sync)
+        minter = RemoteMinter(log, servers, tokens, sync, self._refusal)
         paths, remember = settings.definitions, tokens.remember_defined
         self.definitions = DefinitionFiles(paths, agent, runner, home.path, remember)
         await self.definitions.load()
@@ -182,29 +206,111 @@ class AgentProcess:
         if all("://" not in it for it in settings.servers):  # a server on this machine alone has no others
             discovery = Discovery(servers, lambda: tokens.own, self._clock, self._draw)
             self.tasks.spawn(discovery.run(), "discovery of servers")
-            if keeper := self._keep_alive:
-                self.tasks.spawn(
-                    discovery.follow(lambda: keeper.membership.https_addresses), "servers of the lease"
-                )
-        if self._keep_alive:
-            self._keep_alive.start()
+            if self.member:
+                self.tasks.spawn(discovery.follow(self._https_addresses), "servers of the lease")
+        if not settings.advertise:
+            self.tasks.spawn(self._follow_address(), "the node's address")
+        if self.member:
+            self.member.start()
 
-    async def _enter(self, home: AgentDataDir) -> Membership | None:
-        """The agent's membership, with its keeper; None where it has none. Raises as `enter`."""
+    async def _enter(self, home: AgentDataDir) -> None:
+        """Finds out which node this is, and joins if it has yet to. Raises as `enter`."""
         settings = self.settings
-        servers, name = settings.servers, self.node.name
-        member = await enter(
-            home.path, settings.join_token, servers, name, settings.datacenter, self._clock, self._draw
+        self._place = place = Place(home.path)
+        tokens = JoinTokenSource(settings.read_join_token)
+        stored = MembershipFiles(home.path).load("")
+        place.settle(self._addresses(stored))
+        may_be_new = place.is_copy and tokens.at_start is not None
+        known = kept_membership(home.path, settings.node_name, settings.datacenter, may_be_new=may_be_new)
+        name = known.node if known else settings.node_name or home.node_name() or machine_name()
+        datacenter = known.datacenter if known else settings.datacenter or DATACENTER
+        host = settings.advertise or own_address(
+            (*settings.servers, *(known.https_addresses if known else ()))
         )
-        if member is not None:
-            files = MembershipFiles(home.path)
-            self._keep_alive = KeepAlive(member, files, self._hello, self._clock, self._draw)
-            self._closers.append(self._keep_alive.close)
-        elif settings.trust.ca_file is None and any("://" not in it for it in servers):
+        read_paths(settings.definitions, DefinedAt(name, datacenter))  # before a token is used up
+        if known is None and (text := settings.read_join_token()):
+            known = await enter(home.path, text, settings.servers, name, settings.datacenter, self._draw)
+            if stored:
+                home.become_new_node(os.urandom)
+            place.confirm()
+        elif known is None and settings.join_token_file:
+            read_token(settings.join_token_file)  # raises: it is empty
+        self.node = _at(
+            Node(name, "", known.datacenter if known else datacenter, home.node_id), host, settings
+        )
+        if known is not None:
+            parts = (self._hello, lambda: self._sync.look_again(), self._clock, self._draw)
+            self.member = Member(known, MemberParts(home.path, settings.servers, tokens, place, *parts))
+            self._closers.append(self.member.close)
+        elif settings.trust.ca_file is None and any("://" not in it for it in settings.servers):
             raise ConfigError(
                 "--server: give --tls-ca too, the root of the servers' certificates, or --join-token-file"
             )
-        return member
+
+    def _addresses(self, known: Membership | None) -> tuple[str, str]:
+        """The advertised address, and the one that this machine really has. A clone copies the first."""
+        settings = self.settings
+        try:
+            return settings.advertise, own_address(
+                (*settings.servers, *(known.https_addresses if known else ()))
+            )
+        except ConfigError:
+            return settings.advertise, ""
+
+    async def _follow_address(self) -> None:
+        """For ever."""
+        while True:
+            await asyncio.sleep(ADDRESS_LOOK_S)
+            before = self.node.address
+            try:
+                host = await asyncio.to_thread(
+                    own_address, (*self.settings.servers, *self._https_addresses()), before
+                )
+            except ConfigError:
+                continue  # it has no network now
+            if host != before:
+                log.warning("this machine's address has changed", before=before, address=host)
+                self.node = self._sync.node = _at(self.node, host, self.settings)
+                self.servers.reconnect()
+                if self.member:
+                    self._place.settle(("", host), has_moved=True)
+                    self.member.keeper.reconnect()
+                self._sync.look_again()
+            if host != self._place.known.address:
+                await self._move_services(self.node)
+
+    async def _move_services(self, node: Node) -> None:
+        before = self._place.known.address
+        if before == node.address:
+            return
+        try:
+            await self.agent.move(node, "" if is_own(before) else before)
+        except WeftError as error:
+            log.warning("the services do not follow the node's address yet", reason=str(error))
+        else:
+            self._place.keep_address(node.address)
+
+    def _title(self) -> Title:
+        if self.member is None or self._place.is_confirmed:
+            return Title.OWN
+        state = self.member.standing.state
+        if state in (State.CLONE, State.JOINING):
+            return Title.NONE if state is State.CLONE else Title.PENDING
+        return Title.IF_FAILED
+
+    def _refusal(self) -> str:
+        return f"{self.member.standing.reason}; {self.member.remedy}" if self.member else ""
+
+    def _trust_domain(self) -> str:
+        return self.member.keeper.membership.trust_domain if self.member else self._followed
+
+    def _follow_cluster(self, trust_domain: str) -> None:
+        if self.member is None:
+            self._followed = trust_domain
+            try:
+                self._home.keep_trust_domain(trust_domain)
+            except WeftError as error:
+                log.warning("the cluster's trust domain is not saved", reason=str(error))
 
     def _hello(self) -> Hello:
         """What the node's entry in the catalog is made of, should servers not have it."""
@@ -218,13 +324,21 @@ class AgentProcess:
         )
 
     def _trust(self) -> Trust:
-        keep_alive = self._keep_alive
+        member = self.member
         return replace(
-            self.settings.trust, told=lambda: keep_alive.membership.registry_ca_pem if keep_alive else ""
+            self.settings.trust,
+            server_name=server_name(self.node.datacenter),
+            told=lambda: member.keeper.membership.registry_ca_pem if member else "",
         )
 
+    def _joined_token(self) -> str:
+        return self.member.keeper.membership.acl_secret if self.member else ""
+
     def _grpc_addresses(self) -> tuple[str, ...]:
-        return self._keep_alive.membership.grpc_addresses if self._keep_alive else ()
+        return self.member.keeper.membership.grpc_addresses if self.member else ()
+
+    def _https_addresses(self) -> tuple[str, ...]:
+        return self.member.keeper.membership.https_addresses if self.member else ()
 
     def _stamp(self) -> Stamp:
         return Stamp(int(self._clock.wall() * 1000), os.urandom(REQUEST_ID_BYTES))
@@ -259,7 +373,15 @@ class AgentProcess:
     async def _listen(self, parts: Parts, tokens: TokenStore) -> None:
         reads = CachedReads(self.servers, self._callers, Cache(), self._clock.monotonic)
         forwarder = Forwarder(self.servers, reads, lambda: tokens.of("default"), self.node.name)
-        api = Api(parts, LOCAL_ROUTES, forwarder.handle, self.settings.ui)
+
+        async def elsewhere(request: web.BaseRequest) -> web.StreamResponse:
+            if (request.method, request.path) != ("GET", agent_report.PATH):
+                return await forwarder.handle(request)
+            if not origin.is_from_here(request.remote or "", request.headers):
+                raise Forbidden(f"{agent_report.PATH} answers only programs of this machine")
+            return web.json_response(self.report())
+
+        api = Api(parts, LOCAL_ROUTES, elsewhere, self.settings.ui)
         self._closers.append(api.close)
         self.http = join(LOOPBACK, await api.start(LOOPBACK, self.settings.http_port))
         if https := self.settings.https:
@@ -289,6 +411,11 @@ class AgentProcess:
         never: asyncio.Future[BaseException] = asyncio.get_running_loop().create_future()
         return await never
 
+    def report(self) -> dict[str, Any]:
+        """The answer to `GET /v1/agent/membership`."""
+        file, seeds = str(self.settings.data_dir / TRUST_DOMAIN_FILE), self.settings.servers
+        return agent_report.report(self.node, self._trust_domain(), self.member, seeds, self.servers, file)
+
     def told(self) -> dict[str, str]:
         """Where it listens, for the ready file."""
         return {
@@ -313,8 +440,11 @@ class AgentProcess:
 
     async def _depart(self) -> None:
         """Takes the node out of the catalog. On this disk everything stays: a later start brings it back."""
-        if self._keep_alive:
-            await self._keep_alive.close()  # or its next word would do so at once
+        if self._title() is not Title.OWN:
+            log.warning("the node stays in the catalog", reason="another machine may hold it")
+            return
+        if self.member:
+            await self.member.close()  # or its next word would do so at once
         gone = {"Node": self.node.name}
         try:
             told = await self.servers.ask("PUT", "/v1/catalog/deregister", self._tokens.own, gone)
@@ -329,26 +459,7 @@ def _alive(agent: LocalServices) -> set[str]:
     return {row.id for row in agent.services()} | {check_key(row.id) for row in agent.checks()}
 
 
-def _node(settings: AgentSettings, home: AgentDataDir) -> Node:
-    host = settings.advertise or _address_towards(settings.servers[0])
+def _at(node: Node, host: str, settings: AgentSettings) -> Node:
     names = ("lan", "wan") if ":" in host else ("lan", "lan_ipv4", "wan", "wan_ipv4")
-    name = settings.node_name or home.node_name() or machine_name()
     meta = agent_meta(host, settings.client_address, settings.https.port if settings.https else 0)
-    return Node(name, host, settings.datacenter, home.node_id, dict.fromkeys(names, host), meta)
-
-
-def _address_towards(server: str) -> str:
-    """The address that this machine uses to reach a server; nothing is sent. Raises ConfigError."""
-    parts = urlsplit(server if "://" in server else f"https://{server}")
-    try:
-        family, kind, protocol, _, address = socket.getaddrinfo(
-            parts.hostname, parts.port, type=socket.SOCK_DGRAM
-        )[0]
-        with socket.socket(family, kind, protocol) as probe:
-            probe.connect(address)
-            return str(probe.getsockname()[0])
-    except OSError as error:
-        raise ConfigError(
-            f"--server {server}: no way there ({error.strerror or error}): give this machine's address with "
-            "--advertise"
-        ) from None
+    return replace(node, address=host, tagged_addresses=dict.fromkeys(names, host), meta=meta)

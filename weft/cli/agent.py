@@ -91,11 +91,11 @@ def _server(text: str) -> str:
 )
 @click.option(
     "--datacenter",
-    default="dc1",
-    show_default=True,
+    default="",
     callback=datacenter_name,
     metavar="NAME",
-    help="The servers' datacenter, as named in their certificates.",
+    help="The servers' datacenter, as named in their certificates.  [default: that of the server which the "
+    "join token pins; dc1 without a join token]",
 )
 @click.option(
     "--node-name",
@@ -127,8 +127,8 @@ def _server(text: str) -> str:
     "--join-token-file",
     type=_FILE,
     metavar="FILE",
-    help="File with the output of `weft join-token create` (mode 0600). The agent uses it once, to join "
-    "the cluster. It replaces --tls-ca and --agent-token-file. The file may stay after the join.",
+    help="File with the output of `weft join-token create` (mode 0600). The agent joins with it, and "
+    "reads it again if its certificate has expired. It replaces --tls-ca and --agent-token-file.",
 )
 @click.option(
     "--join-token",
@@ -212,12 +212,11 @@ def settings_of(given: dict[str, Any]) -> "AgentSettings":
     from registry.agent_sync.callers import DownPolicy
     from registry.agent_sync.server_client import Trust
     from registry.processes.agent import AgentSettings
-    from registry.replica.peer_tls import server_name
 
     return AgentSettings(
         data_dir=given["data_dir"],
         servers=given["servers"],
-        trust=Trust(given["tls_ca"], server_name(given["datacenter"])),
+        trust=Trust(given["tls_ca"], ""),
         datacenter=given["datacenter"],
         node_name=given["node_name"],
         advertise=given["advertise"],
@@ -231,6 +230,7 @@ def settings_of(given: dict[str, Any]) -> "AgentSettings":
         scripts=script_policy(given),
         definitions=definition_paths(given),
         join_token=_join_token(given),
+        join_token_file=given["join_token_file"],
         down_policy=DownPolicy(given["acl_down_policy"]),
         tokens=_tokens(given),
     )
@@ -238,15 +238,9 @@ def settings_of(given: dict[str, Any]) -> "AgentSettings":
 
 def _join_token(given: dict[str, Any]) -> str:
     """Raises ConfigError."""
-    from registry.agent_join.files import FILE
-
-    text, file = given["join_token"], given["join_token_file"]
-    if text and file:
+    if given["join_token"] and given["join_token_file"]:
         raise ConfigError("give one of --join-token-file and --join-token, not both")
-    if not file:
-        return token_text(text or "", "--join-token")
-    # An agent that has joined needs none any more, and its file may have been emptied since.
-    return read_token(file, may_be_empty=(given["data_dir"] / FILE).exists())
+    return token_text(given["join_token"] or "", "--join-token")
 
 
 def _https(given: dict[str, Any]) -> "HttpsSettings | None":
@@ -272,6 +266,6 @@ def _tell(process: "AgentProcess") -> None:
     https, dns = process.https or "off", process.dns or "off"
     say(
         f"weft agent listens: HTTP http://{process.http}, HTTPS {https}, DNS {dns}, "
-        f"datacenter {settings.datacenter}, node {process.node.name} ({process.node.address}), "
+        f"datacenter {process.node.datacenter}, node {process.node.name} ({process.node.address}), "
         f"servers {', '.join(settings.servers)}, data in {settings.data_dir}"
     )

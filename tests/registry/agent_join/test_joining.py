@@ -20,7 +20,7 @@ from ca.provider import private_pem
 from ca.server_identity import issue_server, new_server_root
 from registry.agent_join.errors import JoinRefused, MembershipDamaged, NotOurServer, ServersAway
 from registry.agent_join.files import FILE, PENDING_KEY, MembershipFiles
-from registry.agent_join.joining import Joiner, discover_root
+from registry.agent_join.joining import Joiner, pinned_door
 from registry.identity.join_text import JoinText, pin
 from tests.support.enrolment import join_text, joined
 from tests.support.processes import free_port
@@ -81,7 +81,7 @@ async def test_trap_3_to_send_our_root_along_is_not_to_be_vouched_for_by_it(tmp_
     async with Stranger(root).running() as stranger:
         text = JoinText("0" * 16, "s" * 43, (pin(root),))
         joiner = Joiner((stranger.address,), text, "vm-1", "dc1", MembershipFiles(tmp_path), lambda: 0.5)
-        with pytest.raises(ServersAway):
+        with pytest.raises(NotOurServer):
             await joiner._ask(stranger.address, ec.generate_private_key(ec.SECP256R1()))
         assert stranger.heard == b""
 
@@ -113,12 +113,15 @@ async def test_systemd_is_told_why_an_agent_has_not_joined(
 
 async def test_the_root_that_a_pin_names_is_found() -> None:
     async with Stranger().running() as stranger:
-        assert await discover_root(stranger.address, (*PIN, pin(stranger.root))) == stranger.root_pem
+        door = await pinned_door(stranger.address, (*PIN, pin(stranger.root)), "")
+        assert door.context is not None
+        assert list(map(der_to_pem, door.context.get_ca_certs(binary_form=True))) == [stranger.root_pem]
+        assert door.name == "server.dc1.weft"
 
 
 async def test_who_does_not_answer_is_away() -> None:
     with pytest.raises(ServersAway):
-        await discover_root(f"127.0.0.1:{free_port()}", PIN)
+        await pinned_door(f"127.0.0.1:{free_port()}", PIN, "")
 
 
 async def test_trap_2_what_is_kept_is_for_its_owner_alone(client: Client, tmp_path: Path) -> None:

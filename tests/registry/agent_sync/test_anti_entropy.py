@@ -27,7 +27,7 @@ NODE = Node("n1", "10.0.0.1", "dc1", "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77")
 class Willing(AntiEntropy):
     """Its servers take everything."""
 
-    async def _once(self) -> None:
+    async def _once(self, must_look: bool) -> None:
         self._look_at = self._clock.monotonic() + 3600.0
 
 

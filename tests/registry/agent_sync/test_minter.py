@@ -53,4 +53,4 @@ async def test_a_service_that_goes_while_servers_are_told_of_it_is_not_found(
     sync = Overtaken(log, NODE, servers, tokens, SystemClock(), SyncIntervals(60.0, lambda: 0.5))
     await agent.register(b'{"Name": "web"}', EVERYBODY)
     with pytest.raises(NotFound, match="web is not registered here any more"):
-        await RemoteMinter(log, NODE, servers, tokens, sync).mint("dc1/n1/web")
+        await RemoteMinter(log, servers, tokens, sync).mint("dc1/n1/web")

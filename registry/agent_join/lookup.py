@@ -1,0 +1,86 @@
+"""Asks a server which cluster it belongs to. Servers with the same keys may be of different clusters."""
+
+import ssl
+from dataclasses import dataclass
+from email.utils import parsedate_to_datetime
+
+import aiohttp
+import orjson
+from google.protobuf import json_format
+
+from weft.kernel.bodies import BodyTooLarge, read_whole
+from weft.pb.agent.v1 import agent_pb2 as pb
+
+from .errors import NotOurServer, OutOfDate, ServerBusy, ServersAway
+
+ANSWER_BYTES_MAX = 1024 * 1024
+LOOKUP_S = 4.0  # a handshake with a busy server, and an answer from memory
+HOSTNAME_MISMATCH = 62  # X509_V_ERR_HOSTNAME_MISMATCH
+OUT_OF_DATE = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
+
+
+@dataclass(frozen=True, slots=True)
+class Door:
+    """The HTTPS listener at `address`, with what it must prove; or `http://host:port` on loopback."""
+
+    address: str
+    context: ssl.SSLContext | None = None
+    name: str = ""
+
+    async def call(
+        self, session: aiohttp.ClientSession, path: str, body: str | None, within_s: float
+    ) -> tuple[int, str, str]:
+        """Status, body and Date of a GET, or of a PUT of `body`. Raises NotOurServer, ServersAway."""
+        is_plain = self.address.startswith("http://")
+        try:
+            async with session.request(
+                "GET" if body is None else "PUT",
+                f"{self.address if is_plain else f'https://{self.address}'}{path}",
+                data=body,
+                ssl=self.context or True,
+                server_hostname=None if is_plain else self.name,
+                allow_redirects=False,
+                timeout=aiohttp.ClientTimeout(within_s),
+            ) as answer:
+                found = await read_whole(answer.content, ANSWER_BYTES_MAX)
+                return answer.status, found.decode("utf-8", "replace"), answer.headers.get("Date", "")
+        except BodyTooLarge as error:
+            raise ServersAway(f"{self.address}: {error}") from None
+        except (aiohttp.ClientError, TimeoutError, OSError) as error:
+            raise self._translated(error) from None
+
+    def _translated(self, error: Exception) -> NotOurServer | ServersAway:
+        code = getattr(error.__cause__, "verify_code", 0)
+        if code == HOSTNAME_MISMATCH:
+            return NotOurServer(f"{self.address} is not {self.name}: give the servers' --datacenter")
+        if code in OUT_OF_DATE:
+            return OutOfDate(
+                f"by this machine's clock, the certificate of {self.address} "
+                f"{'is not valid yet' if code == OUT_OF_DATE[0] else 'has expired'}"
+            )
+        if code:
+            return NotOurServer(f"{self.address} has a certificate that the servers' root has not signed")
+        return ServersAway(f"{self.address} does not answer ({str(error) or type(error).__name__})")
+
+
+async def look_up(session: aiohttp.ClientSession, door: Door) -> pb.ClusterResponse:
+    """A server of 9ff5510 tells only its trust domain and time. Raises NotOurServer, ServersAway."""
+    status, text, date = await door.call(session, "/v1/join/cluster", None, LOOKUP_S)
+    is_old = status == 404
+    if is_old:
+        status, text, date = await door.call(session, "/v1/connect/ca/roots?stale", None, LOOKUP_S)
+    if status != 200:
+        raise ServerBusy(f"{door.address} answers {status}: {one_line(text)}")
+    try:
+        if not is_old:
+            return json_format.Parse(text, pb.ClusterResponse(), ignore_unknown_fields=True)
+        return pb.ClusterResponse(
+            cluster=pb.Cluster(trust_domain=orjson.loads(text)["TrustDomain"]),
+            now_unix_ms=int(parsedate_to_datetime(date).timestamp() * 1000) if date else 0,
+        )
+    except (json_format.ParseError, ValueError, KeyError, TypeError):
+        raise ServersAway(f"{door.address} is no server of Weft") from None
+
+
+def one_line(text: str) -> str:
+    return " ".join(text.split())[:300]

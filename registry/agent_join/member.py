@@ -1,0 +1,185 @@
+"""An agent as a member: its lease, its seat, its recovery, and the one word that sums them up."""
+
+import asyncio
+import os
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import structlog
+
+from weft.kernel.aio import Tasks
+from weft.kernel.clock import Clock
+from weft.kernel.limits import CLOCK_SKEW_S
+from weft.kernel.systemd import notify
+from weft.pb.agent.v1 import agent_pb2 as pb
+
+from ..host import machine_name
+from ..identity.join_text import JoinText
+from .files import FILE, Membership, MembershipFiles
+from .joining import HTTPS_PORT
+from .keepalive import KeepAlive
+from .place import Place
+from .recovery import JoinTokenSource, Recovery
+from .schedule import LOOK_S, UNREACHED_S, recover_in_s
+from .standing import SET_CLOCK, Situation, Standing, State, clock_difference, remedy
+
+log = structlog.get_logger(__name__)
+
+CONNECTING = Standing(State.JOINING, "the agent connects to a server")
+WAITING = Standing(State.JOINING, "the servers wait for a sign of life from where this node ran before")
+UNLISTED = Standing(State.JOINING, "the servers hear the agent, but do not list its node as alive yet")
+
+
+@dataclass(frozen=True, slots=True)
+class MemberParts:
+    """`hello` describes the node. `changed` is called when the catalog may have lost the node's rows, or
+    when `may_write` may have changed."""
+
+    directory: Path
+    seeds: Sequence[str]
+    tokens: JoinTokenSource
+    place: Place
+    hello: Callable[[], pb.Hello]
+    changed: Callable[[], None]
+    clock: Clock
+    draw: Callable[[], float]
+
+
+class Member:
+    """Keeps `membership` in force for as long as that is possible, and says why when it is not."""
+
+    def __init__(self, membership: Membership, parts: MemberParts) -> None:
+        files = MembershipFiles(parts.directory)
+        self._parts = parts
+        self._place = parts.place
+        self.keeper = KeepAlive(membership, files, self._hello, parts.clock, parts.draw, self._heard)
+        self._recovery = Recovery(self.keeper, files, parts.seeds, parts.tokens, self._proof)
+        self._found = CONNECTING  # by the recovery
+        self._reply = pb.LeaseReply()
+        self._said: Standing | None = None
+        self._is_clock_wrong = False
+        self._tasks = Tasks()
+
+    def start(self) -> None:
+        self.keeper.pause(bool(self._place.known.clone_of))
+        self.keeper.start()
+        self._tasks.spawn(self._watch(), "the agent's standing")
+
+    async def close(self) -> None:
+        await self._tasks.close()
+        await self.keeper.close()
+
+    @property
+    def standing(self) -> Standing:
+        if original := self._place.known.clone_of:
+            node = self.keeper.membership.node
+            return Standing(
+                State.CLONE, f"this machine is a clone: the agent of {node} already runs at {original}"
+            )
+        if self.keeper.held_at:
+            return UNLISTED if self._reply.is_failed else Standing(State.JOINED)
+        return WAITING if self.keeper.waits else self._found
+
+    @property
+    def remedy(self) -> str:
+        node, host = self.keeper.membership.node, machine_name()
+        server = (*self.keeper.membership.https_addresses, *self._parts.seeds)[0]
+        at = Situation(
+            node=node,
+            spare_name=host if host != node else f"{node[:120]}-{self._place.seat[-4:]}",
+            server=(self._recovery.answered_at or server).removesuffix(f":{HTTPS_PORT}"),
+            cluster_file=str(self._parts.directory / FILE),
+            is_unit="NOTIFY_SOCKET" in os.environ,
+        )
+        return remedy(self.standing.state, at)
+
+    def _hello(self) -> pb.Hello:
+        told = self._parts.hello()
+        told.seat, told.has_stayed = self._place.seat, self._place.is_confirmed
+        return told
+
+    def _proof(self) -> pb.RejoinRequest:
+        return pb.RejoinRequest(node_id=self._parts.hello().node_id, was_seated=self._place.known.was_seated)
+
+    def _heard(self, reply: pb.LeaseReply) -> None:
+        before, was_confirmed = self._reply, self._place.is_confirmed
+        if reply.held_by:
+            text = self._parts.tokens.at_start
+            self._place.refuse(reply.held_by, text.id if text else "")
+            self.keeper.pause(True)
+        elif reply.waits:
+            self._place.doubt()
+        else:
+            self._place.confirm(is_seated=reply.is_seated)
+            self._reply, self._found = reply, CONNECTING
+        is_news = (
+            self._reply.restored_index != before.restored_index or self._reply.is_failed > before.is_failed
+        )
+        if is_news or reply.held_by or was_confirmed != self._place.is_confirmed:
+            self._parts.changed()
+        self._say()
+
+    async def _watch(self) -> None:
+        monotonic, tried = self._parts.clock.monotonic, self._parts.tokens.at_start
+        lost_at, due_at = monotonic(), 0.0
+        while True:
+            await asyncio.sleep(LOOK_S)
+            is_clone = bool(self._place.known.clone_of)
+            if not (is_clone or self.keeper.failure):
+                lost_at, due_at = monotonic(), 0.0
+            else:
+                text = await asyncio.to_thread(self._parts.tokens.current)
+                if text != tried or monotonic() >= due_at:
+                    await (self._replace_original(text) if is_clone else self._recover(text, lost_at))
+                    is_refused = is_clone or self._found.state in (State.EXPIRED, State.REMOVED)
+                    tried, due_at = text, monotonic() + recover_in_s(is_refused, self._parts.draw())
+            self._say()
+
+    async def _recover(self, text: JoinText | None, lost_at: float) -> None:
+        before, found = self._found, await self._recovery.attempt(text)
+        if found is None:
+            found = CONNECTING
+        elif found.state is State.JOINING and self._parts.clock.monotonic() - lost_at > UNREACHED_S:
+            found = Standing(State.NO_SERVER, found.reason)
+        if not self.keeper.held_at:
+            self._found = found
+        if found is CONNECTING or found.state is not before.state:
+            self._parts.changed()
+
+    async def _replace_original(self, text: JoinText | None) -> None:
+        """A new token that names the node is the operator's word that the original is gone."""
+        if text is None or text.id == self._place.known.clone_token:
+            return
+        if await self._recovery.attempt(text, as_stranger=True) is None:
+            self._place.confirm()
+            self.keeper.pause(False)
+            self._parts.changed()
+
+    def _say(self) -> None:
+        """Each change once, to the log and to systemd."""
+        ahead_s = self.keeper.clock_ahead_s
+        if (abs(ahead_s) > CLOCK_SKEW_S) != self._is_clock_wrong:
+            self._is_clock_wrong = not self._is_clock_wrong
+            if self._is_clock_wrong:
+                log.warning(
+                    "this machine's clock differs from the servers'",
+                    reason=clock_difference(ahead_s),
+                    remedy=SET_CLOCK,
+                )
+            else:
+                log.info("this machine's clock is right again")
+        now, said = self.standing, self._said
+        if now == said or (
+            said and now.state is said.state and now.state in (State.JOINING, State.NO_SERVER)
+        ):
+            return
+        self._said = now
+        notify(f"STATUS={now.reason and f'{now.state}: {now.reason}'}"[:500])
+        if now.state is State.JOINED:
+            log.info("the agent's lease is held", server=self.keeper.held_at)
+        elif now.state is not State.JOINING:
+            say = log.warning if now.state is State.NO_SERVER else log.error
+            say(
+                "the agent is not in its cluster", state=str(now.state), reason=now.reason, remedy=self.remedy
+            )

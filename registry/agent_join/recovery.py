@@ -1,0 +1,209 @@
+"""What an agent does while no server takes its lease: it finds out why, and mends what it can.
+
+It asks all servers that it knows over HTTPS. One of its own cluster tells the current addresses. If the
+certificate is the obstacle, the agent asks for its name back, with its last key and its join token.
+"""
+
+import asyncio
+from collections.abc import Callable, Sequence
+from datetime import UTC, datetime
+from urllib.parse import urlsplit
+
+import aiohttp
+import structlog
+
+from weft.kernel.aio import Tasks
+from weft.kernel.errors import ConfigError, WeftError
+from weft.kernel.svid import UntrustedPeer, Verifier
+from weft.pb.agent.v1 import agent_pb2 as pb
+
+from ..host import join
+from ..identity.join_text import JoinText
+from ..replica.peer_tls import server_name
+from .errors import JoinRefused, NameRefused, NotOurServer, OutOfDate, ServersAway, ServerTooOld
+from .files import Membership, MembershipFiles
+from .joining import ask_to_join, ask_to_rejoin, pinned_door, trusting
+from .keepalive import KeepAlive
+from .lookup import Door, look_up
+from .standing import Standing, State
+
+log = structlog.get_logger(__name__)
+
+Answer = tuple[Door, pb.ClusterResponse]
+NO_TOKEN = "the agent has no join token"
+
+
+class JoinTokenSource:
+    """The join token as it is now. `read` raises ConfigError; `problem` says why there is none."""
+
+    def __init__(self, read: Callable[[], str]) -> None:
+        self._read = read
+        self.problem = ""
+        self.at_start = self.current()
+
+    def current(self) -> JoinText | None:
+        try:
+            text = self._read()
+            self.problem = NO_TOKEN
+            return JoinText.parse(text) if text else None
+        except ConfigError as error:
+            self.problem = str(error)
+            return None
+
+
+class Recovery:
+    """`seeds` are the configured servers. `proof` adds to a request what only the caller knows."""
+
+    def __init__(
+        self,
+        keeper: KeepAlive,
+        files: MembershipFiles,
+        seeds: Sequence[str],
+        tokens: JoinTokenSource,
+        proof: Callable[[], pb.RejoinRequest],
+    ) -> None:
+        self.answered_at = ""  # the last server of this cluster that was found
+        self._keeper = keeper
+        self._files = files
+        self._seeds = tuple(seeds)
+        self._tokens = tokens
+        self._proof = proof
+        self._began_expired = keeper.membership.not_after_s <= keeper.server_time()
+
+    async def attempt(self, text: JoinText | None, *, as_stranger: bool = False) -> Standing | None:
+        """None when the agent has a new certificate. `as_stranger`: the token alone must admit it."""
+        async with aiohttp.ClientSession() as session:
+            try:
+                own, foreign = await self._search(session, text)
+                if own is None:
+                    return await self._change_cluster(session, foreign, text)
+                door, answer = own
+                self.answered_at = door.address
+                await self._keeper.learn(self._addresses(door, answer.cluster), answer.now_unix_ms)
+                if as_stranger and text:
+                    await self._join(session, door, text)
+                    return None
+                if obstacle := self._obstacle(answer.cluster):
+                    return await self._return(session, door, text, obstacle)
+            except OutOfDate as error:
+                now = datetime.fromtimestamp(self._keeper.own_time(), UTC)
+                return Standing(State.WRONG_CLOCK, f"{error}; the clock says {now:%Y-%m-%d %H:%M} UTC")
+            except WeftError as error:
+                return Standing(State.NO_SERVER, str(error))
+        return Standing(State.JOINING, f"{door.address} answers, but holds no lease: {self._keeper.failure}")
+
+    async def _search(
+        self, session: aiohttp.ClientSession, text: JoinText | None
+    ) -> tuple[Answer | None, list[Answer]]:
+        """The first server of this cluster that answers, or else those of others. Raises if there is none."""
+        known = self._keeper.membership
+        addresses = dict.fromkeys((*self._seeds, *known.https_addresses))
+        tasks, foreign, errors = Tasks(), list[Answer](), list[WeftError]()
+        asked = [tasks.spawn(self._ask(session, it, text), "looking for a server") for it in addresses]
+        try:
+            for each in asyncio.as_completed(asked):
+                found = await each
+                if isinstance(found, WeftError):
+                    errors.append(found)
+                elif found[1].cluster.trust_domain == known.trust_domain:
+                    return found, []
+                else:
+                    foreign.append(found)
+        finally:
+            await tasks.close()
+        if foreign:
+            return None, sorted(foreign, key=lambda it: it[0].address)
+        if wrong_time := next((it for it in errors if isinstance(it, OutOfDate)), None):
+            raise wrong_time
+        raise ServersAway("; ".join(sorted(map(str, errors)))[:600])
+
+    async def _ask(
+        self, session: aiohttp.ClientSession, address: str, text: JoinText | None
+    ) -> Answer | WeftError:
+        known = self._keeper.membership
+        door = Door(address, trusting(known.registry_ca_pem), server_name(known.datacenter))
+        try:
+            try:
+                answer = await look_up(session, door)
+            except NotOurServer:
+                if text is None:
+                    raise
+                door = await pinned_door(address, text.pins, known.datacenter)  # the servers' root is new
+                answer = await look_up(session, door)
+        except WeftError as error:
+            return error
+        return (door, answer) if answer.cluster.trust_domain else ServersAway(f"{address} has no cluster yet")
+
+    def _addresses(self, door: Door, told: pb.Cluster) -> pb.Cluster:
+        """An old server tells none. Its ports are then taken to be those of the servers before it."""
+        if told.agent_addresses:
+            return told
+        host = urlsplit(f"//{door.address.removeprefix('http://')}").hostname or ""
+        ports = dict.fromkeys(int(it.rpartition(":")[2]) for it in self._keeper.membership.agent_addresses)
+        return pb.Cluster(agent_addresses=[join(host, port) for port in ports])
+
+    def _obstacle(self, cluster: pb.Cluster) -> str:
+        """Why the certificate is of no use at these servers; "" if it may be."""
+        known, now_s = self._keeper.membership, self._keeper.server_time()
+        if now_s >= known.not_after_s:
+            ended = datetime.fromtimestamp(known.not_after_s, UTC)
+            return f"the agent's certificate expired at {ended:%Y-%m-%d %H:%M:%S} UTC"
+        if now_s < known.not_before_s:
+            return "the agent's certificate was issued under a wrong clock"
+        if cluster.roots_der:
+            try:
+                verifier = Verifier({cluster.trust_domain: cluster.roots_der})
+                verifier.agent(known.chain_der, datetime.fromtimestamp(now_s, UTC))
+            except UntrustedPeer:
+                return "the servers do not have the root of the agent's certificate"
+        return "the servers have no record of the agent's certificate" if self._keeper.is_refused else ""
+
+    async def _return(
+        self, session: aiohttp.ClientSession, door: Door, text: JoinText | None, obstacle: str
+    ) -> Standing | None:
+        known, key = self._keeper.membership, self._files.pending_key()
+        try:
+            try:
+                answer = await ask_to_rejoin(session, door, text, known, key, self._proof())
+            except ServerTooOld:
+                # Such a server forgets whom an operator has removed, so the agent waits for the operator.
+                if text and (self._began_expired or text != self._tokens.at_start):
+                    await self._join(session, door, text)
+                    return None
+                return Standing(State.EXPIRED, f"{obstacle}, and {door.address} is too old to renew it")
+        except NameRefused as error:
+            return Standing(State.REMOVED, str(error))
+        except JoinRefused as error:
+            return Standing(State.EXPIRED, f"{obstacle}, and {error if text else self._tokens.problem}")
+        await self._keeper.adopt(Membership.made_of(known.node, key, answer))
+        log.info("this agent has joined again", node=known.node, server=door.address, after=obstacle)
+        return None
+
+    async def _join(self, session: aiohttp.ClientSession, door: Door, text: JoinText) -> None:
+        """Raises JoinRefused, ServersAway."""
+        node, key = self._keeper.membership.node, self._files.pending_key()
+        answer = await ask_to_join(session, door, text, node, key)
+        await self._keeper.adopt(Membership.made_of(node, key, answer))
+        log.info("this agent has joined", node=node, server=door.address)
+
+    async def _change_cluster(
+        self, session: aiohttp.ClientSession, foreign: Sequence[Answer], text: JoinText | None
+    ) -> Standing | None:
+        """Only on an operator's word: a restore there, or a start with a token of that cluster.
+
+        A token that appears later is no such word, because a server writes `agents.join` by itself.
+        """
+        for door, answer in foreign:
+            if text and (answer.is_restored or text == self._tokens.at_start):
+                try:
+                    await self._join(session, door, text)
+                    return None
+                except JoinRefused:
+                    continue
+        door, answer = foreign[0]
+        own = self._keeper.membership.trust_domain
+        return Standing(State.FOREIGN, other_cluster(door.address, answer.cluster.trust_domain, own))
+
+
+def other_cluster(address: str, theirs: str, own: str) -> str:
+    return f"{address} belongs to another cluster: its trust domain is {theirs}, and this agent's is {own}"

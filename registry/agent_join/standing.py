@@ -1,0 +1,80 @@
+"""Sans-IO. Where an agent stands with its cluster, why, and what an operator can do about it."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+SET_CLOCK = "set the clock right: `timedatectl set-ntp true`"
+
+
+class State(StrEnum):
+    """`GET /v1/agent/membership` shows these words."""
+
+    JOINED = "joined"
+    JOINING = "joining"  # passes by itself
+    NO_SERVER = "no server"
+    EXPIRED = "expired"
+    REMOVED = "removed"
+    CLONE = "clone"
+    FOREIGN = "foreign cluster"
+    WRONG_CLOCK = "wrong clock"
+    NO_LEASE = "no lease"  # it has no join token, and never had one
+
+
+@dataclass(frozen=True, slots=True)
+class Standing:
+    """`reason` is one line."""
+
+    state: State
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """What a remedy names. `spare_name` is a name for a clone. `is_unit`: systemd runs the agent."""
+
+    node: str
+    spare_name: str
+    server: str
+    cluster_file: str  # binds the agent to its cluster
+    is_unit: bool
+
+
+def remedy(state: State, at: Situation) -> str:
+    """One line of steps, with commands in backticks. "" where none is needed."""
+    match state:
+        case State.EXPIRED | State.REMOVED:
+            return f"to admit it again, {_with_token(at, at.node)}"
+        case State.CLONE:
+            return (
+                f"to make this machine a new node, {_with_token(at, at.spare_name)}; "
+                f"if the other machine is gone for good, take these steps with the name {at.node}"
+            )
+        case State.NO_SERVER:
+            how = "run `weft join NEW-ADDRESS`" if at.is_unit else "restart the agent with another --server"
+            return f"start the servers; if they have new addresses, {how}"
+        case State.FOREIGN:
+            return (
+                "restore this agent's cluster there, or start its servers; to change to the other cluster, "
+                f"restart the agent with a join token of that cluster, or without {at.cluster_file}"
+            )
+        case State.WRONG_CLOCK:
+            return SET_CLOCK
+        case _:
+            return ""
+
+
+def _with_token(at: Situation, node: str) -> str:
+    file = f"{node}.join"
+    name = "" if node == at.node else f" --node-name {node}"
+    if at.is_unit:
+        use = f"run `weft join {at.server} --token-file {file}{name}` here"
+    elif name:
+        use = f"restart this agent with `--join-token-file {file}{name}`"
+    else:
+        use = f"copy {file} to this agent's --join-token-file"
+    return f"run `weft join-token create --node {node} > {file}; chmod 600 {file}` as the operator, and {use}"
+
+
+def clock_difference(ahead_s: float) -> str:
+    side = "ahead of" if ahead_s > 0 else "behind"
+    return f"this machine's clock is {abs(ahead_s):.0f} s {side} the servers'"

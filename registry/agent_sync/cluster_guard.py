@@ -1,0 +1,97 @@
+"""Keeps an agent's requests from a second cluster that has the same server keys.
+
+TLS cannot tell such a server from ours, but its trust domain can. A server changes its cluster only by a
+restart or a restore, so the agent asks once for each new connection, before it sends anything on it.
+"""
+
+import asyncio
+import weakref
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import aiohttp
+import structlog
+from aiohttp.connector import Connection
+from yarl import URL
+
+from weft.kernel.errors import WeftError
+
+from ..agent_join.errors import ServerBusy
+from ..agent_join.lookup import Door, look_up
+from ..agent_join.recovery import other_cluster
+from .errors import ForeignServer
+
+log = structlog.get_logger(__name__)
+
+
+class ClusterGuard:
+    """`own` is the agent's trust domain, "" while it has none. `follow` is told of the first cluster that the
+    agent meets, and of each restored one. `foreign` has the reason for each server that is refused."""
+
+    def __init__(
+        self, own: Callable[[], str], follow: Callable[[str], None], now: Callable[[], float]
+    ) -> None:
+        self.foreign: dict[str, str] = {}
+        self._own = own
+        self._follow = follow
+        self._now = now
+        self._passed_at: dict[str, float] = {}  # when the question was sent that a server last passed
+        self._turns: dict[str, asyncio.Lock] = {}
+
+    async def check(self, session: aiohttp.ClientSession, door: Door) -> None:
+        """Raises ForeignServer, NotOurServer, ServersAway."""
+        since, address = self._now(), door.address
+        async with self._turns.setdefault(address, asyncio.Lock()):  # many new connections ask once
+            if self._passed_at.get(address, since) > since:
+                return
+            asked_at = self._now()
+            try:
+                answer = await look_up(session, door)
+            except ServerBusy:
+                if address in self._passed_at:  # its rate limit, which the request itself is to report
+                    return
+                raise
+            self._passed_at.pop(address, None)
+            self._judge(address, answer.cluster.trust_domain, answer.is_restored)
+            self._passed_at[address] = asked_at
+
+    def _judge(self, address: str, theirs: str, is_restored: bool) -> None:
+        own = self._own()
+        if own and not theirs:
+            raise ForeignServer(f"{address} has no cluster yet")
+        if own and theirs != own and not is_restored:
+            reason = other_cluster(address, theirs, own)
+            if self.foreign.get(address) != reason:
+                log.warning("a server of another cluster is skipped", reason=reason)
+            self.foreign[address] = reason
+            raise ForeignServer(reason)
+        self.foreign.pop(address, None)
+        if theirs != own:
+            self._follow(theirs)
+
+
+class CheckedConnector(aiohttp.TCPConnector):
+    """Awaits `check` before the first request on each connection. What that raises closes the connection."""
+
+    def __init__(self, check: Callable[[URL], Awaitable[None]] | None, **options: Any) -> None:
+        super().__init__(**options)
+        self._check_server = check
+        self._checked: weakref.WeakSet[Any] = weakref.WeakSet()
+
+    async def connect(self, req: aiohttp.ClientRequest, *more: Any, **named: Any) -> Connection:
+        connection = await super().connect(req, *more, **named)
+        if (protocol := connection.protocol) not in self._checked:
+            try:
+                if self._check_server:
+                    await self._check_server(req.url)
+            except (WeftError, asyncio.CancelledError):
+                connection.close()
+                raise
+            self._checked.add(protocol)
+        return connection
+
+    def cut(self) -> None:
+        """Ends all connections at once."""
+        for protocol in list(self._checked):
+            if protocol.transport is not None:
+                protocol.transport.abort()

@@ -1,0 +1,41 @@
+"""Sans-IO. What becomes of a node's registrations when its address changes."""
+
+import re
+from dataclasses import replace
+
+from ..catalog.listen_address import ANY_ADDRESS, listens_at
+from ..catalog.tables.checks import Check
+from ..catalog.tables.services import Service
+from ..host import join
+from .sidecar_service import LISTEN_CHECK_NAME
+
+_TARGETS = ("http", "tcp", "grpc", "udp", "h2ping")
+
+
+def moved_service(row: Service, lost: str, address: str) -> Service:
+    """`lost` is the address that the machine no longer has; "" if it has lost none."""
+    if not lost:
+        return row
+    tagged = {
+        tag: it._replace(address=address) if it.address == lost else it
+        for tag, it in row.tagged_addresses.items()
+    }
+    return replace(row, address=address if row.address == lost else row.address, tagged_addresses=tagged)
+
+
+def moved_check(row: Check, owner: Service | None, lost: str, address: str) -> Check:
+    """`owner` is its service after the move. A sidecar follows the node even if the old address stays."""
+    definition = row.definition
+    if lost:
+        host = re.compile(rf"^(\w+://)?{re.escape(_host(lost))}(?=[:/?]|$)")
+        moved = {it: host.sub(rf"\g<1>{_host(address)}", getattr(definition, it)) for it in _TARGETS}
+        definition = replace(definition, **moved)  # type: ignore[arg-type]  # all of _TARGETS are texts
+    if owner and owner.proxy and row.name == LISTEN_CHECK_NAME and definition.tcp:
+        listens = listens_at(owner, address)
+        if listens[0] == address != ANY_ADDRESS:
+            definition = replace(definition, tcp=join(*listens))
+    return replace(row, definition=definition)
+
+
+def _host(address: str) -> str:
+    return f"[{address}]" if ":" in address else address

@@ -1,0 +1,57 @@
+"""`GET /v1/agent/membership`: how this agent stands with its cluster.
+
+No server can be asked about a token when this answer matters most. So it needs none, and only programs of
+this machine get it.
+"""
+
+from collections.abc import Sequence
+from typing import Any
+
+from ..agent_join.member import Member
+from ..agent_join.standing import Standing, State
+from ..agent_sync.server_client import ServerClient
+from ..api.views import rfc3339
+from ..catalog.tables.nodes import Node
+
+PATH = "/v1/agent/membership"
+
+
+def report(
+    node: Node,
+    trust_domain: str,
+    member: Member | None,
+    seeds: Sequence[str],
+    servers: ServerClient,
+    file: str,
+) -> dict[str, Any]:
+    """`file` holds the trust domain of an agent that is no member."""
+    standing, remedy = Standing(State.NO_LEASE, "this agent has not joined by a token"), ""
+    known = member.keeper.membership if member else None
+    addresses = servers.server_list.addresses
+    foreign = {address: reason for address, reason in servers.foreign.items() if address in addresses}
+    if member:
+        standing, remedy = member.standing, member.remedy
+    elif len(foreign) == len(addresses):
+        standing = Standing(State.FOREIGN, next(iter(foreign.values())))
+        remedy = (
+            f"restore this agent's cluster there; to change to the other cluster, restart it without {file}"
+        )
+    return {
+        "State": str(standing.state),
+        "Reason": standing.reason,
+        "Remedy": remedy,
+        "Node": node.name,
+        "Datacenter": node.datacenter,
+        "TrustDomain": trust_domain,
+        "Address": node.address,
+        "CertificateEnds": rfc3339(known.not_after_s * 1000) if known else "",
+        "LeaseAt": member.keeper.held_at if member else "",
+        "ClockAheadSeconds": round(member.keeper.clock_ahead_s) if member else 0,
+        "Servers": {
+            "Configured": list(seeds),
+            "HTTPS": sorted(addresses),
+            "GRPC": list(known.grpc_addresses) if known else [],
+            "Agent": list(known.agent_addresses) if known else [],
+            "Foreign": sorted(foreign),
+        },
+    }
