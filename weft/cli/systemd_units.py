@@ -5,7 +5,7 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from ..kernel import linux
@@ -79,10 +79,14 @@ def write(path: Path, text: str, mode: int = 0o600) -> None:
     path.chmod(mode)
 
 
-def start(unit: str) -> None:
-    """Now and at each boot; returns once it is ready. Raises EnvironmentProblem, with what the unit says."""
+def start(unit: str, until_working: Callable[[], None] = lambda: None) -> None:
+    """Now and at each boot; returns once it is ready, and `until_working` has returned.
+
+    Raises EnvironmentProblem, with what the unit says.
+    """
     _systemctl("enable", "--quiet", unit)
     _restart(unit)
+    until_working()
 
 
 def stop(*units: str) -> None:
