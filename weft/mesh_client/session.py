@@ -11,6 +11,7 @@ import grpc.aio
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
 
 from ..kernel.aio import Tasks
+from ..kernel.clock import utc_now
 from ..kernel.credential import Credential
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from . import DATA_PLANE_KEY, PROBLEMS_MAX
@@ -18,6 +19,7 @@ from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
+_OUTDATED = ("certificate has expired", "certificate is not yet valid")  # as gRPC's TLS says it
 Resources = Mapping[str, mesh_pb2.Resource]
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
@@ -185,6 +187,11 @@ def _of_rpc(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | R
             "deregistered; register the service again"
         )
     detail = " ".join((error.details() or "").split())[:DETAIL_CHARS_MAX]
+    if outdated := next((it for it in _OUTDATED if it in detail), None):
+        return RegistryUnreachable(
+            f"registry {address}: its {outdated} at {utc_now():%Y-%m-%dT%H:%M:%SZ}; "
+            "check the clock of this machine, then that of the server"
+        )
     kind = CallBroken if error.code() is grpc.StatusCode.INTERNAL else RegistryUnreachable
     return kind(f"registry {address}: {error.code().name} {detail}")
 
