@@ -1,0 +1,236 @@
+"""The log's time under a clock that jumps: it goes back, and nothing is deleted before its time."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from registry.acl.secrets import SealedSecret
+from registry.catalog.cross_table.liveness import gone, report_agents, silent
+from registry.catalog.cross_table.registrations import deregister_services, register
+from registry.catalog.expiry import expire
+from registry.catalog.settling import settle_time
+from registry.catalog.snapshot import decode, encode
+from registry.catalog.tables.acl_tokens import TOKENS, Token
+from registry.catalog.tables.authority import CaSettings
+from registry.catalog.tables.credentials import mint_credential, record_leaf, revoke_credential
+from registry.catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
+from registry.catalog.tables.leaves import LEAVES
+from registry.catalog.tables.log_time import LOG_TIME, SKEW_MS, TOKENS_DOUBT_MS, Settled
+from registry.catalog.tables.members import MEMBERS, redeem_join_token
+from registry.catalog.tables.revocations import REVOCATIONS
+from registry.catalog.tables.virtual_addresses import (
+    ADDRESSES,
+    FREED_ADDRESSES,
+    REST_MS,
+    give_addresses,
+    rest_freed,
+)
+from tests.support.acl import acl_id
+from tests.support.catalog import World, digest, node, proxy, service, stamp
+from tests.support.released import FIRST_RELEASE, RELEASES, released_source
+from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
+
+HOUR, DAY = 3_600_000, 86_400_000
+NOW = 1_800_000_000_000
+TTL = CaSettings().leaf_ttl_ms
+KEY, SECRET, CODE = "dc1/n1/web", digest("secret"), b"c" * 32
+JUMPS = [2 * HOUR, 4 * DAY, 200 * DAY, 3650 * DAY]
+
+
+def settle(world: World, time_ms: int, ran_ms: int = 0) -> None:
+    row = world.state[LOG_TIME]
+    world.do(settle_time(stamp(time_ms), ran_ms, row.index if row else 0))
+
+
+def with_leaf(*, settled: bool = True) -> World:
+    world = World.set_up()
+    world.register(service("web"))
+    world.do(mint_credential(stamp(NOW), KEY, SECRET))
+    world.do(record_leaf(stamp(NOW), KEY, SECRET, 1, NOW + TTL))
+    if settled:
+        settle(world, NOW)
+    return world
+
+
+def make_join_token(world: World, time_ms: int, number: int = 1) -> tuple[str]:
+    row = JoinToken(f"{number:016x}", CODE, "vm", expires_ms=time_ms + HOUR)
+    world.do(create_join_token(stamp(time_ms), row))
+    return (row.id,)
+
+
+def make_acl_token(world: World, time_ms: int) -> tuple[str]:
+    """As the token of a new member."""
+    [token_id] = make_join_token(world, time_ms, 99)
+    row = Token(acl_id(1), SealedSecret(CODE, "key", b"n" * 12, b"sealed"), expires_ms=time_ms + HOUR)
+    leaf = AgentLeaf(serial=b"\7", not_after_ms=time_ms + TTL)
+    world.do(
+        redeem_join_token(
+            stamp(time_ms), token_id, CODE, node="vm", key_digest=SECRET, leaf=leaf, acl_token=row
+        )
+    )
+    return (row.accessor_id,)
+
+
+def revoked(world: World) -> set[int]:
+    return {row.serial for row in world.state[REVOCATIONS].values()}
+
+
+@pytest.mark.parametrize("jump", JUMPS)
+@pytest.mark.parametrize("settled", [True, False], ids=["this version", "an older log"])
+def test_trap_23_one_wrong_clock_does_not_move_the_log_for_good(jump: int, settled: bool) -> None:
+    world = with_leaf(settled=settled)
+    world.do(register(stamp(NOW + jump), node()))
+    settle(world, NOW + 1000)
+    assert world.state.time_ms == NOW + 1000
+    world.do(record_leaf(stamp(NOW + 2000), KEY, SECRET, 2, NOW + 2000 + TTL))
+    make_join_token(world, NOW + 2000)
+    assert decode(encode(world.state))[LOG_TIME] == world.state[LOG_TIME]
+
+
+def test_a_late_or_repeated_command_does_not_set_the_time_back() -> None:
+    world = with_leaf()
+    first = world.log[-1]
+    settle(world, NOW - SKEW_MS)
+    assert world.state.time_ms == NOW
+    world.do(register(stamp(NOW + HOUR), node()))
+    world.do(first)
+    assert world.state.time_ms == NOW + HOUR
+
+
+@pytest.mark.parametrize("jump", JUMPS)
+def test_trap_23_a_revoked_certificate_stays_revoked_across_a_jump(jump: int) -> None:
+    world = with_leaf()
+    world.do(revoke_credential(stamp(NOW), KEY))
+    settle(world, NOW + jump)
+    settle(world, NOW + jump + HOUR, HOUR)
+    settle(world, NOW + HOUR)
+    assert revoked(world) == {1}
+
+
+def test_a_certificate_that_is_revoked_under_a_clock_ahead_is_revoked_after_it() -> None:
+    world, ahead = with_leaf(), NOW + 200 * DAY
+    settle(world, ahead)
+    world.do(record_leaf(stamp(ahead), KEY, SECRET, 2, ahead + TTL))
+    world.do(revoke_credential(stamp(ahead), KEY))
+    settle(world, NOW)
+    assert revoked(world) == {1, 2}
+
+
+@pytest.mark.parametrize("jump", JUMPS)
+def test_a_jump_back_ends_no_leaf_and_no_token(jump: int) -> None:
+    world = with_leaf()
+    key = make_join_token(world, NOW)
+    before = world.state
+    settle(world, NOW - jump)
+    settle(world, NOW + 1000, 1000)
+    assert list(world.state[LEAVES].values()) == list(before[LEAVES].values())
+    assert world.state[JOIN_TOKENS].get(key) == before[JOIN_TOKENS].get(key)
+
+
+def test_after_a_true_outage_rows_go_by_running_time() -> None:
+    world, later = with_leaf(), NOW + 400 * DAY
+    make_join_token(world, NOW)
+    settle(world, later)
+    assert world.state[LEAVES] and world.state[JOIN_TOKENS]
+    settle(world, later + HOUR, HOUR)
+    assert world.state[LEAVES] and not world.state[JOIN_TOKENS]
+    settle(world, later + TTL + HOUR, TTL)
+    assert not world.state[LEAVES]
+    settle(world, later + TTL + HOUR + TOKENS_DOUBT_MS, TOKENS_DOUBT_MS)
+    row = world.state[LOG_TIME]
+    assert row.certificates == row.tokens == Settled(world.state.time_ms)
+
+
+def test_a_second_jump_is_not_taken_in_with_the_first() -> None:
+    first = Settled(0).after(0, HOUR, DAY)
+    second = first.after(DAY - 1, 100 * DAY, DAY).after(1, 100 * DAY + 1, DAY)
+    assert second.time_ms == DAY + HOUR
+
+
+def test_running_time_counts_once() -> None:
+    world = with_leaf()
+    index = world.state[LOG_TIME].index
+    for _ in range(2):
+        world.do(settle_time(stamp(NOW + 4 * DAY), 2 * DAY, index))
+    assert world.state[LEAVES]
+
+
+@pytest.mark.parametrize("settled", [True, False], ids=["this version", "an older log"])
+def test_tokens_from_the_future_last_as_long_as_they_were_meant_to(settled: bool) -> None:
+    world, ahead = with_leaf(settled=settled), NOW + 200 * DAY
+    join, acl = make_join_token(world, ahead), make_acl_token(world, ahead)
+    settle(world, NOW)
+    assert world.state[JOIN_TOKENS].get(join).expires_ms == NOW + HOUR
+    assert world.state[TOKENS].get(acl).expires_ms == NOW + HOUR
+
+
+def test_a_jump_ahead_ends_no_membership() -> None:
+    world, ahead = with_leaf(), NOW + 200 * DAY
+    make_acl_token(world, NOW)
+    settle(world, ahead)
+    for report in (silent, gone):
+        world.do(report_agents(stamp(ahead), [report(world.state[MEMBERS].get(("vm",)))]))
+    settle(world, NOW)
+    assert world.state[MEMBERS].get(("vm",)).silent_ms == NOW
+
+
+def test_a_freed_address_rests_neither_shorter_nor_longer() -> None:
+    world, ahead = with_leaf(), NOW + 200 * DAY
+    world.do(give_addresses(stamp(NOW)))
+    world.do(rest_freed(stamp(NOW)))
+    world.register(proxy("a", "a"), proxy("b", "b"))
+    numbers = {row.number for row in world.state[ADDRESSES].values()}
+    world.do(deregister_services(stamp(NOW), "n1", ["a-sidecar-proxy"]))
+    world.do(deregister_services(stamp(ahead), "n1", ["b-sidecar-proxy"]))
+    world.register(proxy("c", "c"))
+    assert world.state[ADDRESSES].get(("c",)).number not in numbers
+    settle(world, NOW)
+    assert [row.until_ms for row in world.state[FREED_ADDRESSES].values()] == [NOW + REST_MS] * 2
+
+
+REPLAY = """
+import sys
+sys.path[0] = sys.argv[1]
+from registry.catalog.apply import apply
+from registry.catalog.snapshot import encode
+from registry.catalog.state import State
+from weft.pb.catalog.v1.command_pb2 import Command
+
+state = State()
+for line in sys.stdin:
+    state = apply(state, Command.FromString(bytes.fromhex(line)), state.index + 1).state
+print(*(record.hex() for record in encode(state)))
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", RELEASES, ids=lambda it: it[:7])
+def test_trap_23_a_released_log_with_jumps_replays_to_the_same_state(tmp_path: Path, release: str) -> None:
+    world = with_leaf(settled=False)
+    world.do(give_addresses(stamp(NOW)))
+    if release != FIRST_RELEASE:
+        world.do(rest_freed(stamp(NOW)))
+    make_acl_token(world, NOW)
+    for number, jump in enumerate((0, 2 * HOUR, 0, 4 * DAY, -DAY, 200 * DAY, 0, 201 * DAY), 2):
+        at, name = NOW + jump, f"s{number}"
+        row = JoinToken(f"{number:016x}", CODE, "vm", expires_ms=at + HOUR)
+        member = world.state[MEMBERS].get(("vm",))
+        for command in (
+            record_leaf(stamp(at), KEY, SECRET, number, at + TTL),
+            create_join_token(stamp(at), row),
+            register(stamp(at), node(), [proxy(name, name)]),
+            deregister_services(stamp(at), "n1", [f"{name}-sidecar-proxy"]),
+            report_agents(stamp(at), [(gone if number % 2 else silent)(member)] if member else []),
+            mint_credential(stamp(at), KEY, SECRET) if number % 3 else expire(stamp(at)),
+        ):
+            world.attempt(command)
+    replayed = subprocess.run(
+        [sys.executable, "-c", REPLAY, released_source(tmp_path, release)],
+        input="\n".join(it.SerializeToString().hex() for it in world.log),
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert replayed.stdout.split() == [record.hex() for record in encode(world.state)]
