@@ -100,6 +100,7 @@ class SnapshotSaver:
         self._log = replica
         self._schedule = schedule
         self._clock = clock
+        self._began = (clock.wall(), clock.monotonic())
         try:
             schedule.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
@@ -160,8 +161,9 @@ class SnapshotSaver:
             whole = {path: at for path, at in found.items() if path.suffix == ".snap" and at <= now}
             newest = max(whole, key=whole.__getitem__, default=None)
             self.saved_at = whole[newest] if newest else 0.0
+            steady = self._began[0] + self._clock.monotonic() - self._began[1]  # a jump ahead ages no file
             for path, at in found.items():
-                if path != newest and now - at > self._schedule.retain_s:
+                if path != newest and min(now, steady) - at > self._schedule.retain_s:
                     path.unlink(missing_ok=True)
         except OSError as error:
             raise EnvironmentProblem(

@@ -24,12 +24,13 @@ class Clock:
 
     def __init__(self) -> None:
         self.now = BEGIN
+        self.wrong_s = 0.0
 
     def wall(self) -> float:
-        return self.now.timestamp()
+        return self.now.timestamp() + self.wrong_s
 
     def monotonic(self) -> float:
-        return self.wall()
+        return self.now.timestamp()
 
 
 @pytest.fixture
@@ -116,6 +117,15 @@ async def test_a_clock_that_was_ahead_stops_nothing(saver: SnapshotSaver, clock:
     (folder / "weft-20300101T000000Z.snap").touch()
     await saver.look()
     assert saver.saved_at == clock.wall()
+
+
+async def test_a_clock_that_jumps_ahead_deletes_nothing(
+    saver: SnapshotSaver, clock: Clock, folder: Path
+) -> None:
+    await saver.look()
+    clock.wrong_s = 365 * 24 * 3600
+    await saver.look()
+    assert names(folder) == ["weft-20260301T120000Z.snap", "weft-20270301T120000Z.snap"]
 
 
 async def test_a_directory_that_cannot_be_is_named(client: Client, clock: Clock, tmp_path: Path) -> None:
