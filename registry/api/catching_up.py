@@ -1,10 +1,14 @@
 """Brings a process up to date before it judges the token of a request (trap 44)."""
 
+import shutil
+
 from ..errors import NotReady
 from ..identity.errors import CutOff
 from .handling import Parts, ServerParts
 from .query import Query
 from .route import Outage, Route
+
+FULL_BELOW_BYTES = 1024 * 1024  # one command may need more
 
 
 async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrived: float) -> bool:
@@ -15,18 +19,29 @@ async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrive
         return False
     if route.outage is Outage.UNGATED:
         return False
-    if route.rescues and parts.log.status().is_disk_full:  # `rescue` finds who can judge the token
-        return False
     if route.outage is Outage.NOBODY:  # a write waits through several elections
         await parts.log.read_index()
         return True
     if await role.admission.catch_up():
         return True
+    if route.rescues and is_disk_full(parts):  # `rescue` finds who can judge the token
+        return False
     if route.outage is Outage.OPERATOR and not is_operator(role, secret):
         raise CutOff
     if route.outage is Outage.STALE and not _takes_stale(parts, query):
         raise NotReady("there is no leader now; retry later, or add ?stale")
     return False
+
+
+def is_disk_full(parts: Parts) -> bool:
+    """The log finds out only when a write fails, and without a leader it writes next to nothing."""
+    if parts.log.status().is_disk_full:
+        return True
+    folder = parts.server.data_dir
+    try:
+        return folder is not None and shutil.disk_usage(folder).free < FULL_BELOW_BYTES
+    except OSError:
+        return False
 
 
 def is_operator(server: ServerParts, secret: str) -> bool:

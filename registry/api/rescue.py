@@ -15,13 +15,14 @@ import aiohttp
 
 from weft.kernel.bodies import BodyTooLarge, read_whole
 
-from ..errors import DiskFull, NotReady
-from ..identity.errors import CutOff, TokenUnknown
+from ..errors import NotReady
+from ..identity.errors import CutOff
 from ..identity.management import token_of
 from ..operator.archive import ARCHIVE_BYTES_MAX
 from ..operator.forward import FORWARDED
 from ..operator.servers import HTTPS_META, others
-from .catching_up import is_operator
+from .catching_up import is_disk_full, is_operator
+from .errors import Forbidden
 from .handling import Call, CallHandler
 from .respond import Reply
 from .route import Route, secret
@@ -40,8 +41,9 @@ def rescue(route: Route) -> Route:
 
     @wraps(handler)
     async def handle(call: Call) -> Reply:
-        is_current = call.is_current or await _is_current(call)
-        if not is_current and call.parts.log.status().is_disk_full:
+        is_full = not call.is_current and is_disk_full(call.parts)
+        is_current = call.is_current or (_is_alone(call) if is_full else await _caught_up(call))
+        if is_full and not is_current:
             token = token_of(call.query.text("token"), call.headers) or call.parts.tokens.of("default")
             if reply := await _from_others(call, route.path, token):
                 return reply
@@ -55,21 +57,22 @@ def rescue(route: Route) -> Route:
     return replace(secret(route), handler=handle, rescues=True)
 
 
-async def _is_current(call: Call) -> bool:
-    """Raises NotReady without a leader, unless the client says ?stale or the disk is full."""
-    log = call.parts.log
-    if not call.query.flag("stale"):
-        try:
-            await log.read_index()
-            return True
-        except DiskFull:
-            pass
-    status = log.status()  # nobody can write without the only voter
+def _is_alone(call: Call) -> bool:
+    """Nobody can write without the only voter."""
+    status = call.parts.log.status()
     return status.is_disk_full and len(status.peers) == 1 and status.applied_index == status.last_index
 
 
+async def _caught_up(call: Call) -> bool:
+    """Raises NotReady without a leader, unless the client says ?stale."""
+    if call.query.flag("stale"):
+        return False
+    await call.parts.log.read_index()
+    return True
+
+
 async def _from_others(call: Call, path: str, token: str) -> Reply | None:
-    """None where this server's state is as new as any. Raises TokenUnknown, NotReady."""
+    """None where this server's state is as new as any. Raises Forbidden, NotReady."""
     client, log = call.parts.server.to_leader, call.parts.log
     if client is None or FORWARDED in call.headers:
         return None
@@ -86,7 +89,7 @@ async def _from_others(call: Call, path: str, token: str) -> Reply | None:
         answers = [it for it in await asyncio.gather(*map(ask, filter(None, addresses))) if it]
         best = max((it for it in answers if it.status == 200), key=_rank, default=None)
         if not (best and _rank(best)[0]) and any(it.status == 403 for it in answers):
-            raise TokenUnknown("ACL not found")
+            raise Forbidden("Permission denied: the other servers refuse this token")
         if best is None or _rank(best) < (False, log.view().index):
             return None
         try:

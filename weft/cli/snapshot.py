@@ -9,7 +9,7 @@ import click
 
 from ..kernel.errors import EnvironmentProblem
 from ..kernel.files import written_whole
-from .api_client import TRANSFER_TIMEOUT_S, ApiClient, takes_address
+from .api_client import TRANSFER_TIMEOUT_S, ApiClient, ApiError, takes_address
 from .output import say, show, show_result, takes_format
 
 PATH = "/v1/snapshot"
@@ -39,8 +39,14 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
     from registry.operator.archive import read_archive
 
     with written_whole(file) as out:
-        for block in api.download(PATH, {"stale": ""} if stale else {}):
-            out.write(block)
+        try:
+            out.writelines(api.download(PATH, {"stale": ""} if stale else {}))
+        except ApiError as refusal:
+            if refusal.text != "No cluster leader" or stale:
+                raise
+            raise ApiError(
+                refusal.status, f"{refusal.text}; add --stale to save this server's state"
+            ) from None
         out.seek(0)
         with read_archive(out, in_memory=True) as found:
             meta = found.meta
