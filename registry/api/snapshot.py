@@ -39,8 +39,8 @@ async def put(call: Call) -> Reply:
         await _receive(call.upload, body)
         archive = await asyncio.to_thread(read_archive, body)
     with archive:
-        restorer = call.parts.server.restorer
-        found = await restorer.restore(archive.records(), replace_cluster=replace_cluster)
+        restorer, shared = call.parts.server.restorer, call.parts.server.secrets.current()
+        found = await restorer.restore(archive.records(), shared, replace_cluster=replace_cluster)
     if not report:
         return Reply()
     named = [{"Kind": it.kind, "Name": it.name, "Description": it.description} for it in found or ()]

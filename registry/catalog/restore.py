@@ -16,6 +16,7 @@ from .schema import COMMAND_VERSION
 from .snapshot import decode_steps
 from .state import State
 from .tables.last_backup import LAST_BACKUP
+from .tables.last_restore import note_restore
 from .tables.restore_parts import RESTORE_PARTS, RestorePart
 from .tree import Tree
 
@@ -67,6 +68,7 @@ def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
         raise InvalidCommand(str(error)) from None
     before = draft.state
     draft.replace_state(_continued(draft, found))
+    note_restore(draft)
     yield from after_restore(draft, before, command.id.hex())
     return ""
 

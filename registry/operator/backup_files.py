@@ -21,10 +21,12 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_bounded, write_private, written_whole
 from weft.kernel.text import decode
 
+from ..catalog.tables.cluster_secrets import SECRETS
 from ..identity.cluster_secrets import ClusterSecrets
 from .archive import Meta, read_archive
 from .backup import Saved, open_authority
 from .errors import ArchiveInvalid
+from .restore_checks import saved_secrets
 
 SNAPSHOT_FILE, KEYS_FILE = "backup.snap", "backup.keys"
 _HEADER = "# Operator keys of a Weft backup, version 1. Give this file to --ca-key-file."
@@ -58,6 +60,8 @@ class BackupKeys:
                 f"the keys are of {self.shared.datacenter}, the snapshot of {saved.meta.datacenter}"
             )
         open_authority(saved, self.keyring)
+        if self.shared and saved.state[SECRETS].sealed and not saved_secrets(saved.state, self.shared):
+            raise KeyUnusable("the keys hold another root than that of the snapshot's servers")
 
     def lacks(self, other: "BackupKeys") -> list[OperatorKey]:
         return [key for key in other.keyring.keys if key not in self.keyring.keys]

@@ -13,9 +13,10 @@ from weft.kernel.errors import WeftError
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
 from ..catalog.tables.services import watch_service
+from ..identity.cluster_secrets import ClusterSecrets
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
-from .restore_checks import check_cluster, check_key, sealed_part, unopened_tokens
+from .restore_checks import check_cluster, check_key, keyring_after, sealed_part, unopened_tokens
 from .revived import Revived, revived
 from .servers import registered
 
@@ -34,16 +35,20 @@ class Restorer:
         self._keyring = keyring
         self._entropy = entropy
 
-    async def restore(self, records: Iterator[bytes], *, replace_cluster: bool) -> list[Revived] | None:
+    async def restore(
+        self, records: Iterator[bytes], shared: ClusterSecrets, *, replace_cluster: bool
+    ) -> list[Revived] | None:
         """Returns once the state is the snapshot's. `replace_cluster` lets a cluster in use become another.
 
+        `shared` is what this server's `servers.join` holds.
         Returns the revoked secrets that work again, or None where this cluster cannot know them.
         Raises OperatorKeyMissing, OtherCluster, ArchiveInvalid, and what Log.propose raises; Conflict when
         another restore has begun meanwhile, InvalidCommand when the snapshot does not fit this cluster.
         """
         whole = await asyncio.to_thread(list, records)
         found = await asyncio.to_thread(sealed_part, whole)
-        check_key(found, self._keyring)
+        keyring = keyring_after(found, self._keyring, shared)
+        check_key(found, keyring)
         await self._log.read_index()
         if not replace_cluster:
             check_cluster(found, self._log.view())
@@ -54,7 +59,7 @@ class Restorer:
         log.warning("the state was restored from a snapshot", records=len(whole))
         kinds = Counter(it.kind for it in back or ())
         log.warning("secrets that were revoked after the snapshot work again", known=dict(kinds))
-        for key, tokens in unopened_tokens(found, self._keyring).items():
+        for key, tokens in unopened_tokens(found, keyring).items():
             log.warning("restored tokens need an operator key that is not given", key=key, tokens=tokens)
         return back
 

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import chain, islice
 
 from ca.errors import KeyUnusable
@@ -31,12 +32,16 @@ from ..catalog.tables.roots import ROOTS
 from ..catalog.tables.services import SERVICES, SERVICES_BY_NAME
 from ..catalog.tables.virtual_addresses import ADDRESSES, FREED_ADDRESSES
 from ..errors import LogCorrupt
+from ..identity.cluster_secrets import ClusterSecrets, Rotating
+from ..identity.held_secrets import HeldSecrets
 from .errors import ArchiveInvalid, OperatorKeyMissing, OtherCluster
 
 MADE_BY_INIT = "made by weft server --init"
 """The description of the tokens and the policy that a first server makes by itself."""
 
-_TABLES = frozenset(("authority", "root", "acl_token", "join_token", "member", "credential", "revocation"))
+_TABLES = frozenset(
+    ("authority", "root", "acl_token", "join_token", "member", "credential", "revocation", "cluster_secrets")
+)
 _ALSO_IN_UNUSED = (
     *(NODES, SERVICES, CHECKS, COORDINATES, TOKENS, ROOTS, LEAVES, REVOCATIONS),
     *(EVENTS, LOCK_DELAYS, ADDRESSES, FREED_ADDRESSES, RESTORE_PARTS),
@@ -53,6 +58,19 @@ def sealed_part(records: Sequence[bytes]) -> State:
         return snapshot.decode(chain(records[:1], rows))
     except LogCorrupt as error:
         raise ArchiveInvalid(str(error)) from None
+
+
+def saved_secrets(found: State, shared: ClusterSecrets) -> Rotating | None:
+    """The servers' secrets in a snapshot. None where it has none, or another root has sealed them."""
+    without_history = replace(shared, rotating=replace(shared.rotating, generation=0))
+    held = HeldSecrets(lambda: found, shared.keyring, None, without_history).rotating()
+    return held if held and held.generation else None
+
+
+def keyring_after(found: State, keyring: Keyring, shared: ClusterSecrets) -> Keyring:
+    """The keys that the servers have once the snapshot is restored: it may be newer than their own."""
+    saved = saved_secrets(found, shared) if shared.root_key_pem else None
+    return Keyring(keyring.keys, (saved.key, *saved.retired)) if saved else keyring
 
 
 def check_key(found: State, keyring: Keyring) -> None:

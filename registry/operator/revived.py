@@ -6,6 +6,7 @@ from typing import NamedTuple
 from ..acl.templates import GLOBAL_MANAGEMENT_ID
 from ..catalog.state import State
 from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS
+from ..catalog.tables.cluster_secrets import SECRETS
 from ..catalog.tables.credentials import CREDENTIALS
 from ..catalog.tables.join_tokens import JOIN_TOKENS
 from ..catalog.tables.members import MEMBERS
@@ -33,9 +34,10 @@ def revived(saved: State, here: State, now_ms: int) -> list[Revived] | None:
 
 
 def _tokens(saved: State, here: State, now_ms: int) -> Iterator[Revived]:
+    stay_away = {ANONYMOUS_ACCESSOR, *here[SECRETS].revoked}  # servers remember former management tokens
     for key, row in saved[TOKENS].items():
         has_expired = 0 < row.expires_ms <= now_ms
-        if not (key in here[TOKENS] or has_expired or row.accessor_id == ANONYMOUS_ACCESSOR):
+        if not (key in here[TOKENS] or has_expired or row.accessor_id in stay_away):
             kind = "management token" if GLOBAL_MANAGEMENT_ID in row.grants.policies else "token"
             yield Revived(kind, row.accessor_id, row.description)
 

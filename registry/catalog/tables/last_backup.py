@@ -23,7 +23,7 @@ class LastBackup:
     node: str = ""
 
 
-LAST_BACKUP = Single(Layout("last_backup", LastBackup), place=60, default=LastBackup())
+LAST_BACKUP = Single(Layout("last_backup", LastBackup), place=65, default=LastBackup())
 
 
 def note_backup(stamp: Stamp, index: int, node: str, *, scheduled: bool) -> Command:

@@ -1,0 +1,96 @@
+"""A cluster that `--init` made loses all servers twice, and comes back from its backups at new addresses."""
+
+import json
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import free_port
+from tests.support.servers import Server, eventually
+from weft.cli import run
+
+DATACENTER = "west"
+
+
+class Site:
+    """Starts servers that make their own keys, each on new ports."""
+
+    def __init__(self, folder: Path, stack: ExitStack) -> None:
+        self.folder = folder
+        self._stack = stack
+
+    def server(self, name: str, *flags: object) -> Server:
+        ports = (f"--{kind}-port={free_port()}" for kind in ("http", "https", "grpc", "agent"))
+        server = Server(name, self.folder, (*ports, "--dns-port=-1", *map(str, flags)), port=free_port())
+        self._stack.callback(lambda: server.running and server.kill())
+        server.start()
+        return server
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    with ExitStack() as stack:
+        yield Site(tmp_path, stack)
+
+
+def key(server: Server, name: str) -> str:
+    path = server.data / "keys" / name
+    return path.read_text().strip() if path.exists() else ""
+
+
+def weft(server: Server, *words: object) -> int:
+    token_file = server.data / "keys" / "management.token"
+    return run([*map(str, words), "--http-addr", server.told["http"], "--token-file", str(token_file)])
+
+
+def works(server: Server, token: str) -> bool:
+    return bool(token) and server.call("GET", "/v1/acl/token/self", token=token)[0] == 200
+
+
+def admits(server: Server, join_token: str) -> bool:
+    _, _, rows = server.call("GET", "/v1/join-tokens", token=key(server, "management.token"))
+    return any(row["Valid"] and row["ID"] in join_token for row in json.loads(rows))
+
+
+@pytest.mark.long
+def test_each_restore_leaves_the_next_rotation_backup_and_restore_possible(site: Site) -> None:
+    server = site.server("s0", "--init", "--datacenter", DATACENTER)
+    services, agents = (
+        eventually(lambda it=it: key(server, it), it) for it in ("services.token", "agents.join")
+    )
+    backup, revoked = site.folder / "backup", []
+    for number in (1, 2):
+        revoked.append(key(server, "management.token"))
+        assert weft(server, "backup", site.folder / "before") == 0
+        assert weft(server, "kv", "put", f"round/{number}", "x") == 0
+        assert weft(server, "operator", "rotate-key") == 0
+        assert weft(server, "operator", "rotate-management-token", "--out", site.folder / "held") == 0
+        held = (site.folder / "held").read_text().strip()
+        eventually(lambda it=server, held=held: key(it, "management.token") == held, "the file follows")
+        assert weft(server, "backup", backup) == 0
+        assert run(["backup", "verify", str(backup)]) == 0
+        server.kill()
+
+        keys = (backup if number == 1 else site.folder / "before") / "backup.keys"  # older keys do too
+        server = site.server(f"s{number}", "--init", "--join-file", keys)
+        eventually(lambda it=server: key(it, "services.token"), "--init has made its tokens")
+        assert weft(server, "snapshot", "restore", backup / "backup.snap") == 0
+        assert works(server, held)
+        assert works(server, services)
+        assert admits(server, agents)
+        assert not any(works(server, it) for it in revoked)
+        eventually(lambda it=server: works(it, key(it, "services.token")), "the server's files work")
+        eventually(lambda it=server: admits(it, key(it, "agents.join")), "the server's files work")
+        assert server.call("GET", "/v1/kv/round/1", token=held)[0] == 200
+        assert server.call("GET", "/v1/agent/connect/ca/leaf/web", token=held)[0] == 200
+
+    assert weft(server, "operator", "rotate-key") == 0
+    assert weft(server, "operator", "rotate-management-token", "--out", site.folder / "held") == 0
+    newest = (site.folder / "held").read_text().strip()
+    eventually(lambda: key(server, "management.token") == newest, "the file follows")
+    assert weft(server, "snapshot", "restore", backup / "backup.snap") == 0
+    assert works(server, services)
+    eventually(lambda: works(server, newest) and not works(server, held), "the newer token stays")
+    assert server.call("GET", "/v1/agent/connect/ca/leaf/web", token=newest)[0] == 200

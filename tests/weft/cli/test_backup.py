@@ -1,0 +1,191 @@
+"""`weft backup` against a real registry, and `weft backup verify` against what can happen to its files."""
+
+import asyncio
+import fcntl
+import os
+import stat
+import time
+from collections.abc import AsyncIterator, Callable
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from ca import operator_key
+from ca.sealing import Keyring
+from registry.acl.secrets import SecretBox
+from registry.catalog.acl_rules import Mode
+from registry.catalog.command import Stamp
+from registry.catalog.cross_table.acl import set_acl
+from registry.catalog.tables.acl_tokens import Token
+from registry.identity.cluster_secrets import ClusterSecrets
+from registry.operator.backup_files import BackupFiles, BackupKeys
+from tests.support.guarded import MANAGEMENT, Guarded, guarded_registry
+from weft.cli import backup, run
+from weft.pb.catalog.v1.command_pb2 import Command
+
+Capture = pytest.CaptureFixture[str]
+
+
+@pytest.fixture
+async def registry() -> AsyncIterator[Guarded]:
+    async with guarded_registry() as found:
+        yield found
+
+
+@pytest.fixture
+async def folder(registry: Guarded, tmp_path: Path) -> Path:
+    """It holds a backup."""
+    assert await back_up(registry, tmp_path / "backups" / "weft") == 0
+    return tmp_path / "backups" / "weft"
+
+
+async def back_up(it: Guarded, *words: object, token: str = MANAGEMENT) -> int:
+    options = ("--http-addr", it.client.registry.http, "--token", token)
+    return await asyncio.to_thread(run, ["backup", *map(str, words), *options])
+
+
+def verify(*words: object) -> int:
+    return run(["backup", "verify", *map(str, words)])
+
+
+def content(folder: Path) -> dict[str, bytes]:
+    return {path.name: path.read_bytes() for path in folder.iterdir()}
+
+
+def modes(folder: Path) -> dict[str, int]:
+    return {path.name: stat.S_IMODE(path.stat().st_mode) for path in (folder, *folder.iterdir())}
+
+
+async def test_a_backup_is_private_verifies_and_is_remembered(registry: Guarded, folder: Path) -> None:
+    assert modes(folder) == {"weft": 0o700, "backup.snap": 0o600, "backup.keys": 0o600}
+    assert verify(folder) == 0
+    last = await registry.told("GET", "/v1/operator/backup")
+    assert (last["Kind"], bool(last["Time"])) == ("backup", True)
+
+
+async def test_the_keys_go_where_the_flag_says(registry: Guarded, tmp_path: Path, capsys: Capture) -> None:
+    keys = tmp_path / "vault" / "weft.keys"
+    assert await back_up(registry, tmp_path / "b", "--keys-file", keys) == 0
+    assert not capsys.readouterr().err, "cron mails nothing"
+    assert list(content(tmp_path / "b")) == ["backup.snap"]
+    assert verify(tmp_path / "b", "--keys-file", keys) == 0
+    assert verify(tmp_path / "b") == 1
+    assert "--keys-file" in capsys.readouterr().err
+
+
+DAMAGE: dict[str, tuple[str, Callable[[bytes], bytes]]] = {
+    "a short snapshot": ("backup.snap", lambda it: it[: len(it) // 2]),
+    "a changed byte": ("backup.snap", lambda it: it[:300] + bytes([it[300] ^ 1]) + it[301:]),
+    "empty keys": ("backup.keys", lambda _: b""),
+    "other keys": ("backup.keys", lambda _: BackupKeys(operator_key.in_memory()).to_bytes()),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+async def test_verify_finds_damage_and_the_next_backup_mends_it(
+    registry: Guarded, folder: Path, damage: str, capsys: Capture
+) -> None:
+    name, change = DAMAGE[damage]
+    (folder / name).write_bytes(change(content(folder)[name]))
+    assert verify(folder) == 1
+    assert "the backup is unusable" in capsys.readouterr().err
+    assert await back_up(registry, folder) == 0
+    assert verify(folder) == 0
+
+
+async def test_verify_opens_every_token(registry: Guarded, tmp_path: Path, capsys: Capture) -> None:
+    """As in the middle of a rotation, when the CA's key and a token have different keys."""
+    lost = operator_key.in_memory()
+    await registry.client.registry.log.propose(token_sealed_by(lost, registry))
+    assert await back_up(registry, tmp_path) == 0
+    assert f"opens token {ACCESSOR}" in capsys.readouterr().err
+    assert verify(tmp_path) == 1
+    assert f"does not open token {ACCESSOR}" in capsys.readouterr().err
+    (tmp_path / "backup.keys").write_bytes(BackupKeys.read(tmp_path / "backup.keys").to_bytes(*lost.keys))
+    assert verify(tmp_path) == 0
+
+
+ACCESSOR = "0c0ffee0-1111-4111-8111-111111111111"
+
+
+def token_sealed_by(keyring: Keyring, registry: Guarded) -> Command:
+    cluster = registry.client.registry.log.view().cluster
+    secret = SecretBox(keyring.keys, cluster.id).seal("a secret", ACCESSOR, os.urandom(12))
+    return set_acl(
+        Stamp(int(time.time() * 1000), os.urandom(16)), rows=[Token(ACCESSOR, secret)], mode=Mode.CREATE
+    )
+
+
+async def test_keys_that_do_not_fit_are_fetched_again(
+    registry: Guarded, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    download, others = backup._download, [BackupKeys(operator_key.in_memory()).to_bytes()]
+    monkeypatch.setattr(
+        backup,
+        "_download",
+        lambda api, path, query: (
+            others.pop() if path == backup.KEYS_PATH and others else download(api, path, query)
+        ),
+    )
+    assert await back_up(registry, tmp_path) == 0
+    assert not others
+    assert verify(tmp_path) == 0
+
+
+async def test_a_refused_backup_changes_nothing(registry: Guarded, folder: Path, capsys: Capture) -> None:
+    before, last = content(folder), await registry.told("GET", "/v1/operator/backup")
+    weak = await registry.secret('operator = "write"\nkey_prefix "" { policy = "write" }')
+    assert await back_up(registry, folder, token=weak) == 1
+    assert (await registry.call("PUT", "/v1/operator/backup", {"Index": 1}, weak))[0] == 403
+    async with guarded_registry() as other:
+        assert await back_up(other, folder) == 1
+        assert "holds the backup of another cluster" in capsys.readouterr().err
+    notes = folder.parent / "notes.txt"
+    notes.write_text("mine")
+    assert await back_up(registry, folder, "--keys-file", notes) == 2
+    assert await back_up(registry, folder, "--keys-file", folder / "backup.snap") == 2
+    assert notes.read_text() == "mine"
+    handle = os.open(folder, os.O_RDONLY)
+    fcntl.flock(handle, fcntl.LOCK_EX)
+    assert await back_up(registry, folder) == 1
+    os.close(handle)
+    assert "another `weft backup`" in capsys.readouterr().err
+    assert content(folder) == before
+    assert await registry.told("GET", "/v1/operator/backup") == last
+
+
+async def test_what_a_killed_backup_left_is_removed(registry: Guarded, folder: Path) -> None:
+    for name in (".backup.snap.a1b2c3d4", ".backup.keys.a1b2c3d4", "mine"):
+        (folder / name).touch()
+    assert await back_up(registry, folder) == 0
+    assert set(content(folder)) == {"backup.snap", "backup.keys", "mine"}
+
+
+@pytest.mark.parametrize("with_root", [False, True])
+def test_the_keys_on_disk_fit_the_snapshot_on_disk_at_every_step_of_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, with_root: bool
+) -> None:
+    made = [ClusterSecrets.new("dc1", "10.0.0.1:8300", datetime.now(UTC)) for _ in range(2)]
+    keys = {
+        name: BackupKeys(it.keyring, it if with_root else None)
+        for name, it in zip((b"old", b"new"), made, strict=True)
+    }
+    files, replace, seen = BackupFiles(tmp_path, None), Path.replace, []
+    files.replace(b"old", keys[b"old"])
+
+    def watched(path: Path, target: Path) -> None:
+        replace(path, target)
+        seen.append(not BackupKeys.read(files.keys).lacks(keys[files.snapshot.read_bytes()]))
+
+    monkeypatch.setattr(Path, "replace", watched)
+    kept = files.replace(b"new", keys[b"new"])
+    assert seen == [True] * 4
+    assert BackupKeys.read(files.keys).keyring.keys == made[1].keyring.keys
+    assert BackupKeys.read(kept).keyring.keys == made[0].keyring.keys
+
+
+@pytest.mark.parametrize("words", [("verify",), ("restore", "dir"), ("",)])
+def test_wrong_words_make_no_directory(words: tuple[str, ...], capsys: Capture) -> None:
+    assert run(["backup", *words]) == 2
+    assert "weft backup verify DIR" in capsys.readouterr().err
