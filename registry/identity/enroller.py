@@ -6,7 +6,7 @@ refused where the token was used, the membership ended, or the roots have change
 
 import hmac
 import uuid
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from hashlib import sha256
 
@@ -14,12 +14,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from ca.authority import PublicKey, csr_public_key
 from ca.sealing import NONCE_BYTES, Keyring
-from weft.kernel.credential import SECRET_ENTROPY_BYTES, new_secret
 from weft.kernel.spiffe import AgentId
 from weft.pb.agent.v1.agent_pb2 import RejoinRequest
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf, Returning
 
-from ..acl.secrets import derive
 from ..catalog.feature_level import all_servers_know, is_server_node
 from ..catalog.state import State
 from ..catalog.tables.acl_roles import Grants, NodeIdentity
@@ -43,12 +41,12 @@ from ..catalog.tables.nodes import NODES
 from ..errors import Conflict, CredentialRefused, InvalidCommand, NotReady
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
+from . import join_codes
 from .authenticator import Authenticator
 from .issuer import FENCED_ATTEMPTS, Issuer, Leaf, ends_ms
-from .join_text import JoinText, pins_of
+from .join_text import JoinText
 from .old_key import OldCertificate, old_certificate
 
-ID_BYTES = 8
 SIGNED_BEFORE_MS = 5000  # a first certificate is signed before its membership is in the log
 
 
@@ -88,24 +86,14 @@ class Enroller:
         self, node: str, ttl_ms: int, *, prefix: bool = False, description: str = "", reusable: bool = False
     ) -> tuple[JoinToken, JoinText]:
         """A new join token; its text is shown once. Raises InvalidCommand, and what Log.propose raises."""
-        state = self._log.view()
-        text = JoinText(
-            self._entropy(ID_BYTES).hex(),
-            new_secret(self._entropy(SECRET_ENTROPY_BYTES)),
-            pins_of(self._roots_pem()),
+        wish = JoinToken(
+            "", b"", node, prefix, description, self._writer.now_ms() + ttl_ms, reusable=reusable
         )
-        code = next(self._codes(state, text.secret))
-        expires_ms = self._writer.now_ms() + ttl_ms
-        row = JoinToken(text.id, code, node, prefix, description, expires_ms, reusable=reusable)
+        row, text = join_codes.with_secret(
+            self._log.view(), self._keyring, wish, self._roots_pem(), self._entropy
+        )
         await self._writer.propose(lambda stamp: create_join_token(stamp, row))
         return self._log.view()[JOIN_TOKENS].get((text.id,)) or row, text
-
-    def _codes(self, state: State, secret: str) -> Iterator[bytes]:
-        """What a token's row may hold for this secret: one code per operator key, the newest first."""
-        if state.cluster is None:
-            raise NotReady("the cluster has no name yet; retry later")
-        for key in self._keyring.keys:
-            yield hmac.digest(derive(key, state.cluster.id, b"weft join code 1"), secret.encode(), "sha256")
 
     # Certificates
 
@@ -132,10 +120,10 @@ class Enroller:
         if member is None:
             refuse_removed(state, node, row)
             # Older servers left no record of a removal, but nothing else ended such a membership.
-            if is_current and not (request.was_seated or state[LAST_RESTORE] or is_invitation(row)):
+            if is_current and not (request.was_seated or state[LAST_RESTORE] or is_invitation(row, node)):
                 raise Conflict(f"{REMOVED} of {node}")
         if not all_servers_know(state, RETURN_LEVEL):
-            if is_invitation(row) or (member is None and not is_current):
+            if is_invitation(row, node) or (member is None and not is_current):
                 return await self.join(asked.token_id, asked.secret, node, asked.csr_der)
             raise InvalidCommand("an agent gets its name back only when all servers are upgraded")
         returning = Returning(
@@ -200,12 +188,10 @@ class Enroller:
 
     def _proven(self, state: State, token_id: str, secret: str) -> bytes:
         """The code that the row holds. Raises CredentialRefused where the secret is not its own."""
-        row = state[JOIN_TOKENS].get((token_id,))
-        known = row.secret_code if row else b""
-        found = [code for code in self._codes(state, secret) if hmac.compare_digest(code, known)]
-        if not found:
+        row = join_codes.row_of(state, self._keyring, token_id, secret)
+        if row is None:
             raise CredentialRefused(REFUSED)
-        return found[0]
+        return row.secret_code
 
     def _acl_token(self, state: State, node: str) -> Token | None:
         """May do what a node's agent does in its own name. Not used where the agent has one already."""

@@ -199,15 +199,15 @@ def _use(draft: Draft, row: JoinToken, command: enrolment_pb2.RedeemJoinToken) -
     draft.put(JOIN_TOKENS, replace(row, redeemed_by=command.node, key_digest=command.key_digest), force=True)
 
 
-def is_invitation(row: JoinToken | None) -> bool:
+def is_invitation(row: JoinToken | None, node: str) -> bool:
     """Whether an operator has made the token for this one node, and nobody has used it."""
-    return row is not None and not row.prefix and not row.redeemed_by
+    return row is not None and not row.prefix and row.node == node and not row.redeemed_by
 
 
 def refuse_removed(state: State, node: str, row: JoinToken | None) -> None:
     """Raises Conflict if an operator has removed the node's agent, and the token is no later consent."""
     removal = state[REMOVED_AGENTS].get((node,))
-    if removal and not is_invitation(row) and (row is None or row.created_ms <= removal.removed_ms):
+    if removal and not is_invitation(row, node) and (row is None or row.created_ms <= removal.removed_ms):
         raise Conflict(f"{REMOVED} of {node}")
 
 
