@@ -160,16 +160,28 @@ async def pinned_door(server: str, pins: Sequence[bytes], datacenter: str) -> Do
     if server.startswith("http://"):
         return Door(server)
     chain = await _certificates(server)
-    root = next((it for it in chain if pin(it) in pins), None)
-    if root is None:
-        raise NotOurServer(
-            f"{server} is not vouched for by the root that the join token names: check --server, or somebody "
-            "stands between"
-        )
+    context = trusting(_pinned_root(server, chain, pins))
     # The next connection verifies this name too, so an unproven certificate may suggest it.
     named = next((it for it in dns_names(chain[0]) if _SERVER_NAME.fullmatch(it)), server_name("dc1"))
-    context = trusting(der_to_pem(root.public_bytes(Encoding.DER)))
     return Door(server, context, server_name(datacenter) if datacenter else named)
+
+
+async def discover_root(server: str, pins: Sequence[bytes]) -> str:
+    """The root among the certificates of who answers at `host:port` that a pin names, PEM. Nothing is sent.
+
+    Raises NotOurServer, ServersAway.
+    """
+    return _pinned_root(server, await _certificates(server), pins)
+
+
+def _pinned_root(server: str, chain: Sequence[x509.Certificate], pins: Sequence[bytes]) -> str:
+    for certificate in chain:
+        if pin(certificate) in pins:
+            return der_to_pem(certificate.public_bytes(Encoding.DER))
+    raise NotOurServer(
+        f"{server} is not vouched for by the root that the join token names: check --server, or somebody "
+        "stands between"
+    )
 
 
 async def _certificates(server: str) -> list[x509.Certificate]:
