@@ -1,10 +1,16 @@
 """`weft join`: makes this machine a node of a cluster."""
 
+import json
+import time
+import tomllib
 from pathlib import Path
+from typing import Any
 
 import click
 
+from ..kernel.errors import ConfigError, Unavailable, WeftError
 from . import systemd_units
+from .api_client import ApiClient
 from .name_options import datacenter_name
 from .options import one_word
 from .output import say
@@ -12,12 +18,20 @@ from .output import say
 EPILOG = """
 \b
 Copy the join token from the server that was started with --init:
-  scp s1:/var/lib/weft/keys/agents.join .
+  scp s1:/var/lib/weft-server/keys/agents.join .
   weft join 10.0.0.1 --token-file agents.join
   weft enable orders --port 9001
+
+\b
+After a restore at new addresses:
+  weft join 10.0.1.1
 """
 AGENT = "weft-agent.service"
 TOKEN_FILE, SETTINGS_FILE = systemd_units.SETTINGS / "join-token", systemd_units.SETTINGS / "agent.toml"
+ALIVE_S = 30.0  # the servers wait about 8 s before they believe that a node has moved
+LOOK_S = 0.25
+_NEEDS_OPERATOR = ("expired", "removed", "clone")  # states of `GET /v1/agent/membership`
+_GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent remembers the last two by itself
 
 
 @click.command(epilog=EPILOG)
@@ -25,50 +39,77 @@ TOKEN_FILE, SETTINGS_FILE = systemd_units.SETTINGS / "join-token", systemd_units
 @click.option(
     "--token-file",
     type=click.Path(path_type=Path),
-    required=True,
     metavar="FILE",
-    help="The first server's `agents.join`, or the output of `weft join-token create` (mode 0600).",
+    help="The first server's `agents.join`, or the output of `weft join-token create` (mode 0600).  "
+    "[default: the token of the last `weft join`]",
 )
 @click.option(
-    "--node-name", default="", callback=datacenter_name, metavar="NAME", help="[default: the host name]"
+    "--node-name",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="[default: the previous name, or the host name]",
 )
 @click.option(
     "--datacenter",
     default="",
     callback=datacenter_name,
     metavar="NAME",
-    help="The servers' datacenter.  [default: dc1]",
+    help="The servers' datacenter.  [default: that of SERVER]",
 )
-def command(servers: tuple[str, ...], token_file: Path, node_name: str, datacenter: str) -> None:
+def command(servers: tuple[str, ...], token_file: Path | None, node_name: str, datacenter: str) -> None:
     """Join this machine to the cluster of SERVER, with the agent as a systemd unit.
 
     One server is enough, because the agent learns the others from it. The command writes /etc/weft/agent.toml
-    and /etc/weft/join-token, and installs weft-agent.service. It returns once the agent has joined.
+    and /etc/weft/join-token, and installs weft-agent.service. It returns once the servers list the node as
+    alive. Run it again to give the agent other servers or another token.
     """
     from registry.identity.join_text import JoinText
 
     from ..kernel.files import read_token
 
     servers = tuple(one_word(it, "SERVER") for it in servers)
-    text = read_token(token_file)
+    if token_file is None and not TOKEN_FILE.exists():
+        raise click.UsageError("Missing option '--token-file'.")
+    text = read_token(token_file or TOKEN_FILE)
     JoinText.parse(text)
     systemd_units.require()
+    systemd_units.require_runnable()
     named = {"node_name": node_name, "datacenter": datacenter}
-    lines = [f"server = {_listed(servers)}", *(f"{key} = {_quoted(it)}" for key, it in named.items() if it)]
+    settings = {"server": list(servers), **{key: it for key, it in named.items() if it}, **_other_settings()}
+    lines = [f"{key} = {json.dumps(it, ensure_ascii=False)}\n" for key, it in settings.items()]  # is TOML too
     systemd_units.write(TOKEN_FILE, f"{text}\n")
-    systemd_units.write(SETTINGS_FILE, "\n".join(lines) + "\n", 0o644)
+    systemd_units.write(SETTINGS_FILE, "".join(lines), 0o644)
     systemd_units.install(AGENT)
     say(f"waiting for {', '.join(servers)}; see: systemctl status weft-agent", err=True)
-    systemd_units.start(AGENT)
+    agent = f"http://127.0.0.1:{settings.get('http_port', 8500)}"
+    systemd_units.start(AGENT, lambda: until_alive(ApiClient(agent)))
     say("This machine has joined. Add a service with: weft enable NAME --port PORT")
 
 
-def _listed(values: tuple[str, ...]) -> str:
-    return f"[{', '.join(map(_quoted, values))}]"
+def _other_settings() -> dict[str, Any]:
+    """What an operator has added to the agent's file. Raises ConfigError."""
+    try:
+        found = tomllib.loads(SETTINGS_FILE.read_text(encoding="utf-8"))
+        json.dumps(found)
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, TypeError) as error:
+        raise ConfigError(f"{SETTINGS_FILE}: cannot be read ({error}); mend it, or move it aside") from None
+    return {key: it for key, it in found.items() if key not in _GIVEN_HERE}
 
 
-def _quoted(text: str) -> str:
-    """A string of TOML, which has no surrogate pairs."""
-    import json
-
-    return json.dumps(text, ensure_ascii=False)
+def until_alive(agent: ApiClient) -> None:
+    """Raises Unavailable with the agent's own reason."""
+    ends = time.monotonic() + ALIVE_S
+    while True:
+        try:
+            found = agent.get("/v1/agent/membership")
+        except WeftError as error:
+            found = {"State": "", "Reason": str(error), "Remedy": "see `systemctl status weft-agent`"}
+        if found["State"] == "joined":
+            return
+        if found["State"] in _NEEDS_OPERATOR or time.monotonic() >= ends:
+            why = "; ".join(filter(None, (found["Reason"], found["Remedy"])))
+            raise Unavailable(f"this machine has not joined: {why}")
+        time.sleep(LOOK_S)
