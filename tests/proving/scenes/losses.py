@@ -2,6 +2,7 @@
 
 import json
 import time
+from datetime import UTC, datetime
 
 from tests.proving.scene import EVERY_SCENE, KEYS, LEAF_S, Scene
 from tests.proving.scenes import rotations
@@ -13,6 +14,14 @@ HOUR_S, DAY_S = 3600, 86400
 AHEAD_S, BACK_S = (2 * HOUR_S, 4 * DAY_S, 200 * DAY_S, 366 * DAY_S), (-2 * HOUR_S, -4 * DAY_S, -366 * DAY_S)
 WRONG_FOR_S = (6, 15)  # of a clock or a disk; the writer writes meanwhile
 STALE = "no longer admits servers"
+
+
+@scene.checks
+def the_ca_signs(mesh):
+    """Calls go on for a while after it has stopped."""
+    leaf = json.loads(mesh.get(f"/v1/agent/connect/ca/leaf/probe-{time.monotonic_ns()}"))
+    since, until = (datetime.fromisoformat(leaf[it]) for it in ("ValidAfter", "ValidBefore"))
+    return [] if since <= datetime.now(UTC) < until else [f"a new certificate lasts from {since} to {until}"]
 
 
 @scene.step()
