@@ -12,6 +12,7 @@ from registry.config_entries.canary import ServiceCanary
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import of_server, report
 from tests.registry.api.test_canary import CANARY, V2, V2_ITSELF, bad, prepared, write
+from tests.support.clocks import DAY_S, moved_system_clock
 from tests.support.registry import Client, running_registry
 from weft.pb.server.v1.server_pb2 import ReportRequest
 
@@ -141,3 +142,13 @@ async def test_trap_30_a_canary_says_that_it_is_judged_without_calls_from_peers(
         decision = canaries.decision(client.registry.log.view(), found)
         assert decision.act is Action.HOLD
         assert decision.reason.endswith("; judged without 100 calls from peers")
+
+
+@pytest.mark.parametrize("days", [200, -200])
+async def test_a_jump_of_the_clock_is_no_time_waited(monkeypatch: pytest.MonkeyPatch, days: int) -> None:
+    clock = moved_system_clock(monkeypatch)
+    async with running_registry() as client:
+        found = await step_of(client)
+        clock.ahead_s, clock.passed_s = days * DAY_S, 1800
+        seen = client.registry.canaries.seen(client.registry.log.view(), found)
+        assert round((seen.now_ms - seen.since_ms) / 600_000) == 3
