@@ -47,7 +47,7 @@ async def force_leave(call: Call) -> Reply:
     if not _is_silent(state, name):
         return Reply()
     if (name,) in state[MEMBERS]:
-        await call.parts.writer.propose(lambda stamp: remove_agent(stamp, name))
+        await call.parts.writer.propose(lambda stamp: remove_agent(stamp, name, state))
     else:
         await call.parts.writer.propose(lambda stamp: deregister_node(stamp, name))
     return Reply()
