@@ -26,6 +26,7 @@ async def condition(call: Call) -> Reply:
             "ClusterID": log.cluster_id if isinstance(log, Replica) else named,
             "Datacenter": call.parts.datacenter,
             "Engine": "etcd" if members is None else "raft",
+            "HasOwnKeys": bool(server.data_dir and (server.data_dir / "keys/servers.join").exists()),
             "Term": status.term,
             "LastIndex": status.last_index,
             "LogTime": rfc3339(state.time_ms),

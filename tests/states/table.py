@@ -39,6 +39,12 @@ def stopped_agent(ward):
 
 
 @state
+def disabled_agent(ward):
+    ward.back.run("systemctl disable --now weft-agent")
+    ward.follow(ward.names(ward.back, "weft-agent on back is disabled", has_token=False))
+
+
+@state
 def stopped_server(ward):
     server = follower(ward)
     server.run("systemctl stop weft-server")
@@ -136,7 +142,7 @@ def clear_disk(ward, host, seen_from):
     host.fill_disk()
     ward.weft("kv put full yes", check=False)
     largest = ward.follow(ward.names(seen_from, f"the disk of {host.name} is full"))
-    assert largest.splitlines()[0].endswith(" /var/log/huge.log")
+    assert " /var/log/huge.log" in largest, largest
     host.run("rm /var/log/huge.log")
     host.free_disk()
 

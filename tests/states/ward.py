@@ -40,7 +40,7 @@ class Ward(Mesh):
             for name in ("management.token", "services.token", "agents.join"):
                 host.write(name, keys[name])
         each(lambda it: self.set_up_server(it, keys["servers.join"]), self.servers[1:])
-        join = f"weft join {self.servers[0].address} --datacenter {DATACENTER} --token-file agents.join"
+        join = f"weft join {self.servers[0].address} --token-file agents.join"
         each(lambda it: it.run(join), self.vms)
         self.weft("intention create shop orders")
         self.back.write("/root/pages/index.html", "an order\n", 0o644)
@@ -93,15 +93,15 @@ class Ward(Mesh):
 
     def doctor(self, host: BootedHost, *, has_token: bool = True) -> list[Said]:
         token = "WEFT_HTTP_TOKEN_FILE=management.token " if has_token else ""
-        *lines, code = host.run(f"{token}weft doctor 2> complaint; echo $?").splitlines()
+        *lines, code = host.run(f"{token}weft doctor 2> /run/complaint; echo $?").splitlines()
         found: list[Said] = []
         for line in lines:
             if step := _STEP.fullmatch(line):
                 found[-1].steps.append((step[1], step[2]))
             else:
                 found.append(Said(host, *line.split(maxsplit=1)))
-        assert found, host.run("cat complaint")
-        assert int(code) == any(it.level == "problem" for it in found), host.run("cat complaint")
+        assert found, host.run("cat /run/complaint")
+        assert int(code) == any(it.level == "problem" for it in found), host.run("cat /run/complaint")
         return found
 
     def names(self, host: BootedHost, cause: str, *, has_token: bool = True) -> Said:

@@ -17,24 +17,29 @@ from . import doctor_units as units
 from .api_client import ApiClient, ApiError
 from .doctor_cluster import Reach, Server
 from .doctor_finding import Finding, has_problem, is_consequence, note, problem
-from .doctor_machine import Machine, token_file, with_port
+from .doctor_machine import Machine, is_own, token_file, with_port
 from .doctor_queries import FORBIDDEN, PATIENCE_S, Questions
-from .doctor_remedies import AGENT, SERVER, Remedies, host_of
+from .doctor_remedies import AGENT, DATA_DIR, SERVER, Remedies, host_of
 from .options import is_loopback
 
 ACLS_OFF = 401
 Row = Mapping[str, Any]
 
 
-def examine(machine: Machine, api: ApiClient, flags: str, *, is_given: bool) -> list[Finding]:
-    """`flags` make another command reach `api`. `is_given` says that the user has named its address."""
-    examination = _Examination(machine, api, flags)
+def examine(
+    machine: Machine, api: ApiClient, flags: str, *, is_given: bool, shares_token: bool = True
+) -> list[Finding]:
+    """`flags` make another command reach `api`, and with `shares_token` that command has the same token.
+
+    `is_given` says that the user has named the address of `api`.
+    """
+    examination = _Examination(machine, api, flags, shares_token)
     examination.run(is_given=is_given)
     return examination.found
 
 
 class _Examination:
-    def __init__(self, machine: Machine, api: ApiClient, flags: str) -> None:
+    def __init__(self, machine: Machine, api: ApiClient, flags: str, shares_token: bool) -> None:
         self.found: list[Finding] = []
         self._explained: set[str] = set()
         self._machine, self._api = machine, api
@@ -46,7 +51,7 @@ class _Examination:
         self._membership: Row = {}
         self._condition: Row = {}
         self._asked = Server(api.registry.partition("://")[2], "the registry")
-        self._is_operator = False
+        self._shares_token, self._is_operator = shares_token, False
         self._ask_registry()
         self._servers = self._ask_servers()
         self._ours, self._others = cluster.split(self._servers)
@@ -54,6 +59,8 @@ class _Examination:
 
     def run(self, *, is_given: bool) -> None:
         machine, remedies = self._machine, self._remedies
+        if self._leader is None and self._api.registry == machine.registry:
+            self._add(units.disabled(machine, remedies))
         self._add(units.stopped(machine, remedies), is_cause=True)
         self._add(units.address(machine, remedies), is_cause=True)
         self._add((cluster.disk(remedies.here, *it) for it in machine.disks.items()), is_cause=True)
@@ -68,7 +75,10 @@ class _Examination:
             self._add(self._certificates())
         is_led = any(it.leader for it in self._ours) or bool(self._leader)
         if self._membership and (is_led or not has_problem(self.found)):
-            self._add(units.membership(self._membership, socket.gethostname(), remedies))
+            has_address = is_own(self._membership["Address"])
+            self._add(
+                units.membership(self._membership, socket.gethostname(), remedies, has_address=has_address)
+            )
         if self._leader:
             self._add(self._refused_tokens())
         if is_led or not has_problem(self.found):
@@ -102,7 +112,7 @@ class _Examination:
                 self._asked = replace(self._asked, certificate_ends=moment)
             if self._leader is not None:
                 self._condition = questions.get("/v1/agent/condition", "the servers' disks and logs") or {}
-            if self._leader:
+            if self._leader and self._shares_token:
                 self._is_operator = self._has_all_rights()
         except Unavailable as error:
             self._silence = str(error)
@@ -151,6 +161,7 @@ class _Examination:
 
     def _remedies_for(self, flags: str) -> Remedies:
         working = sorted((it for it in self._ours if it.leader), key=lambda it: not it.is_here)
+        told = (it.condition["HasOwnKeys"] for it in self._ours if it.condition)
         return Remedies(
             here=self._machine.name,
             flags=flags,
@@ -158,6 +169,8 @@ class _Examination:
             server=working[0].name if working else "",
             address=working[0].address if working else "",
             units=tuple(self._machine.units),
+            has_units=self._is_own or any(it.data_dir == DATA_DIR for it in self._servers),
+            has_own_keys=next(told, self._machine.has_own_keys),
         )
 
     def _clocks(self) -> bool:
@@ -209,8 +222,7 @@ class _Examination:
         registry, remedies = self._api.registry, self._remedies
         steps = [remedies.log_of(remedies.here)] if self._is_own else []
         if self._leader is None and self._silence:
-            if self._is_own:
-                unit = SERVER if SERVER in remedies.units else AGENT
+            if self._is_own and (unit := next((it for it in (SERVER, AGENT) if it in remedies.units), "")):
                 text = f"{unit} runs, but does not answer at {registry}"
                 yield problem(text, remedies.local(f"systemctl restart {unit}"))
             else:

@@ -8,15 +8,14 @@ from typing import Any
 
 from ..kernel.disk import Space
 from ..kernel.limits import CLOCK_SKEW_S
-from .doctor_finding import Finding, Step, listed, note, problem
-from .doctor_remedies import SERVER, Remedies, clock_set, host_of, largest_files, looked_at
+from .doctor_finding import Finding, listed, note, problem
+from .doctor_remedies import DATA_DIR, Remedies, clock_set, host_of, largest_files, looked_at
 
 NOTED_SKEW_S = 5  # an answer tells whole seconds, and takes a while
 MIB = 1024 * 1024
 # The shares keep a small, empty disk from counting as full.
 FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # the log may soon have no room
 LOW_BYTES, LOW_SHARE = 1024 * MIB, 0.1  # a large snapshot may have none
-RECOVER = "weft operator raft recover --data-dir /var/lib/weft-server"
 
 
 class Reach(Enum):
@@ -45,6 +44,10 @@ class Server:
     @property
     def host(self) -> str:
         return host_of(self.address)
+
+    @property
+    def data_dir(self) -> str:
+        return str((self.condition.get("Disk") or {}).get("Path", ""))
 
     @property
     def cluster(self) -> str:
@@ -158,10 +161,12 @@ def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies)
         )
         if any(each.leader for each in ours):
             steps = remedies.server_joins_anew(it.name)
-            yield problem(f"{text}; let it join anew, which keeps its data aside", *steps, explains=[it.name])
+            yield problem(
+                f"{text}; stop it, move its data aside, and let it join", *steps, explains=[it.name]
+            )
         else:
-            step = Step(it.name, f"systemctl stop {SERVER}")
-            yield problem(f"{text}; stop it until the others have a leader", step, explains=[it.name])
+            steps = remedies.stopped(it.name)
+            yield problem(f"{text}; stop it until the others have a leader", *steps, explains=[it.name])
 
 
 def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
@@ -189,6 +194,8 @@ def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies
                 f"if {it.name} is gone for good, add a server; autopilot then removes {it.name}",
                 *remedies.new_server(),
             )
+    if len(voters) == 2:
+        yield note("the cluster has two voters, so it survives the loss of neither", *remedies.new_server())
     for it in ours:
         if not it.leader:
             text = f"the server {it.name} runs, but has no contact with the leader"
@@ -199,6 +206,7 @@ def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies
 def _leaderless(away: Sequence[Server], ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
     voters = {host_of(it) for each in ours for it in each.voters}
     away = [it for it in away if not voters or it.host in voters]
+    emptied = [it for it in ours if not it.voters and it.host in voters]
     names = listed([it.name for it in away])
     steps = [(remedies.started if it.reach is Reach.REFUSES else remedies.restarted)(it.name) for it in away]
     if not ours:
@@ -208,31 +216,30 @@ def _leaderless(away: Sequence[Server], ours: Sequence[Server], remedies: Remedi
     elif ours[0].condition.get("Engine") == "etcd":
         text = "the cluster has no leader, because its servers cannot use etcd"
         yield problem(text, remedies.log_of(ours[0].name, is_server=True))
-    elif voters and 2 * len(away) >= len(voters):
-        yield problem(
-            f"the cluster has lost its majority: of {len(voters)} servers, {names} do not answer", *steps
-        )
-        yield from _recovery(names, ours, remedies)
-    else:
-        why = "do not reach each other at port 8300" if voters else "wait for the other servers"
-        text = f"the cluster has no leader: {listed([it.name for it in ours])} run, but {why}"
+    elif voters and 2 * len(away + emptied) >= len(voters):
+        lost = listed([it.name for it in away + emptied])
+        how = "do not answer, or have lost their data" if emptied else "do not answer"
+        yield problem(f"the cluster has lost its majority: of {len(voters)} servers, {lost} {how}", *steps)
+        yield from _recovery(lost, [it for it in ours if it.voters], remedies)
+    elif voters:
+        text = f"the cluster has no leader: {listed([it.name for it in ours])} run, but do not elect one"
         yield problem(text, *steps, remedies.log_of(ours[0].name, is_server=True))
+    else:
+        text = f"{listed([it.name for it in ours])} cannot join or form a cluster without the other servers"
+        yield problem(text, *steps or [remedies.log_of(ours[0].name, is_server=True)])
 
 
 def _recovery(lost: str, ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
-    warning = (
-        f"only if the disks of {lost} are gone for good, and at the cost of the writes that only they had"
-    )
-    if len(ours) > 1 and not all(it.condition for it in ours):
+    warning = f"only if the disks of {lost} are gone for good, and at the cost of writes that only they had"
+    if not all(it.condition for it in ours) and (len(ours) > 1 or not remedies.has_units):
         yield note(f"{warning}: recover from the longest log, which doctor finds if it has a token")
         return
     best = max(ours, key=lambda it: (it.condition.get("Term", 0), it.condition.get("LastIndex", 0)))
     after = replace(remedies, is_operator=False, server=best.name, address=best.address)
     yield note(
-        f"{warning}: recover from {best.name}, and repeat the last steps for each new machine",
-        *(Step(it.name, f"systemctl stop {SERVER}") for it in ours),
-        Step(best.name, f"{RECOVER} --yes"),
-        Step(best.name, f"systemctl start {SERVER}"),
+        f"{warning}: stop all servers, recover from {best.name}, start it, and add each further server",
+        *(step for it in ours for step in after.stopped(it.name)),
+        *after.recovered(best.data_dir or DATA_DIR),
         *(step for it in ours if it is not best for step in after.server_joins_anew(it.name)),
         *after.new_server(),
     )

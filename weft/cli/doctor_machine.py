@@ -1,6 +1,7 @@
 """What `weft doctor` reads from this machine: units, settings, disks and addresses. It needs no registry."""
 
 import json
+import re
 import socket
 import tomllib
 from collections.abc import Mapping
@@ -32,6 +33,8 @@ class Machine:
     root_pem: str = ""  # of those servers
     has_own_keys: bool = True  # False: the operator made the server's certificates
     moved_to: str = ""  # its address, if it has lost the one that its server binds
+    disabled: str = ""  # the unit of a server or an agent that has settings, but neither runs nor is enabled
+    gateways: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # variables, by unit
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by unit; "" for a missing file
     disks: Mapping[str, Space] = field(default_factory=dict)  # by a directory on each
 
@@ -50,10 +53,11 @@ def read() -> Machine:
     names = unit_state.weft_units()
     with ThreadPoolExecutor() as threads:
         units = {it.unit.removesuffix(".service"): it for it in threads.map(unit_state.state_of, names)}
+    disabled = "" if units.keys() & {SERVER, AGENT} else next(filter(_is_set_up, (SERVER, AGENT)), "")
     if not units:
-        return Machine(socket.gethostname(), disks=_disks(units))
+        return Machine(socket.gethostname(), disabled=disabled, disks=_disks(units))
     own = SERVER if SERVER in units else AGENT
-    settings = _parsed(SETTINGS / f"{own.removeprefix('weft-')}.toml")
+    settings = _parsed(_settings_file(own))
     membership = _parsed(STATE / AGENT / "membership.json") if AGENT in units else {}
     keys = STATE / SERVER / "keys"
     secrets = (
@@ -79,9 +83,23 @@ def read() -> Machine:
         root_pem=own_root or secrets.get("ServerCAPEM") or membership.get("registry_ca_pem", ""),
         has_own_keys=not own_root,
         moved_to=_moved_to(settings.get("bind")) if own == SERVER else "",
+        disabled=disabled,
+        gateways={it: _variables(token_file(it).with_suffix(".env")) for it in units if "gateway@" in it},
         tokens=_tokens(units),
         disks=_disks(units),
     )
+
+
+def _settings_file(unit: str) -> Path:
+    return SETTINGS / f"{unit.removeprefix('weft-')}.toml"
+
+
+def _is_set_up(unit: str) -> bool:
+    return bool(_text(_settings_file(unit))) and unit_state.state_of(unit).is_installed
+
+
+def _variables(path: Path) -> dict[str, str]:
+    return dict(re.findall(r"""(?m)^(\w+)=["']?([\w.-]*)""", _text(path)))
 
 
 def is_own(host: str) -> bool:

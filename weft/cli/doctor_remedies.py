@@ -6,8 +6,9 @@ from shlex import quote
 from .doctor_finding import Step
 
 SERVER, AGENT = "weft-server", "weft-agent"
-SERVER_STATE = "/var/lib/private/weft-server"  # /var/lib/weft-server is only systemd's link to it
-MANAGEMENT_TOKEN = "/var/lib/weft-server/keys/management.token"
+DATA_DIR = "/var/lib/weft-server"
+SERVER_STATE = "/var/lib/private/weft-server"  # DATA_DIR is only systemd's link to it
+MANAGEMENT_TOKEN = f"{DATA_DIR}/keys/management.token"
 SERVERS_JOIN = "/etc/weft/server/servers.join"
 BACKUPS = "/var/backups/weft"
 NEW_MACHINE = "the new machine"
@@ -27,18 +28,15 @@ class Remedies:
     server: str = ""
     address: str = ""
     units: tuple[str, ...] = ()  # of this machine
-
-    @property
-    def has_units(self) -> bool:
-        """Doctor takes the other machines to be like this one."""
-        return bool(self.units)
+    has_units: bool = False  # systemd runs the servers
+    has_own_keys: bool = True  # False: the operator makes the servers' certificates, and no token admits one
 
     def unit_of(self, service: str) -> str:
         return next((it for it in self.units if it == f"weft-service@{service}"), "")
 
     def log_of(self, machine: str, *, is_server: bool = False) -> Step:
         """Of the machine's server or agent."""
-        if not self.has_units:
+        if not (self.has_units if is_server else self.units):
             return self.reader("debug --duration 10s")
         return journal(machine, SERVER if is_server or SERVER in self.units else AGENT)
 
@@ -50,7 +48,7 @@ class Remedies:
         return Step(self.here, f"weft {words} {self.flags}".strip())
 
     def operator(self, words: str) -> Step:
-        if self.is_operator or not self.server:
+        if self.is_operator or not (self.server and self.has_units):
             return self.reader(words)
         return Step(self.server, f"weft {words} --token-file {MANAGEMENT_TOKEN}")
 
@@ -69,29 +67,46 @@ class Remedies:
 
     def agent_joins(self, node: str, flags: str = "") -> tuple[Step, ...]:
         """This machine joins as `node`, with a new join token."""
+        if not self.units:
+            return (self.operator(f"join-token create --node {quote(node)}"),)
         path = f"/root/{node}.join"
         token = self.delivered(f"join-token create --node {quote(node)}", self.here, path)
-        if not self.has_units:
-            return token  # the agent's own message says where the file goes
         return *token, self.local(f"weft join {self.joined_at} {flags}--token-file {quote(path)}")
 
     def server_token(self, machine: str) -> tuple[Step, ...]:
-        return self.delivered("join-token create --server", machine, SERVERS_JOIN)
+        """Admits a server. Without units, it prints the content of the server's --join-file."""
+        if not (self.has_own_keys and self.server):
+            return ()
+        words = "join-token create --server"
+        return self.delivered(words, machine, SERVERS_JOIN) if self.has_units else (self.operator(words),)
 
-    def server_joins_anew(self, machine: str, *, has_own_keys: bool = True) -> tuple[Step, ...]:
+    def stopped(self, machine: str) -> tuple[Step, ...]:
+        """Doctor cannot know how a server without a unit is stopped and started."""
+        return (Step(machine, f"systemctl stop {SERVER}"),) if self.has_units else ()
+
+    def server_joins_anew(self, machine: str) -> tuple[Step, ...]:
         """A server puts its data aside, and joins the cluster as a new one."""
+        if not self.has_units:
+            return self.server_token(machine)
         return (
-            Step(machine, f"systemctl stop {SERVER}"),
+            *self.stopped(machine),
             Step(machine, f"mv {SERVER_STATE} {SERVER_STATE}.aside-$(date +%s)"),
-            *(self.server_token(machine) if has_own_keys and self.server else ()),
+            *self.server_token(machine),
             Step(machine, f"systemctl start {SERVER}"),
         )
 
     def new_server(self) -> tuple[Step, ...]:
         """On a machine that has Weft and the server's unit."""
+        if not (self.has_units and self.has_own_keys):
+            return self.server_token(NEW_MACHINE)
         settings = """echo "bind = '$(hostname -I | cut -d' ' -f1)'" > /etc/weft/server.toml"""
         steps = (settings, f"systemctl enable --now {SERVER}")
         return *self.server_token(NEW_MACHINE), *(Step(NEW_MACHINE, it) for it in steps)
+
+    def recovered(self, data_dir: str) -> tuple[Step, ...]:
+        """`server`, which is stopped, becomes a cluster of one."""
+        recover = Step(self.server, f"weft operator raft recover --data-dir {quote(data_dir)} --yes")
+        return (recover, Step(self.server, f"systemctl start {SERVER}")) if self.has_units else (recover,)
 
     def started(self, machine: str, verb: str = "start") -> Step:
         """Where the server does not start, doctor reads the reason there."""

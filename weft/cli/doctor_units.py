@@ -6,7 +6,7 @@ from shlex import quote
 from typing import TYPE_CHECKING, Any
 
 from .doctor_finding import Finding, Step, note, problem
-from .doctor_remedies import AGENT, BACKUPS, SERVER, Remedies, clock_set, journal
+from .doctor_remedies import AGENT, SERVER, Remedies, clock_set, journal
 
 if TYPE_CHECKING:
     from .doctor_machine import Machine
@@ -26,6 +26,13 @@ def stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
         if unit.active == "inactive" and not unit.has_failed and not name.startswith("weft-redirect@"):
             step = remedies.local(f"systemctl start {quote(name)}")
             yield problem(f"{name} on {machine.name} is stopped", step, explains=[_subject(machine, name)])
+
+
+def disabled(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    """For a machine on which no registry answers."""
+    if machine.disabled:
+        step = remedies.local(f"systemctl enable --now {machine.disabled}")
+        yield problem(f"{machine.disabled} on {machine.name} is disabled", step, explains=[machine.name])
 
 
 def address(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
@@ -63,7 +70,9 @@ def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) 
     """Of the unit of a service or a gateway."""
     template, _, instance = name.partition("@")
     if template == "weft-gateway":
-        token = remedies.delivered(f"gateway token {quote(instance)}", machine.name, path)
+        service = _gateway_name(machine, name)
+        words = f"gateway token {quote(instance)} --service {quote(service)}"
+        token = remedies.delivered(words + (" --api" if _is_api(machine, name) else ""), machine.name, path)
     else:
         words = f"acl token create --service-identity {quote(instance)}"
         token = remedies.delivered(words, machine.name, path, SECRET_ID)
@@ -79,14 +88,24 @@ def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) 
 def _subject(machine: "Machine", name: str) -> str:
     """What the unit's trouble explains: the whole node, or one service on it."""
     template, _, instance = name.partition("@")
-    service = f"{instance}-gateway" if template == "weft-gateway" else instance
+    service = _gateway_name(machine, name) if template == "weft-gateway" else instance
     return f"{machine.name}/{service}" if instance else machine.name
+
+
+def _gateway_name(machine: "Machine", name: str) -> str:
+    role = name.partition("@")[2]
+    kind = "api" if _is_api(machine, name) else {"egress": "terminating"}.get(role, role)
+    return machine.gateways.get(name, {}).get("WEFT_SERVICE") or f"{kind}-gateway"
+
+
+def _is_api(machine: "Machine", name: str) -> bool:
+    return machine.gateways.get(name, {}).get("WEFT_API", "").lower() in ("1", "true", "yes", "on")
 
 
 def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) -> tuple[Step, ...]:
     reason, restart = unit.reason, remedies.local(f"systemctl restart {quote(name)}")
     if name == SERVER and _OUTSIDE.search(reason):
-        return remedies.server_joins_anew(machine.name, has_own_keys=machine.has_own_keys)
+        return remedies.server_joins_anew(machine.name)
     if name == SERVER and "join-token create --server" in reason and remedies.server:
         return *remedies.server_token(machine.name), restart
     if misspelt := _MISSPELT.search(reason):
@@ -105,16 +124,22 @@ def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) 
     return (restart,) if unit.active == "failed" else (journal(machine.name, name),)
 
 
-def membership(row: Row, host_name: str, remedies: Remedies) -> Iterator[Finding]:
+def membership(row: Row, host_name: str, remedies: Remedies, *, has_address: bool) -> Iterator[Finding]:
     """`row` is the local agent's /v1/agent/membership."""
     node, state = row["Node"], row["State"]
     if state == "joined":
         ends = row["CertificateEnds"]
         yield Finding("ok", f"the agent of {node} is at {row['Address']}; its certificate lasts until {ends}")
+        if not has_address:
+            text = f"{node} lacks {row['Address']}, which its agent advertises; only NAT makes that right"
+            edit = f"sed -i.bak '/^advertise *=/d' /etc/weft/agent.toml && systemctl restart {AGENT}"
+            yield note(text, *([remedies.local(edit)] if remedies.units else []))
     elif state == "joining":
         yield note(f"the agent of {node} is joining: {row['Reason']}")
     elif state in _STATES:
         text = f"the agent of {node} {_STATES[state]}: {row['Reason']}"
+        if not remedies.units or state == "foreign cluster":
+            text += f"; {row['Remedy']}"
         yield problem(text, *_return(row, host_name, remedies), explains=[remedies.here, node])
 
 
@@ -133,9 +158,7 @@ def _return(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
     if state == "wrong clock":
         return (clock_set(remedies.here),)
     if state == "no server" or not remedies.server:
-        return (journal(remedies.here, AGENT),) if remedies.has_units else (remedies.reader("members"),)
-    if state == "foreign cluster":
-        return (remedies.operator(f"snapshot restore {BACKUPS}/backup.snap"),)
+        return (remedies.log_of(remedies.here),)
     if state == "clone":
         node = host_name if host_name != node else f"{node}-{re.sub('[^0-9a-f]+', '-', row['Address'])}"
         return remedies.agent_joins(node, f"--node-name {quote(node)} ")

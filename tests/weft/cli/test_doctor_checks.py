@@ -10,7 +10,9 @@ from weft.cli.doctor_finding import SHOWN_MAX, Finding, Step, bounded, listed
 from weft.cli.doctor_remedies import Remedies
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
-HERE = Remedies("vm9", "--token-file /t", True, "s1", "10.0.0.1:8501", ("weft-agent", "weft-service@shop"))
+HERE = Remedies(
+    "vm9", "--token-file /t", True, "s1", "10.0.0.1:8501", ("weft-agent", "weft-service@shop"), True
+)
 
 
 @pytest.mark.parametrize(

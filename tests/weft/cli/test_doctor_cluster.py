@@ -99,6 +99,19 @@ def test_a_server_that_only_this_machine_cannot_reach_is_no_problem() -> None:
     assert {it.level for it in cluster.absent([S1, *hidden[1:]], [S1], HERE)} == {"note"}
 
 
+def test_servers_that_have_lost_their_data_are_no_majority() -> None:
+    ours = [replace(S1, leader=""), *(Server(it.address, it.name) for it in (S2, S3))]
+    majority, recovery = cluster.absent(ours, ours, HERE)
+    assert "s2, s3 do not answer, or have lost their data" in majority.text
+    assert {it.machine for it in recovery.remedy if "stop" in it.command} == {"s1"}
+
+
+def test_servers_without_units_get_no_command_of_systemd() -> None:
+    plain = replace(HERE, units=(), has_units=False)
+    found = [*cluster.strays([S2, S3], [ALONE], plain), *cluster.absent([S1, S2, gone(S3)], [S1, S2], plain)]
+    assert all(step.command.startswith("weft ") for it in found for step in it.remedy)
+
+
 def test_the_longest_log_is_recovered() -> None:
     voters = (*VOTERS, "10.0.0.4:8300", "10.0.0.5:8300")
     ours = [

@@ -52,9 +52,10 @@ def levels(capsys: pytest.CaptureFixture[str]) -> dict[str, list[str]]:
 
 
 def test_a_sound_mesh_passes_and_is_only_read(
-    sound: FakeRegistry, capsys: pytest.CaptureFixture[str]
+    sound: FakeRegistry, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert run(["doctor", "--token", "t"]) == 0
+    monkeypatch.setenv("WEFT_HTTP_TOKEN", "t")
+    assert run(["doctor"]) == 0
     found = levels(capsys)
     assert found["problem"] == []
     assert len(found["note"]) == 1, "the shared loopback"
