@@ -63,7 +63,7 @@ def with_outside(gateway: Gateway, wan_address: str, wan_bind: str, default_port
         if not wan_address:
             host, port = host if bind_host in _ANY else bind_host, bind_port
     else:
-        bind_host, bind_port = _local_ip(host) if wan_address else "", port
+        bind_host, bind_port = local_ip(host) if wan_address else "", port
     inside = gateway.bind or gateway.address
     if bind_port == gateway.sidecar_port and (bind_host in ("", inside, *_ANY) or inside in ("", *_ANY)):
         raise UsageError(f"both listeners would have port {bind_port}; give another --port or --wan-bind")
@@ -86,7 +86,7 @@ def _ip(flag: str, text: str) -> str:
         raise UsageError(f"{flag} {text[:80]!r}: give an IP address of this machine") from None
 
 
-def _local_ip(host: str) -> str:
+def local_ip(host: str) -> str:
     """An address of `host` that this machine has; "" behind NAT or a load balancer."""
     with contextlib.suppress(OSError, UnicodeError):
         for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):

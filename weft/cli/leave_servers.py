@@ -11,6 +11,7 @@ from ..kernel.errors import Unavailable, WeftError
 from ..kernel.linux import memfd_create
 from . import systemd_units
 from .api_client import ApiClient, ApiError
+from .gateway_instance import local_ip
 from .join import AGENT
 
 DATA_DIR = Path("/var/lib/weft-agent")  # of the unit
@@ -22,11 +23,14 @@ class Departure:
 
     def __init__(self, api: ApiClient) -> None:
         self._api = api.without_waiting().anew(TIMEOUT_S)
-        self._membership = _membership()
+        self._membership = _read("membership.json", "node", "registry_ca_pem", "https_addresses")
         self._has_agent = systemd_units.show(AGENT, "LoadState") != "not-found"
         self._runs = systemd_units.show(AGENT, "ActiveState") == "active"
         self._problem = "its agent does not run"
-        self._is_clone = bool(self._membership) and self._is_copy()
+        self._state = ""
+        if self._runs and self._membership:
+            with contextlib.suppress(WeftError):
+                self._state = self._api.get("/v1/agent/membership")["State"]
 
     def ask_agent(self) -> None:
         """An agent that never joined has its own way to the servers, and takes its node away itself."""
@@ -39,25 +43,17 @@ class Departure:
 
     def tell_servers(self) -> str:
         """Once the agent has stopped. Returns what is left for the operator to do, or ""."""
-        if self._is_clone:
-            return ""  # the node is the original's
+        if self._state in ("clone", "removed") or _read("place.json").get("clone_of"):
+            return ""  # the node is the original's, or gone
         if self._membership:
             self._problem = self._remove()
         if not self._problem or not (self._membership or self._has_agent):
             return ""
-        node = self._membership.get("node") or _node_name()[0] or socket.gethostname()
+        node = self._membership.get("node") or _node_name()
         return (
             f"the servers may still list the node {node} ({self._problem}); "
-            f"run on a server: weft operator remove-agent {node}"
+            f"unless another machine has that name, run on a server: weft operator remove-agent {node}"
         )
-
-    def _is_copy(self) -> bool:
-        from registry.host import machine_id
-
-        if self._runs:
-            with contextlib.suppress(WeftError):
-                return bool(self._api.get("/v1/agent/membership")["State"] == "clone")
-        return _node_name()[1] not in ("", machine_id())
 
     def _remove(self) -> str:
         """The problem, or ""."""
@@ -66,49 +62,50 @@ class Departure:
         with os.fdopen(memfd_create("root"), "w") as root:
             print(member["registry_ca_pem"], file=root, flush=True)
             for address in member["https_addresses"]:
-                server = ApiClient(
-                    f"https://{address}", "", f"/proc/self/fd/{root.fileno()}", timeout_s=TIMEOUT_S
-                ).without_waiting()
                 try:
-                    return _remove_at([server.as_token(it) for it in tokens], member["node"])
+                    ca_file = f"/proc/self/fd/{root.fileno()}"
+                    server = ApiClient(f"https://{address}", "", ca_file, timeout_s=TIMEOUT_S)
+                    return self._remove_at([server.as_token(it).without_waiting() for it in tokens])
                 except Unavailable:
                     continue
                 except WeftError as error:
                     problem = str(error)
         return problem
 
+    def _remove_at(self, callers: list[ApiClient]) -> str:
+        """Why the node stays, or "". Raises Unavailable, and ApiError without a leader."""
+        node, refusal = self._membership["node"], ""
+        for api in callers:
+            try:
+                if self._state != "joined" and (address := _elsewhere(api, node)):
+                    return f"it is at {address}, so this machine may be a copy"
+                api.call("DELETE", f"/v1/operator/agent/{node}")
+                return ""
+            except ApiError as error:
+                if error.status != 403:
+                    raise
+                refusal = str(error)
+        with contextlib.suppress(WeftError):  # older servers let an agent remove only its node
+            callers[0].call("PUT", "/v1/catalog/deregister", None, {"Node": node})
+        return refusal
 
-def _remove_at(callers: list[ApiClient], node: str) -> str:
-    """Why the server refuses each caller, or "". Raises Unavailable, and ApiError without a leader."""
-    refusal = ""
-    for api in callers:
-        try:
-            api.call("DELETE", f"/v1/operator/agent/{node}")
-        except ApiError as error:
-            if error.status != 403:
-                raise
-            refusal = str(error)
-        else:
-            return ""
-    with contextlib.suppress(WeftError):  # older servers let an agent remove only its node
-        callers[0].without_waiting().call("PUT", "/v1/catalog/deregister", None, {"Node": node})
-    return refusal
+
+def _elsewhere(api: ApiClient, node: str) -> str:
+    """The node's address in the catalog, unless this machine has it."""
+    found = api.get(f"/v1/catalog/node/{node}")
+    return "" if not found or local_ip(found["Node"]["Address"]) else str(found["Node"]["Address"])
 
 
-def _membership() -> dict[str, Any]:
-    """Empty if the agent has not joined, or the file is damaged."""
+def _read(name: str, *needed: str) -> dict[str, Any]:
+    """One of the agent's files. It is empty if the file is missing or damaged."""
     try:
-        found = json.loads((DATA_DIR / "membership.json").read_bytes())
+        found = json.loads((DATA_DIR / name).read_bytes())
     except (OSError, ValueError):
         return {}
-    is_whole = isinstance(found, dict) and {"node", "registry_ca_pem", "https_addresses"} <= found.keys()
-    return found if is_whole else {}
+    return found if isinstance(found, dict) and set(needed) <= found.keys() else {}
 
 
-def _node_name() -> tuple[str, str]:
-    """The node's name, and the id of the machine that had it."""
-    try:
-        name, _, machine = (DATA_DIR / "node-name").read_text(errors="replace").strip().partition(" ")
-    except OSError:
-        return "", ""
-    return name, machine
+def _node_name() -> str:
+    with contextlib.suppress(OSError, IndexError):
+        return (DATA_DIR / "node-name").read_text(errors="replace").split()[0]
+    return socket.gethostname()

@@ -471,7 +471,7 @@ OPERATOR = (
     get("/v1/status/peers", OPEN),
     put("/v1/agent/force-leave/~-node", "operator:write"),
     get("/v1/operator/agents", "operator:read", whole="operator:read"),
-    delete("/v1/operator/agent/~-vm", "operator:write"),
+    delete("/v1/operator/agent/~-vm", "operator:write | membership:=write ~-vm"),
     get("/v1/operator/autopilot/configuration", "operator:read"),
     put("/v1/operator/autopilot/configuration", "operator:write", {"MinQuorum": 3}),
     get("/v1/operator/autopilot/health", "operator:read"),

@@ -57,7 +57,7 @@ TOKENS: dict[str, Rules] = {
     "reads everything": everything("read"),
     "identity of a service": service_identity("amber-svc"),
     "identity of a node": node_identity(HOME),
-    "agent": node_identity("amber-vm"),
+    "agent": node_identity("amber-vm") | {"membership": {"amber-vm": {"policy": "write"}}},  # its own
     "reads amber": {
         "service": {"amber-svc": {"policy": "read"}},
         "node": {"amber-node": {"policy": "read"}},

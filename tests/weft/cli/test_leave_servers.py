@@ -1,0 +1,58 @@
+"""`weft leave` ends the membership of its own machine, and never that of a machine it was copied from."""
+
+import json
+
+import pytest
+
+from weft.cli import leave_servers, systemd_units
+from weft.cli.api_client import ApiClient
+from weft.cli.leave_servers import Departure
+
+MEMBERSHIP = {"node": "vm1", "registry_ca_pem": "", "https_addresses": ["s1:8501"], "acl_secret": "own"}
+REMOVAL = "DELETE /v1/operator/agent/vm1"
+
+
+@pytest.fixture
+def depart(fake, tmp_path, monkeypatch):
+    """The fake registry is both the agent and the server."""
+
+    def departed(state, address="127.0.0.1"):
+        fake.answers({"State": state}, "/v1/agent/membership")
+        fake.answers({"Node": {"Address": address}}, "/v1/catalog/node/vm1")
+        monkeypatch.setattr(systemd_units, "show", lambda *_: "active" if state else "failed")
+        return Departure(ApiClient(fake.address)).tell_servers()
+
+    fake.answers(True)
+    (tmp_path / "membership.json").write_text(json.dumps(MEMBERSHIP))
+    monkeypatch.setattr(leave_servers, "DATA_DIR", tmp_path)
+    monkeypatch.setattr(leave_servers, "ApiClient", lambda *_, **__: ApiClient(fake.address))
+    monkeypatch.setattr(leave_servers, "local_ip", lambda address: address == "127.0.0.1")
+    return departed
+
+
+@pytest.mark.parametrize(
+    ("state", "address"), [("joined", "192.0.2.1"), ("expired", "127.0.0.1"), ("", "127.0.0.1")]
+)
+def test_a_machine_removes_its_own_node(depart, fake, state, address):
+    assert depart(state, address) == ""
+    assert fake.asked[-1] == REMOVAL
+
+
+def test_a_clone_leaves_the_original_alone(depart, fake, tmp_path):
+    assert depart("clone") == ""
+    assert "may be a copy" in depart("", "192.0.2.1")
+    (tmp_path / "place.json").write_text('{"clone_of": "192.0.2.1"}')
+    assert depart("") == ""
+    assert all(it.startswith("GET") for it in fake.asked)
+
+
+def test_an_older_server_takes_the_node_away_and_leaves_the_rest_to_the_operator(depart, fake):
+    fake.answers(b"Permission denied", "/v1/operator/agent/vm1", status=403)
+    assert depart("joined").endswith("weft operator remove-agent vm1")
+    assert fake.asked[-1] == "PUT /v1/catalog/deregister"
+
+
+def test_a_damaged_membership_leaves_the_node_to_the_operator(depart, tmp_path):
+    (tmp_path / "membership.json").write_text("{")
+    (tmp_path / "node-name").write_text("vm7 1234\n")
+    assert depart("").endswith("weft operator remove-agent vm7")
