@@ -108,7 +108,7 @@ class SecretsKeeper:
             return partial(self._write, wanted) if wanted and not self.held.is_logged(wanted) else None
         row = state[SECRETS]
         added = [it for it in self.held.revoked() if it not in (row.accessor_id, *row.revoked)]
-        if not added and (row.first_key or all(it.coded_by for it in state[JOIN_TOKENS].values())):
+        if not added and (row.first_key or not len(state[JOIN_TOKENS])):
             return None
         kept = (row.sealed, row.admits_from, row.accessor_id, (*added, *row.revoked)[:REVOKED_MAX])
         return partial(self._writer.propose, lambda stamp: set_secrets(stamp, row, *kept))
@@ -188,9 +188,7 @@ class SecretsKeeper:
 
     async def _check_shared(self, remedy: str) -> None:
         if self.held.rotating() is None:
-            raise InvalidCommand(
-                f"this server did not get its keys from --init or --join-file: {remedy}"
-            )
+            raise InvalidCommand(f"this server did not get its keys from --init or --join-file: {remedy}")
         await self.look()
         if not all_servers_know(self._log.view(), SECRETS_LEVEL):
             raise InvalidCommand(f"a server runs an older version: upgrade all servers, or {remedy}")

@@ -79,7 +79,8 @@ class OwnKeys:
         self.may_found, self.has_old_keys = may_found, has_old_keys
         self.servers_file, self._joining = folder / SERVERS_FILE, folder / JOINING_FILE
         self.is_joining = self._joining.exists()
-        self.is_first_start = self.is_joining or not has_old_keys
+        has_founded = self.generation or (folder / AGENTS_FILE).exists()
+        self.is_first_start = self.is_joining or (may_found and not has_founded)
         self.share_dir: Path | None = None
         self._is_kept = False
         self.agents_file, self.services_file = folder / AGENTS_FILE, folder / SERVICES_FILE

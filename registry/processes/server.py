@@ -411,6 +411,7 @@ class Registry:
         await self._formation.run(self._writer)
         await self.secrets.settle()
         await self_registration.begin()
+        self.secrets.check_keys()
         self._begin_work(self_registration, runner)
         self._watch(self.secrets.run, "the cluster's secrets")
         await check_operator_key(self.log, signing)

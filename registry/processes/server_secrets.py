@@ -74,7 +74,7 @@ class ServerSecrets:
         return {TOKEN_META: code, SECRETS_META: "shared" if self._own else ""}
 
     async def settle(self) -> None:
-        """Catches up, and compares this server's files with the cluster. Raises ConfigError, KeyUnusable."""
+        """Catches up with the cluster's secrets. Raises ConfigError where they do not admit this server."""
         while True:
             try:
                 await self._log.read_index()
@@ -86,16 +86,15 @@ class ServerSecrets:
         # With Raft, the others were asked before this server became a member.
         if own and own.is_joining and self._members is None and own.generation < state[SECRETS].admits_from:
             raise ConfigError(STALE_JOIN_FILE)
-        if read_authority(state).rows.key is not None:
-            SigningKey(self._keys_to_check()).of(state)
         await self._prove()
         self._tell_of_stale_files()
 
-    def _keys_to_check(self) -> Keyring:
-        """A new key counts only beside one of this cluster: alone, it is another cluster's or a slip."""
-        held, given = self._held.rotating(), self._held.given_keys
+    def check_keys(self) -> None:
+        """Raises KeyUnusable. A new key counts only beside one of this cluster: alone, it is a mistake."""
+        state, held, given = self._log.view(), self._held.rotating(), self._held.given_keys
         is_alone = held and self._held.new_key() and not any(map(held.knows, given.keys))
-        return given if is_alone else self.keyring
+        if read_authority(state).rows.key is not None:
+            SigningKey(given if is_alone else self.keyring).of(state)
 
     async def _prove(self) -> None:
         """Lets a new server's token work. While older servers run, the log cannot replace a stale one."""
