@@ -70,7 +70,7 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
         token = str(uuid.UUID(bytes=os.urandom(16), version=4))
         _write(pending, token, like=out)
         try:
-            found = _post(api, ROTATE_TOKEN, {"Token": token})
+            found = _rotate_to(api, token)
         except WeftError as error:
             if isinstance(error, ApiError) and error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
                 pending.unlink()
@@ -88,18 +88,27 @@ def _resumed(api: ApiClient, pending: Path) -> Any:
     """Finishes an interrupted rotation. None where the token of `pending` has been revoked since."""
     from registry.operator.secrets_keeper import WAS_REVOKED
 
-    body = {"Token": read_token(pending)}
     try:
-        return _post(api.as_token(body["Token"]), ROTATE_TOKEN, body)
-    except ApiError as error:
-        if error.status != HTTPStatus.FORBIDDEN:
-            raise
-    try:
-        return _post(api, ROTATE_TOKEN, body)
+        return _rotate_to(api, read_token(pending))
     except ApiError as error:
         if WAS_REVOKED not in error.text:
             raise
     return None
+
+
+def _rotate_to(api: ApiClient, token: str) -> Any:
+    """If an earlier request got through and its answer did not, only the new token still works."""
+    try:
+        return _post(api, ROTATE_TOKEN, {"Token": token})
+    except ApiError as refusal:
+        if refusal.status != HTTPStatus.FORBIDDEN:
+            raise
+        try:
+            return _post(api.as_token(token), ROTATE_TOKEN, {"Token": token})
+        except ApiError as error:
+            if error.status == HTTPStatus.FORBIDDEN:
+                raise refusal from None
+            raise Unavailable(str(error)) from None
 
 
 def _post(api: ApiClient, path: str, body: object) -> Any:
