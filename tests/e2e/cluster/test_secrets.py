@@ -1,0 +1,292 @@
+"""The life cycle of a cluster's secrets: rotate, then replace, then restore (trap 49)."""
+
+import base64
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from registry.identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets
+from tests.support.etcd import running_etcd
+from tests.support.processes import free_port
+from tests.support.released import SECOND_RELEASE, released_weft
+from tests.support.servers import TOKEN, Cluster, Process, Server, eventually, running_servers
+from weft.cli import run
+from weft.kernel.files import write_private
+
+pytestmark = pytest.mark.long
+
+FILES = ("agents.join", "services.token")
+
+
+class Agent(Process):
+    def command(self):
+        return [*self.weft, "agent", "--data-dir", str(self.data), "--node-name", self.name]
+
+
+class Site(Cluster):
+    """Servers that make their own keys. `token` is the operator's file."""
+
+    capsys = None
+
+    @property
+    def token(self) -> Path:
+        return self.folder / "token"
+
+    def new(self, *flags) -> Server:
+        ports = [f"--{kind}-port={free_port()}" for kind in ("http", "https", "grpc", "agent")]
+        name = f"s{len(self.servers) + 1}"
+        self.servers.append(Server(name, self.folder, (*ports, "--dns-port=-1", *flags), port=free_port()))
+        return self.servers[-1]
+
+    def found(self, *flags, weft=None) -> Server:
+        server = self.new("--init", *flags)
+        server.weft = weft or server.weft
+        server.start()
+        if weft:
+            eventually((server.data / "keys/services.token").exists, "the old version's files")
+        assert all(kept(server, name) for name in FILES), "the files exist once the server is ready"
+        shutil.copy(server.data / "keys/management.token", self.token)
+        return server
+
+    def join(self, join_file, *flags) -> Server:
+        server = self.new(f"--join-file={join_file}", *flags)
+        server.start()
+        eventually(lambda: kept(server, "services.token"), f"{server.name} has joined")
+        return server
+
+    def agent(self, server, join_file) -> Agent:
+        ports = (f"--http-port={free_port()}", "--dns-port=-1", "--xds-port=-1")
+        joins = (f"--server={server.told['https']}", f"--join-token-file={join_file}")
+        self.servers.append(Agent(f"vm{len(self.servers)}", self.folder, (*ports, *joins)))
+        self.servers[-1].start()
+        return self.servers[-1]
+
+    def weft(self, at, *words, code=0) -> str:
+        self.capsys.readouterr()
+        ended = run([*map(str, words), f"--http-addr={at.told['http']}", f"--token-file={self.token}"])
+        said = self.capsys.readouterr()
+        assert (ended != 0) == (code != 0), said
+        return said.err if code else said.out
+
+    def server_token(self, at, name="token.join") -> Path:
+        write_private(self.folder / name, self.weft(at, "join-token", "create", "--server").encode())
+        return self.folder / name
+
+    def copy(self, server, name) -> Path:
+        return Path(shutil.copy(server.data / "keys" / name, self.folder / f"old-{name}"))
+
+    def rotate(self, at) -> str:
+        """Both secrets. Returns the revoked token."""
+        before = text(self.token)
+        self.weft(at, "operator", "rotate-key")
+        self.weft(at, "operator", "rotate-management-token", "--out", self.token)
+        return before
+
+    def until_alike(self, *servers) -> None:
+        def is_alike():
+            found = {ClusterSecrets.read(it.data / "keys/servers.join").rotating for it in servers}
+            return len(found) == 1 and found.pop().token == text(self.token)
+
+        eventually(is_alike, "all servers have the same secrets")
+        for name in ("operator.key", "management.token"):
+            assert len({kept(it, name).split()[0] for it in servers}) == 1
+
+    def until_voters(self, at, count) -> None:
+        def has_them():
+            status, _, body = at.call("GET", "/v1/operator/raft/configuration", None, text(self.token))
+            return status == 200 and sum(it["Voter"] for it in json.loads(body)["Servers"]) == count
+
+        eventually(has_them, f"{count} voters")
+
+
+def text(path: Path) -> str:
+    try:
+        return path.read_text().strip()
+    except FileNotFoundError:
+        return ""
+
+
+def kept(server, name) -> str:
+    return text(server.data / "keys" / name)
+
+
+def status_of(at, token) -> int:
+    return at.call("GET", "/v1/acl/token/self", None, token)[0]
+
+
+def until_works(at, token) -> None:
+    eventually(lambda: status_of(at, token) == 200, f"the token works at {at.name}")
+
+
+def refusal(server) -> str:
+    server.launch()
+    eventually(lambda: server.process.poll(), "it exits")
+    return server.said().splitlines()[-1]
+
+
+def new_key() -> str:
+    return base64.b64encode(os.urandom(32)).decode()
+
+
+def restart(server, files=()) -> None:
+    server.stop()
+    for name, content in dict(files).items():
+        write_private(server.data / "keys" / name, content.encode())
+    server.start()
+
+
+@pytest.fixture
+def site(tmp_path, capsys):
+    site = Site(tmp_path)
+    site.capsys = capsys
+    try:
+        yield site
+    finally:
+        site.close()
+
+
+def test_rotations_reach_every_server_and_nothing_revoked_returns(site):
+    first = site.found("--datacenter=east")
+    stale, agents_file = site.copy(first, "servers.join"), site.copy(first, "agents.join")
+    second, third = site.join(stale), site.join(site.server_token(first))
+    assert "unknown, used or expired" in refusal(site.new(f"--join-file={site.folder / 'token.join'}"))
+    site.until_voters(first, 3)
+    assert [kept(third, name) for name in FILES] == [kept(first, name) for name in FILES]
+    site.weft(first, "snapshot", "save", site.folder / "old.snap")
+    old_key, services = kept(first, "operator.key"), kept(first, "services.token")
+    pair = {"Certificate": kept(first, "cert.pem"), "PrivateKey": kept(first, "key.pem")}
+    entry = {"Kind": "inline-certificate", "Name": "shop", **pair}
+    assert first.call("PUT", "/v1/config", entry, text(site.token))[0] == 200, "one more secret to seal"
+    third.kill()
+
+    revoked = [site.rotate(second)]
+    agent = site.agent(first, agents_file)
+    revoked.append(site.rotate(agent))
+    third.start()
+    site.until_alike(first, second, third)
+    assert old_key not in kept(third, "servers.join") + kept(third, "operator.key")
+    addresses = ClusterSecrets.read(first.data / "keys/servers.join").servers
+    assert set(addresses) == {first.address, second.address, third.address}
+
+    fourth = site.new(f"--join-file={stale}")
+    assert STALE_JOIN_FILE in refusal(fourth)
+    site.server_token(first, stale.name)
+    fourth.start()
+    site.until_voters(first, 4)
+    site.weft(first, "snapshot", "restore", site.folder / "old.snap")
+    for server in (first, second, third, fourth):
+        assert 200 not in {status_of(server, it) for it in revoked}
+        until_works(server, text(site.token))
+        until_works(server, services)
+    site.until_alike(first, second, third, fourth)
+    assert not any(secret in site.said() for secret in (*revoked, old_key, text(site.token), services))
+
+
+def test_a_rotation_by_hand_keeps_the_old_file_good(site):
+    first = site.found()
+    stale, revoked, old, new = (
+        site.copy(first, "servers.join"),
+        text(site.token),
+        kept(first, "operator.key"),
+        new_key(),
+    )
+    write_private(site.token, TOKEN.encode())
+    restart(first, {"operator.key": f"{new}\n{old}\n", "management.token": TOKEN})
+    eventually(lambda: new in kept(first, "servers.join") and TOKEN in kept(first, "servers.join"), "current")
+
+    second = site.join(stale)
+    site.until_alike(first, second)
+    assert (status_of(second, revoked), status_of(second, TOKEN)) == (403, 200)
+    restart(second, {"operator.key": old, "management.token": revoked})
+    eventually(lambda: kept(second, "management.token") == TOKEN, "the stale file is replaced")
+    assert (status_of(second, revoked), kept(second, "operator.key")) == (403, new)
+    second.stop()
+    write_private(second.data / "keys/operator.key", new_key().encode())
+    assert "give the operator key that this cluster was set up with" in refusal(second)
+
+
+def test_a_restore_with_old_keys_keeps_the_revocations(site):
+    first = site.found()
+    stale, revoked = site.copy(first, "servers.join"), text(site.token)
+    files = [kept(first, name) for name in FILES]
+    site.weft(first, "operator", "rotate-management-token", "--out", site.token)
+    current = text(site.token)
+    site.weft(first, "snapshot", "save", site.folder / "new.snap")
+    first.kill()
+
+    fresh = site.found(f"--join-file={stale}")
+    site.weft(fresh, "snapshot", "restore", "--replace-cluster", site.folder / "new.snap")
+    assert (status_of(fresh, revoked), status_of(fresh, current)) == (403, 200)
+    eventually(lambda: [kept(fresh, name) for name in FILES] == files, "the snapshot's files")
+    assert kept(fresh, "management.token") == current
+
+    write_private(site.token, current.encode())
+    site.weft(fresh, "join-token", "revoke", files[0].split(".")[1])
+    accessor = json.loads(fresh.call("GET", "/v1/acl/token/self", None, files[1])[2])["AccessorID"]
+    site.weft(fresh, "acl", "token", "delete", accessor)
+    eventually(lambda: not any(kept(fresh, name) for name in FILES), "revoked files go")
+    restart(fresh)
+    site.weft(fresh, "operator", "rotate-key")
+    assert not any(kept(fresh, name) for name in FILES)
+
+
+@pytest.mark.peer("etcd")
+def test_servers_share_their_secrets_through_etcd(site):
+    with running_etcd(site.folder / "etcd") as etcd:
+        consensus = f"--consensus={etcd.url('weft/secrets')}"
+        first = site.found(consensus)
+        stale = site.copy(first, "servers.join")
+        second = site.join(site.server_token(first), consensus)
+        second.stop()
+        revoked = site.rotate(first)
+        assert STALE_JOIN_FILE in refusal(site.new(f"--join-file={stale}", consensus))
+        first.stop()
+        second.start()
+        site.until_alike(first, second)
+        until_works(second, text(site.token))
+        assert status_of(second, revoked) == 403
+
+
+def test_an_upgrade_mends_the_file_that_an_old_rotation_left_stale(site):
+    first = site.found(weft=released_weft(site.folder, SECOND_RELEASE))
+    stale, revoked, files = (
+        site.copy(first, "servers.join"),
+        text(site.token),
+        [kept(first, it) for it in FILES],
+    )
+    write_private(site.token, TOKEN.encode())
+    restart(first, {"management.token": TOKEN})
+    eventually(lambda: status_of(first, revoked) == 403, "the old token ends")
+    first.weft = Server.weft
+    restart(first)
+    eventually(lambda: TOKEN in kept(first, "servers.join"), "the file is current")
+    second = site.join(stale)
+    assert status_of(second, revoked) == 403
+    eventually(lambda: [kept(second, it) for it in FILES] == files, "the same files")
+
+
+def test_with_own_certificates_the_commands_name_the_way_by_hand(site):
+    with running_servers(site.folder, 1) as cluster:
+        server, new = cluster.servers[0], "a-new-token-for-this-test"
+        assert "by hand" in site.weft(server, "operator", "rotate-key", code=1)
+        assert "by hand" in site.weft(
+            server, "operator", "rotate-management-token", "--out", site.token, code=1
+        )
+        assert (text(site.token), list(site.folder.glob("token.*"))) == (TOKEN, [])
+        site.weft(server, "join-token", "create", "--reusable")
+        old, key = text(site.folder / "ca.key"), new_key()
+        write_private(site.token, new.encode())
+        write_private(site.folder / "ca.key", f"{key}\n{old}".encode())
+        restart(server)
+        eventually(lambda: "need only the first operator key" in server.said(), "the rotation ends")
+        assert "new nodes" in site.weft(server, "join-token", "list")
+
+        write_private(site.token, TOKEN.encode())
+        write_private(site.folder / "ca.key", key.encode())
+        restart(server)
+        until_works(server, new)
+        assert status_of(server, TOKEN) == 403
+        assert json.loads(server.call("GET", "/v1/join-tokens", None, new)[2]) == []
