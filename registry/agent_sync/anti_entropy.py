@@ -75,7 +75,8 @@ class AntiEntropy:
         pace: SyncIntervals,
         title: Callable[[], Title] = lambda: Title.OWN,
     ) -> None:
-        self.title = title
+        self._title = title
+        self._is_taken = False  # at the last look, by another machine
         self._woken = asyncio.Event()
         self._asked = self._answered = 0  # calls of `look_again`, and those that a whole pass has followed
         self._local = local
@@ -97,7 +98,7 @@ class AntiEntropy:
         while True:
             self._woken.clear()
             index, asked = self._local.view().index, self._asked
-            if self.title() in (Title.PENDING, Title.NONE):
+            if self._title() in (Title.PENDING, Title.NONE):
                 self._told.set()
                 await self._woken.wait()
                 continue
@@ -106,7 +107,7 @@ class AntiEntropy:
             except WeftError as error:
                 await self._failed(error)
                 continue
-            self._failures = 0
+            self._failures, self._is_taken = 0, False
             self._told_index, self._answered = index, asked
             self._told.set()
             left_s = self._look_at - self._clock.monotonic()
@@ -123,6 +124,12 @@ class AntiEntropy:
         finally:
             await tasks.close()
 
+    @property
+    def is_barred(self) -> bool:
+        """Whether this agent is a copy of one that runs."""
+        title = self._title()
+        return title is Title.NONE or (title is Title.IF_FAILED and self._is_taken)
+
     def look_again(self) -> None:
         """The catalog may have lost this node's rows, or `title` may have changed."""
         self._asked += 1
@@ -131,17 +138,19 @@ class AntiEntropy:
     async def told(self) -> None:
         """Returns once servers were told of all that is registered now, or refused it.
 
-        It also returns when the agent has no title to its node.
+        It also returns when the agent `is_barred`.
         """
         index = self._local.view().index_of(self._changes)  # registering again what is here changes nothing
         asked = self._asked
-        while (self._told_index < index or self._answered < asked) and self.title() is not Title.NONE:
+        while (self._told_index < index or self._answered < asked) and not self.is_barred:
             self._told.clear()
             await self._told.wait()
 
     async def _failed(self, error: WeftError) -> None:
         self._remote = None
         self._failures += 1
+        self._is_taken = isinstance(error, NodeNameTaken)
+        self._told.set()
         pause_s = self._pace.retry_in_s(self._failures)
         if self._failures == 1 or isinstance(error, NodeNameTaken):
             log.warning("the servers are not told of this node", reason=str(error), retry_s=round(pause_s, 1))
@@ -153,7 +162,7 @@ class AntiEntropy:
     async def _once(self, must_look: bool) -> None:
         """Raises NoServers, OutcomeUnknown, ServerRefused, NodeNameTaken."""
         now = self._clock.monotonic()
-        if self._remote is None or now >= self._look_at or must_look or self.title() is not Title.OWN:
+        if self._remote is None or now >= self._look_at or must_look or self._title() is not Title.OWN:
             self._remote = await self._look()
             self._look_at = now + self._pace.look_in_s()
         steps = plan(held(self._local.view(), self.node), self._remote, NOT_OURS)
@@ -183,7 +192,7 @@ class AntiEntropy:
         """Raises NodeNameTaken for a server's node, and that of another machine which is alive."""
         assert remote.node is not None
         alive = remote.checks.get(NODE_ALIVE_ID)
-        is_other = remote.node["ID"] not in ("", self.node.id) or self.title() is not Title.OWN
+        is_other = remote.node["ID"] not in ("", self.node.id) or self._title() is not Title.OWN
         if SERVER_SERVICE in remote.services or (is_other and alive and alive["Status"] == PASSING):
             raise NodeNameTaken(
                 f"--node-name {self.node.name}: another machine has it ({remote.node['Address']}, "

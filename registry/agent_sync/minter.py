@@ -9,7 +9,7 @@ from ..api.views import health_service
 from ..catalog.tables.services import SERVICES, split_instance_key
 from ..errors import Conflict, NoServers, NotFound
 from ..replica.port import Log
-from .anti_entropy import REGISTER, AntiEntropy, Title
+from .anti_entropy import REGISTER, AntiEntropy
 from .errors import ServerRefused
 from .local_view import body
 from .server_client import ServerClient
@@ -21,7 +21,7 @@ KNOWN_WITHIN_S = 10.0
 class RemoteMinter:
     """Asks `servers` for them, with the token that the service was registered with.
 
-    `refusal` says why the agent has no title to its node.
+    `refusal` says why the agent is barred from its node.
     """
 
     def __init__(
@@ -47,7 +47,7 @@ class RemoteMinter:
                 await self._sync.told()
         except TimeoutError:
             raise NoServers("No known Consul servers") from None
-        if self._sync.title() is Title.NONE:
+        if self._sync.is_barred:
             raise Conflict(self._refusal())
         _, _, service_id = split_instance_key(instance_key)
         service = self._local.view()[SERVICES].get((self._sync.node.name, service_id))

@@ -131,9 +131,13 @@ class ServerClient:
         """The servers of other clusters, each with the reason."""
         return self._guard.foreign if self._guard else {}
 
+    def ask_again(self) -> None:
+        """Servers that were silent may answer now."""
+        self._away_until = 0.0
+
     def reconnect(self) -> None:
         """This machine has another address. Connections from the old one would only time out."""
-        self._away_until = 0.0
+        self.ask_again()
         for connector in self._connectors:
             connector.cut()
 

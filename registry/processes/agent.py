@@ -184,6 +184,7 @@ class AgentProcess:
         )
         now = self._clock.monotonic
         server_list = ServerList(settings.servers, self._draw, now())
+        server_list.learn(self._https_addresses() if self._has_remote_servers else (), now())
         guard = ClusterGuard(self._trust_domain, self._follow_cluster, now)
         self.servers = servers = ServerClient(server_list, self._trust(), now, guard)
         self._closers.append(servers.close)
@@ -203,7 +204,7 @@ class AgentProcess:
         self.tasks.spawn(log.forget(), "tombstones")
         self.tasks.spawn(sync.run(), "anti-entropy")
         self.tasks.spawn(self.definitions.run(), "definitions")
-        if all("://" not in it for it in settings.servers):  # a server on this machine alone has no others
+        if self._has_remote_servers:
             discovery = Discovery(servers, lambda: tokens.own, self._clock, self._draw)
             self.tasks.spawn(discovery.run(), "discovery of servers")
             if self.member:
@@ -212,6 +213,11 @@ class AgentProcess:
             self.tasks.spawn(self._follow_address(), "the node's address")
         if self.member:
             self.member.start()
+
+    @property
+    def _has_remote_servers(self) -> bool:
+        """A server on this machine alone has no others."""
+        return all("://" not in it for it in self.settings.servers)
 
     async def _enter(self, home: AgentDataDir) -> None:
         """Finds out which node this is, and joins if it has yet to. Raises as `enter`."""
@@ -239,7 +245,7 @@ class AgentProcess:
             Node(name, "", known.datacenter if known else datacenter, home.node_id), host, settings
         )
         if known is not None:
-            parts = (self._hello, lambda: self._sync.look_again(), self._clock, self._draw)
+            parts = (self._hello, self._standing_changed, self._clock, self._draw)
             self.member = Member(known, MemberParts(home.path, settings.servers, tokens, place, *parts))
             self._closers.append(self.member.close)
         elif settings.trust.ca_file is None and any("://" not in it for it in settings.servers):
@@ -289,6 +295,10 @@ class AgentProcess:
             log.warning("the services do not follow the node's address yet", reason=str(error))
         else:
             self._place.keep_address(node.address)
+
+    def _standing_changed(self) -> None:
+        self.servers.ask_again()
+        self._sync.look_again()
 
     def _title(self) -> Title:
         if self.member is None or self._place.is_confirmed:

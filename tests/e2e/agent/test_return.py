@@ -1,0 +1,169 @@
+"""Agents that come back by themselves: after their certificate's end, a restore or a move. Clones do not."""
+
+import json
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.agents import Agent, joining_agent
+from tests.support.servers import Cluster, Server, eventually, running_servers
+
+pytestmark = pytest.mark.long
+
+WEB = {"Name": "web", "Port": 80, "Connect": {"SidecarService": {}}}
+
+
+@contextmanager
+def ended(*agents: Agent) -> Iterator[None]:
+    try:
+        yield
+    finally:
+        for agent in agents:
+            if agent.running:
+                agent.kill()
+
+
+def standing(agent: Agent) -> dict[str, Any]:
+    status, _, body = agent.call("GET", "/v1/agent/membership", token="")
+    assert status == 200, body
+    return json.loads(body)
+
+
+def until(agent: Agent, state: str) -> dict[str, Any]:
+    try:
+        return eventually(
+            lambda: (it := standing(agent))["State"] == state and it, f"{agent.name} is {state}"
+        )
+    except AssertionError as error:
+        raise AssertionError(f"{error}\n{standing(agent)}\n{agent.said()[-3000:]}") from None
+
+
+def token(server: Server, **wish: object) -> str:
+    return server.ok("PUT", "/v1/join-token", wish or {"Reusable": True})["Token"]
+
+
+def listed(server: Server, node: str) -> tuple[str, set[str]]:
+    found = server.ok("GET", f"/v1/catalog/node/{node}")
+    return (found["Node"]["Address"], set(found["Services"])) if found else ("", set())
+
+
+def copy_of(agent: Agent, folder: Path, address: str) -> Agent:
+    shutil.copytree(agent.data, folder / agent.name)
+    return Agent(agent.name, folder, (*agent.flags, "--advertise", address))
+
+
+def founder(cluster: Cluster) -> Server:
+    """A server of a new cluster, with the same keys."""
+    server = cluster.add("--bootstrap-expect", "1")
+    server.start()
+    eventually(lambda: server.call("GET", "/v1/acl/token/self")[0] == 200, "the new cluster")
+    return server
+
+
+def test_expired_agents_return_with_a_token_unless_they_were_removed(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 1) as cluster:
+        (server,) = cluster.servers
+        server.ok("PUT", "/v1/connect/ca/configuration", {"Config": {"LeafCertTTL": "10s"}})
+        shared = token(server)
+        kept, bare, removed = (joining_agent(cluster, it, text=shared) for it in ("kept", "bare", "removed"))
+        with ended(kept, bare, removed):
+            for agent in (kept, bare, removed):
+                agent.start()
+                until(agent, "joined")
+            bare.ok("PUT", "/v1/agent/service/register", WEB)
+            (tmp_path / "bare.join").unlink()
+            server.ok("DELETE", "/v1/operator/agent/removed")
+            until(removed, "removed")
+            server.kill()
+            until(kept, "no server")
+            ends = max(
+                datetime.fromisoformat(standing(it)["CertificateEnds"]) for it in (kept, bare, removed)
+            )
+            eventually(lambda: datetime.now(UTC) > ends, "the certificates end")
+            bare.kill()
+            bare.start()
+            server.start()
+            until(kept, "joined")
+            until(removed, "removed")
+            assert "bare.join" in until(bare, "expired")["Reason"]
+            assert bare.services() == {"web", "web-sidecar-proxy"}
+            for agent in (bare, removed):
+                (tmp_path / f"{agent.name}.join").touch(mode=0o600)
+                (tmp_path / f"{agent.name}.join").write_text(token(server, Node=agent.name))
+            for agent in (bare, removed):
+                until(agent, "joined")
+            assert listed(server, "bare")[1] == bare.services()
+            assert shared.split(".")[2] not in kept.said() + server.said()
+
+
+def test_agents_skip_an_empty_second_cluster_and_follow_a_restore_there(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 1) as cluster:
+        (first,) = cluster.servers
+        shared = token(first)
+        known, unknown = (joining_agent(cluster, it, text=shared) for it in ("known", "unknown"))
+        with ended(known, unknown):
+            known.start()
+            backup = first.call("GET", "/v1/snapshot")[2]
+            unknown.start()
+            second = founder(cluster)
+            known.stop()
+            unknown.stop()
+            for agent in (known, unknown):
+                agent.flags = ("--server", second.told["https"], *agent.flags[2:])
+                agent.start()
+                until(agent, "joined")
+                agent.ok("PUT", "/v1/agent/service/register?credential", WEB)
+                agent.ok("PUT", f"/v1/kv/{agent.name}", b"1")
+                assert standing(agent)["Servers"]["Foreign"] == [second.told["https"]]
+            first.kill()
+            until(known, "foreign cluster")
+            assert known.call("PUT", "/v1/kv/lost", b"1")[0] == 500
+            assert second.call("GET", "/v1/kv/?keys")[0] == 404
+            assert [it["Node"] for it in second.ok("GET", "/v1/catalog/nodes")] == [second.name]
+
+            known.ok("PUT", "/v1/snapshot", backup)
+            for agent in (known, unknown):
+                until(agent, "joined")
+                eventually(lambda it=agent: listed(second, it.name)[1] == it.services(), "its services")
+                credential = agent.ok("PUT", "/v1/agent/service/register?credential", WEB)
+                assert credential["RegistryAddresses"] == [second.told["grpc"]]
+
+
+def test_a_clone_is_refused_and_becomes_a_new_node_but_a_moved_machine_stays_itself(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 1) as cluster:
+        (server,) = cluster.servers
+        original = joining_agent(cluster, "vm1", text=token(server))
+        with ended(original):
+            original.start()
+            until(original, "joined")
+            original.ok("PUT", "/v1/agent/service/register?credential", WEB)
+            before = listed(server, "vm1")
+            clone, moved = (copy_of(original, tmp_path / f"m{it}", f"127.0.0.{it}") for it in (2, 3))
+            with ended(clone, moved):
+                clone.start()
+                assert clone.call("PUT", "/v1/agent/service/register?credential", WEB)[0] == 409
+                assert "--node-name" in until(clone, "clone")["Remedy"]
+                clone.ok("PUT", "/v1/agent/leave")
+                clone.stop()
+                assert listed(server, "vm1") == before
+                assert "lease is not held" not in original.said()
+
+                original.kill()
+                clone.start()
+                assert standing(clone)["State"] == "clone"
+                clone.stop()
+                moved.start()
+                until(moved, "joined")
+                eventually(lambda: listed(server, "vm1") == ("127.0.0.3", before[1]), "the new address")
+
+                clone.flags += ("--node-name", "vm2")
+                clone.start()
+                until(clone, "joined")
+                eventually(lambda: listed(server, "vm2") == ("127.0.0.2", before[1]), "the new node")
+                assert listed(server, "vm1") == ("127.0.0.3", before[1])
+                assert clone.told["node_id"] != moved.told["node_id"]
