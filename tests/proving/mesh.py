@@ -208,6 +208,10 @@ class Mesh:
         raise AssertionError(f"not within {within_s:g} s: {what}{why}")
 
     def _peers(self) -> list[dict[str, Any]]:
+        if self.etcd:  # it has no members, so a healthy server counts as a voter
+            leader = json.loads(self.get("/v1/status/leader")).partition(":")[0]
+            nodes = [it["Node"] for it in json.loads(self.get("/v1/health/service/consul?passing"))]
+            return [{"Node": it["Node"], "Leader": it["Address"] == leader, "Voter": True} for it in nodes]
         return json.loads(self.get("/v1/operator/raft/configuration"))["Servers"]
 
     def _join(self, vm: Host) -> None:
