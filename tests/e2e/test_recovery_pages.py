@@ -1,0 +1,83 @@
+"""Types the pages on backup, recovery, access control and the audit log on hosts with the shipped units."""
+
+import re
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.proving import image
+from tests.proving.mesh import Mesh
+from tests.support import booted, hosts
+from tests.support.hosts import Host
+from tests.support.sources import PROJECT
+
+pytestmark = [pytest.mark.long, pytest.mark.debian, pytest.mark.peer("go")]
+RECOVERY = "operating/backup-and-recovery.md"
+BACKUP = "/var/backups/weft"
+
+
+@pytest.fixture
+def mesh() -> Iterator[Mesh]:
+    booted.require()
+    image.CACHE.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="run-", dir=image.CACHE) as folder:
+        image.make(Path(folder, "tree"))
+        with hosts.lan(Path(folder)) as lan:
+            found = Mesh(lan, Path(folder, "tree"), 2, ("vm",))
+            found.form()
+            yield found
+
+
+def typed(page: str, heading: str) -> list[str]:
+    """The blocks of commands in one section."""
+    section = (PROJECT / "docs" / page).read_text().split(f"## {heading}\n")[1].split("\n##")[0]
+    blocks = re.findall(r"^```sh\n((?s:.*?))^```|((?:^    .*\n)+)", section, re.M)
+    return [f"set -e; umask 077\n{fenced or indented}" for fenced, indented in blocks]
+
+
+def voters(mesh: Mesh, at: Host) -> int:
+    return mesh.weft("operator raft list-peers", at).count("true")
+
+
+def test_each_procedure_works_as_typed_and_leaves_the_next_possible(mesh: Mesh) -> None:
+    (first, second), vm = mesh.servers, mesh.front
+    mesh.until(lambda: voters(mesh, first) == 2, "both servers vote")
+    second.run(f"{typed('guides/access-control.md', 'Give a team a token')[0]}weft kv put kept yes")
+
+    stop, recover, move_aside = typed(RECOVERY, "Recover a lost majority")
+    for host in (first, second):
+        assert "log ends at" in host.run(stop)
+    second.run(recover)
+    first.run(move_aside)
+    token = mesh.until(lambda: mesh.weft("join-token create --server", second), "the survivor leads")
+    first.write("/etc/weft/server/servers.join", token)
+    first.run("systemctl start weft-server")
+    mesh.until(lambda: voters(mesh, first) == 2, "both servers vote again")
+    second.run(typed("operating/audit.md", "Detect tampering")[0])
+
+    index = re.search(r"reset index: (\d+)", vm.run("weft acl bootstrap 2>&1", check=False))[1]
+    for host in (first, second):
+        host.run(typed(RECOVERY, "Recover a lost management token")[0].replace("42", index))
+    assert "SecretID" in vm.run("weft acl bootstrap")
+
+    by_hand, cron = typed(RECOVERY, "Back up")
+    first.run(by_hand)
+    assert not first.run(f"env -i {cron.split(' root ')[1].replace('>', '2>&1 >')}")
+    mesh.weft(f"backup {BACKUP}")
+    assert '"Kind":"backup"' in mesh.get("/v1/operator/backup")
+
+    for host in (first, second):
+        host.power_off()
+    new = mesh.add_host("new")
+    new.run(f"mkdir -p {BACKUP}")
+    for file in vm.path(BACKUP).iterdir():
+        new.path(f"{BACKUP}/{file.name}").write_bytes(file.read_bytes())
+    new.write("/etc/weft/server.toml", f'bind = "{new.address}"\ninit = true\n', 0o644)
+    new.run(typed(RECOVERY, "Restore into new servers")[0])
+    vm.run(f"weft join {new.address}")
+    assert mesh.weft("kv get kept").strip() == "yes"
+    vm.run("weft services register --name web --port 80 --token-file services.token")
+    new.run(by_hand)
+    mesh.until(lambda: not mesh.problems(), "doctor finds nothing")
