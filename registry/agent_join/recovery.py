@@ -6,6 +6,7 @@ certificate is the obstacle, the agent asks for its name back, with its last key
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from urllib.parse import urlsplit
 
@@ -166,11 +167,7 @@ class Recovery:
             try:
                 answer = await ask_to_rejoin(session, door, text, known, key, self._proof())
             except ServerTooOld:
-                # Such a server forgets whom an operator has removed, so the agent waits for the operator.
-                if text and (self._began_expired or text != self._tokens.at_start):
-                    await self._join(session, door, text)
-                    return None
-                return Standing(State.EXPIRED, f"{obstacle}, and {door.address} is too old to renew it")
+                return await self._return_to_old(session, door, text, obstacle)
         except NameRefused as error:
             return Standing(State.REMOVED, str(error))
         except JoinRefused as error:
@@ -178,6 +175,16 @@ class Recovery:
         await self._keeper.adopt(Membership.made_of(known.node, key, answer))
         log.info("this agent has joined again", node=known.node, server=door.address, after=obstacle)
         return None
+
+    async def _return_to_old(
+        self, session: aiohttp.ClientSession, door: Door, text: JoinText | None, obstacle: str
+    ) -> Standing | None:
+        """Such a server forgets whom an operator has removed. So it takes a start, or a new token."""
+        if text and (self._began_expired or text != self._tokens.at_start):
+            with suppress(NameRefused):
+                await self._join(session, door, text)
+                return None
+        return Standing(State.EXPIRED, f"{obstacle}, and {door.address} is too old to replace it")
 
     async def _join(self, session: aiohttp.ClientSession, door: Door, text: JoinText) -> None:
         """Raises JoinRefused, ServersAway."""

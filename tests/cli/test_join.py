@@ -1,0 +1,52 @@
+"""`weft join` keeps the operator's settings, and says "has joined" only of a node that is alive."""
+
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from registry.identity.join_text import JoinText
+from weft.cli import join, run, systemd_units
+from weft.cli.api_client import ApiClient
+
+TEXT = str(JoinText("0" * 16, "s" * 43, (b"p" * 32,)))
+
+
+@pytest.fixture
+def answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[dict[str, str]]:
+    """What the agent of a machine that has joined before will say, in order."""
+    said: list[dict[str, str]] = []
+    monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "join-token")
+    monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "agent.toml")
+    monkeypatch.setattr(join, "LOOK_S", 0)
+    for name in ("require", "require_runnable", "install"):
+        monkeypatch.setattr(systemd_units, name, lambda *_: None)
+    monkeypatch.setattr(systemd_units, "start", lambda _, until_working: until_working())
+    monkeypatch.setattr(ApiClient, "get", lambda *_: {"Reason": "why", "Remedy": "how", **said.pop(0)})
+    systemd_units.write(join.TOKEN_FILE, TEXT)
+    return said
+
+
+def test_new_servers_need_no_token_and_keep_other_settings(answers, capsys) -> None:
+    join.SETTINGS_FILE.write_text('server = ["old"]\nhttp_port = 8510\nenable_script_checks = true\n')
+    answers += [{"State": "no server"}, {"State": "joining"}, {"State": "joined"}]
+    assert run(["join", "new"]) == 0
+    assert not answers
+    assert "has joined" in capsys.readouterr().out
+    settings = tomllib.loads(join.SETTINGS_FILE.read_text())
+    assert settings == {"server": ["new"], "http_port": 8510, "enable_script_checks": True}
+
+
+@pytest.mark.parametrize("state", ["removed", "no server"])
+def test_a_node_that_is_not_alive_is_an_error_with_the_reason(answers, capsys, monkeypatch, state) -> None:
+    monkeypatch.setattr(join, "ALIVE_S", 0)
+    answers.append({"State": state})
+    assert run(["join", "new"]) == 1
+    out, err = capsys.readouterr()
+    assert not out
+    assert err.endswith("this machine has not joined: why; how\n")
+
+
+def test_the_first_join_needs_a_token(answers) -> None:
+    join.TOKEN_FILE.unlink()
+    assert run(["join", "new"]) == 2

@@ -1,0 +1,139 @@
+"""Who gets a node's name back: the holder of its last key and a valid join token, unless it was removed."""
+
+import secrets
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import aiohttp
+import pytest
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from ca.provider import private_pem
+from registry.agent_join.errors import JoinRefused, NameRefused
+from registry.agent_join.files import Membership
+from registry.agent_join.joining import ask_to_rejoin
+from registry.agent_join.lookup import Door
+from registry.catalog.cross_table import liveness
+from registry.catalog.tables.members import MEMBERS, remove_agent
+from registry.identity import enroller
+from registry.identity.join_text import JoinText
+from registry.identity.management import ManagementToken
+from registry.identity.old_key import OldCertificate
+from registry.processes.settings import AclSettings
+from tests.support.enrolment import join_text, joined
+from tests.support.registry import Client, running_registry
+from weft.pb.agent.v1 import agent_pb2 as pb
+
+TOKEN = "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77"
+
+
+@pytest.fixture
+async def client() -> AsyncIterator[Client]:
+    async with running_registry(acl=AclSettings(management=ManagementToken(TOKEN))) as found:
+        yield found
+
+
+@pytest.fixture
+async def shared(client: Client) -> JoinText:
+    return await token(client, Reusable=True)
+
+
+@pytest.fixture
+async def member(client: Client, shared: JoinText, tmp_path: Path) -> Membership:
+    return await joined(client, tmp_path, text=shared)
+
+
+@pytest.fixture
+def retired(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The old certificate has expired, and its root has left the cluster."""
+    check = enroller.old_certificate
+    monkeypatch.setattr(enroller, "old_certificate", lambda *it: check(*it) and OldCertificate(False, 0, 0))
+
+
+async def token(client: Client, **wish: object) -> JoinText:
+    return await join_text(client, wish, X_Consul_Token=TOKEN)
+
+
+async def again(
+    client: Client, known: Membership, text: JoinText | None, *, was_seated: bool = True
+) -> pb.JoinResponse:
+    key, door = ec.generate_private_key(ec.SECP256R1()), Door(f"http://{client.registry.http}")
+    async with aiohttp.ClientSession() as session:
+        return await ask_to_rejoin(session, door, text, known, key, pb.RejoinRequest(was_seated=was_seated))
+
+
+async def remove(client: Client) -> None:
+    assert (await client.call("DELETE", "/v1/operator/agent/vm-1", X_Consul_Token=TOKEN))[0] == 200
+
+
+@pytest.mark.usefixtures("retired")
+async def test_trap_1_the_name_needs_the_key_the_acl_token_and_a_join_token(
+    client: Client, shared: JoinText, member: Membership
+) -> None:
+    other_key = private_pem(ec.generate_private_key(ec.SECP256R1())).decode()
+    for known, text in (
+        (replace(member, key_pem=other_key), shared),
+        (replace(member, acl_secret=""), shared),
+        (member, replace(shared, secret=secrets.token_urlsafe(32))),
+        (member, await token(client, Node="vm-2")),
+        (member, None),
+    ):
+        with pytest.raises(JoinRefused):
+            await again(client, known, text)
+    assert (await again(client, member, shared)).acl_secret == member.acl_secret
+
+
+async def test_trap_1_the_key_of_one_node_gets_no_other(
+    client: Client, shared: JoinText, member: Membership, tmp_path: Path
+) -> None:
+    await joined(client, tmp_path, "vm-2", shared)
+    with pytest.raises(JoinRefused, match="no key"):
+        await again(client, replace(member, node="vm-2"), shared)
+
+
+async def test_an_unexpired_certificate_needs_no_token(client: Client, member: Membership) -> None:
+    assert (await again(client, member, None)).acl_secret == member.acl_secret
+
+
+async def test_a_replaced_agent_stays_out(
+    client: Client, shared: JoinText, member: Membership, tmp_path: Path
+) -> None:
+    await joined(client, tmp_path, text=await token(client, Node="vm-1"))
+    with pytest.raises(NameRefused, match="has joined already"):
+        await again(client, member, shared)
+
+
+async def test_a_removed_agent_needs_a_later_token(
+    client: Client, shared: JoinText, member: Membership
+) -> None:
+    await remove(client)
+    with pytest.raises(NameRefused, match="has removed"):
+        await again(client, member, shared)
+    answer = await again(client, member, await token(client, Node="vm-1"))
+    assert answer.acl_secret not in ("", member.acl_secret)
+
+
+async def test_an_agent_that_older_servers_removed_stays_out(
+    client: Client, shared: JoinText, member: Membership
+) -> None:
+    await client.registry._writer.propose(lambda stamp: remove_agent(stamp, "vm-1"))
+    with pytest.raises(NameRefused, match="has removed"):
+        await again(client, member, shared, was_seated=False)
+
+
+@pytest.mark.usefixtures("retired")
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_reaped_agent_returns_unless_it_was_removed_since(
+    client: Client, shared: JoinText, member: Membership, monkeypatch: pytest.MonkeyPatch, is_removed: bool
+) -> None:
+    monkeypatch.setattr(liveness, "is_certified", lambda *_: False)
+    gone = liveness.gone(client.registry.log.view()[MEMBERS].get(("vm-1",)))
+    await client.registry._writer.propose(lambda stamp: liveness.report_agents(stamp, [gone]))
+    assert not len(client.registry.log.view()[MEMBERS])
+    if is_removed:
+        await remove(client)
+        with pytest.raises(NameRefused):
+            await again(client, member, shared)
+    else:
+        assert (await again(client, member, shared)).acl_secret
