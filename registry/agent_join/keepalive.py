@@ -19,9 +19,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
-from weft.kernel.limits import CLOCK_SKEW_S
 from weft.pb.agent.v1 import agent_pb2 as pb
 
+from ..identity.old_key import issued_at_s
 from ..liveness.limits import ANSWER_S
 from .channel import ServerChannel
 from .errors import CertificateRefused, JoinRefused, ServersAway
@@ -197,7 +197,8 @@ class KeepAlive:
             if self.membership.key_pem != before.key_pem:  # it has joined again meanwhile
                 return
             await asyncio.to_thread(self._files.save, kept)
-            self._note_time((kept.not_before_s + CLOCK_SKEW_S) * 1000)  # old servers tell no other time
+            # Old servers tell no other time.
+            self._note_time(int(issued_at_s(kept.not_before_s, kept.not_after_s) * 1000))
             self._use(kept)
         log.info("the agent's certificate is renewed", until=kept.not_after_s)
 

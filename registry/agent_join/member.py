@@ -27,6 +27,7 @@ from .standing import SET_CLOCK, Situation, Standing, State, clock_difference, r
 log = structlog.get_logger(__name__)
 
 CONNECTING = Standing(State.JOINING, "the agent connects to a server")
+JOINED = Standing(State.JOINED)
 WAITING = Standing(State.JOINING, "the servers wait for a sign of life from where this node ran before")
 UNLISTED = Standing(State.JOINING, "the servers hear the agent, but do not list its node as alive yet")
 
@@ -55,7 +56,8 @@ class Member:
         self._place = parts.place
         self.keeper = KeepAlive(membership, files, self._hello, parts.clock, parts.draw, self._heard)
         self._recovery = Recovery(self.keeper, files, parts.seeds, parts.tokens, self._proof)
-        self._found = CONNECTING  # by the recovery
+        self._found = CONNECTING  # by the last reply or recovery; a renewal changes the lease, but not this
+        self._told_seat = ""
         self._reply = pb.LeaseReply()
         self._said: Standing | None = None
         self._is_clock_wrong = False
@@ -77,9 +79,10 @@ class Member:
             return Standing(
                 State.CLONE, f"this machine is a clone: the agent of {node} already runs at {original}"
             )
-        if self.keeper.held_at:
-            return UNLISTED if self._reply.is_failed else Standing(State.JOINED)
-        return WAITING if self.keeper.waits else self._found
+        if self.keeper.waits:
+            return WAITING
+        is_lost = self.keeper.failure or not self._place.is_confirmed
+        return CONNECTING if is_lost and self._found in (JOINED, UNLISTED) else self._found
 
     @property
     def remedy(self) -> str:
@@ -95,7 +98,7 @@ class Member:
         return remedy(self.standing.state, at)
 
     def _hello(self) -> pb.Hello:
-        told = self._parts.hello()
+        told, self._told_seat = self._parts.hello(), self._place.seat
         told.seat, told.has_stayed = self._place.seat, self._place.is_confirmed
         return told
 
@@ -103,6 +106,8 @@ class Member:
         return pb.RejoinRequest(node_id=self._parts.hello().node_id, was_seated=self._place.known.was_seated)
 
     def _heard(self, reply: pb.LeaseReply) -> None:
+        if self._told_seat != self._place.seat:  # the machine has moved since
+            return
         before, was_confirmed = self._reply, self._place.is_confirmed
         if reply.held_by:
             text = self._parts.tokens.at_start
@@ -112,7 +117,7 @@ class Member:
             self._place.doubt()
         else:
             self._place.confirm(is_seated=reply.is_seated)
-            self._reply, self._found = reply, CONNECTING
+            self._reply, self._found = reply, UNLISTED if reply.is_failed else JOINED
         is_news = (
             self._reply.restored_index != before.restored_index or self._reply.is_failed > before.is_failed
         )
@@ -137,7 +142,8 @@ class Member:
             self._say()
 
     async def _recover(self, text: JoinText | None, lost_at: float) -> None:
-        before, found = self._found, await self._recovery.attempt(text)
+        self._found = before = self.standing
+        found = await self._recovery.attempt(text)
         if found is None:
             found = CONNECTING
         elif found.state is State.JOINING and self._parts.clock.monotonic() - lost_at > UNREACHED_S:

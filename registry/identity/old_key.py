@@ -11,8 +11,9 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 
+from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.spiffe import AgentId
-from weft.kernel.svid import UntrustedPeer, Verifier, issued_unix_s
+from weft.kernel.svid import UntrustedPeer, Verifier
 from weft.pb.agent.v1.agent_pb2 import RejoinRequest
 
 from ..catalog.state import State
@@ -30,6 +31,11 @@ class OldCertificate:
     is_certified: bool
     issued_ms: int
     not_after_ms: int
+
+
+def issued_at_s(not_before_s: float, not_after_s: float) -> float:
+    """When the CA signed a leaf, within a second. It backdates each by a tenth of its TTL, up to a bound."""
+    return not_before_s + min(CLOCK_SKEW_S, (not_after_s - not_before_s) // 11)
 
 
 def sign_csr(old_key: ec.EllipticCurvePrivateKey, csr_der: bytes) -> bytes:
@@ -57,11 +63,12 @@ def old_certificate(state: State, identity: AgentId, request: RejoinRequest) -> 
         x509.UnsupportedGeneralNameType,
     ):
         raise CredentialRefused(f"the request shows no key of the agent {identity.node}") from None
-    issued_s, ends_s = issued_unix_s(leaf), leaf.not_valid_after_utc.timestamp()
+    ends_s = leaf.not_valid_after_utc.timestamp()
+    issued_s = issued_at_s(leaf.not_valid_before_utc.timestamp(), ends_s)
     roots = [it.certificate_der for it in read_roots(state).rows if it.trust_domain == identity.trust_domain]
     try:
         Verifier({identity.trust_domain: roots}).agent(
-            request.chain_der, datetime.fromtimestamp(min(issued_s, ends_s), UTC)
+            request.chain_der, datetime.fromtimestamp(issued_s, UTC)
         )
     except UntrustedPeer:
         return OldCertificate(False, 0, 0)

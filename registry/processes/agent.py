@@ -21,6 +21,7 @@ from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_certificates, read_key, read_token
+from weft.kernel.own_address import is_own, own_address
 from weft.kernel.tls import https_server_context
 from weft.pb.agent.v1.agent_pb2 import Hello
 
@@ -44,7 +45,6 @@ from ..agent_sync.forward import Forwarder
 from ..agent_sync.local_log import LocalLog
 from ..agent_sync.local_routes import LOCAL_ROUTES
 from ..agent_sync.minter import RemoteMinter
-from ..agent_sync.own_address import is_own, own_address
 from ..agent_sync.remote_alias import RemoteAlias
 from ..agent_sync.renaming import take_name
 from ..agent_sync.server_client import ServerClient, Trust

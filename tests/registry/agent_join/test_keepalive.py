@@ -63,6 +63,25 @@ async def test_a_certificate_is_renewed_before_half_of_its_life_and_kept(tmp_pat
             assert passing(client)
 
 
+@pytest.mark.parametrize("ahead_s", [0, 4 * 86400, -4 * 86400])
+async def test_a_new_certificate_is_not_due_whatever_this_clock_says(tmp_path: Path, ahead_s: int) -> None:
+    class WrongClock(SystemClock):
+        def wall(self) -> float:
+            return super().wall() + ahead_s
+
+    async with running_registry(leaf_ttl=timedelta(seconds=120)) as client:
+        member, files = await joined(client, tmp_path), MembershipFiles(tmp_path)
+        keep_alive = KeepAlive(member, files, lambda: hello().hello, WrongClock(), lambda: 0.0)
+        await keep_alive.renew()
+        new = keep_alive.membership
+        assert (
+            new.not_before_s
+            < keep_alive.server_time()
+            < schedule.renew_at(new.not_before_s, new.not_after_s, 0)
+        )
+        assert round(keep_alive.clock_ahead_s / 3600) == ahead_s / 3600
+
+
 async def test_a_restart_takes_no_node_out_of_use(tmp_path: Path) -> None:
     """One that is killed later is found out earlier."""
     async with running_registry(agent_timeouts=AgentTimeouts(lost_after_s=0.2, leader_grace_s=0)) as client:

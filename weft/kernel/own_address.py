@@ -1,12 +1,12 @@
 """The address from which this machine reaches its servers. Nothing is sent."""
 
+import errno
+import ipaddress
 import socket
 from collections.abc import Iterable
 from urllib.parse import urlsplit
 
-from weft.kernel.errors import ConfigError
-
-from ..catalog.rules import is_ip
+from .errors import ConfigError
 
 
 def own_address(servers: Iterable[str], current: str = "") -> str:
@@ -16,7 +16,7 @@ def own_address(servers: Iterable[str], current: str = "") -> str:
     """
     servers = tuple(servers)
     found: dict[str, str | OSError] = {}
-    for server in sorted(servers, key=lambda it: not is_ip(_split(it)[0])) if current else servers:
+    for server in sorted(servers, key=lambda it: not _is_ip(_split(it)[0])) if current else servers:
         found[server] = address = _towards(server)
         if isinstance(address, str) and current in ("", address):
             return address
@@ -32,12 +32,28 @@ def own_address(servers: Iterable[str], current: str = "") -> str:
 
 def is_own(address: str) -> bool:
     """Whether this machine has the address now. A name counts as its own."""
-    if not is_ip(address):
+    if not _is_ip(address):
         return True
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.bind((address, 0))
-    except OSError:
+    except OSError as error:
+        return error.errno != errno.EADDRNOTAVAIL
+    return True
+
+
+def has_moved(address: str, server: str) -> bool:
+    """Whether this machine has lost `address`, and reaches `server` from another.
+
+    A connection from the old address is dead then. Without a new one it may only be interrupted.
+    """
+    return not is_own(address) and isinstance(_towards(server), str)
+
+
+def _is_ip(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
         return False
     return True
 
