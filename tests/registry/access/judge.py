@@ -48,12 +48,12 @@ OWNERS: Mapping[Table[Any], Callable[[Any], str]] = {
     COORDINATES: lambda row: f"node:write {row.node}",
     QUERIES: lambda row: f"query:write {row.name}",
     EXPERIMENTS: lambda row: f"service:write {row.service}",
-    JOIN_TOKENS: lambda row: " | ".join(
+    JOIN_TOKENS: lambda row: "acl:write",
+    acl_tokens.TOKENS: lambda row: " | ".join(
         ("acl:write", *(f"membership:=write {it.node_name}" for it in row.node_identities))
     ),
     MEMBERS: lambda row: f"operator:write | membership:=write {row.node}",
     ROOTS: lambda row: "operator:write",
-    acl_tokens.TOKENS: lambda row: "acl:write",
     POLICIES: lambda row: "acl:write",
     ROLES: lambda row: "acl:write",
     AUTH_METHODS: lambda row: "acl:write",
