@@ -4,7 +4,7 @@ from typing import NamedTuple
 
 from weft.pb.raft.v1 import raft_pb2 as pb
 
-from ..raft.config import ADDRESS_BYTES_MAX, ID_BYTES_MAX
+from ..raft.config import ADDRESS_BYTES_MAX, ID_BYTES_MAX, Config
 
 PROTOCOL = 1
 """Raised with every change that an older server would not understand."""
@@ -16,6 +16,19 @@ class LocalInfo(NamedTuple):
     server_id: str
     cluster_id: str
     level: int
+
+
+def identity(known: LocalInfo, address: str, config: Config, leader_id: str, admits_from: int) -> pb.Identity:
+    """The answer to a server that asks who this one is."""
+    leader = config.get(leader_id)
+    return pb.Identity(
+        server_id=known.server_id,
+        cluster_id=known.cluster_id,
+        address=address,
+        leader=leader.address if leader else "",
+        members=[pb.Member(id=it.id, address=it.address, voter=it.voter) for it in config.members],
+        admits_from=admits_from,
+    )
 
 
 def refusal(opening: pb.Opening, known: LocalInfo) -> str:

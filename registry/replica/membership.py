@@ -58,6 +58,13 @@ class Membership:
         """Makes a learner a voter; refused while it is far behind."""
         await self._change(Change(ChangeKind.PROMOTE, server_id))
 
+    async def admit(self, server_id: str, address: str) -> None:
+        """As `add`. A member at the same address has lost its disk, and is removed first."""
+        for member in self.members():
+            if member.address == address and member.id != server_id:
+                await self.remove(member.id)
+        await self.add(server_id, address)
+
     async def remove(self, server_id: str) -> None:
         """Removes a server, dead or alive; a leader that removes itself steps down once that is committed."""
         await self._change(Change(ChangeKind.REMOVE, server_id))

@@ -39,7 +39,7 @@ from .driver import Driver
 from .entries import Entries
 from .errors import NotAMember, PeerRefused
 from .flusher import Flusher
-from .handshake import LocalInfo
+from .handshake import LocalInfo, identity
 from .leader_retry import LeaderRetry
 from .leader_service import LeaderService
 from .membership import Membership
@@ -182,10 +182,7 @@ class Replica:
             replica._transport = Transport(replica, options, random.random, replica._turn_end)
             replica._transport.update(replica._driver.node.config)
             replica._transport.start()
-            replica._tasks.spawn(
-                ClockRounds(replica.clock, replica._driver, replica._transport).run(), "clocks"
-            )
-            replica._keep_members(replica._transport.address)
+            replica._work_with(replica._transport)
             await replica._unless_stopped(replica._machine.reached(replica._driver.node.commit))
         except BaseException:
             await replica.close()
@@ -194,8 +191,9 @@ class Replica:
             replica._driver.node.campaign()
         return replica
 
-    def _keep_members(self, address: str) -> None:
-        work = keep_members(self._driver, self._leading, self.membership, address)
+    def _work_with(self, transport: Transport) -> None:
+        self._tasks.spawn(ClockRounds(self.clock, self._driver, transport).run(), "clocks")
+        work = keep_members(self._driver, self._leading, self.membership, transport.address)
         self._tasks.spawn(work, "membership")
 
     async def _lead(self) -> None:
@@ -259,9 +257,7 @@ class Replica:
 
         Raises ChangeRefused, PeerRefused or NotReady.
         """
-        if self._transport is None:
-            raise ChangeRefused("this server listens for no others; run weft server")
-        cluster_id = await self._transport.join(address)
+        cluster_id = await self._network().join(address)
         if self.cluster_id and self.cluster_id != cluster_id:
             raise PeerRefused(
                 f"the server at {address} is of cluster {cluster_id}, this one of {self.cluster_id}: "
@@ -271,9 +267,12 @@ class Replica:
 
     async def identify(self, address: str) -> pb.Identity:
         """Who answers at `address`. Raises NotReady, PeerRefused."""
+        return await self._network().identify(address)
+
+    def _network(self) -> Transport:
         if self._transport is None:
             raise ChangeRefused("this server listens for no others; run weft server")
-        return await self._transport.identify(address)
+        return self._transport
 
     def take_strangers(self) -> set[str]:
         """The addresses of the servers of other clusters that have called since the last time."""
@@ -491,22 +490,11 @@ class Replica:
         self._leading.answer(call, reply)
 
     def identity(self) -> pb.Identity:
-        node = self._driver.node
-        leader = node.config.get(node.leader)
-        return pb.Identity(
-            server_id=self.server_id,
-            cluster_id=self.cluster_id,
-            address=self.address,
-            leader=leader.address if leader else "",
-            members=[pb.Member(id=it.id, address=it.address, voter=it.voter) for it in node.config.members],
-            admits_from=self.view()[SECRETS].admits_from,
-        )
+        node, admits_from = self._driver.node, self.view()[SECRETS].admits_from
+        return identity(self.known(), self.address, node.config, node.leader, admits_from)
 
     async def admit(self, server_id: str, address: str) -> str:
         if not self.cluster_id:
             raise NotAMember(f"the server at {self.address} belongs to no cluster yet; retry later")
-        for member in self.membership.members():
-            if member.address == address and member.id != server_id:
-                await self.membership.remove(member.id)  # its disk was emptied: it is a new server now
-        await self.membership.add(server_id, address)
+        await self.membership.admit(server_id, address)
         return self.cluster_id
