@@ -7,7 +7,7 @@ of notes below. A tidy test runs the same code and compares.
 from pathlib import Path
 from typing import NamedTuple
 
-from registry.api import enrolment
+from registry.api import enrolment, rejoining
 from registry.api.errors import NotFound, WrongMethod
 from registry.api.route import Route
 from registry.api.routes import ROUTES, RouteTable
@@ -310,9 +310,9 @@ def unlisted() -> list[str]:
     """Routes of Consul's paths that no group names; ours (`/`, the document, `/v1/mesh`) are not Consul's."""
     ours = {"/", "/v1/internal/dns", "/v1/openapi.json", "/v1/operator/raft/transfer-leader"}
     ours |= {route.path for route in ROUTES if route.path.startswith("/v1/mesh/")}
-    ours.add("/v1/agent/metrics/sidecar")
+    ours |= {"/v1/agent/metrics/sidecar", "/v1/agent/condition", "/v1/operator/backup"}
     ours |= {route.path for route in ROUTES if route.path.startswith(("/v1/internal/ui/", "/v1/ui-session"))}
-    ours |= {it.path for it in enrolment.ROUTES}
+    ours |= {it.path for it in (*enrolment.ROUTES, *rejoining.ROUTES)}
     listed = {
         route.path
         for group in GROUPS

@@ -30,6 +30,7 @@ class Runner:
             self._program(f"bin/{name}", "exit 0")
         for name in re.findall(r"^tests/\S+", script, re.M):
             self._program(name, "exit 0")
+        self._program(".venv/bin/python", "exit 0")
 
     def run(self, failing: str = "") -> int:
         step = f'echo "$1 peers=$WEFT_REQUIRE_PEERS" >> {self.asked}; [ "$1" != "{failing}" ] || exit 2'
