@@ -74,7 +74,7 @@ class ServerStore:
         if known and not any(self._directory.log.iterdir()):
             raise DataDirProblem(
                 f"data directory {path}: the log of server {known.server_id} is gone, and its votes with it; "
-                "restore it from a backup, or remove the whole directory to come back as a new server"
+                "give --consensus if it used etcd, or move the whole directory aside to join as a new server"
             )
         found = _translated(path, self.wal.recover)
         if known is None:

@@ -140,4 +140,4 @@ async def test_a_log_that_was_taken_away_is_not_begun_anew(data: Path) -> None:
     """Its votes are gone with it (trap 19)."""
     for part in (data / "log").iterdir():
         part.unlink()
-    await refused(settings(data), DataDirProblem, "the log of server .* is gone.*remove the whole directory")
+    await refused(settings(data), DataDirProblem, "the log of server .* is gone.*move the whole directory")

@@ -315,7 +315,7 @@ async def test_trap_19_an_emptied_disk_comes_back_as_another_server(tmp_path: Pa
         lost, number = others[0], cluster.servers.index(others[0])
         await lost.close()
         shutil.rmtree(_log_of(cluster, lost))
-        with pytest.raises(DataDirProblem, match=r"log of server .* is gone.*remove the whole directory"):
+        with pytest.raises(DataDirProblem, match=r"log of server .* is gone.*move the whole directory"):
             await cluster.start(number, lost.address)
         shutil.rmtree(tmp_path / f"server-{number}")
         new = await cluster.start(number, lost.address)
