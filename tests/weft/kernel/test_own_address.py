@@ -1,0 +1,37 @@
+"""Which address this machine has towards its servers. Nothing is sent."""
+
+import pytest
+
+from weft.kernel import own_address as module
+from weft.kernel.errors import ConfigError
+from weft.kernel.own_address import has_moved, is_own, own_address
+
+NO_ROUTE = OSError(101, "Network is unreachable")
+
+
+@pytest.fixture
+def routes(monkeypatch: pytest.MonkeyPatch) -> None:
+    table = {"gone:1": NO_ROUTE, "name:1": "10.0.0.2", "10.1.0.1:1": "10.1.0.2"}
+    monkeypatch.setattr(module, "_towards", table.__getitem__)
+
+
+@pytest.mark.usefixtures("routes")
+@pytest.mark.parametrize(
+    ("current", "wanted"), [("", "10.0.0.2"), ("10.1.0.2", "10.1.0.2"), ("10.0.0.9", "10.0.0.2")]
+)
+def test_an_address_stays_while_it_leads_to_any_server(current: str, wanted: str) -> None:
+    assert own_address(("gone:1", "name:1", "10.1.0.1:1"), current) == wanted
+
+
+@pytest.mark.usefixtures("routes")
+def test_a_machine_without_a_network_has_not_moved(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "is_own", lambda _: False)
+    assert has_moved("10.0.0.9", "name:1")
+    assert not has_moved("10.0.0.9", "gone:1")
+    with pytest.raises(ConfigError, match="--advertise"):
+        own_address(("gone:1",), "10.0.0.9")
+
+
+def test_loopback_and_names_are_own() -> None:
+    assert is_own("127.0.0.1")
+    assert is_own("vm1.example")
