@@ -112,6 +112,15 @@ def lost_service_token(ward):
     ward.follow(ward.names(ward.front, "the token of weft-service@shop on front is missing"))
 
 
+@state
+def gateway_without_a_token(ward):
+    ward.front.write("/etc/weft/gateways/mesh.env", "WEFT_SERVICE=border\n", 0o644)
+    ward.front.run("systemctl enable --now --no-block weft-gateway@mesh")
+    ward.follow(ward.names(ward.front, "the token of weft-gateway@mesh on front is missing"))
+    assert "border" in ward.weft("proxies")
+    ward.front.run("systemctl disable --now weft-gateway@mesh")
+
+
 # Clocks and disks
 
 

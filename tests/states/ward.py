@@ -139,7 +139,7 @@ class Ward(Mesh):
     def _machine(self, name: str, here: BootedHost) -> BootedHost:
         if name == NEW_MACHINE:
             return self.newest
-        if name == here.run("uname -n").strip():
+        if name in (here.name, here.address):
             return here
         (found,) = (it for it in (*self.servers, *self.vms) if name in (it.name, it.address))
         return found

@@ -170,6 +170,7 @@ class _Examination:
             address=working[0].address if working else "",
             units=tuple(self._machine.units),
             has_units=self._is_own or any(it.data_dir == DATA_DIR for it in self._servers),
+            own_host=self._membership.get("Address") or host_of(self._machine.own_server),
             has_own_keys=next(told, self._machine.has_own_keys),
         )
 

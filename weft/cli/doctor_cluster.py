@@ -46,6 +46,15 @@ class Server:
         return host_of(self.address)
 
     @property
+    def hosts(self) -> set[str]:
+        """Its own, and those of its voters."""
+        return {self.host, *map(host_of, self.voters)}
+
+    @property
+    def uses_etcd(self) -> bool:
+        return self.condition.get("Engine") == "etcd"
+
+    @property
     def data_dir(self) -> str:
         return str((self.condition.get("Disk") or {}).get("Path", ""))
 
@@ -74,6 +83,9 @@ class Server:
 def split(servers: Sequence[Server]) -> tuple[list[Server], list[Server]]:
     """Those that answer: the servers of the cluster, and those of another one at a known address."""
     answering = [it for it in servers if it.reach is Reach.ANSWERS]
+    if home := min(answering, key=lambda it: (it.is_stranger, not it.voters, not it.is_here), default=None):
+        # An address in an old file may belong to somebody else by now. That cluster is none of our business.
+        answering = [it for it in answering if not it.voters or it.hosts & home.hosts or it.is_with(home)]
 
     def weight(server: Server) -> tuple[int, ...]:
         # An empty cluster of one leads itself, but must not outweigh the survivors of a larger one.
@@ -191,10 +203,10 @@ def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies
             text = f"the server {it.name} does not answer: it hangs, or its machine is off or cut off"
             yield problem(text, remedies.restarted(it.name), explains=[it.name])
             yield note(
-                f"if {it.name} is gone for good, add a server; autopilot then removes {it.name}",
+                f"if {it.name} is gone for good, add a server in its place",
                 *remedies.new_server(),
             )
-    if len(voters) == 2:
+    if len(voters) == 2 and not ours[0].uses_etcd:
         yield note("the cluster has two voters, so it survives the loss of neither", *remedies.new_server())
     for it in ours:
         if not it.leader:
@@ -213,7 +225,7 @@ def _leaderless(away: Sequence[Server], ours: Sequence[Server], remedies: Remedi
         moved = "; if the cluster has moved, run weft doctor on one of its servers"
         text = f"no server answers {remedies.here} at a known address: {names}{moved}"
         yield problem(text, *steps, explains=[it.name for it in away])
-    elif ours[0].condition.get("Engine") == "etcd":
+    elif ours[0].uses_etcd:
         text = "the cluster has no leader, because its servers cannot use etcd"
         yield problem(text, remedies.log_of(ours[0].name, is_server=True))
     elif voters and 2 * len(away + emptied) >= len(voters):

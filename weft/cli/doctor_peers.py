@@ -8,8 +8,8 @@ from shlex import quote
 from typing import Any
 
 from ..kernel.peers import qualified
-from .doctor_finding import Finding, Step, bounded, listed, note, problem
-from .doctor_remedies import Remedies
+from .doctor_finding import Finding, bounded, listed, note, problem
+from .doctor_remedies import Remedies, looked_at
 
 PROBE_S = 3.0
 PROBES_MAX = 32  # they run at the same time
@@ -20,8 +20,8 @@ _REMEDIES = {
     "TERMINATED": "the peer has deleted it; a new token revives it",
 }
 _ALERTS = {
-    "TLSV1_UNRECOGNIZED_NAME": "a gateway has no route to it; see weft peering status in both clusters",
-    "TLSV1_ALERT_INTERNAL_ERROR": "the peer's gateway cannot reach the instance; run weft doctor there",
+    "TLSV1_UNRECOGNIZED_NAME": "a gateway has no route to it",
+    "TLSV1_ALERT_INTERNAL_ERROR": "the peer's gateway cannot reach the instance",
 }
 
 
@@ -57,7 +57,7 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
             elif found := resources.get(f"endpoints/{row['Target']}"):
                 well = next((it for it in found["endpoints"].get("endpoints", ()) if it.get("healthy")), None)
                 if well is None:
-                    step = Step(f"a server of {row['Peer']}", "weft doctor")
+                    step = looked_at(f"a server of {row['Peer']}")
                     yield problem(f"{target} has no healthy instance", step)
                     continue
                 hops = [(it["Address"], it["Port"]) for it in row["Gateways"]]
@@ -72,7 +72,7 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
 def _probe(hop: tuple[str, str, int], path: tuple[str, str]) -> Finding:
     (target, host, port), (how, sni) = hop, path
     if why := handshake_failure(host, port, sni):
-        return Finding("problem", f"{target} does not answer {how} {host}:{port}: {why}")
+        return problem(f"{target} does not answer {how} {host}:{port}: {why}", looked_at(host))
     return Finding("ok", f"{target} answers {how} {host}:{port}")
 
 

@@ -30,6 +30,7 @@ class Remedies:
     units: tuple[str, ...] = ()  # of this machine
     has_units: bool = False  # systemd runs the servers
     has_own_keys: bool = True  # False: the operator makes the servers' certificates, and no token admits one
+    own_host: str = ""  # the address of this machine
 
     def unit_of(self, service: str) -> str:
         return next((it for it in self.units if it == f"weft-service@{service}"), "")
@@ -58,7 +59,7 @@ class Remedies:
         made = f"/root/{path.rpartition('/')[2]}"
         steps = [Step(maker.machine, f"(umask 077; {maker.command}{cut} > {quote(made)})")]
         if maker.machine != machine:
-            source = maker.machine if maker.machine == self.here else host_of(self.address)
+            source = (self.own_host or self.here) if maker.machine == self.here else host_of(self.address)
             source = f"[{source}]" if ":" in source else source
             steps.append(Step(machine, f"scp {quote(f'{source}:{made}')} /root/"))
         if path != made:

@@ -91,7 +91,7 @@ def _told(server: Server, context: ssl.SSLContext, token: str) -> Server:
             roots, _ = get("/v1/connect/ca/roots?stale", {})
             domain = roots.get("TrustDomain", "") if isinstance(roots, dict) else ""
             server = replace(server, trust_domain=str(domain))
-            if token:
+            if context.verify_mode is ssl.CERT_REQUIRED:
                 server = replace(
                     server, condition=get("/v1/agent/condition", {"X-Consul-Token": token})[0] or {}
                 )

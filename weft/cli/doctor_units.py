@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
@@ -115,8 +116,8 @@ def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) 
         return remedies.local(f"${{EDITOR:-vi}} {path[0]}"), restart
     if port := _PORT_TAKEN.match(reason):
         return (remedies.local(f"ss -Hlntup 'sport = :{port[1]}'"),)
-    if name == AGENT and remedies.server:
-        if "membership.json" in reason:
+    if name == AGENT and remedies.server and "is of node" not in reason:  # its name may be another machine's
+        if "membership.json: is damaged" in reason:
             damaged = "/var/lib/weft-agent/membership.json"
             return remedies.local(f"mv {damaged} {damaged}.aside"), *remedies.agent_joins(machine.name)
         if re.search("join.token|credentials| refuses: ", reason):
@@ -137,7 +138,8 @@ def membership(row: Row, host_name: str, remedies: Remedies, *, has_address: boo
     elif state == "joining":
         yield note(f"the agent of {node} is joining: {row['Reason']}")
     elif state in _STATES:
-        text = f"the agent of {node} {_STATES[state]}: {row['Reason']}"
+        reason = row["Reason"].removeprefix("this machine is a clone: ")
+        text = f"the agent of {node} {_STATES[state]}: {reason}"
         if not remedies.units or state == "foreign cluster":
             text += f"; {row['Remedy']}"
         yield problem(text, *_return(row, host_name, remedies), explains=[remedies.here, node])
@@ -161,5 +163,6 @@ def _return(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
         return (remedies.log_of(remedies.here),)
     if state == "clone":
         node = host_name if host_name != node else f"{node}-{re.sub('[^0-9a-f]+', '-', row['Address'])}"
-        return remedies.agent_joins(node, f"--node-name {quote(node)} ")
+        clone = replace(remedies, here=row["Address"])  # its name may be the original's
+        return clone.agent_joins(node, f"--node-name {quote(node)} ")
     return remedies.agent_joins(node)

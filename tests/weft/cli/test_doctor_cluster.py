@@ -71,6 +71,7 @@ def test_a_disk_needs_room(free: int, total: int, level: str) -> None:
         ),  # the empty one, though it leads
         ([replace(ALONE, trust_domain="b"), *(replace(it, is_stranger=True) for it in (S2, S3))], ["s1"]),
         ([ALONE, replace(S2, leader="")], ["s2"]),  # s1 was recovered
+        ([ALONE, replace(S3, voters=VOTERS[1:], trust_domain="b")], []),  # it has taken a former address
         ([ALONE, S2, S3], ["s1"]),  # and should not have been
     ],
 )

@@ -55,6 +55,13 @@ def test_the_last_error_chooses_the_remedy(unit: str, error: str, command: str) 
     assert any(command in it.command for it in found.remedy)
 
 
+def test_the_remedy_for_a_clone_cannot_be_typed_on_the_original() -> None:
+    row = {"Node": "vm9", "State": "clone", "Reason": "it runs elsewhere", "Address": "10.0.0.7"}
+    (found,) = doctor_units.membership(row, "vm9", HERE, has_address=True)
+    assert {it.machine for it in found.remedy} == {"10.0.0.7"}
+    assert "--node-name vm9-10-0-0-7 " in found.remedy[-1].command
+
+
 def test_a_misspelt_key_is_corrected(tmp_path: Path) -> None:
     error = "/etc/weft/server.toml: there is no setting 'bnd'; is it bind?"
     (found,) = doctor_units.failing(Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE)
