@@ -91,9 +91,9 @@ def start(unit: str, until_working: Callable[[], None] = lambda: None) -> None:
 
 def stop(*units: str) -> None:
     """Now and for good; also those that are not there, or whose file is gone."""
-    steps = [("disable", it) for it in units] + [("stop", *units), ("reset-failed", *units)]
-    for verb, *names in steps if units else ():
-        subprocess.run(["systemctl", verb, "--quiet", "--", *names], check=False, stderr=subprocess.DEVNULL)
+    steps = [("disable", "--no-reload", it) for it in units] + [("stop", *units), ("reset-failed", *units)]
+    for words in steps if units else ():
+        subprocess.run(["systemctl", "--quiet", *words], check=False, stderr=subprocess.DEVNULL)
 
 
 def remove(*paths: Path) -> None:
