@@ -102,6 +102,7 @@ class Run:
         while time.monotonic() < end and self._unsteady(taken.ended):  # cheaper than `weft doctor`
             time.sleep(0.5)
         while (ailments := self._ailments(taken)) and time.monotonic() < end:
+            print(f"{time.monotonic() - self.record.began:6.0f} s    not whole yet: {ailments[0]:.200}")
             time.sleep(DOCTOR_S)
         taken.ailments = ailments
         if taken.allowance.until_whole:

@@ -52,6 +52,7 @@ class Mesh:
         self.founding_file_admits = True
         self.backup: tuple[float, dict[str, str], bool] | None = None  # the time and both of these, then
         self.restores: list[tuple[float, float]] = []
+        self.after_restore: list[Callable[[], None]] = []  # what scenes add to that procedure
         self.has_restarted_services = False  # their sidecars then count from 0
         self._lan = lan
         self._under_weft_run: list[str] = []

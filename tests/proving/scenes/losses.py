@@ -142,6 +142,8 @@ def restore_into_new_servers(mesh, *, moves):
         for vm in mesh.vms:
             vm.run(f"weft join {first.address} --token-file agents.join")
     readmit(mesh)
+    for procedure in mesh.after_restore:
+        procedure()
     for name in undone:  # as the warning asks
         rotations.AGAIN[name](mesh)
 
