@@ -103,7 +103,8 @@ class Mesh:
     def restart_server(self, server: Host) -> None:
         """Returns when the next one may restart."""
         server.run("systemctl restart weft-server")
-        self.until(lambda: self.get("/v1/catalog/nodes?consistent", at=server), f"{server.name} follows")
+        read = "curl -sSf --max-time 20 '127.0.0.1:8500/v1/catalog/nodes?consistent'"  # tokens may change
+        self.until(lambda: server.run(read), f"{server.name} follows a leader")
 
     def restart_services(self) -> None:
         self.has_restarted_services = True
