@@ -50,7 +50,7 @@ OWNERS: Mapping[Table[Any], Callable[[Any], str]] = {
     EXPERIMENTS: lambda row: f"service:write {row.service}",
     JOIN_TOKENS: lambda row: "acl:write",
     acl_tokens.TOKENS: lambda row: " | ".join(
-        ("acl:write", *(f"membership:=write {it.node_name}" for it in row.node_identities))
+        ("acl:write", *(f"membership:=write {it.node_name}" for it in row.grants.node_identities))
     ),
     MEMBERS: lambda row: f"operator:write | membership:=write {row.node}",
     ROOTS: lambda row: "operator:write",
