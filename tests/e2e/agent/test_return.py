@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 
-from tests.support.agents import Agent, joining_agent
+from tests.support.agents import Agent, joining_agent, make_agent
+from tests.support.dev import WEFT
+from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import Cluster, Server, eventually, running_servers
 
 pytestmark = pytest.mark.long
@@ -52,6 +54,12 @@ def listed(server: Server, node: str) -> tuple[str, set[str]]:
     return (found["Node"]["Address"], set(found["Services"])) if found else ("", set())
 
 
+def snapshot(server: Server) -> bytes:
+    status, _, body = server.call("GET", "/v1/snapshot")
+    assert status == 200, body
+    return body
+
+
 def copy_of(agent: Agent, folder: Path, address: str) -> Agent:
     shutil.copytree(agent.data, folder / agent.name)
     return Agent(agent.name, folder, (*agent.flags, "--advertise", address))
@@ -61,7 +69,7 @@ def founder(cluster: Cluster) -> Server:
     """A server of a new cluster, with the same keys."""
     server = cluster.add("--bootstrap-expect", "1")
     server.start()
-    eventually(lambda: server.call("GET", "/v1/acl/token/self")[0] == 200, "the new cluster")
+    Cluster(cluster.folder, [server]).when_ready()
     return server
 
 
@@ -108,7 +116,7 @@ def test_agents_skip_an_empty_second_cluster_and_follow_a_restore_there(tmp_path
         known, unknown = (joining_agent(cluster, it, text=shared) for it in ("known", "unknown"))
         with ended(known, unknown):
             known.start()
-            backup = first.call("GET", "/v1/snapshot")[2]
+            backup = snapshot(first)
             unknown.start()
             second = founder(cluster)
             known.stop()
@@ -123,7 +131,7 @@ def test_agents_skip_an_empty_second_cluster_and_follow_a_restore_there(tmp_path
             first.kill()
             until(known, "foreign cluster")
             assert known.call("PUT", "/v1/kv/lost", b"1")[0] == 500
-            assert second.call("GET", "/v1/kv/?keys")[0] == 404
+            assert {second.call("GET", f"/v1/kv/{it}")[0] for it in ("known", "unknown", "lost")} == {404}
             assert [it["Node"] for it in second.ok("GET", "/v1/catalog/nodes")] == [second.name]
 
             known.ok("PUT", "/v1/snapshot", backup)
@@ -167,3 +175,47 @@ def test_a_clone_is_refused_and_becomes_a_new_node_but_a_moved_machine_stays_its
                 eventually(lambda: listed(server, "vm2") == ("127.0.0.2", before[1]), "the new node")
                 assert listed(server, "vm1") == ("127.0.0.3", before[1])
                 assert clone.told["node_id"] != moved.told["node_id"]
+
+
+def test_an_agent_without_a_lease_follows_only_a_replaced_cluster(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 1) as cluster:
+        (first,) = cluster.servers
+        second = founder(cluster)
+        agent = make_agent(cluster, "a1", seeds=[first])
+        with ended(agent):
+            agent.start()
+            agent.ok("PUT", "/v1/kv/key", b"1")
+            agent.stop()
+            agent.flags = ("--server", second.told["https"], *agent.flags[2:])
+            agent.start()
+            assert agent.call("GET", "/v1/catalog/nodes")[0] == 500
+            assert standing(agent)["State"] == "foreign cluster"
+            third = founder(cluster)
+            second.ok("PUT", "/v1/snapshot?replace-cluster", snapshot(third))
+            eventually(lambda: listed(second, "a1")[0], "the node in the replaced cluster")
+
+
+def test_released_and_new_agents_and_servers_work_together(tmp_path: Path) -> None:
+    released = released_weft(tmp_path, SECOND_RELEASE)
+    with running_servers(tmp_path, 1, released) as cluster:
+        (server,) = cluster.servers
+        old, new = (joining_agent(cluster, it) for it in ("old", "new"))
+        old.weft = released
+        with ended(old, new):
+            old.start()
+            new.start()
+            until(new, "joined")
+            new.ok("PUT", "/v1/agent/service/register?credential", WEB)
+            server.stop()
+            server.weft = WEFT
+            server.start()
+            clone = copy_of(old, tmp_path / "m2", "127.0.0.2")
+            with ended(clone):
+                eventually(lambda: "lease is not held" in old.said(), "the old agent notices")
+                clone.start()
+                until(clone, "clone")
+            old.stop()
+            old.weft = WEFT
+            old.start()
+            for agent in (old, new):
+                until(agent, "joined")
