@@ -57,6 +57,7 @@ class KeepAlive:
         self.membership = membership
         self.held_at = ""
         self.waits = False  # for the servers' decision on this agent's seat
+        self.is_leaderless = False  # the server of the lease
         self.failure = ""
         self.is_refused = False  # a server has refused the certificate
         self.clock_ahead_s = 0.0  # of the servers', when one last told its time
@@ -105,11 +106,11 @@ class KeepAlive:
         """Tries these servers next. The known ones stay until a lease confirms the list."""
         self._note_time(now_ms)
         known = self.membership.agent_addresses
-        if not set(told.agent_addresses) <= set(known):
-            self._turn = 0
-            await self._change(
-                agent_addresses=tuple(dict.fromkeys((*told.agent_addresses, *known)))[:ADDRESSES_MAX]
-            )
+        is_news = not set(told.agent_addresses) <= set(known)
+        if told.agent_addresses and (is_news or self.is_leaderless):
+            merged = tuple(dict.fromkeys((*told.agent_addresses, *known)))
+            await self._change(agent_addresses=merged[:ADDRESSES_MAX])
+            self._turn = int(self._draw() * len(told.agent_addresses))
             self.reconnect()
         if told.registry_ca_pem:
             await self._change(registry_ca_pem=told.registry_ca_pem)
@@ -236,7 +237,7 @@ class KeepAlive:
                     self.failure = str(error)
                     self.is_refused |= isinstance(error, CertificateRefused)
             finally:
-                self.held_at, self.waits = "", False
+                self.held_at, self.waits, self.is_leaderless = "", False, False
                 await line.close()
             draw = 0.5 + self._draw() / 2
             await self._renewed_within(refused_s(draw) if refused else pause_s(failures, draw))
@@ -254,6 +255,7 @@ class KeepAlive:
                     return False
                 self.failure, self.is_refused, self.waits = "", False, reply.waits
                 self.held_at = "" if reply.waits or reply.held_by else line.address
+                self.is_leaderless = reply.is_leaderless
                 self._note_time(reply.now_unix_ms)
                 self._heard(reply)
                 if reply.held_by:

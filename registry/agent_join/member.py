@@ -21,7 +21,7 @@ from .joining import HTTPS_PORT
 from .keepalive import KeepAlive
 from .place import Place
 from .recovery import JoinTokenSource, Recovery
-from .schedule import LOOK_S, UNREACHED_S, recover_in_s
+from .schedule import ELECTION_S, LOOK_S, UNREACHED_S, recover_in_s
 from .standing import SET_CLOCK, Situation, Standing, State, clock_difference, remedy
 
 log = structlog.get_logger(__name__)
@@ -29,6 +29,7 @@ log = structlog.get_logger(__name__)
 CONNECTING = Standing(State.JOINING, "the agent connects to a server")
 JOINED = Standing(State.JOINED)
 WAITING = Standing(State.JOINING, "the servers wait for a sign of life from where this node ran before")
+LEADERLESS = Standing(State.JOINING, "the agent's server has no leader")
 UNLISTED = Standing(State.JOINING, "the servers hear the agent, but do not list its node as alive yet")
 
 
@@ -81,6 +82,8 @@ class Member:
             )
         if self.keeper.waits:
             return WAITING
+        if self.keeper.is_leaderless:
+            return LEADERLESS
         is_lost = self.keeper.failure or not self._place.is_confirmed
         return CONNECTING if is_lost and self._found in (JOINED, UNLISTED) else self._found
 
@@ -131,9 +134,9 @@ class Member:
         while True:
             await asyncio.sleep(LOOK_S)
             is_clone = bool(self._place.known.clone_of)
-            if not (is_clone or self.keeper.failure):
+            if not (is_clone or self.keeper.failure or self.keeper.is_leaderless):
                 lost_at, due_at = monotonic(), 0.0
-            else:
+            elif not self.keeper.is_leaderless or monotonic() - lost_at > ELECTION_S:
                 text = await asyncio.to_thread(self._parts.tokens.current)
                 if text != tried or monotonic() >= due_at:
                     await (self._replace_original(text) if is_clone else self._recover(text, lost_at))

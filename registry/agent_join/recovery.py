@@ -80,6 +80,8 @@ class Recovery:
                     return await self._change_cluster(session, foreign, text)
                 door, answer = own
                 self.answered_at = door.address
+                if answer.is_leaderless and self._keeper.held_at:
+                    return Standing(State.JOINING)
                 await self._keeper.learn(self._addresses(door, answer.cluster), answer.now_unix_ms)
                 if as_stranger and text:
                     await self._join(session, door, text)
@@ -96,24 +98,27 @@ class Recovery:
     async def _search(
         self, session: aiohttp.ClientSession, text: JoinText | None
     ) -> tuple[Answer | None, list[Answer]]:
-        """The first server of this cluster that answers, or else those of others. Raises if there is none."""
+        """A server of this cluster, best one with a leader, or else those of others. Raises without any."""
         known = self._keeper.membership
         addresses = dict.fromkeys((*self._seeds, *known.https_addresses))
         tasks, foreign, errors = Tasks(), list[Answer](), list[WeftError]()
+        leaderless: Answer | None = None  # it may have outlived a restore elsewhere
         asked = [tasks.spawn(self._ask(session, it, text), "looking for a server") for it in addresses]
         try:
             for each in asyncio.as_completed(asked):
                 found = await each
                 if isinstance(found, WeftError):
                     errors.append(found)
-                elif found[1].cluster.trust_domain == known.trust_domain:
-                    return found, []
-                else:
+                elif found[1].cluster.trust_domain != known.trust_domain:
                     foreign.append(found)
+                elif found[1].is_leaderless:
+                    leaderless = found
+                else:
+                    return found, []
         finally:
             await tasks.close()
-        if foreign:
-            return None, sorted(foreign, key=lambda it: it[0].address)
+        if leaderless or foreign:
+            return leaderless, sorted(foreign, key=lambda it: it[0].address)
         if wrong_time := next((it for it in errors if isinstance(it, OutOfDate)), None):
             raise wrong_time
         raise ServersAway("; ".join(sorted(map(str, errors)))[:600])

@@ -14,6 +14,7 @@ RETRY_S_MAX = 60.0
 PATIENCE_S_MIN, PATIENCE_S_MAX = 1.5, 10.0  # a handshake and a signature; an election
 REFUSED_S = 10.0  # before asking again whether this agent is a member after all
 LOOK_S = 0.5  # between two looks at a lease that may be lost
+ELECTION_S = 4.0  # a server without a leader for longer may be cut off
 SEARCH_S = 2.0  # between two searches for a server
 UNREACHED_S = 15.0  # a server that answers on HTTPS has had time to take a lease
 SLEEP_S_MAX = 2.0  # clocks jump, and machines are suspended

@@ -21,9 +21,13 @@ REQUEST_BYTES_MAX = 32 * 1024  # a CSR and a chain of two certificates take 3 Ki
 async def cluster(call: Call) -> Reply:
     """Names this cluster and its servers, as weft.agent.v1.ClusterResponse. None of it is secret."""
     info = call.parts.server.cluster_info
-    now_ms = int(call.parts.clock.wall() * 1000)
     return _json(
-        ClusterResponse(cluster=info.cluster(), is_restored=bool(info.restored_index()), now_unix_ms=now_ms)
+        ClusterResponse(
+            cluster=info.cluster(),
+            is_restored=bool(info.restored_index()),
+            now_unix_ms=int(call.parts.clock.wall() * 1000),
+            is_leaderless=not call.parts.log.status().leader,
+        )
     )
 
 

@@ -128,6 +128,7 @@ class Agents(agent_pb2_grpc.AgentsServicer):
             https_addresses=cluster.https_addresses,
             is_seated=self._seats.is_taken(lease.node),
             is_failed=alive is None or alive.status != PASSING,
+            is_leaderless=not self._log.status().leader,
             now_unix_ms=int(self._clock.wall() * 1000),
             restored_index=self._cluster_info.restored_index(),
         )

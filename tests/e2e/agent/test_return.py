@@ -177,6 +177,25 @@ def test_a_clone_is_refused_and_becomes_a_new_node_but_a_moved_machine_stays_its
                 assert clone.told["node_id"] != moved.told["node_id"]
 
 
+def test_an_agent_leaves_a_server_that_has_outlived_a_restore_elsewhere(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 2) as cluster:
+        survivor, lost = cluster.servers
+        agent = joining_agent(cluster, "vm1")
+        with ended(agent):
+            agent.start()
+            until(agent, "joined")
+            backup = snapshot(survivor)
+            lost.kill()
+            agent.stop()
+            new = founder(cluster)
+            new.ok("PUT", "/v1/snapshot", backup)
+            agent.flags = ("--server", new.told["https"], *agent.flags[4:])
+            agent.start()
+            eventually(
+                lambda: until(agent, "joined")["Servers"]["GRPC"] == [new.told["grpc"]], "the new server"
+            )
+
+
 def test_an_agent_without_a_lease_follows_only_a_replaced_cluster(tmp_path: Path) -> None:
     with running_servers(tmp_path, 1) as cluster:
         (first,) = cluster.servers

@@ -138,9 +138,12 @@ class ClusterResponse(_message.Message):
     CLUSTER_FIELD_NUMBER: _builtins.int
     IS_RESTORED_FIELD_NUMBER: _builtins.int
     NOW_UNIX_MS_FIELD_NUMBER: _builtins.int
+    IS_LEADERLESS_FIELD_NUMBER: _builtins.int
     is_restored: _builtins.bool
     """its state comes from a snapshot"""
     now_unix_ms: _builtins.int
+    is_leaderless: _builtins.bool
+    """the server knows no leader, so all of this may be old"""
     @_builtins.property
     def cluster(self) -> Global___Cluster: ...
     def __init__(
@@ -149,10 +152,11 @@ class ClusterResponse(_message.Message):
         cluster: Global___Cluster | None = ...,
         is_restored: _builtins.bool = ...,
         now_unix_ms: _builtins.int = ...,
+        is_leaderless: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "is_restored", b"is_restored", "now_unix_ms", b"now_unix_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster", b"cluster", "is_leaderless", b"is_leaderless", "is_restored", b"is_restored", "now_unix_ms", b"now_unix_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -444,6 +448,7 @@ class LeaseReply(_message.Message):
     IS_FAILED_FIELD_NUMBER: _builtins.int
     NOW_UNIX_MS_FIELD_NUMBER: _builtins.int
     RESTORED_INDEX_FIELD_NUMBER: _builtins.int
+    IS_LEADERLESS_FIELD_NUMBER: _builtins.int
     keepalive_ms: _builtins.int
     signing_key_id: _builtins.bytes
     """Of the root that signs now. An agent whose certificate another one has signed asks for the next one soon."""
@@ -458,6 +463,8 @@ class LeaseReply(_message.Message):
     now_unix_ms: _builtins.int
     restored_index: _builtins.int
     """of the last restore; when it changes, the agent syncs"""
+    is_leaderless: _builtins.bool
+    """the agent then looks for a server that has one"""
     @_builtins.property
     def agent_addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """host:port of the servers' ports for agents: in the first answer, and where they have changed since."""
@@ -482,10 +489,11 @@ class LeaseReply(_message.Message):
         is_failed: _builtins.bool = ...,
         now_unix_ms: _builtins.int = ...,
         restored_index: _builtins.int = ...,
+        is_leaderless: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_failed", b"is_failed", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["agent_addresses", b"agent_addresses", "grpc_addresses", b"grpc_addresses", "held_by", b"held_by", "https_addresses", b"https_addresses", "is_failed", b"is_failed", "is_leaderless", b"is_leaderless", "is_seated", b"is_seated", "keepalive_ms", b"keepalive_ms", "now_unix_ms", b"now_unix_ms", "restored_index", b"restored_index", "signing_key_id", b"signing_key_id", "waits", b"waits"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
