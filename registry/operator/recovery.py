@@ -74,12 +74,18 @@ def _opened(data_dir: Path) -> Iterator[ServerStore]:
     """Raises DataDirProblem, also while a server uses the directory."""
     try:
         is_of_server = (data_dir / "SERVER").exists()
+        has_log = any((data_dir / "log").glob("*"))
     except OSError as error:
         raise DataDirProblem(f"data directory {data_dir}: {error.strerror}; run this as root") from error
     if not is_of_server:
         raise DataDirProblem(
-            f"data directory {data_dir}: holds no Raft log; give that of `weft server`, which is "
+            f"data directory {data_dir}: is not of a server; give that of `weft server`, which is "
             "/var/lib/weft-server under systemd"
+        )
+    if not has_log:
+        raise DataDirProblem(
+            f"data directory {data_dir}: holds no Raft log; take another server, or recover etcd with its "
+            "own tools if the log is there"
         )
     with _as_owner(data_dir) as path, closing(ServerStore.open(path)) as home:
         yield home

@@ -110,7 +110,7 @@ def is_in_use(state: State) -> bool:
         or any(row.name not in servers for row in state[NODES].values())
         or any(_is_granted(row) for row in state[TOKENS].values())
         or any(row.description != MADE_BY_INIT for row in state[POLICIES].values())
-        or any(row.description != MADE_BY_INIT for row in state[JOIN_TOKENS].values())
+        or any(it.description != MADE_BY_INIT and not it.is_for_server for it in state[JOIN_TOKENS].values())
     )
 
 

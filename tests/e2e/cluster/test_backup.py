@@ -1,15 +1,19 @@
 """A cluster that `--init` made loses all servers twice, and comes back from its backups at new addresses."""
 
 import json
+import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from tests.support.dev import WEFT
 from tests.support.processes import free_port
 from tests.support.servers import Server, eventually
 from weft.cli import run
+from weft.kernel.files import write_private
 
 DATACENTER = "west"
 
@@ -54,6 +58,18 @@ def admits(server: Server, join_token: str) -> bool:
     return any(row["Valid"] and row["ID"] in join_token for row in json.loads(rows))
 
 
+def joined(site: Site, first: Server) -> Server:
+    """A second server, which comes with a token before the restore."""
+    wish = ("join-token", "create", "--server", "--http-addr", first.told["http"])
+    said = subprocess.run(
+        [*WEFT, *wish, "--token", key(first, "management.token")], capture_output=True, check=True
+    )
+    write_private(site.folder / "second.join", said.stdout)
+    second = site.server("second", "--join-file", site.folder / "second.join")
+    eventually(lambda: key(second, "services.token"), "it has joined")
+    return second
+
+
 @pytest.mark.long
 def test_each_restore_leaves_the_next_rotation_backup_and_restore_possible(site: Site) -> None:
     server = site.server("s0", "--init", "--datacenter", DATACENTER)
@@ -76,7 +92,9 @@ def test_each_restore_leaves_the_next_rotation_backup_and_restore_possible(site:
         keys = (backup if number == 1 else site.folder / "before") / "backup.keys"  # older keys do too
         server = site.server(f"s{number}", "--init", "--join-file", keys)
         eventually(lambda it=server: key(it, "services.token"), "--init has made its tokens")
-        assert weft(server, "snapshot", "restore", backup / "backup.snap") == 0
+        other = joined(site, server) if number == 2 else server
+        assert weft(other, "snapshot", "restore", backup / "backup.snap") == 0
+        eventually(lambda it=other, held=held: key(it, "management.token") == held, "the file follows")
         assert works(server, held)
         assert works(server, services)
         assert admits(server, agents)
@@ -86,7 +104,12 @@ def test_each_restore_leaves_the_next_rotation_backup_and_restore_possible(site:
         assert server.call("GET", "/v1/kv/round/1", token=held)[0] == 200
         assert server.call("GET", "/v1/agent/connect/ca/leaf/web", token=held)[0] == 200
 
-    assert weft(server, "operator", "rotate-key") == 0
+    with ThreadPoolExecutor() as threads:
+        rotation = threads.submit(lambda: [weft(server, "operator", "rotate-key") for _ in range(2)])
+        for number in range(5):
+            assert weft(other, "backup", site.folder / f"during-{number}") == 0
+            assert run(["backup", "verify", str(site.folder / f"during-{number}")]) == 0
+    assert rotation.result() == [0, 0]
     assert weft(server, "operator", "rotate-management-token", "--out", site.folder / "held") == 0
     newest = (site.folder / "held").read_text().strip()
     eventually(lambda: key(server, "management.token") == newest, "the file follows")

@@ -21,7 +21,7 @@ from registry.catalog.tables.acl_tokens import Token
 from registry.identity.cluster_secrets import ClusterSecrets
 from registry.operator.backup_files import BackupFiles, BackupKeys
 from tests.support.guarded import MANAGEMENT, Guarded, guarded_registry
-from weft.cli import backup, run
+from weft.cli import backup, run, snapshot
 from weft.pb.catalog.v1.command_pb2 import Command
 
 Capture = pytest.CaptureFixture[str]
@@ -189,3 +189,16 @@ def test_the_keys_on_disk_fit_the_snapshot_on_disk_at_every_step_of_a_change(
 def test_wrong_words_make_no_directory(words: tuple[str, ...], capsys: Capture) -> None:
     assert run(["backup", *words]) == 2
     assert "weft backup verify DIR" in capsys.readouterr().err
+
+
+async def test_a_server_that_fell_behind_replaces_no_newer_backup(
+    registry: Guarded, folder: Path, monkeypatch: pytest.MonkeyPatch, capsys: Capture
+) -> None:
+    older = content(folder)
+    assert await back_up(registry, folder) == 0
+    newer, answers = content(folder), {backup.KEYS_PATH: "backup.keys", snapshot.PATH: "backup.snap"}
+    monkeypatch.setattr(backup, "_download", lambda _api, path, _query: older[answers[path]])
+    monkeypatch.setattr(snapshot, "is_stale", lambda _api: True)
+    assert await back_up(registry, folder) == 1
+    assert "may be older" in capsys.readouterr().err
+    assert content(folder) == newer
