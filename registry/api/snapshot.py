@@ -14,7 +14,7 @@ from .handling import Call
 from .permission import ACL_WRITE, OPERATOR_READ
 from .rescue import rescue
 from .respond import Reply
-from .route import Requires, Route, ask, diagnostic, write
+from .route import Requires, Route, ask, write
 from .views import rfc3339
 
 ARCHIVE_TYPE = "application/x-gzip"
@@ -85,6 +85,6 @@ async def _receive(upload: AsyncIterator[bytes] | None, into: IO[bytes]) -> None
 ROUTES = (
     rescue(ask("/v1/snapshot", save, ACL_WRITE)),
     Route("PUT", "/v1/snapshot", put, Requires.UPLOAD, ACL_WRITE),
-    diagnostic(ask("/v1/operator/backup", last_backup, OPERATOR_READ)),
+    ask("/v1/operator/backup", last_backup, OPERATOR_READ),
     write("PUT", "/v1/operator/backup", note_backup, ACL_WRITE),
 )
