@@ -239,8 +239,6 @@ class AgentProcess:
             if stored:
                 home.become_new_node(os.urandom)
             place.confirm()
-        elif known is None and settings.join_token_file:
-            read_token(settings.join_token_file)  # raises: it is empty
         self.node = _at(
             Node(name, "", known.datacenter if known else datacenter, home.node_id), host, settings
         )

@@ -238,9 +238,15 @@ def settings_of(given: dict[str, Any]) -> "AgentSettings":
 
 def _join_token(given: dict[str, Any]) -> str:
     """Raises ConfigError."""
-    if given["join_token"] and given["join_token_file"]:
+    from registry.agent_join.files import FILE
+
+    text, file = given["join_token"], given["join_token_file"]
+    if text and file:
         raise ConfigError("give one of --join-token-file and --join-token, not both")
-    return token_text(given["join_token"] or "", "--join-token")
+    if not file:
+        return token_text(text or "", "--join-token")
+    # An agent that has joined runs without one, and says so if it ever needs one.
+    return "" if (given["data_dir"] / FILE).exists() else read_token(file)
 
 
 def _https(given: dict[str, Any]) -> "HttpsSettings | None":

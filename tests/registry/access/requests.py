@@ -146,7 +146,7 @@ ACL = (
     Ask("POST", "/v1/operator/rotate-key", "acl:write & operator:write", status=400),
     Ask("POST", "/v1/operator/rotate-management-token", "acl:write & operator:write", {}, status=400),
     put("/v1/join/again", NOBODY, {"join": {"node": "~-guest", "csr_der": "<csr>"}}),
-    get("/v1/join/cluster"),
+    get("/v1/join/cluster", OPEN),
     put("/v1/join-token", "acl:write", {"Node": "~-new"}),
     delete("/v1/join-token/<~-join>", "acl:write"),
     get("/v1/join-tokens", "acl:read"),
