@@ -1,8 +1,12 @@
 """What is looked at once a second, or when trust changes: connections that must end."""
 
+import asyncio
 from collections.abc import Iterable
 from dataclasses import replace
+from functools import lru_cache
+from typing import cast
 
+from weft.kernel.own_address import has_moved, is_own
 from weft.kernel.svid import UntrustedPeer
 
 from ..config.snapshot import Snapshot
@@ -34,7 +38,10 @@ def second_passed(conn: Downstream | Upstream, wall: float, tls: TlsContexts, si
         control.second_passed(conn)
         if conn.proven is not None:
             _check_certificates(conn, wall, tls)
-            _check_silence(conn, silence_max_s)
+            if conn.silent_s and _is_from_lost_address(conn, int(wall)):
+                _cut_streams(conn, "peer_silent", problem="this machine's address has changed")
+            else:
+                _check_silence(conn, silence_max_s)
         if isinstance(conn, Downstream):
             _drain_on(conn)
         if not conn.closing:
@@ -76,6 +83,22 @@ def _take_renewal(conn: Downstream | Upstream, tls: TlsContexts) -> str:
             return str(error)
         conn.renewal = b""
     return ""
+
+
+def _is_from_lost_address(conn: Downstream | Upstream, second: int) -> bool:
+    """The kernel keeps such a connection, and requests would wait on it for KeepAliveTimeout."""
+    if not isinstance(conn, Upstream) or conn.transport is None:
+        return False
+    own, peer = map(cast("asyncio.Transport", conn.transport).get_extra_info, ("sockname", "peername"))
+    if not (isinstance(own, tuple) and isinstance(peer, tuple)) or _is_own(own[0], second):
+        return False
+    return has_moved(own[0], f"[{peer[0]}]" if ":" in peer[0] else peer[0])
+
+
+@lru_cache(maxsize=8)
+def _is_own(address: str, _second: int) -> bool:
+    """Asks the kernel once a second for all connections."""
+    return is_own(address)
 
 
 def _check_silence(conn: Downstream | Upstream, silence_max_s: float) -> None:

@@ -13,12 +13,15 @@ from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc, observe_pb2
 from ..kernel.aio import Tasks
 from ..kernel.clock import utc_now
 from ..kernel.credential import Credential
+from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
+from ..kernel.own_address import has_moved, is_own, own_address
 from . import DATA_PLANE_KEY, PROBLEMS_MAX
 from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
+ADDRESS_LOOK_S = 1.0  # a proxy is unreachable until it hears of its machine's new address
 _OUTDATED = ("certificate has expired", "certificate is not yet valid")  # as gRPC's TLS says it
 Resources = Mapping[str, mesh_pb2.Resource]
 
@@ -94,7 +97,8 @@ class Session:
         ends the stream and travels on."""
         outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] = asyncio.Queue()
         outbox.put_nowait(mesh_pb2.SubscribeRequest(hello=hello))
-        self._outbox = outbox
+        self._outbox, tasks = outbox, Tasks()
+        tasks.spawn(self._close_when_moved(), "this machine's address")
         try:
             async with self._stream(self._stub().Subscribe, _drained(outbox)) as stream:
                 self._subscription = stream
@@ -102,7 +106,17 @@ class Session:
                     outbox.put_nowait(mesh_pb2.SubscribeRequest(ack=await take(delta)))
         finally:
             self._outbox = self._subscription = None
+            await tasks.close()
         raise RegistryUnreachable(f"registry {self.address} ended the stream")
+
+    async def _close_when_moved(self) -> None:
+        """gRPC would take 40 s to find that a connection from a lost address is dead."""
+        server = self.address
+        with suppress(ConfigError):  # there is no route, so the call fails by itself
+            own = await asyncio.to_thread(own_address, (server,))
+            while is_own(own) or not await asyncio.to_thread(has_moved, own, server):  # noqa: ASYNC110 - no event
+                await asyncio.sleep(ADDRESS_LOOK_S)
+            await self.close()
 
     async def observe(
         self,
