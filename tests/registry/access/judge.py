@@ -61,7 +61,10 @@ OWNERS: Mapping[Table[Any], Callable[[Any], str]] = {
 }
 """By table: the right to write a row of it."""
 
-MOVES = re.compile(r'"\w*index":"?\d+"?|"WatchedSeconds":[0-9.]+|(?<=hostmaster.consul. )\d+', re.IGNORECASE)
+MOVES = re.compile(
+    r'"\w*index":"?\d+"?|"nowUnixMs": ?"\d+"|"WatchedSeconds":[0-9.]+|(?<=hostmaster.consul. )\d+',
+    re.IGNORECASE,
+)
 """Indexes, and what tells the time."""
 
 
