@@ -4,11 +4,13 @@ import shlex
 import sys
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from registry.identity.join_text import JoinText
-from weft.cli import join, run, systemd_units, unit_program
+from tests.support.processes import free_port
+from weft.cli import enable, join, run, systemd_units, unit_program
 from weft.kernel.errors import EnvironmentProblem
 
 
@@ -21,6 +23,7 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/weft/agent.toml")
     for name in ("require", "start", "reload"):
         monkeypatch.setattr(systemd_units, name, lambda *_: None)
+    monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True))
     monkeypatch.setattr(unit_program, "obstacle", lambda _: "")
     monkeypatch.setattr("weft.kernel.files.read_token", lambda _: "token")
     monkeypatch.setattr(JoinText, "parse", lambda _: None)
@@ -127,3 +130,10 @@ def test_settings_that_do_not_start_are_taken_back(machine, monkeypatch, capsys)
     assert run(["enable", "web", "--port", "9002", "--token", "wrong"]) == 1
     assert "WEFT_PORT=9001" in (machine / "weft/services/web.env").read_text()
     assert (machine / "weft/services/web.token").read_text() == "right\n"
+
+
+def test_a_machine_that_has_not_joined_is_told_to_join(machine, monkeypatch, capsys):
+    monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=False))
+    assert run(["enable", "web", "--http-addr", f"127.0.0.1:{free_port()}"]) == 1
+    assert "first run `weft join" in capsys.readouterr().err
+    assert not machine.exists()

@@ -7,14 +7,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ..kernel.errors import EnvironmentProblem
+from ..kernel.errors import EnvironmentProblem, Unavailable
 from . import systemd_units
-from .api_client import may_take_address
+from .api_client import ApiError, may_take_address
 from .check_options import check_options, meta_option, port_option
 from .instance_options import checks_of, instance_of
 from .options import one_word
 from .output import say
 from .redirect_options import service_name
+from .unit_state import state_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -62,6 +63,7 @@ def command(
     for name in (part for it in instance.upstreams for part in it.service.split("@")):
         service_name(name, "--upstream")
     systemd_units.require()
+    _require_registry(api)
     systemd_units.install(SERVICE)
     environment, token = files_of(service)
     before = {path: path.read_text() for path in (environment, token) if path.exists()}
@@ -71,6 +73,20 @@ def command(
     except EnvironmentProblem as error:
         raise EnvironmentProblem(f"{error}; {_undo(service, before)}") from None
     say(f"Enabled: {service}, as {instance.id}")
+
+
+def _require_registry(api: "ApiClient") -> None:
+    """The unit would wait for ever. It may wait for an agent or a server that starts with this machine."""
+    if any(state_of(f"weft-{it}.service").is_enabled for it in ("agent", "server")):
+        return
+    try:
+        api.call("GET", "/v1/status/leader")
+    except ApiError:
+        return
+    except Unavailable:
+        raise EnvironmentProblem(
+            f"no agent answers at {api.registry}: first run `weft join SERVER --token-file agents.join`"
+        ) from None
 
 
 def _start(service: str, files: dict[Path, str]) -> None:
