@@ -190,7 +190,7 @@ def _leaves(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tupl
 
 
 # These run things, and answer with an exit code.
-SERVING = {"run", "leave", "gateway mesh", "gateway ingress", "gateway egress"}
+SERVING = {"run", "gateway mesh", "gateway ingress", "gateway egress"}
 SERVING |= {"connect envoy", "connect grpc", "migrate bridge"}
 ALWAYS_JSON = {"config read", "kv export"}
 

@@ -6,7 +6,7 @@ import click
 
 from ..kernel.errors import EnvironmentProblem, UsageError
 from .api_client import ApiClient, takes_address
-from .output import say
+from .output import show_result, takes_format
 from .redirect_options import service_name
 
 # Command -> its kind in the catalog, and its right on `mesh`.
@@ -29,8 +29,9 @@ _POLICY_NAME_CHARS_MAX = 128
     metavar="FILE",
     help="Write the token to FILE, with mode 0600, instead of printing it.",
 )
+@takes_format
 @takes_address
-def token(api: ApiClient, role: str, service: str, is_api: bool, out: Path | None) -> None:
+def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out: Path | None) -> None:
     """Create the token for a gateway. Its replicas may share it.
 
     The token may register this gateway and read the catalog. The command needs `acl = "write"`.
@@ -46,14 +47,15 @@ def token(api: ApiClient, role: str, service: str, is_api: bool, out: Path | Non
     _ensure_policy(api, name, about, f'{mesh}service "{service}" {{ policy = "write" }}\n{_READS}')
     made = api.call("PUT", "/v1/acl/token", None, {"Description": about, "Policies": [{"Name": name}]})
     if out is None:
-        say(made["SecretID"])
+        show_result(form, {it: made[it] for it in ("AccessorID", "SecretID")}, made["SecretID"])
         return
     try:
         write_private(out, f"{made['SecretID']}\n".encode())
     except EnvironmentProblem:
         api.call("DELETE", f"/v1/acl/token/{made['AccessorID']}")
         raise
-    say(f"Wrote {out}: token {made['AccessorID']} for the {about}")
+    told = f"Wrote {out}: token {made['AccessorID']} for the {about}"
+    show_result(form, {"AccessorID": made["AccessorID"], "File": str(out)}, told)
 
 
 def _ensure_policy(api: ApiClient, name: str, about: str, rules: str) -> None:

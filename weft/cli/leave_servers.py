@@ -59,8 +59,8 @@ class Departure:
         """The problem, or ""."""
         member, problem = self._membership, "no server answers"
         tokens = [it for it in (member.get("acl_secret"), self._api.token) if it] or [""]
-        with os.fdopen(memfd_create("root"), "w") as root:
-            print(member["registry_ca_pem"], file=root, flush=True)
+        with os.fdopen(memfd_create("root"), "wb", buffering=0) as root:
+            root.write(member["registry_ca_pem"].encode())
             for address in member["https_addresses"]:
                 try:
                     ca_file = f"/proc/self/fd/{root.fileno()}"
