@@ -25,7 +25,7 @@ def follower(ward):
 def from_afar(ward, broken, cause):
     """Doctor on another machine sends the operator to the broken one."""
     said = ward.names(ward.front, cause)
-    assert said.steps == [(broken.name, "weft doctor")]
+    assert said.steps == [(broken.name, "weft doctor")], said.steps
 
 
 # Units
@@ -183,7 +183,7 @@ def vm_at_a_new_address(ward):
     ward.back.move()
     ward.back.heal()
     ward.until(lambda: ward.back.address in ward.weft("catalog nodes"), "the node has its new address")
-    assert any(f"the agent of back is at {ward.back.address}" in it.text for it in ward.doctor(ward.back))
+    ward.reports(ward.back, f"the agent of back is at {ward.back.address};")
 
 
 @state
@@ -356,6 +356,5 @@ def log_ahead_of_all_clocks(ward):
     ward.pass_days(2)
     ward.weft("kv put ahead yes")
     ward.pass_days(-ward.offset_s // DAY_S)
-    healed = "the log's time is not ahead of the clocks"
-    ward.until(lambda: any(it.text == healed for it in ward.doctor(ward.front)), healed)
+    ward.reports(ward.front, "the log's time is not ahead of the clocks")
     ward.back.run("systemctl restart weft-service@orders")  # it needs a new certificate

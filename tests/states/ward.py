@@ -117,6 +117,9 @@ class Ward(Mesh):
         print(f"{host.name}# weft doctor\n{_shown([said])}")
         return said
 
+    def reports(self, host: BootedHost, words: str) -> None:
+        self.until(lambda: any(words in it.text for it in self.doctor(host)), f"doctor says: {words}")
+
     def noted(self, words: str) -> Said:
         """Beside the problem that `names` has returned last."""
         notes = [it for it in self._said if it.level == "note" and words in it.text]
