@@ -2,6 +2,8 @@
 
 from weft.kernel.disk import space_at
 
+from ..catalog.tables.acl_tokens import TOKENS
+from ..catalog.tables.cluster_secrets import SECRETS
 from ..operator.servers import HTTPS_META, registered
 from ..replica.replica import Replica
 from .handling import Call
@@ -16,6 +18,8 @@ async def condition(call: Call) -> Reply:
     space = space_at(server.data_dir) if server.data_dir else None
     members = {it.id for it in server.members.members()} if server.members else None
     named = state.cluster.id if state.cluster else ""
+    management = server.authenticator.management if server.authenticator else None
+    token = state[TOKENS].get((management.accessor_id,)) if management else None
     servers = [
         {"Node": it.node.name, "Address": it.address(HTTPS_META), "Alive": it.alive}
         for it in registered(state)
@@ -30,6 +34,8 @@ async def condition(call: Call) -> Reply:
             "Term": status.term,
             "LastIndex": status.last_index,
             "LogTime": rfc3339(state.time_ms),
+            "SecretsIndex": state[SECRETS].modify_index,
+            "ManagementTokenIndex": token.indexes.create if token else 0,
             "Disk": {"Path": str(server.data_dir), "Free": space.free, "Total": space.total}
             if space
             else None,

@@ -4,6 +4,7 @@ They run in this order on one mesh, and each also runs alone. Those in which day
 `timedatectl` sets a host's clock to the real time.
 """
 
+import uuid
 from collections.abc import Callable
 
 from tests.proving.mesh import KEYS, each
@@ -82,6 +83,14 @@ def unreadable_settings(ward):
     said = ward.names(ward.back, "weft-agent on back fails: /etc/weft/agent.toml: not TOML", has_token=False)
     ward.back.write("/usr/local/bin/vi", '#!/bin/sh\nsed -i "/not toml/d" "$1"\n', 0o755)
     ward.follow(said)
+
+
+@state
+def wrong_node_name(ward):
+    ward.back.run(
+        "echo 'node_name = \"s1\"' >> /etc/weft/agent.toml; systemctl restart --no-block weft-agent"
+    )
+    ward.follow(ward.names(ward.back, "weft-agent on back fails: .*is of node back", has_token=False))
 
 
 @state
@@ -278,6 +287,20 @@ def stale_join_file(ward):
     ward.rebuild(server)
     ward.set_up_server(server, stale)
     ward.follow(ward.names(server, "weft-server on .* fails: .*no longer admits servers", has_token=False))
+
+
+@state
+def half_rotated_management_token(ward):
+    token = f"{uuid.uuid4()}\n"
+    for server in ward.servers[:2]:
+        server.run(f"printf '{token}' > {KEYS}/management.token && systemctl restart weft-server")
+    old = ward.front.run("cat management.token").strip()
+    for host in (*ward.servers, *ward.vms):
+        host.write("management.token", token)
+    ward.follow(
+        ward.names(ward.front, f"the old management token still works, because {ward.servers[2].name} ")
+    )
+    ward.until(lambda: "403" in ward.front.run(f"weft acl token list --token {old}", check=False), "it ends")
 
 
 @state

@@ -70,6 +70,7 @@ class _Examination:
         self._add(cluster.strays(self._ours, self._others, remedies))
         if self._servers:
             self._add(cluster.absent(self._servers, self._ours, remedies))
+        self._add(cluster.management_tokens(self._ours, remedies))
         if is_on_time:
             self._add(cluster.log_time(self._ours, self._now(), remedies))
             self._add(self._certificates())
@@ -91,12 +92,16 @@ class _Examination:
             self._mesh()
         elif not self._is_own or not has_problem(self.found):
             self._add(self._no_registry(is_given=is_given))
+        # A later problem overrules a note.
+        self.found = [
+            it for it in self.found if it.level == "problem" or not is_consequence(it, self._explained)
+        ]
 
     def _add(self, found: Iterable[Finding], *, is_cause: bool = False) -> None:
         for it in found:
             if is_cause or not is_consequence(it, self._explained):
                 self.found.append(it)
-                self._explained.update(it.explains)
+                self._explained.update(it.explains if it.level == "problem" else ())
 
     def _ask_registry(self) -> None:
         questions = self._questions
@@ -213,6 +218,9 @@ class _Examination:
         try:
             if self._silence:
                 raise Unavailable(self._silence)
+            if self._remedies.server and (last := self._questions.get("/v1/operator/backup", "the backup")):
+                changed = self._condition.get("SecretsIndex", 0)
+                self._add([doctor_checks.backup(last, self._now(), self._remedies, changed)])
             self._add(doctor_queries.look(self._questions, self._now(), self._explained, self._remedies))
         except Unavailable as error:
             if not has_problem(self.found):

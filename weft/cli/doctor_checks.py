@@ -165,14 +165,18 @@ def server_certificate(ends: datetime, now: datetime, name: str, host: str, data
     return problem(f"{told}; create a new one, and replace the server's two files with it", step)
 
 
-def backup(last: Row, now: datetime, remedies: Remedies) -> Finding:
-    """`last` as operator/backup."""
+def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
+    """`last` as operator/backup. The cluster's secrets have last changed at `secrets_index`."""
     step = remedies.operator(f"backup {BACKUPS}")
     if not last["Time"]:
         return note("the cluster has no backup yet", step)
     age = now - datetime.fromisoformat(last["Time"])
     told = f"the last good backup is {span(max(age.total_seconds(), 0))} old"
-    return problem(told, step) if age > BACKUP_AGE else Finding("ok", told)
+    if age > BACKUP_AGE:
+        return problem(told, step)
+    if last["Index"] < secrets_index:
+        return note(f"{told}, and the cluster's secrets have changed since", step)
+    return Finding("ok", told)
 
 
 def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allow: bool) -> Finding:

@@ -12,6 +12,7 @@ from .doctor_finding import Finding, listed, note, problem
 from .doctor_remedies import DATA_DIR, Remedies, clock_set, host_of, largest_files, looked_at
 
 NOTED_SKEW_S = 5  # an answer tells whole seconds, and takes a while
+VOTERS_LEAST = 3
 MIB = 1024 * 1024
 # The shares keep a small, empty disk from counting as full.
 FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # the log may soon have no room
@@ -181,6 +182,19 @@ def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies)
             yield problem(f"{text}; stop it until the others have a leader", *steps, explains=[it.name])
 
 
+def management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+    """A rotation by hand that has not reached every server. The newest token is the wanted one."""
+    made = [(index, it) for it in ours if (index := it.condition.get("ManagementTokenIndex"))]
+    last, newest = max(made, key=lambda it: it[0], default=(0, None))
+    behind = [it.name for index, it in made if index < last]
+    if newest and behind:
+        yield problem(
+            f"the old management token still works, because {listed(behind)} lack(s) the one of {newest.name}; "
+            "put it into each token file, and restart the server",
+            *(step for it in behind for step in remedies.token_copied(newest.host, it)),
+        )
+
+
 def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
     """The servers that do not answer, and what that means for the majority."""
     voters = {host_of(it) for each in ours if each.leader for it in each.voters}
@@ -190,9 +204,8 @@ def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies
         return
     for it in away:
         if it.is_heard:
-            yield note(
-                f"{remedies.here} cannot reach the server {it.name} at {it.address}, but the leader hears it"
-            )
+            text = f"{remedies.here} cannot reach {it.name} ({it.address}), but the leader hears it"
+            yield Finding("note", text, explains=(it.name,))
         elif it.host not in voters:
             continue  # a former server, whose address is still in a file
         elif it.reach is Reach.REFUSES:
@@ -206,8 +219,9 @@ def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies
                 f"if {it.name} is gone for good, add a server in its place",
                 *remedies.new_server(),
             )
-    if len(voters) == 2 and not ours[0].uses_etcd:
-        yield note("the cluster has two voters, so it survives the loss of neither", *remedies.new_server())
+    if len(voters) < VOTERS_LEAST and not ours[0].uses_etcd:
+        text = f"the cluster has {len(voters)} voter(s), and needs {VOTERS_LEAST} to survive the loss of one"
+        yield note(text, *remedies.new_server())
     for it in ours:
         if not it.leader:
             text = f"the server {it.name} runs, but has no contact with the leader"
@@ -223,7 +237,8 @@ def _leaderless(away: Sequence[Server], ours: Sequence[Server], remedies: Remedi
     steps = [(remedies.started if it.reach is Reach.REFUSES else remedies.restarted)(it.name) for it in away]
     if not ours:
         moved = "; if the cluster has moved, run weft doctor on one of its servers"
-        text = f"no server answers {remedies.here} at a known address: {names}{moved}"
+        cut = "; this machine may be cut off" if all(it.reach is Reach.SILENT for it in away) else ""
+        text = f"no server answers {remedies.here} at a known address: {names}{cut}{moved}"
         yield problem(text, *steps, explains=[it.name for it in away])
     elif ours[0].uses_etcd:
         text = "the cluster has no leader, because its servers cannot use etcd"
@@ -249,7 +264,8 @@ def _recovery(lost: str, ours: Sequence[Server], remedies: Remedies) -> Iterator
     best = max(ours, key=lambda it: (it.condition.get("Term", 0), it.condition.get("LastIndex", 0)))
     after = replace(remedies, is_operator=False, server=best.name, address=best.address)
     yield note(
-        f"{warning}: stop all servers, recover from {best.name}, start it, and add each further server",
+        f"{warning}: stop all servers, recover from {best.name}, start it, and add each further server; "
+        "then revoke again what was revoked lately, and repeat a late rotation",
         *(step for it in ours for step in after.stopped(it.name)),
         *after.recovered(best.data_dir or DATA_DIR),
         *(step for it in ours if it is not best for step in after.server_joins_anew(it.name)),

@@ -64,7 +64,7 @@ def read() -> Machine:
         (_parsed(keys / "servers.join") or _parsed(SETTINGS / "server/servers.join")) if own == SERVER else {}
     )
     own_root = _text(SETTINGS / "server/ca.pem") if SERVER in units else ""
-    name = settings.get("node_name") or membership.get("node") or socket.gethostname()
+    name = membership.get("node") or settings.get("node_name") or socket.gethostname()
     own_server = ""
     if own == SERVER:
         port = settings.get("https_port", HTTPS_PORT)

@@ -53,8 +53,6 @@ def look(
     """At a registry that has a leader. `explained` grows while the caller takes the findings."""
     if found := questions.get("/v1/connect/ca/roots", "the CA"):
         yield mesh.root(found["Roots"], now, remedies)
-    if remedies.server and (last := questions.get("/v1/operator/backup", "the backup")):
-        yield mesh.backup(last, now, remedies)
     if nodes := questions.get("/v1/catalog/nodes", "nodes"):
         services = questions.get("/v1/agent/services", "services") or {}
         members = questions.get("/v1/agent/members", "members")

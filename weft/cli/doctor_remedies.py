@@ -60,8 +60,7 @@ class Remedies:
         steps = [Step(maker.machine, f"(umask 077; {maker.command}{cut} > {quote(made)})")]
         if maker.machine != machine:
             source = (self.own_host or self.here) if maker.machine == self.here else host_of(self.address)
-            source = f"[{source}]" if ":" in source else source
-            steps.append(Step(machine, f"scp {quote(f'{source}:{made}')} /root/"))
+            steps.append(_fetched(machine, source, made))
         if path != made:
             steps.append(Step(machine, f"install -D -m 600 {quote(made)} {quote(path)}"))
         return tuple(steps)
@@ -104,6 +103,13 @@ class Remedies:
         steps = (settings, f"systemctl enable --now {SERVER}")
         return *self.server_token(NEW_MACHINE), *(Step(NEW_MACHINE, it) for it in steps)
 
+    def token_copied(self, source: str, machine: str) -> tuple[Step, ...]:
+        """A server takes the management token of the one at the address `source`."""
+        if not (self.has_units and self.has_own_keys):
+            return ()
+        kept = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # with its owner
+        return _fetched(machine, source, MANAGEMENT_TOKEN), kept, Step(machine, f"systemctl restart {SERVER}")
+
     def recovered(self, data_dir: str) -> tuple[Step, ...]:
         """`server`, which is stopped, becomes a cluster of one."""
         recover = Step(self.server, f"weft operator raft recover --data-dir {quote(data_dir)} --yes")
@@ -124,6 +130,11 @@ class Remedies:
     def joined_at(self) -> str:
         """A server, as `weft join` takes it."""
         return quote(self.address.removesuffix(":8501"))
+
+
+def _fetched(machine: str, source: str, path: str) -> Step:
+    host = f"[{source}]" if ":" in source else source
+    return Step(machine, f"scp {quote(f'{host}:{path}')} /root/")
 
 
 def looked_at(machine: str) -> Step:

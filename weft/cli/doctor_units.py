@@ -116,7 +116,9 @@ def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) 
         return remedies.local(f"${{EDITOR:-vi}} {path[0]}"), restart
     if port := _PORT_TAKEN.match(reason):
         return (remedies.local(f"ss -Hlntup 'sport = :{port[1]}'"),)
-    if name == AGENT and remedies.server and "is of node" not in reason:  # its name may be another machine's
+    if name == AGENT and remedies.server:
+        if "is of node" in reason:
+            return (remedies.local(f"weft join {remedies.joined_at} --node-name {quote(machine.name)}"),)
         if "membership.json: is damaged" in reason:
             damaged = "/var/lib/weft-agent/membership.json"
             return remedies.local(f"mv {damaged} {damaged}.aside"), *remedies.agent_joins(machine.name)

@@ -81,7 +81,11 @@ def test_agents_are_told_the_address_of_servers_that_hear_none() -> None:
 @pytest.mark.parametrize(("days", "level"), [(None, "note"), (-3, "ok"), (7, "ok"), (9, "problem")])
 def test_only_an_old_backup_is_a_problem(days: int | None, level: str) -> None:
     time = days and (NOW - timedelta(days=days)).isoformat()
-    assert mesh.backup({"Time": time}, NOW, HERE).level == level
+    assert mesh.backup({"Time": time, "Index": 9}, NOW, HERE, 9).level == level
+
+
+def test_a_backup_from_before_a_rotation_is_noted() -> None:
+    assert mesh.backup({"Time": NOW.isoformat(), "Index": 9}, NOW, HERE, 10).level == "note"
 
 
 def proxy(state: str, number: int = 1) -> dict[str, str]:
