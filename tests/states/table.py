@@ -298,7 +298,7 @@ def half_rotated_management_token(ward):
     for host in (*ward.servers, *ward.vms):
         host.write("management.token", token)
     ward.follow(
-        ward.names(ward.front, f"the old management token still works, because {ward.servers[2].name} ")
+        ward.names(ward.front, f"the old management token still works, because of {ward.servers[2].name};")
     )
     ward.until(lambda: "403" in ward.front.run(f"weft acl token list --token {old}", check=False), "it ends")
 

@@ -189,8 +189,8 @@ def management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[Fi
     behind = [it.name for index, it in made if index < last]
     if newest and behind:
         yield problem(
-            f"the old management token still works, because {listed(behind)} lack(s) the one of {newest.name}; "
-            "put it into each token file, and restart the server",
+            f"the old management token still works, because of {listed(behind)}; put the token of "
+            f"{newest.name} into each token file, and restart the server",
             *(step for it in behind for step in remedies.token_copied(newest.host, it)),
         )
 
