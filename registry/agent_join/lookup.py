@@ -60,7 +60,8 @@ class Door:
             )
         if code:
             return NotOurServer(f"{self.address} has a certificate that the servers' root has not signed")
-        return ServersAway(f"{self.address} does not answer ({str(error) or type(error).__name__})")
+        cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
+        return ServersAway(f"{self.address} does not answer ({str(cause) or type(cause).__name__})")
 
 
 async def look_up(session: aiohttp.ClientSession, door: Door) -> pb.ClusterResponse:
