@@ -5,6 +5,7 @@ from datetime import datetime, timedelta
 from shlex import quote
 from typing import Any
 
+from ..kernel.limits import CLOCK_SKEW_S
 from ..kernel.peers import qualified
 from .doctor_cluster import span
 from .doctor_finding import Finding, Step, bounded, listed, note, problem
@@ -41,7 +42,10 @@ def silent(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) ->
     if agents and set(agents) <= set(nodes) and remedies.address and remedies.has_units:
         # So it looks after a restore at new addresses. An agent that is told a known address loses nothing.
         steps = (Step(it, f"weft join {remedies.joined_at}") for it in agents)
-        text = f"servers hear no agent: {listed(agents)} may know only the addresses of former servers"
+        text = (
+            f"servers hear no agent: {listed(agents)} may know only the addresses of former servers; but if "
+            "the cluster was restored elsewhere, stop these servers instead"
+        )
         if len(agents) > 1:
             yield problem(text, *steps, explains=agents)
         else:
@@ -171,6 +175,8 @@ def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0)
     if not last["Time"]:
         return note("the cluster has no backup yet", step)
     age = now - datetime.fromisoformat(last["Time"])
+    if age.total_seconds() < -CLOCK_SKEW_S:
+        return note("the age of the last backup is unknown, because a fast clock has dated it", step)
     told = f"the last good backup is {span(max(age.total_seconds(), 0))} old"
     if age > BACKUP_AGE:
         return problem(told, step)

@@ -13,6 +13,7 @@ from .doctor_remedies import DATA_DIR, Remedies, clock_set, host_of, largest_fil
 
 NOTED_SKEW_S = 5  # an answer tells whole seconds, and takes a while
 VOTERS_LEAST = 3
+WITNESSES_LEAST = 3  # for setting a clock by other clocks; two may share one wrong source
 MIB = 1024 * 1024
 # The shares keep a small, empty disk from counting as full.
 FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # the log may soon have no room
@@ -114,11 +115,15 @@ def clocks(here: str, servers: Sequence[Server]) -> Iterator[Finding]:
         text = f"the clocks of {listed(list(ahead))} differ by {span(spread)}, and {tolerated}"
         yield Finding(level, text, tuple(map(clock_set, ahead)), tuple(ahead) if level == "problem" else ())
         return
+    agreeing = listed([name for name, seconds in ahead.items() if seconds in right])
     for name, seconds in ahead.items():
         if seconds not in right:
             off_s = seconds - right[0]
-            text = f"the clock of {name} is {span(off_s)} {'fast' if off_s > 0 else 'slow'}, and {tolerated}"
-            step = clock_set(name, off_s)
+            text = (
+                f"the clock of {name} is {span(off_s)} {'fast' if off_s > 0 else 'slow'} against those of "
+                f"{agreeing}, and {tolerated}; if NTP finds it right, correct theirs"
+            )
+            step = clock_set(name, off_s if len(right) >= WITNESSES_LEAST else 0)
             yield problem(text, step, explains=[name]) if abs(off_s) > CLOCK_SKEW_S else note(text, step)
 
 

@@ -109,11 +109,15 @@ def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) 
         return remedies.server_joins_anew(machine.name)
     if name == SERVER and "join-token create --server" in reason and remedies.server:
         return *remedies.server_token(machine.name), restart
-    if misspelt := _MISSPELT.search(reason):
+    if (misspelt := _MISSPELT.search(reason)) and misspelt[3] not in machine.settings:
         path, wrong, right = misspelt.groups()
         return remedies.local(f"sed -i.bak -E 's/^( *){wrong}( *=)/\\1{right}\\2/' {path}"), restart
     if path := _SETTINGS.search(reason):
         return remedies.local(f"${{EDITOR:-vi}} {path[0]}"), restart
+    template, _, instance = name.partition("@")
+    if instance and "Invalid value for" in reason:
+        variables = f"/etc/weft/{template.removeprefix('weft-')}s/{instance}.env"
+        return remedies.local(f"${{EDITOR:-vi}} {quote(variables)}"), restart
     if port := _PORT_TAKEN.match(reason):
         return (remedies.local(f"ss -Hlntup 'sport = :{port[1]}'"),)
     if name == AGENT and remedies.server:

@@ -78,7 +78,7 @@ def test_agents_are_told_the_address_of_servers_that_hear_none() -> None:
     assert silent("vm1", "vm2")[0][2:] == ["on vm1: weft join 10.0.0.1", "on vm2: weft join 10.0.0.1"]
 
 
-@pytest.mark.parametrize(("days", "level"), [(None, "note"), (-3, "ok"), (7, "ok"), (9, "problem")])
+@pytest.mark.parametrize(("days", "level"), [(None, "note"), (-3, "note"), (7, "ok"), (9, "problem")])
 def test_only_an_old_backup_is_a_problem(days: int | None, level: str) -> None:
     time = days and (NOW - timedelta(days=days)).isoformat()
     assert mesh.backup({"Time": time, "Index": 9}, NOW, HERE, 9).level == level

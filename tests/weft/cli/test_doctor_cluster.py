@@ -42,6 +42,8 @@ def test_the_majority_decides_which_clock_is_wrong(ahead_s, level, words, machin
 def test_an_outvoted_clock_is_set_by_its_error_where_there_is_no_ntp() -> None:
     (found,) = cluster.clocks("vm9", [replace(S1, ahead_s=7200), S2, S3])
     assert found.remedy[0].command == "timedatectl set-ntp true || date --set='-7200 seconds'"
+    (found,) = cluster.clocks("s1", [replace(S1, is_here=True), S2, replace(S3, ahead_s=7200)])
+    assert found.remedy[0].command == "timedatectl set-ntp true", "two clocks may be wrong together"
 
 
 @pytest.mark.parametrize(("ahead_days", "level"), [(-30, "ok"), (4, "problem")])

@@ -46,6 +46,7 @@ def test_an_agent_that_runs_is_not_told_to_start() -> None:
             "10.0.0.1:8501 refuses: the join token has expired",
             "weft join 10.0.0.1 --token-file",
         ),
+        ("weft-service@web", "Invalid value for '--workers'", "vi} /etc/weft/services/web.env"),
         ("weft-agent", "KeyError: 'a'", "journalctl --no-pager -n 50 -u weft-agent"),
     ],
 )
