@@ -116,14 +116,17 @@ class KeepAlive:
             await self._change(registry_ca_pem=told.registry_ca_pem)
 
     async def _change(self, **fields: Any) -> None:
-        """A full disk must not cost the lease, so a failure is only logged."""
         async with self._saving:
             if (changed := replace(self.membership, **fields)) != self.membership:
                 self.membership = changed
-                try:
-                    await asyncio.to_thread(self._files.save, changed)
-                except WeftError as error:
-                    log.warning("the servers' addresses are not saved", reason=str(error))
+                await self._save(changed)
+
+    async def _save(self, membership: Membership) -> None:
+        """A full disk must cost neither the lease nor the certificate, so a failure is only logged."""
+        try:
+            await asyncio.to_thread(self._files.save, membership)
+        except WeftError as error:
+            log.warning("the agent's certificate and servers are not saved", reason=str(error))
 
     def _use(self, certified: Membership) -> None:
         self.membership, self.is_refused, self.failure = certified, False, ""
@@ -197,7 +200,7 @@ class KeepAlive:
         async with self._saving:
             if self.membership.key_pem != before.key_pem:  # it has joined again meanwhile
                 return
-            await asyncio.to_thread(self._files.save, kept)
+            await self._save(kept)
             # Old servers tell no other time.
             self._note_time(int(issued_at_s(kept.not_before_s, kept.not_after_s) * 1000))
             self._use(kept)

@@ -217,3 +217,11 @@ async def test_a_distant_server_has_time_for_its_handshake(tmp_path: Path) -> No
 def test_one_silent_server_does_not_use_up_a_short_certificate() -> None:
     assert 3 * schedule.patience_s(not_after_s=5, now_s=0) < 5
     assert schedule.patience_s(not_after_s=3600, now_s=0) == schedule.PATIENCE_S_MAX
+
+
+async def test_a_certificate_that_cannot_be_saved_is_still_used(tmp_path: Path) -> None:
+    async with running_registry() as client:
+        member, files = await joined(client, tmp_path), MembershipFiles(tmp_path / FILE / "unwritable")
+        keep_alive = KeepAlive(member, files, lambda: hello().hello, SystemClock(), lambda: 0.0)
+        await keep_alive.renew()
+        assert keep_alive.membership.key_pem != member.key_pem
