@@ -14,6 +14,7 @@ from ..tables.acl_tokens import TOKENS, TOKENS_BY_EXPIRY
 from ..tables.authority import hasten_retirement
 from ..tables.join_tokens import JOIN_TOKENS
 from ..tables.kv import LOCK_DELAYS
+from ..tables.last_backup import LAST_BACKUP
 from ..tables.log_time import is_ahead
 from ..tables.members import MEMBERS
 from ..tables.peer_health import PEER_HEALTH
@@ -25,6 +26,8 @@ def shorten_waits(draft: Draft) -> Generator[None, None, None]:
     """A wait that began in the future begins now."""
     before, now_ms = draft.state.branch(), draft.now_ms
     hasten_retirement(draft)
+    if before[LAST_BACKUP].time_ms > now_ms:
+        draft.put_single(LAST_BACKUP, replace(before[LAST_BACKUP], time_ms=now_ms))
     for delay in before[LOCK_DELAYS].values():
         if delay.until_ms > now_ms + LOCK_DELAY_MS_MAX:
             draft.put(LOCK_DELAYS, replace(delay, until_ms=now_ms + LOCK_DELAY_MS_MAX))

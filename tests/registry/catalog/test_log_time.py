@@ -16,6 +16,7 @@ from registry.catalog.tables.acl_tokens import TOKENS, Token
 from registry.catalog.tables.authority import CaSettings
 from registry.catalog.tables.credentials import mint_credential, record_leaf, revoke_credential
 from registry.catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, create_join_token
+from registry.catalog.tables.last_backup import LAST_BACKUP, note_backup
 from registry.catalog.tables.leaves import LEAVES
 from registry.catalog.tables.log_time import LOG_TIME, SKEW_MS, TOKENS_DOUBT_MS, Settled
 from registry.catalog.tables.members import MEMBERS, redeem_join_token
@@ -234,3 +235,10 @@ def test_trap_23_a_released_log_with_jumps_replays_to_the_same_state(tmp_path: P
         check=True,
     )
     assert replayed.stdout.split() == [record.hex() for record in encode(world.state)]
+
+
+def test_a_backup_from_the_future_ages_from_the_correction() -> None:
+    world = with_leaf()
+    world.do(note_backup(stamp(NOW + 200 * DAY), 5, "s1", scheduled=False))
+    settle(world, NOW + HOUR)
+    assert world.state[LAST_BACKUP].time_ms == NOW + HOUR
