@@ -8,6 +8,7 @@ import pytest
 from registry.identity.join_text import JoinText
 from weft.cli import join, run, systemd_units
 from weft.cli.api_client import ApiClient
+from weft.kernel.errors import EnvironmentProblem
 
 TEXT = str(JoinText("0" * 16, "s" * 43, (b"p" * 32,)))
 
@@ -21,7 +22,7 @@ def answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[dict[str, s
     monkeypatch.setattr(join, "LOOK_S", 0)
     for name in ("require", "require_runnable", "install"):
         monkeypatch.setattr(systemd_units, name, lambda *_: None)
-    monkeypatch.setattr(systemd_units, "start", lambda _, until_working: until_working())
+    monkeypatch.setattr(systemd_units, "start", lambda _, until_working=lambda: None: until_working())
     monkeypatch.setattr(ApiClient, "get", lambda *_: {"Reason": "why", "Remedy": "how", **said.pop(0)})
     systemd_units.write(join.TOKEN_FILE, TEXT)
     return said
@@ -50,3 +51,25 @@ def test_a_node_that_is_not_alive_is_an_error_with_the_reason(answers, capsys, m
 def test_the_first_join_needs_a_token(answers) -> None:
     join.TOKEN_FILE.unlink()
     assert run(["join", "new"]) == 2
+
+
+def test_a_joined_machine_is_not_renamed(answers, capsys) -> None:
+    join.SETTINGS_FILE.write_text('server = ["old"]\n')
+    answers.append({"State": "joined", "Node": "vm1"})
+    assert run(["join", "old", "--node-name", "vm2"]) == 2
+    assert "has joined as vm1" in capsys.readouterr().err
+    assert join.SETTINGS_FILE.read_text() == 'server = ["old"]\n'
+
+
+def test_settings_with_which_the_agent_does_not_start_are_taken_back(answers, monkeypatch) -> None:
+    started = []
+
+    def start(*_):
+        started.append(join.SETTINGS_FILE.read_text())
+        if len(started) == 1:
+            raise EnvironmentProblem("it does not start")
+
+    monkeypatch.setattr(systemd_units, "start", start)
+    join.SETTINGS_FILE.write_text('server = ["old"]\n')
+    assert run(["join", "old", "--datacenter", "other"]) == 1
+    assert started == ['server = ["old"]\ndatacenter = "other"\n', 'server = ["old"]\n']

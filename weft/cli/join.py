@@ -1,5 +1,6 @@
 """`weft join`: makes this machine a node of a cluster."""
 
+import contextlib
 import json
 import time
 import tomllib
@@ -8,7 +9,7 @@ from typing import Any
 
 import click
 
-from ..kernel.errors import ConfigError, Unavailable, WeftError
+from ..kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
 from . import systemd_units
 from .api_client import ApiClient
 from .name_options import datacenter_name
@@ -78,13 +79,41 @@ def command(servers: tuple[str, ...], token_file: Path | None, node_name: str, d
     named = {"node_name": node_name, "datacenter": datacenter}
     settings = {"server": list(servers), **{key: it for key, it in named.items() if it}, **_other_settings()}
     lines = [f"{key} = {json.dumps(it, ensure_ascii=False)}\n" for key, it in settings.items()]  # is TOML too
-    systemd_units.write(TOKEN_FILE, f"{text}\n")
-    systemd_units.write(SETTINGS_FILE, "".join(lines), 0o644)
+    agent = ApiClient(f"http://127.0.0.1:{settings.get('http_port', 8500)}")
+    before = {path: path.read_text() for path in (TOKEN_FILE, SETTINGS_FILE) if path.exists()}
+    if node_name and SETTINGS_FILE in before:
+        _refuse_new_name(agent, node_name)
+    _write({TOKEN_FILE: f"{text}\n", SETTINGS_FILE: "".join(lines)})
     systemd_units.install(AGENT)
     say(f"waiting for {', '.join(servers)}; see: systemctl status weft-agent", err=True)
-    agent = f"http://127.0.0.1:{settings.get('http_port', 8500)}"
-    systemd_units.start(AGENT, lambda: until_alive(ApiClient(agent)))
+    try:
+        systemd_units.start(AGENT, lambda: until_alive(agent))
+    except EnvironmentProblem as error:
+        if SETTINGS_FILE not in before:
+            raise
+        _write(before)  # settings that fail would restart the unit for ever
+        with contextlib.suppress(EnvironmentProblem):
+            systemd_units.start(AGENT)
+        raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
     say("This machine has joined. Add a service with: weft enable NAME --port PORT")
+
+
+def _write(files: dict[Path, str]) -> None:
+    for path, text in files.items():
+        systemd_units.write(path, text, 0o600 if path == TOKEN_FILE else 0o644)
+
+
+def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
+    """Only a clone takes another name in place."""
+    try:
+        found = agent.without_waiting().get("/v1/agent/membership")
+    except WeftError:
+        return
+    if found["State"] == "joined" and found["Node"] != node_name:
+        raise ConfigError(
+            f"--node-name {node_name}: this machine has joined as {found['Node']}; to rename it, first run: "
+            "weft leave"
+        )
 
 
 def _other_settings() -> dict[str, Any]:
