@@ -46,4 +46,9 @@ def recover(data_dir: Path, yes: bool) -> None:
         f"server {found.server_id}: log ends at term {found.term}, index {found.index}; "
         f"cluster {found.cluster_id} of {members or 'nobody'}"
     )
+    if yes:
+        say(
+            "warning: revocations and rotations that only the lost servers had are undone; repeat them",
+            err=True,
+        )
     say("It is a cluster of one now: start it" if yes else "Nothing was changed; see --help")
