@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from weft.kernel.errors import ConfigError, EnvironmentProblem, UsageError
+from weft.pb.raft.v1 import raft_pb2 as pb
 
 from ..errors import RegistryError
 
@@ -51,11 +52,18 @@ class CannotForm(RegistryError, ConfigError):
 class SecondCluster(RegistryError, EnvironmentProblem):
     """Expected. The server has to stop, and does not serve while the old cluster answers."""
 
-    def __init__(self, address: str, cluster_id: str, data_dir: Path | None) -> None:
+    def __init__(self, old: pb.Identity, data_dir: Path | None, *, is_restored: bool) -> None:
+        runs = f"its old cluster {old.cluster_id} still runs at {old.address}"
+        join = (
+            f"stop this server, move {data_dir.resolve() if data_dir else 'its data directory'} aside, and "
+            "start it again"
+        )
         super().__init__(
-            f"this server has founded a second cluster: its old cluster {cluster_id} still runs at "
-            f"{address}. To join the old cluster, stop this server, move {data_dir or 'its data directory'} "
-            "aside, and start it again. To keep the new cluster instead, stop the old servers"
+            f"this server has restored a backup, but {runs}. To keep the restored cluster, stop the old "
+            f"servers. To drop all writes and revocations since the restore instead, {join}"
+            if is_restored
+            else f"this server has founded a second cluster: {runs}. To join the old cluster, {join}. To keep "
+            "the new cluster instead, stop the old servers"
         )
 
 

@@ -37,6 +37,8 @@ class Founder(Protocol):
 
     def view(self) -> State: ...
 
+    def identity(self) -> pb.Identity: ...
+
     def take_strangers(self) -> set[str]: ...
 
     async def identify(self, address: str) -> pb.Identity: ...
@@ -70,15 +72,22 @@ class SecondClusterGuard:
                 continue
             if isinstance(found, BaseException):
                 raise found
-            if self._has_precedence(found):
-                self._remember(found)
-                raise SecondCluster(found.address, found.cluster_id, self._data_dir)
+            if found.cluster_id not in ("", replica.cluster_id):
+                self._meet(found)
 
-    def _has_precedence(self, other: pb.Identity) -> bool:
-        """A restored cluster yields only to one that has a leader. A lost server may return any day."""
-        own, named = self._replica.cluster_id, self._replica.view().cluster
-        is_restored = named is not None and named.id != own
-        return other.cluster_id not in ("", own) and (bool(other.leader) or not is_restored)
+    def _meet(self, old: pb.Identity) -> None:
+        """Raises SecondCluster if this server has to yield."""
+        own, named = self._replica.identity(), self._replica.view().cluster
+        is_restored = named is not None and named.id != own.cluster_id
+        if is_restored and not old.leader:
+            return  # a lost server may return any day
+        if is_restored and len(own.members) > 1:  # its exit would not end the restored cluster
+            if old.address not in self._callers:
+                self._callers.add(old.address)
+                log.error("the cluster from before the restore runs again: stop its servers", at=old.address)
+            return
+        self._remember(old)
+        raise SecondCluster(old, self._data_dir, is_restored=is_restored)
 
     def _remember(self, other: pb.Identity) -> None:
         if self._data_dir:

@@ -267,8 +267,15 @@ async def test_a_restored_cluster_yields_only_to_an_old_one_with_a_leader(tmp_pa
     new.named = "restored"
     assert await keeps_running(SecondClusterGuard(new, tmp_path).watch())
     new.strangers, old.leader = {old.address}, old.address
-    with pytest.raises(SecondCluster):
+    with pytest.raises(SecondCluster, match="To keep the restored cluster, stop the old servers"):
         await asyncio.wait_for(SecondClusterGuard(new, tmp_path).watch(), 5)
+
+
+async def test_a_restored_cluster_of_several_servers_keeps_serving(tmp_path) -> None:
+    new, old = await founded_again()
+    new.named, old.leader = "restored", old.address
+    new.members.append(Member("second", "second:8300"))
+    assert await keeps_running(SecondClusterGuard(new, tmp_path).watch())
 
 
 async def test_a_recovered_cluster_does_not_yield_to_the_lost_servers(tmp_path) -> None:
