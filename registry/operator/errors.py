@@ -62,8 +62,8 @@ class SecondCluster(RegistryError, EnvironmentProblem):
             f"this server has restored a backup, but {runs}. To keep the restored cluster, stop the old "
             f"servers. To drop all writes and revocations since the restore instead, {join}"
             if is_restored
-            else f"this server has founded a second cluster: {runs}. To join the old cluster, {join}. To keep "
-            "the new cluster instead, stop the old servers"
+            else f"this server has founded a second cluster: {runs}. To join the old cluster, {join}. "
+            "To keep the new cluster instead, stop the old servers"
         )
 
 
