@@ -52,7 +52,7 @@ class Door:
     def _translated(self, error: Exception) -> NotOurServer | ServersAway:
         code = getattr(error.__cause__, "verify_code", 0)
         if code == HOSTNAME_MISMATCH:
-            return NotOurServer(f"{self.address} is not {self.name}: give the servers' --datacenter")
+            return NotOurServer(f"{self.address} is not {self.name}: leave out --datacenter, or give theirs")
         if code in OUT_OF_DATE:
             return OutOfDate(
                 f"by this machine's clock, the certificate of {self.address} "
