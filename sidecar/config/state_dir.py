@@ -12,6 +12,7 @@ from pathlib import Path
 import structlog
 from google.protobuf.message import DecodeError
 
+from weft.kernel.credential import SUPERVISED_FILE, load
 from weft.kernel.errors import ConfigError, DataDirProblem, EnvironmentProblem
 from weft.kernel.files import read_private, write_private
 from weft.kernel.limits import CONFIG_MESSAGE_BYTES_MAX
@@ -95,11 +96,21 @@ class StateDir:
         if owner != self._instance_key and owner.split("/", 2)[2:] == self._instance_key.split("/", 2)[2:]:
             log.warning("cached configuration ignored", error=f"it is of {owner}, and this is another node")
             return None
+        if owner != self._instance_key and self._has_own_credential():
+            log.info("cached configuration ignored", error=f"it is of {owner}, the instance's earlier id")
+            return None
         if owner != self._instance_key:
             raise DataDirProblem(
                 f"{self._config} belongs to instance {owner!r}; give each instance its own --state-dir"
             )
         return resources, delta.index
+
+    def _has_own_credential(self) -> bool:
+        """A supervisor locks the directory, and keeps the credential there. A new port gives a new id."""
+        try:
+            return load(self._config.with_name(SUPERVISED_FILE)).instance_key == self._instance_key
+        except ConfigError:
+            return False
 
 
 def _read(path: Path, what: str) -> bytes:

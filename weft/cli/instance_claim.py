@@ -6,16 +6,19 @@ registry's checks find one in another container or on another machine.
 
 import asyncio
 import contextlib
+import fcntl
+import os
 import secrets
 import socket
 import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 
 import structlog
 
-from ..kernel.errors import EnvironmentProblem, PortTaken
+from ..kernel.errors import DataDirProblem, EnvironmentProblem, PortTaken
 from ..kernel.listening import listeners
 from .instance import TTL_S, Instance, Registration
 from .local_lock import holder, lock
@@ -49,6 +52,23 @@ class Claim:
             self._registration.instance = replace(instance, id=f"{instance.id}-{secrets.token_hex(4)}")
             log.info(f"{instance.id} already runs {rival}", instance=self._registration.instance.id)
         return not rival
+
+    def take_directory(self, path: Path) -> None:
+        """Makes and holds the state directory. Raises DataDirProblem."""
+        try:
+            path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            held = os.open(path, os.O_RDONLY)
+        except OSError as error:
+            raise DataDirProblem(
+                f"state directory {path}: {error.strerror}; give another --state-dir"
+            ) from error
+        self._locks.callback(os.close, held)
+        try:
+            fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DataDirProblem(f"{path} is in use; give each instance its own --state-dir") from None
+        except OSError:  # NFS cannot lock a directory
+            log.debug("the state directory is not locked", path=str(path))
 
     def close(self) -> None:
         self._locks.close()

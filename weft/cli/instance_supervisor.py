@@ -23,6 +23,7 @@ import structlog
 
 from ..kernel import systemd
 from ..kernel.aio import Tasks
+from ..kernel.credential import SUPERVISED_FILE
 from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.files import write_private
 from ..kernel.programs import ourselves
@@ -152,7 +153,9 @@ class InstanceSupervisor:
         if not await self._claim.take():
             self._plan = replace(self._plan, state_dir=None)
         state_dir = self._plan.state_dir
-        path = (state_dir or self._folder) / "credential"
+        if state_dir:
+            self._claim.take_directory(state_dir)
+        path = (state_dir or self._folder) / SUPERVISED_FILE
         self._credential = credential = KeptCredential(self._registration, path, outlives_us=bool(state_dir))
         await credential.obtain()
         if credential.is_old:

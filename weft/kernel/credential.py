@@ -23,6 +23,9 @@ METADATA_KEY = "weft-credential"
 ADDRESSES_HEADER = "X-Weft-Registry-Addresses"
 """In the answer of `/v1/status/peers`: the addresses that a new credential would have, with commas."""
 
+SUPERVISED_FILE = "credential"
+"""Where a supervisor keeps the credential, in the sidecar's state directory."""
+
 SECRET_ENTROPY_BYTES = 32
 """256 bits: a plain SHA-256 of it needs no salt and no stretching."""
 

@@ -10,6 +10,7 @@ from sidecar.telemetry.stats import Telemetry
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
 from weft.kernel.clock import SystemClock
+from weft.kernel.credential import Credential
 from weft.kernel.errors import DataDirProblem
 from weft.mesh_client.identity import Identity, Svid
 from weft.mesh_client.session import Session
@@ -134,3 +135,12 @@ async def test_the_writer_writes_the_newest_and_clears(state: StateDir, svid: Sv
     await writer.clear()
     await writer.flush()
     assert not files(tmp_path)
+
+
+def test_a_supervised_instance_with_a_new_id_starts_without_the_old_state(state, tmp_path) -> None:
+    state.save_config(make.all_resources(), 1)
+    folder, key = tmp_path / "deep" / "state", "dc1/node1/web-81"
+    Credential(key, "s" * 43, "-----BEGIN CERTIFICATE-----", ("s1:8502",), "a.consul").write(
+        folder / "credential"
+    )
+    assert StateDir(folder, key).load_config() is None

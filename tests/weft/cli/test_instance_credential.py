@@ -1,6 +1,7 @@
 """What a supervisor does with its credential when servers are down, have moved or are another cluster's."""
 
 import asyncio
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -8,9 +9,10 @@ import pytest
 from weft.cli import instance_credential
 from weft.cli.api_client import ApiError
 from weft.cli.instance import Instance
+from weft.cli.instance_claim import Claim
 from weft.cli.instance_credential import KeptCredential
 from weft.kernel.credential import Credential, load
-from weft.kernel.errors import Unavailable
+from weft.kernel.errors import DataDirProblem, Unavailable
 
 OLD = Credential("dc1/vm1/orders", "o" * 43, "-----BEGIN CERTIFICATE-----", ("10.0.0.1:8502",), "a.consul")
 NEW = replace(OLD, secret="n" * 43)
@@ -116,3 +118,10 @@ async def test_new_addresses_keep_the_secret(kept, registry, told, written):
     registry.addresses = told
     await kept.follow_servers()
     assert load(kept.path) == replace(OLD, registry_addresses=written)
+
+
+def test_two_instances_do_not_share_a_state_directory(registry, tmp_path):
+    with closing(Claim(registry)) as first, closing(Claim(registry)) as second:
+        first.take_directory(tmp_path / "state")
+        with pytest.raises(DataDirProblem, match="its own --state-dir"):
+            second.take_directory(tmp_path / "state")
