@@ -4,14 +4,15 @@ from tests.proving.scene import EVERY_SCENE, WHEELS, Scene
 
 scene = Scene("upgrade", on_request=True)
 INSTALL = f"/opt/weft/bin/pip install --quiet --no-index --no-deps --force-reinstall {WHEELS}/*.whl"
+INSTALL_S = 300.0  # pip compiles every module, which is slow on a busy machine
 
 
 def upgrade_servers(mesh):
     mesh.weft("snapshot save before.snap")
     leader = mesh.leader()
     for server in sorted(mesh.servers, key=lambda it: it is leader):
-        server.run(f"{INSTALL} && cp {WHEELS}/weft-server.service /etc/systemd/system/")
-        server.run("systemctl daemon-reload")
+        server.run(INSTALL, timeout_s=INSTALL_S)
+        server.run(f"cp {WHEELS}/weft-server.service /etc/systemd/system/ && systemctl daemon-reload")
         mesh.restart_server(server)
 
 
@@ -20,5 +21,6 @@ def upgrade(mesh):
     """Each service has one instance, so its restart costs calls."""
     upgrade_servers(mesh)
     for vm in mesh.vms:
-        vm.run(f"{INSTALL} && systemctl restart weft-agent")
+        vm.run(INSTALL, timeout_s=INSTALL_S)
+        vm.run("systemctl restart weft-agent")
     mesh.restart_services()
