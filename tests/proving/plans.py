@@ -32,7 +32,7 @@ FAULTS = (
     "vm-clock-back",
     "fill-disk",
 )
-KINDS = (*ROTATIONS, *REPLACEMENTS, *RESTORES, *FAULTS, "back-up")
+KINDS = (*ROTATIONS, *REPLACEMENTS, *RESTORES, *FAULTS)
 OF_THE_RELEASE = ("rotate-key-by-hand", "rotate-management-token-by-hand", "rotate-root")
 
 
@@ -46,7 +46,7 @@ def draw(seed: int) -> list[Plan]:
     """Each chain has a core of steps that meet badly, in its order. Other steps fall between them."""
     chance = Random(seed)
     replacements, restores, faults = (_deck(chance, it) for it in (REPLACEMENTS, RESTORES, FAULTS))
-    fillers = _deck(chance, (*FAULTS, *KINDS))
+    fillers = _deck(chance, (*FAULTS, *KINDS))  # no backup, which could undo the order of a core
 
     def filled(*core: str, first: tuple[str, ...] = ()) -> tuple[str, ...]:
         steps = list(core)

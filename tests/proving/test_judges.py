@@ -155,7 +155,8 @@ def test_twenty_chains_have_each_kind_of_step_and_each_rotation_on_both_sides_of
     assert [len(it.steps) for it in drawn] == [8] * 20
     assert [it.variant for it in drawn if it.variant] == ["etcd", "etcd", "peered"]
     names = {name for it in drawn for name in it.steps}
-    assert {*plans.KINDS, "upgrade"} == names <= {step.name for scene in load_all() for step in scene.steps}
+    assert {*plans.KINDS, "back-up", "upgrade"} == names
+    assert names <= {step.name for scene in load_all() for step in scene.steps}
     for rotation in plans.ROTATIONS:
         assert has((rotation,), plans.REPLACEMENTS, ("back-up",), plans.RESTORES)
         assert has(("back-up",), (rotation,), plans.RESTORES, plans.REPLACEMENTS)
