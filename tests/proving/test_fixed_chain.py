@@ -9,7 +9,10 @@ from tests.support import booted
 from tests.support.sources import PROJECT
 
 pytestmark = [pytest.mark.long, pytest.mark.heavy, pytest.mark.peer("go")]
-STEPS = "rotate-root,reload-nginx,rotate-gunicorn-log,kill-leader,restart-agent"
+STEPS = (
+    "rotate-root,reload-nginx,rotate-gunicorn-log,kill-leader,restart-agent,"
+    "rotate-management-token,replace-first-server,back-up"
+)
 
 
 def test_all_judges_are_content() -> None:
