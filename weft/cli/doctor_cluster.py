@@ -9,7 +9,7 @@ from typing import Any
 from ..kernel.disk import Space
 from ..kernel.limits import CLOCK_SKEW_S
 from .doctor_finding import Finding, listed, note, problem
-from .doctor_remedies import DATA_DIR, Remedies, clock_set, host_of, largest_files, looked_at
+from .doctor_remedies import DATA_DIR, SERVER, Remedies, clock_set, host_of, largest_files, looked_at
 
 NOTED_SKEW_S = 5  # an answer tells whole seconds, and takes a while
 VOTERS_LEAST = 3
@@ -177,10 +177,18 @@ def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies)
             f"{it.name} is of a second cluster ({it.cluster}{keys}), not of {ours[0].cluster} like "
             f"{listed([each.name for each in ours])}"
         )
-        if any(each.leader for each in ours):
+        if it.leader and it.trust_domain == ours[0].trust_domain:
+            choice = (
+                "both run, because one was restored or recovered from the other; choose the one whose writes "
+                f"you keep, and disable {SERVER} on the servers of the other"
+            )
+            yield problem(f"{text}; {choice}", explains=[it.name])
+        elif any(each.leader for each in ours):
             steps = remedies.server_joins_anew(it.name)
             yield problem(
-                f"{text}; stop it, move its data aside, and let it join", *steps, explains=[it.name]
+                f"{text}; stop it, move its data aside, and let it join; the cluster takes none of that data",
+                *steps,
+                explains=[it.name],
             )
         else:
             steps = remedies.stopped(it.name)

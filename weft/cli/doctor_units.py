@@ -105,6 +105,8 @@ def _is_api(machine: "Machine", name: str) -> bool:
 
 def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) -> tuple[Step, ...]:
     reason, restart = unit.reason, remedies.local(f"systemctl restart {quote(name)}")
+    if name == SERVER and "has restored a backup" in reason:
+        return ()  # two clusters have writes of their own, and only the operator can choose
     if name == SERVER and _OUTSIDE.search(reason):
         return remedies.server_joins_anew(machine.name)
     if name == SERVER and "join-token create --server" in reason and remedies.server:

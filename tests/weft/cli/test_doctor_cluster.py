@@ -81,8 +81,13 @@ def test_the_second_cluster_is_told_from_the_first(servers: list[Server], strays
     assert [it.name for it in cluster.split(servers)[1]] == strays
 
 
-def test_a_second_cluster_keeps_its_data() -> None:
+def test_doctor_does_not_choose_between_a_restored_cluster_and_its_original() -> None:
     (found,) = cluster.strays([S2, S3], [ALONE], HERE)
+    assert ("choose the one" in found.text, found.remedy) == (True, ())
+
+
+def test_a_second_cluster_keeps_its_data() -> None:
+    (found,) = cluster.strays([S2, S3], [replace(ALONE, trust_domain="b")], HERE)
     commands = " ".join(it.command for it in found.remedy)
     assert "mv /var/lib/private/weft-server " in commands
     assert "rm " not in commands
@@ -111,7 +116,10 @@ def test_servers_that_have_lost_their_data_are_no_majority() -> None:
 
 def test_servers_without_units_get_no_command_of_systemd() -> None:
     plain = replace(HERE, units=(), has_units=False)
-    found = [*cluster.strays([S2, S3], [ALONE], plain), *cluster.absent([S1, S2, gone(S3)], [S1, S2], plain)]
+    found = [
+        *cluster.strays([S2, S3], [replace(ALONE, trust_domain="b")], plain),
+        *cluster.absent([S1, S2, gone(S3)], [S1, S2], plain),
+    ]
     assert all(step.command.startswith("weft ") for it in found for step in it.remedy)
 
 

@@ -63,6 +63,12 @@ def test_the_remedy_for_a_clone_cannot_be_typed_on_the_original() -> None:
     assert "--node-name vm9-10-0-0-7 " in found.remedy[-1].command
 
 
+def test_a_restored_server_is_not_told_to_yield() -> None:
+    error = "this server has restored a backup, but its old cluster a still runs at 10.0.0.2:8300"
+    (found,) = doctor_units.failing(Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE)
+    assert found.remedy == ()
+
+
 def test_a_misspelt_key_is_corrected(tmp_path: Path) -> None:
     error = "/etc/weft/server.toml: there is no setting 'bnd'; is it bind?"
     (found,) = doctor_units.failing(Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE)
