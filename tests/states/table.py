@@ -200,7 +200,13 @@ def cloned_vm(ward):
     clone = ward.back.clone("clone")
     ward.hosts.append(clone)
     ward.follow(ward.names(clone, "the agent of back is a clone", has_token=False))
-    ward.until(lambda: ward.weft("catalog instances orders").count("passing") == 2, "both instances serve")
+
+    def both_serve():
+        listed = ward.weft("catalog instances orders")
+        assert listed.count("passing") == 2, listed
+        return True
+
+    ward.until(both_serve, "both instances serve")
     ward.until(
         lambda: all(it.level != "problem" for it in ward.doctor(clone)), "doctor is silent on the clone"
     )
