@@ -18,7 +18,7 @@ class RemovedAgent:
     removed_ms: int
 
 
-REMOVED_AGENTS = Table(Layout("removed_agent", RemovedAgent, unshared=("node",)), place=60, key=("node",))
+REMOVED_AGENTS = Table(Layout("removed_agent", RemovedAgent, unshared=("node",)), place=62, key=("node",))
 _BY_AGE = REMOVED_AGENTS.index("removed_ms", "node")
 
 
