@@ -63,6 +63,7 @@ def command(
     for name in (part for it in instance.upstreams for part in it.service.split("@")):
         service_name(name, "--upstream")
     systemd_units.require()
+    systemd_units.require_runnable(SERVICE)
     _require_registry(api)
     systemd_units.install(SERVICE)
     environment, token = files_of(service)
