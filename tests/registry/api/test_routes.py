@@ -44,6 +44,7 @@ OPEN = {
     "/v1/connect/ca/roots",
     "/v1/join",  # the join token is the proof
     "/v1/join/again",  # and so is an agent's last key
+    "/v1/join/server",  # a server's join token is the proof
     "/v1/join/cluster",  # roots and addresses, which other open routes show too
     "/v1/openapi.json",  # what there is to be asked, and nothing of what is known
     "/v1/status/leader",

@@ -21,6 +21,7 @@ NAMELESS = {
     "configure_autopilot",
     "give_addresses",
     "restore",
+    "settle_time",
 }
 """Commands that are about the cluster, of which there is one."""
 

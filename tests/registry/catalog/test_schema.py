@@ -24,7 +24,7 @@ def sample(request):
 
 def test_each_kind_of_command_has_one_handler():
     kinds = [it.name for it in Command.DESCRIPTOR.oneofs_by_name["body"].fields]
-    assert sorted([*(it.kind for it in HANDLERS), "expire", "restore"]) == sorted(kinds)
+    assert sorted([*(it.kind for it in HANDLERS), "expire", "restore", "settle_time"]) == sorted(kinds)
 
 
 def test_each_table_has_its_own_name_and_place():

@@ -137,6 +137,7 @@ async def test_trap_34_a_revocation_reaches_the_peer(east, west):
 async def test_trap_34_an_old_root_waits_for_peers_up_to_a_bound(east, west, monkeypatch, heals):
     async def phase_at(now_ms):
         monkeypatch.setattr(west.registry._writer, "now_ms", lambda: now_ms)
+        monkeypatch.setattr(west.registry._writer, "settled_ms", lambda: now_ms)
         await west.registry.rotation.step()
         return read_authority(state(west)).rows.phase
 

@@ -86,7 +86,10 @@ def test_what_waits_is_bounded() -> None:
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        ({"cluster_id": "another"}, "this is cluster cluster, the caller is of another: check its addresses"),
+        (
+            {"cluster_id": "another"},
+            "this is cluster cluster, the caller is of another: the servers are of two clusters",
+        ),
         ({"cluster_id": ""}, "the caller is of none"),
         ({"receiver": "c"}, "this is server b, not c: remove the old id"),
         ({"sender": "b"}, "two servers must not share a data directory"),

@@ -279,6 +279,8 @@ async def test_an_attempt_that_takes_too_long_is_replaced(world: World) -> None:
 
 async def test_attempts_that_all_take_too_long_are_a_deadline_exceeded(world: World) -> None:
     calls = await world.calls(silent, retry=on(RetryOn.DEADLINE_EXCEEDED, per_try_s=0.2))
+    for endpoint in world.pool.live:  # or the first attempt might end during the handshake
+        assert await world.pool.reach(endpoint, 10.0)
     assert await calls.status(grpc()) == "4"
     assert await calls.status(get()) == "504"
     assert len(world.peers[0].seen) == 6
