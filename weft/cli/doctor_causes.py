@@ -196,7 +196,10 @@ class _Examination:
         datacenter = self._condition.get("Datacenter") or self._membership.get("Datacenter")
         datacenter = datacenter or self._machine.settings.get("datacenter", "dc1")
         ending = sorted((it.certificate_ends, it.name, it.host) for it in servers if it.certificate_ends)
-        found = [doctor_checks.server_certificate(ends, self._now(), *it, datacenter) for ends, *it in ending]
+        found = [
+            doctor_checks.server_certificate(ends, self._now(), name, host, datacenter)
+            for ends, name, host in ending
+        ]
         yield from [it for it in found if it.level != "ok"] or found[:1]
 
     def _refused_tokens(self) -> Iterator[Finding]:

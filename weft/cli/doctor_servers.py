@@ -70,7 +70,7 @@ def _told(server: Server, context: ssl.SSLContext, token: str) -> Server:
     with closing(http.client.HTTPSConnection(server.address, timeout=CONNECT_S, context=context)) as line:
         line.connect()
         line.sock.settimeout(ANSWER_S)
-        certificate = x509.load_der_x509_certificate(line.sock.getpeercert(binary_form=True))
+        certificate = x509.load_der_x509_certificate(line.sock.getpeercert(binary_form=True) or b"")
         server = replace(server, certificate_ends=certificate.not_valid_after_utc)
 
         def get(path: str, headers: Mapping[str, str]) -> tuple[Any, str]:
