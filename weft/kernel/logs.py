@@ -49,6 +49,7 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
         cache_logger_on_first_use=stream is None,
     )
     handler = logging.StreamHandler(out)
+    handler.addFilter(_is_no_late_tls_write)
     strip = structlog.stdlib.ProcessorFormatter.remove_processors_meta
     handler.setFormatter(
         structlog.stdlib.ProcessorFormatter(
@@ -56,6 +57,13 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
         )
     )
     logging.basicConfig(handlers=[handler], level=max(threshold, logging.WARNING), force=True)
+
+
+def _is_no_late_tls_write(record: logging.LogRecord) -> bool:
+    """uvloop's TLS may answer a peer whose socket has just closed, and calls that fatal. Nothing is lost."""
+    error = record.exc_info[1] if record.exc_info else None
+    is_closed = isinstance(error, RuntimeError) and str(error).endswith("the handler is closed")
+    return not (is_closed and record.getMessage().startswith("Fatal error on SSL protocol"))
 
 
 class _Lossy:

@@ -135,3 +135,13 @@ def test_what_cannot_be_written_is_lost_and_ends_nothing(out: io.StringIO) -> No
 )
 def test_a_headers_value_in_a_proxys_refusal_is_hidden(text: str) -> None:
     assert "hunter2" not in logs.without_secrets(text)
+
+
+def test_a_tls_write_to_a_closed_socket_is_no_error() -> None:
+    out, library = io.StringIO(), logging.getLogger("asyncio")
+    logs.configure(stream=out)
+    closed = RuntimeError("unable to perform operation on <TCPTransport>; the handler is closed")
+    library.error("Fatal error on SSL protocol", exc_info=closed)
+    library.error("Fatal error on SSL protocol", exc_info=RuntimeError("another"))
+    library.error("Exception in callback", exc_info=closed)
+    assert [it["event"] for it in lines(out)] == ["Fatal error on SSL protocol", "Exception in callback"]
