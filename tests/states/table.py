@@ -203,7 +203,7 @@ def cloned_vm(ward):
 
     def both_serve():
         listed = ward.weft("catalog instances orders")
-        assert listed.count("passing") == 2, listed
+        assert [it.split()[3] for it in listed.splitlines()[1:]] == ["passing", "passing"], listed
         return True
 
     ward.until(both_serve, "both instances serve")
