@@ -1,5 +1,6 @@
 """A booted Debian in a container of systemd's own (nspawn), from a tree in which Weft is installed."""
 
+import errno
 import os
 import shutil
 import signal
@@ -99,7 +100,7 @@ class Booted:
                 self._nspawn.wait()
         for group in self._groups:
             for folder, _, _ in os.walk(group, topdown=False):
-                Path(folder).rmdir()
+                _remove_group(Path(folder))
 
     def power_off(self) -> None:
         """All its processes end at once."""
@@ -148,3 +149,15 @@ def _is_init(process: int) -> bool:
         return False
     (ids,) = (line.split()[1:] for line in status.splitlines() if line.startswith("NSpid:"))
     return len(ids) > 1 and ids[-1] == "1"
+
+
+def _remove_group(folder: Path) -> None:
+    """A cgroup is busy until its killed processes have ended, and nspawn may end before them."""
+    ends = time.monotonic() + 30
+    while True:
+        try:
+            return folder.rmdir()
+        except OSError as error:
+            if error.errno != errno.EBUSY or time.monotonic() > ends:
+                raise
+        time.sleep(0.05)
