@@ -1,11 +1,14 @@
 """What keeps the membership right without an operator: learners get their vote, addresses are current."""
 
 import asyncio
+from collections.abc import Callable
 
 import structlog
 
 from weft.kernel.errors import WeftError
 
+from ..catalog.feature_level import ID_META, server_rows
+from ..catalog.state import State
 from ..raft.config import Change, ChangeKind
 from ..raft.ready import Role
 from . import limits
@@ -16,13 +19,15 @@ from .membership import Membership
 log = structlog.get_logger(__name__)
 
 
-async def keep_members(driver: Driver, leading: LeaderService, membership: Membership, address: str) -> None:
+async def keep_members(
+    driver: Driver, leading: LeaderService, membership: Membership, address: str, view: Callable[[], State]
+) -> None:
     """Runs until it is cancelled. `address` is where the others find this server now."""
     while True:
         await asyncio.sleep(limits.UPKEEP_EVERY_S)
         try:
             if driver.node.role is Role.LEADER:
-                _promote(driver, leading)
+                _promote(driver, leading, view())
             known = driver.node.config.get(driver.node.id)
             if known and known.address != address and driver.node.leader:
                 log.info("this server has another address now", address=address)
@@ -31,9 +36,16 @@ async def keep_members(driver: Driver, leading: LeaderService, membership: Membe
             log.warning("the membership could not be brought up to date", error=str(error))
 
 
-def _promote(driver: Driver, leading: LeaderService) -> None:
-    """Learners become voters as soon as they have caught up (thesis 4.2.1), one at a time."""
-    for learner in sorted(driver.node.config.learners):
+def _promote(driver: Driver, leading: LeaderService, state: State) -> None:
+    """Learners become voters as soon as they have caught up (thesis 4.2.1), one at a time.
+
+    A second voter must also have registered. One that exits over its name would take the majority with it.
+    """
+    config = driver.node.config
+    for learner in sorted(config.learners):
+        registered = {row.meta[ID_META] for row in server_rows(state)}
+        if len(config.voters) == 1 and registered and learner not in registered:
+            continue
         try:
             leading.change(Change(ChangeKind.PROMOTE, learner))
         except WeftError:  # it is far behind yet, or another change is under way

@@ -193,7 +193,7 @@ class Replica:
 
     def _work_with(self, transport: Transport) -> None:
         self._tasks.spawn(ClockRounds(self.clock, self._driver, transport).run(), "clocks")
-        work = keep_members(self._driver, self._leading, self.membership, transport.address)
+        work = keep_members(self._driver, self._leading, self.membership, transport.address, self.view)
         self._tasks.spawn(work, "membership")
 
     async def _lead(self) -> None:
