@@ -5,6 +5,7 @@ import io
 import json
 import re
 import shlex
+import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -24,9 +25,11 @@ ELSEWHERE = {
     "canary": "tests/e2e/test_canary.py",
     "connect": "tests/e2e/connect/test_envoy.py",
     "dev": "tests/cli/test_dev.py",
+    "disable": "tests/e2e/test_enable.py",
     "enable": "tests/e2e/test_enable.py",
     "gateway": "tests/e2e/test_mesh_gateway.py",
     "join": "tests/e2e/test_enable.py",
+    "leave": "tests/e2e/test_enable.py",
     "login": "tests/cli/test_login.py",
     "logout": "tests/cli/test_login.py",
     "migrate": "tests/cli/test_migrate.py",
@@ -44,6 +47,7 @@ REFUSED = {
     "weft operator remove-agent vm-9": "no agent had joined",
     "weft operator raft remove-peer": "was not found",
     "weft operator raft transfer-leader": "no other voter",
+    "weft operator raft recover": "another Weft process",
     "weft audit verify --head 1042:5f2c...": "NUMBER:HASH",
     "weft audit verify --head 1042": "1042",
     "weft intention create web orders --token-file": "exists",
@@ -85,6 +89,7 @@ def place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         server = ["server", "--init", f"--data-dir={data}", "--dns-port=0", *flags]
         processes.start_python("server", "weft", *server)
         eventually((data / "keys" / "services.token").exists, "the server has a leader", 60)
+        shutil.copy(data / "keys" / "management.token", place)
         port = str(ports["app"])
         app = [sys.executable, "-m", "http.server", "--bind=127.0.0.1", port]
         instance = ["--service=orders", "--id=orders-1", f"--port={port}", sidecar_port_flag()]
@@ -111,7 +116,9 @@ def _expanded(word: str) -> list[str]:
 def test_it_does_what_it_says(place: Path) -> None:
     surprises = []
     for line in EXAMPLES:
-        here = line.replace("/var/lib/weft", f"{place}/data").replace("/etc/weft", str(place))
+        here = re.sub(r"/var/lib/weft(-server)?", f"{place}/data", line)
+        here = re.sub(r"(?<= )(/etc/weft|/var/backups|/mnt/keys)", str(place), here)
+        assert not re.search(r" /(var|etc|mnt|opt|run)/", here), f"{line} would touch this machine"
         code, said = typed(here)
         refused = next((text for begin, text in REFUSED.items() if line.startswith(begin)), "")
         if bool(code) != bool(refused) or refused not in said:
