@@ -3,7 +3,7 @@
 import asyncio
 import json
 import os
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
@@ -123,16 +123,17 @@ async def test_parked_queries_of_one_address_are_bounded_and_give_their_places_b
 
 
 @pytest.fixture
-def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """So that nobody has to wait for what takes seconds."""
-    for name, value in (("HEAD_TIMEOUT_S", 0.1), ("BODY_TIMEOUT_S", 0.1), ("STALL_S", 0.2)):
-        monkeypatch.setattr(f"registry.limits.settings.{name}", value)
+def shorten(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
+    """Shortens one time limit. The others stay, so that a busy machine cannot trip them."""
     monkeypatch.setattr("registry.api.connection.SWEEP_S", 0.05)
+    return lambda name: monkeypatch.setattr(f"registry.limits.settings.{name}", 0.2)
 
 
-@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("first", [b"", head("/v1/status/leader")])
-async def test_a_head_that_comes_too_slowly_ends_the_connection(client: Client, first: bytes) -> None:
+async def test_a_head_that_comes_too_slowly_ends_the_connection(
+    client: Client, first: bytes, shorten
+) -> None:
+    shorten("HEAD_TIMEOUT_S")
     async with raw(client.registry.http) as slow:
         await slow.send(first)
         if first:
@@ -151,10 +152,11 @@ async def drip(slow: Raw) -> None:
         await asyncio.sleep(0.01)
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_an_idle_connection_and_a_parked_query_are_not_slow(client: Client) -> None:
+async def test_an_idle_connection_and_a_parked_query_are_not_slow(client: Client, shorten) -> None:
+    for name in ("HEAD_TIMEOUT_S", "BODY_TIMEOUT_S", "STALL_S"):
+        shorten(name)
     async with raw(client.registry.http) as idle, raw(client.registry.http) as parked:
-        await parked.send(head("/v1/kv/never?index=1000000&wait=500ms", "GET", "Connection: close"))
+        await parked.send(head("/v1/kv/never?index=1000000&wait=800ms", "GET", "Connection: close"))
         answer = await parked.rest()
         assert answer.startswith(b"HTTP/1.1 404")
         await idle.send(head("/v1/status/leader", "GET", "Connection: close"))
@@ -162,9 +164,9 @@ async def test_an_idle_connection_and_a_parked_query_are_not_slow(client: Client
     assert count(client, Limit.SLOW_HEAD) == 0
 
 
-@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("path", ["/v1/kv/a", "/v1/snapshot"])
-async def test_a_body_that_does_not_come_is_408(client: Client, path: str) -> None:
+async def test_a_body_that_does_not_come_is_408(client: Client, path: str, shorten) -> None:
+    shorten("BODY_TIMEOUT_S")
     async with raw(client.registry.http) as slow:
         await slow.send(head(path, "PUT", "Content-Length: 1000") + b"half of it")
         answer = await slow.reader.readuntil(b"\r\n\r\n")
@@ -178,9 +180,9 @@ async def fill(client: Client, mib: int) -> None:
     await asyncio.gather(*(client.put(f"/v1/kv/big/{it}", os.urandom(400_000)) for it in range(mib * 2)))
 
 
-@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("path", ["/v1/kv/big?recurse", "/v1/snapshot"])
-async def test_a_client_that_does_not_read_its_answer_is_let_go(client: Client, path: str) -> None:
+async def test_a_client_that_does_not_read_its_answer_is_let_go(client: Client, path: str, shorten) -> None:
+    shorten("STALL_S")
     await fill(client, 16)
     async with raw(client.registry.http, limit=1024) as slow:
         await slow.send(head(path))
@@ -188,8 +190,8 @@ async def test_a_client_that_does_not_read_its_answer_is_let_go(client: Client, 
         await until(lambda: client.registry.limits.connections.total <= 32)
 
 
-@pytest.mark.usefixtures("impatient")
-async def test_a_client_that_reads_steadily_gets_all_of_it(client: Client) -> None:
+async def test_a_client_that_reads_steadily_gets_all_of_it(client: Client, shorten) -> None:
+    shorten("STALL_S")
     await fill(client, 8)
     async with raw(client.registry.http, limit=4096) as steady:
         await steady.send(head("/v1/kv/big?recurse", "GET", "Connection: close"))
