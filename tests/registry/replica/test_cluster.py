@@ -303,9 +303,14 @@ async def test_trap_21_an_unknown_command_halts_every_server_that_meets_it() -> 
     async with running_cluster(3) as cluster:
         leader = await cluster.leader()
         leader._driver.node.propose([Command(version=99).SerializeToString()])
+        unknown_at = leader._driver.node.status().last_index
         leader._driver.poke()
-        for server in cluster.servers:
-            assert isinstance(await asyncio.wait_for(server.failed(), 20), UnknownCommand)
+        # The last server meets the command only if a leader announces the commit before it halts.
+        halts = [asyncio.ensure_future(it.failed()) for it in cluster.servers]
+        await until(lambda: sum(it.done() for it in halts) >= 2, "a majority has halted")
+        for server, halt in zip(cluster.servers, halts, strict=True):
+            assert halt.cancel() or isinstance(halt.result(), UnknownCommand)
+            assert server.view().index < unknown_at
 
 
 async def test_trap_19_an_emptied_disk_comes_back_as_another_server(tmp_path: Path) -> None:
