@@ -16,6 +16,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -286,6 +287,8 @@ async def _etcd_leads(address: str) -> bool:
         aiohttp.ClientSession() as session,
         session.post(f"http://{address}/v3/maintenance/status", json={}) as answer,
     ):
+        if answer.status != 200:  # etcd listens before its gateway is ready
+            return False
         found = await answer.json(content_type=None)
     return bool(found.get("leader")) and found["leader"] == found["header"]["member_id"]
 
@@ -332,7 +335,7 @@ def run_h2load(target: Target, clients: int, seconds: float) -> dict[str, float]
     return {"per_s": load.rps, "p50_ms": load.p50_ms, "p99_ms": load.p99_ms, "count": count}
 
 
-async def serve() -> None:
+async def serve(stack: AsyncExitStack) -> None:
     targets: dict[str, Any] = {}
     loop = asyncio.get_running_loop()
     while line := await loop.run_in_executor(None, sys.stdin.readline):
@@ -340,6 +343,7 @@ async def serve() -> None:
         if "connect" in wish:
             kind: Any = {"weft": WeftTarget, "etcd": EtcdTarget}[wish["connect"]["side"]]
             target = targets[wish["connect"]["side"]] = await kind.connect(wish["connect"])
+            stack.push_async_callback(target.close)
             await asyncio.sleep(_SETTLE_S)
             for number in range(0, _ROWS, 50):
                 await asyncio.gather(*(target.write(at) for at in range(number, number + 50)))
@@ -351,10 +355,13 @@ async def serve() -> None:
             call = getattr(targets[wish["side"]], wish["call"])
             answer = await run(call, wish["clients"], wish["seconds"])
         print(json.dumps(answer), flush=True)
-    for target in targets.values():
-        await target.close()
+
+
+async def main() -> None:
+    async with AsyncExitStack() as stack:  # an unclosed session would log its warning after the cause
+        await serve(stack)
 
 
 if __name__ == "__main__":
     logs.configure("warning")
-    asyncio.run(serve())
+    asyncio.run(main())
