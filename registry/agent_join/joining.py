@@ -199,7 +199,8 @@ async def _certificates(server: str) -> list[x509.Certificate]:
         finally:
             writer.transport.abort()
     except (OSError, TimeoutError) as error:
-        raise ServersAway(f"{server} does not answer ({str(error) or type(error).__name__})") from None
+        hint = "" if parts.port in (None, HTTPS_PORT) else f"; give its HTTPS port, by default {HTTPS_PORT}"
+        raise ServersAway(f"{server} does not answer ({str(error) or type(error).__name__}){hint}") from None
     return [x509.load_der_x509_certificate(der) for der in chain]
 
 

@@ -120,7 +120,7 @@ async def test_the_root_that_a_pin_names_is_found() -> None:
 
 
 async def test_who_does_not_answer_is_away() -> None:
-    with pytest.raises(ServersAway):
+    with pytest.raises(ServersAway, match="give its HTTPS port, by default 8501"):
         await pinned_door(f"127.0.0.1:{free_port()}", PIN, "")
 
 
