@@ -51,11 +51,21 @@ public class Main {
     }
     var withHeaders = ClientInterceptors.intercept(channel, MetadataUtils.newAttachHeadersInterceptor(headers));
     var options = CallOptions.DEFAULT.withDeadlineAfter(Long.parseLong(fields[2]), TimeUnit.MILLISECONDS);
-    try {
-      return "0\t" + ClientCalls.blockingUnaryCall(withHeaders, method(fields[1]), options, "");
-    } catch (StatusRuntimeException error) {
-      return error.getStatus().getCode().value() + "\t" + error.getStatus().getDescription();
+    while (true) {
+      try {
+        return "0\t" + ClientCalls.blockingUnaryCall(withHeaders, method(fields[1]), options, "");
+      } catch (StatusRuntimeException error) {
+        if (!isUnsent(error.getStatus()) || options.getDeadline().isExpired()) {
+          return error.getStatus().getCode().value() + "\t" + error.getStatus().getDescription();
+        }
+      }
     }
+  }
+
+  /** The call never left this process. "Limits" in docs/guides/proxyless-grpc.md has the cause. */
+  static boolean isUnsent(Status status) {
+    return status.getCode() == Status.Code.INTERNAL
+        && String.valueOf(status.getDescription()).startsWith("Too many transparent retries");
   }
 
   public static void main(String[] arguments) throws Exception {
