@@ -42,8 +42,9 @@ BUILT = {
     "grpc-go-client": "tests/interop/build-grpc-go",
     "grpc-go-server": "tests/interop/build-grpc-go",
     **{f"xds-{it}": f"tests/interop/build-xds-clients {it}" for it in ("go", "java", "node")},
+    **{it: f"tests/interop/install-consul-peers {it}" for it in ("consul", "nomad", "vault", "traefik")},
 }
-"""Program -> what builds it, where Debian has none."""
+"""Program -> what builds or installs it, where Debian has none."""
 
 MISSING = "is not installed"
 
