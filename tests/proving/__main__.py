@@ -14,7 +14,7 @@ from pathlib import Path
 from tests.proving import chain, image, judges
 from tests.proving.mesh import Mesh
 from tests.proving.record import Record
-from tests.proving.scene import Scene, Step, load_all
+from tests.proving.scene import Scene, Step, load_all, with_needs
 from tests.support.hosts import Lan
 
 
@@ -23,11 +23,12 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.proving", description=__doc__)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--minutes", type=float, default=10)
-    parser.add_argument("--scenes", default="", help=f"some of {','.join(scenes)}; default: all")
+    parser.add_argument("--scenes", default="", help=f"some of {','.join(scenes)}; default: those of CI")
     parser.add_argument("--steps", default="", help="a fixed chain, joined by commas; or `all`")
     options = parser.parse_args()
-    names = options.scenes.split(",") if options.scenes else list(scenes)
-    chosen = [it for it in scenes.values() if it.always or it.name in names]
+    names = options.scenes.split(",") if options.scenes else [it for it in scenes if not scenes[it].by_name]
+    wanted = with_needs([it for it in names if it in scenes])
+    chosen = [it for it in scenes.values() if it.always or it.name in wanted]
     steps = {step.name: step for scene in chosen for step in scene.steps}
     fixed = [] if options.steps in ("", "all") else options.steps.split(",")
     if unknown := [it for it in names if it not in scenes] + [it for it in fixed if it not in steps]:
@@ -56,8 +57,9 @@ def prove(
 ) -> Record:
     with image.folder() as folder, contextlib.closing(Lan(folder)) as lan:
         print("installing Weft from this checkout")
-        image.make(folder / "tree")
-        mesh = Mesh(lan, folder / "tree")
+        image.make(folder / "tree", scenes=scenes)
+        machines = [name for it in scenes for name in it.machines]
+        mesh = Mesh(lan, folder / "tree", vms=("back", *machines, "front"))
         run = chain.Run(mesh, scenes, options.seed)
         try:
             print(f"scenes: {', '.join(it.name for it in scenes)}; logs go to {logs}")

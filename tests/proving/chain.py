@@ -10,7 +10,7 @@ from random import Random
 from tests.proving import gauges, judges
 from tests.proving.mesh import CALLER, Mesh, each
 from tests.proving.record import Record, Taken
-from tests.proving.scene import CODE, Client, Scene, Step
+from tests.proving.scene import CODE, Client, Scene, Step, load
 
 REST_S = 3.0  # between steps
 DOCTOR_S = 3.0  # between two runs of `weft doctor`
@@ -63,7 +63,9 @@ class Run:
 
     def _start(self, mesh: Mesh) -> None:
         mesh.form()
-        each(self._start_scene, self._scenes)
+        needed = {name for it in self._scenes for name in it.needs}
+        each(self._start_scene, [it for it in self._scenes if it.name in needed])
+        each(self._start_scene, [it for it in self._scenes if it.name not in needed])
         upstreams = " ".join(f"--upstream {it.name}={it.port}" for it in self._called)
         mesh.front.run(f"weft enable {CALLER} {upstreams} --token-file services.token")
         mesh.until(lambda: not (ailments := mesh.ailments()) or fail(ailments), "the new mesh is whole")
@@ -78,7 +80,8 @@ class Run:
             self._mesh.until(lambda: self._mesh.is_passing(scene.name), f"{scene.name} is healthy")
 
     def _start_client(self, client: Client) -> None:
-        typed = f"env PYTHONPATH={CODE} python3 -m tests.proving.client {client.scene} {client.name}"
+        python = f"/opt/{client.scene}/bin/python" if load(client.scene).requirements else "python3"
+        typed = f"env PYTHONPATH={CODE} {python} -m tests.proving.client {client.scene} {client.name}"
         self._mesh.start(self._mesh.front, f"client-{client.name}", f"{typed} >> {gauges.log_path(client)}")
 
     def _take(self, step: Step) -> Taken:

@@ -8,13 +8,13 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.proving.scene import CODE, WHEELS, load_all
+from tests.proving.scene import CODE, WHEELS, Scene, load_all
 from tests.support import peers
-from tests.support.debian import add_packages, install_weft, make_tree
+from tests.support.debian import add_packages, add_venv, install_weft, make_tree
 from tests.support.hosts import fit_clock
 from tests.support.released import SECOND_RELEASE, released_source
 from tests.support.sources import PROJECT
@@ -44,17 +44,24 @@ def folder() -> Iterator[Path]:
 def prepare() -> tuple[Path, list[Path]]:
     """Debian's tree with Weft's libraries, and the scenes' Go programs. They are made if they are missing."""
     CACHE.mkdir(parents=True, exist_ok=True)
-    packages = sorted({*PACKAGES, *(package for scene in load_all() for package in scene.packages)})
-    with (CACHE / "lock").open("w") as lock, ThreadPoolExecutor() as beside:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+    packages = sorted(
+        {*PACKAGES, *(it for scene in load_all() if not scene.by_name for it in scene.packages)}
+    )
+    with _alone(), ThreadPoolExecutor() as beside:
         programs = beside.map(_go_program, [it.parent for it in HERE.glob("scenes/*/go.mod")])
         return _with_libraries(_debian(packages)), list(programs)
 
 
-def make(tree: Path, source: Path = PROJECT) -> None:
+def make(tree: Path, source: Path = PROJECT, scenes: Sequence[Scene] = ()) -> None:
     """`tree` is on the file system of CACHE, because it shares the kept files by hard links."""
     kept, programs = prepare()
+    with _alone():
+        kept = _with_packages(kept, sorted({it for one in scenes if one.by_name for it in one.packages}))
+        venvs = [_venv(kept, it) for it in scenes if it.requirements]
+        programs += [_conda_program(name) for it in scenes for name in it.programs]
     subprocess.run(["cp", "--archive", "--link", kept, tree], check=True)
+    for venv in venvs:
+        subprocess.run(["cp", "--archive", "--link", venv, tree / "opt"], check=True)
     for program in programs:
         shutil.copy(program, tree / "usr/local/bin")
     _install(tree, source)
@@ -70,6 +77,14 @@ def make_released(tree: Path) -> None:
     make(tree, released_source(tree.parent, SECOND_RELEASE, ()))
     _build_wheel(PROJECT, tree / WHEELS.lstrip("/"))
     shutil.copy(PROJECT / "systemd/weft-server.service", tree / WHEELS.lstrip("/"))
+
+
+@contextlib.contextmanager
+def _alone() -> Iterator[None]:
+    """No other run changes CACHE meanwhile."""
+    with (CACHE / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
 
 
 def _build_wheel(source: Path, target: Path) -> None:
@@ -109,6 +124,42 @@ def _debian(packages: list[str]) -> Path:
         add_packages(unfinished, packages)
         unfinished.rename(kept)
     return kept
+
+
+def _with_packages(base: Path, packages: list[str]) -> Path:
+    """`base` itself, unless a scene that it leaves out needs more of Debian."""
+    status = (base / "var/lib/dpkg/status").read_text().splitlines()
+    if not (missing := [it for it in packages if f"Package: {it}" not in status]):
+        return base
+    kept = CACHE / f"more-{_digest(base.name.encode(), ' '.join(missing).encode())}"
+    if not kept.exists():
+        print(f"installing {', '.join(missing)} into {kept}")
+        unfinished = CACHE / "unfinished"
+        shutil.rmtree(unfinished, ignore_errors=True)
+        subprocess.run(["cp", "--archive", base, unfinished], check=True)  # apt writes into old files
+        add_packages(unfinished, missing)
+        unfinished.rename(kept)
+    return kept
+
+
+def _venv(debian: Path, scene: Scene) -> Path:
+    """It works at /opt/<scene>, and sees Debian's Python packages too."""
+    kept = CACHE / f"venv-{_digest(' '.join(scene.requirements).encode())}" / scene.name
+    if not kept.exists():
+        print(f"installing {scene.requirements[0]} into {kept}")
+        unfinished = CACHE / "unfinished"
+        shutil.rmtree(unfinished, ignore_errors=True)
+        subprocess.run(["cp", "--archive", "--link", debian, unfinished], check=True)
+        add_venv(unfinished, f"/opt/{scene.name}", scene.requirements)
+        kept.parent.mkdir(exist_ok=True)
+        (unfinished / "opt" / scene.name).rename(kept)
+        shutil.rmtree(unfinished)
+    return kept
+
+
+def _conda_program(name: str) -> Path:
+    install = [PROJECT / "tests/interop/install-consul-peers", name]
+    return Path(subprocess.run(install, check=True, stdout=subprocess.PIPE, text=True).stdout.strip(), name)
 
 
 def _go_program(sources: Path) -> Path:

@@ -70,6 +70,9 @@ class Mesh:
         each(self._start_server, self.servers[1:])
         each(self._join, self.vms)
 
+    def machine(self, name: str) -> Host:
+        return next(it for it in self.hosts if it.name == name)
+
     def add_host(self, name: str) -> Host:
         self.others.append(self._lan.host(name, self.tree))
         return self.others[-1]
@@ -127,6 +130,12 @@ class Mesh:
 
     def put(self, path: str, body: object, at: Host | None = None) -> str:
         return self.get(path, at, f"--request PUT --data {shlex.quote(json.dumps(body))}")
+
+    def token(self, policy: str, rules: str) -> str:
+        """The secret of a new token that has a new policy."""
+        self.front.write(f"{policy}.hcl", rules)
+        self.weft(f"acl policy create {policy} --rules-file {policy}.hcl")
+        return json.loads(self.weft(f"acl token create --policy {policy} --format json"))["SecretID"]
 
     def start(self, host: Host, name: str, typed: str) -> None:
         """Runs a program as the unit `name`."""

@@ -51,11 +51,16 @@ class Step:
 
 @dataclass
 class Scene:
-    """One service, named as its file. Clients reach it at `port` of their own host."""
+    """One service, named as its file. Clients reach it at `port` of their own host, if it has a sidecar."""
 
     name: str
     port: int = 0
-    packages: tuple[str, ...] = ()
+    packages: tuple[str, ...] = ()  # of Debian
+    programs: tuple[str, ...] = ()  # of tests/interop/install-consul-peers; hosts have them on their PATH
+    requirements: tuple[str, ...] = ()  # of PyPI, each pinned; hosts have them in the venv /opt/<name>
+    machines: tuple[str, ...] = ()  # its own, each with an agent
+    needs: tuple[str, ...] = ()  # scenes that a run then has too, and starts first
+    by_name: bool = False  # only a run whose SCENES names it has it, and installs what it brings
     always: bool = False  # SCENES cannot leave it out
     on_request: bool = False  # only `make chains` has it
     start: Function | None = None
@@ -100,6 +105,10 @@ class Scene:
 
 def load(name: str) -> Scene:
     return importlib.import_module(f"tests.proving.scenes.{name}").scene
+
+
+def with_needs(names: list[str]) -> set[str]:
+    return {*names, *(it for name in names for it in load(name).needs)}
 
 
 def load_all() -> list[Scene]:

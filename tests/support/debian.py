@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from tests.support.sources import PROJECT
@@ -37,6 +38,16 @@ def add_packages(tree: Path, packages: list[str]) -> None:
     command = ["unshare", "--pid", "--fork", "--kill-child", "chroot", tree, "sh", "-ec", _ADD, "add"]
     done = subprocess.run([*command, *packages], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]
+
+
+def add_venv(tree: Path, inside: str, requirements: Sequence[str]) -> None:
+    """With exactly these packages of PyPI, on top of Debian's. They name all that they depend on."""
+    wheels = f"{inside}-wheels"
+    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check", "--no-deps"]
+    subprocess.run([*pip, "-w", f"{tree}{wheels}", *requirements], check=True)
+    make = f"python3 -m venv --system-site-packages {inside}"
+    install = f"{inside}/bin/pip install --quiet --no-index --ignore-installed {wheels}/*.whl"
+    subprocess.run(["chroot", tree, "sh", "-c", f"{make} && {install} && rm -r {wheels}"], check=True)
 
 
 def install_weft(tree: Path) -> None:

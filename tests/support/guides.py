@@ -1,0 +1,13 @@
+"""The files that a guide tells its reader to write, so that tests run what the page gives."""
+
+import re
+
+from tests.support.sources import PROJECT
+
+
+def file(guide: str, name: str) -> str:
+    """The first fenced block after the page first says `name`, in backquotes."""
+    page = (PROJECT / "docs" / "guides" / f"{guide}.md").read_text()
+    found = re.search(rf"`{re.escape(name)}`.*?^```\w*\n(.*?)^```", page, re.M | re.S)
+    assert found, f"docs/guides/{guide}.md does not give {name}"
+    return found[1]
