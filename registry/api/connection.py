@@ -136,7 +136,8 @@ class Connection(RequestHandler):
     def _stalls(self, now: float) -> bool:
         """Whether it is owed something, and takes next to nothing of it."""
         assert self._wire is not None
-        if self._wire.get_extra_info("socket") is None:  # a TLS transport has closed, and is about to say so
+        held = self._wire.get_extra_info("socket")  # None: a TLS transport has closed, and is about to say so
+        if held is None or held.family == socket.AF_UNIX:  # only TCP tells what the client has taken
             return False
         may_owe = self._paused or self._wire.is_closing() or self._wire.get_write_buffer_size()
         if not may_owe and not self._is_tls:  # a TLS transport hides what waits beneath it

@@ -93,7 +93,7 @@ class Api:
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listens, also more than once; answers the port (0 takes a free one). Raises PortTaken."""
         if self._connections is None:
-            self._connections = self._accepting()
+            self._connections = self._accepting(self.handle, self._repeated)
             self._connections.begin()
         try:
             listener = await asyncio.get_running_loop().create_server(
@@ -114,11 +114,23 @@ class Api:
         bound: int = listener.sockets[0].getsockname()[1]
         return bound
 
-    def _accepting(self) -> Connections:
+    def behind(self, entrance: Callable[[web.BaseRequest], Awaitable[web.BaseRequest]]) -> Connections:
+        """The connections of another listener. `entrance` rewrites each request, or raises its refusal."""
+
+        async def handle(request: web.BaseRequest) -> web.StreamResponse:
+            try:
+                request = await entrance(request)
+            except Exception as error:
+                return await self._respond(request, refuse(error))
+            return await self.handle(request)
+
+        return self._accepting(handle, None)
+
+    def _accepting(self, handle: Elsewhere, repeated: RepeatedReads | None) -> Connections:
         return Connections(
-            self.handle,
+            handle,
             self._parts.limits,
-            self._repeated,
+            repeated,
             handler_cancellation=True,  # a parked query ends when its client has gone
             access_log=None,
             keepalive_timeout=KEEPALIVE_S,
