@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from .limits import CHECKS_PER_COMMAND_MAX, SERVICES_PER_COMMAND_MAX
 from .tables.checks import Check
 from .tables.services import Service
+from .tags import TAGS_BYTES_MAX, json_bytes
 
 
 def batches(
@@ -18,11 +19,15 @@ def batches(
     groups += [([], rest) for rest in of.values()]
     some: list[Service] = []
     theirs: list[Check] = []
+    tag_bytes = 0
     for owner, own in groups:
-        if len(some) == SERVICES_PER_COMMAND_MAX or len(theirs) + len(own) > CHECKS_PER_COMMAND_MAX:
+        more = sum(json_bytes(row.tags) for row in owner)
+        is_full = len(some) == SERVICES_PER_COMMAND_MAX or (some and tag_bytes + more > TAGS_BYTES_MAX)
+        if is_full or len(theirs) + len(own) > CHECKS_PER_COMMAND_MAX:
             yield some, theirs
-            some, theirs = [], []
+            some, theirs, tag_bytes = [], [], 0
         some += owner
+        tag_bytes += more
         for check in own:
             if len(theirs) == CHECKS_PER_COMMAND_MAX:
                 yield some, theirs

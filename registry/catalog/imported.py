@@ -6,10 +6,11 @@ from functools import cached_property
 from typing import Any
 
 from weft.kernel.peers import qualified, split_qualified
+from weft.pb.peering.v1.exports_pb2 import Instance
 
 from . import query_rows
 from .health import ServiceEntry, read_service_nodes
-from .rows import with_indexes
+from .rows import Indexes, with_indexes, with_values
 from .state import Read, Slot, State
 from .table import Table
 from .tables.checks import CHECKS, check_from_pb
@@ -25,14 +26,17 @@ Entries = tuple[ServiceEntry, ...]
 
 def entries_of(row: ImportedService) -> Entries:
     """The instances and their proxies. All have the import's indexes, since a peer's do not compare."""
-    return tuple(
-        ServiceEntry(
-            with_indexes(node_from_pb(it.node), row.indexes),
-            with_indexes(service_from_pb(it.service), row.indexes),
-            tuple(with_indexes(check_from_pb(check), row.indexes) for check in it.checks),
-        )
-        for it in row.decode().instances
+    return tuple(_entry(it, row.indexes) for it in row.decode().instances)
+
+
+def _entry(said: Instance, indexes: Indexes) -> ServiceEntry:
+    """An exporter does not repeat long tags in each check."""
+    service = with_indexes(service_from_pb(said.service), indexes)
+    checks = (
+        with_values(check_from_pb(it), indexes=indexes, service_tags=service.tags if it.service_id else ())
+        for it in said.checks
     )
+    return ServiceEntry(with_indexes(node_from_pb(said.node), indexes), service, tuple(checks))
 
 
 def read_imported(state: State, peer: str, name: str, *, in_mesh: bool = False) -> Read[Entries]:

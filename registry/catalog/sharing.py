@@ -8,9 +8,13 @@ from collections.abc import Mapping
 from functools import lru_cache
 
 from .rows import Indexes
+from .tags import are_long
 
 RECENT_MAX = 4096
 """Parts of each kind that are remembered between commands: some 100 KiB."""
+
+RECENT_LONG_MAX = 32
+"""Lists of long tags that are remembered: at most 8 MiB of text."""
 
 indexes = lru_cache(RECENT_MAX)(Indexes)
 
@@ -20,8 +24,17 @@ def text(value: str) -> str:
     return value
 
 
-@lru_cache(RECENT_MAX)
 def texts(values: tuple[str, ...]) -> tuple[str, ...]:
+    return _long_texts(values) if values and are_long(values) else _short_texts(values)
+
+
+@lru_cache(RECENT_MAX)
+def _short_texts(values: tuple[str, ...]) -> tuple[str, ...]:
+    return values
+
+
+@lru_cache(RECENT_LONG_MAX)
+def _long_texts(values: tuple[str, ...]) -> tuple[str, ...]:
     return values
 
 

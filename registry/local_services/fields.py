@@ -18,7 +18,7 @@ from .errors import Undecodable
 
 T = TypeVar("T")
 DEPTH_MAX = 16  # of nested objects and lists; definitions need 5
-LIST_ITEMS_MAX = 1024  # tags, checks, upstreams of one definition
+LIST_ITEMS_MAX = 1024  # checks, upstreams of one definition
 TEXT_CHARS_MAX = 8192  # a URL or a header value; names are bounded tighter by the catalog
 VALUES_MAX = 32_768  # of one body; a transaction of 128 large services has 20,000
 _PARENTS = (dict, list)
@@ -129,13 +129,15 @@ class Fields:
         raise Undecodable(f"{self.path(name)} must be a duration such as 10s")
 
     def texts(self, name: str) -> tuple[str, ...]:
-        """A list of strings."""
-        items = self._list(name)
-        for item in items:
-            if not isinstance(item, str):
-                raise Undecodable(f"{self.path(name)} must be a list of strings")
-            _bounded(item, self.path(name))
-        return tuple(item for item in items if isinstance(item, str))
+        """A list of strings. Null is the empty string, as Go reads it."""
+        return tuple(_bounded(item, self.path(name)) for item in self.long_texts(name, LIST_ITEMS_MAX))
+
+    def long_texts(self, name: str, most: int) -> tuple[str, ...]:
+        """As `texts`, for a caller that bounds their size."""
+        items = self._list(name, most)
+        if not all(item is None or isinstance(item, str) for item in items):
+            raise Undecodable(f"{self.path(name)} must be a list of strings")
+        return tuple(item if isinstance(item, str) else "" for item in items)
 
     def _list(self, name: str, most: int = LIST_ITEMS_MAX) -> list[object]:
         items: list[object] = self._take(name, list, [], "a list")
@@ -151,12 +153,12 @@ class Fields:
         return value
 
     def text_mapping(self, name: str) -> dict[str, str]:
-        """An object of strings, sorted by key."""
+        """An object of strings, sorted by key. Null is the empty string, as Go reads it."""
         pairs: dict[str, str] = {}
         for key, value in sorted(self.mapping(name).items()):
-            if not isinstance(value, str):
+            if not isinstance(value, str | None):
                 raise Undecodable(f"{self.path(name)}.{key[:100]} must be a string")
-            pairs[key] = _bounded(value, self.path(name))
+            pairs[key] = _bounded(value or "", self.path(name))
         return pairs
 
     def child(self, name: str, read: "Callable[[Fields], T]") -> T | None:

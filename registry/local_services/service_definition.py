@@ -12,6 +12,7 @@ from ..acl.access import Access
 from ..acl.caller import EVERYBODY, Caller
 from ..catalog.tables.checks import Check
 from ..catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, Proxy, Service, TaggedAddress, Upstream
+from ..catalog.tags import TAGS_MAX
 from ..config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
 from .check_definition import CheckSpec, read_check, with_floor
 from .errors import InvalidDefinition
@@ -72,7 +73,7 @@ def read_service(fields: Fields, home: NodeRef) -> ServiceSpec:
         name=name,
         datacenter=home.datacenter,
         kind=_kind(fields),
-        tags=fields.texts("Tags"),
+        tags=fields.long_texts("Tags", TAGS_MAX),
         address=_address(fields),
         port=_port(fields, "Port"),
         socket_path=fields.text("SocketPath"),

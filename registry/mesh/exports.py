@@ -22,6 +22,7 @@ from ..catalog.state import Cluster, Read, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry, watch_config_kind
 from ..catalog.tables.nodes import node_to_pb
 from ..catalog.tables.services import SERVICES, WATCH_SERVICES, service_to_pb, watch_connect, watch_service
+from ..catalog.tags import are_long, short_ones
 from ..config_entries.kinds import decoded
 from ..config_entries.mesh_wide import ExportedServices
 from ..config_entries.sameness import SamenessGroup
@@ -214,10 +215,17 @@ def _instance(entry: ServiceEntry) -> Instance:
             status=it.status,
             service_id=it.service_id,
             service_name=it.service_name,
-            service_tags=it.service_tags,
+            service_tags=() if are_long(it.service_tags) else it.service_tags,  # the importer adds long ones
             type=it.type,
         )
     return made
+
+
+def without_long_tags(made: ExportedService) -> None:
+    """Leaves each instance the tags that every version takes. Subsets are chosen already."""
+    for it in made.instances:
+        if are_long(it.service.tags):
+            it.service.tags[:] = short_ones(it.service.tags)
 
 
 def left_out(state: State, peer: str) -> list[str]:

@@ -48,7 +48,9 @@ class Inbox:
         key = (self._peering.name,)
         trust, gateways = state[PEER_TRUST].get(key), state[PEER_GATEWAYS].get(key)
         held = pb.Inventory(
-            trust=digest(trust.body) if trust else b"", gateways=digest(gateways.body) if gateways else b""
+            trust=digest(trust.body) if trust else b"",
+            gateways=digest(gateways.body) if gateways else b"",
+            takes_long_tags=True,
         )
         for row in state[IMPORTED_SERVICES].prefix(key):
             held.services[row.name] = digest(row.body)

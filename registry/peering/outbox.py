@@ -14,7 +14,7 @@ from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 from ..catalog.state import Read, State, WatchKey
 from ..catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS
 from ..catalog.tables.roots import ROOTS, WATCH_ROOTS
-from ..mesh.exports import export_gateways, export_service, exported_names
+from ..mesh.exports import export_gateways, export_service, exported_names, without_long_tags
 from . import limits
 from .admission import digest
 from .errors import PeeringRefused, one_line
@@ -56,6 +56,7 @@ class Outbox:
         self.refused: dict[str, str] = {}  # reasons by service
         self._peer = peer
         self._began = now
+        self._takes_long_tags = held.takes_long_tags
         self._held = {**held.services, TRUST: held.trust, GATEWAYS: held.gateways}
         self._listed: Read[tuple[str, ...]] | None = None
         self._names: set[str] = set()
@@ -133,6 +134,8 @@ class Outbox:
         if subject not in self._names:
             return None, ()
         service = export_service(state, self._peer, subject)
+        if not self._takes_long_tags or service.rows.ByteSize() > limits.SERVICE_BYTES_MAX:
+            without_long_tags(service.rows)  # or the peer would refuse it, and keep calling dead instances
         return service.rows.SerializeToString(deterministic=True), service.keys
 
     def _add(self, update: pb.Update, subject: str, body: bytes | None) -> bool:

@@ -9,7 +9,7 @@ from ...errors import NotFound
 from .. import limits
 from ..command import WIDE_LEVEL, Stamp, handles, new_command
 from ..draft import Draft
-from ..rows import expect_modify_index
+from ..rows import expect_modify_index, with_values
 from ..rules import refuse_unless
 from ..tables.checks import (
     CHECKS,
@@ -25,6 +25,7 @@ from ..tables.checks import (
 from ..tables.nodes import NODES, Node, is_wide_name, node_from_pb, node_to_pb, put_node
 from ..tables.peerings import PEERING_LEVEL
 from ..tables.services import (
+    LONG_TAGS_LEVEL,
     SERVICES,
     TRANSPARENT_LEVEL,
     Service,
@@ -32,6 +33,7 @@ from ..tables.services import (
     service_from_pb,
     service_to_pb,
 )
+from ..tags import are_long
 
 
 def register(
@@ -49,11 +51,16 @@ def register(
         command_pb2.Register(
             node=node_to_pb(node),
             services=[service_to_pb(row) for row in services],
-            checks=[check_to_pb(row) for row in checks],
+            checks=[check_to_pb(_without_tags(row)) for row in checks],
             replace_checks_of=list(replace_checks_of),
         )
     )
     return command
+
+
+def _without_tags(row: Check) -> Check:
+    """`apply` takes them from the service, so a command need not repeat them for each check."""
+    return with_values(row, service_tags=()) if row.service_tags else row
 
 
 def deregister_services(
@@ -91,6 +98,8 @@ def deregister_node(stamp: Stamp, node: str) -> Command:
 
 def level_of(rows: Collection[Node | Service | Check]) -> int:
     """What a server must know to take these rows and keep them whole: it drops unknown fields."""
+    if any(isinstance(row, Service) and are_long(row.tags) for row in rows):
+        return LONG_TAGS_LEVEL
     if any(isinstance(row, Service) and row.is_transparent for row in rows):
         return TRANSPARENT_LEVEL
     if any(isinstance(row, Service) and row.needs_peering for row in rows):

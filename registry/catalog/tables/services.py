@@ -15,7 +15,7 @@ from weft.pb.catalog.v1 import state_pb2
 
 from ...config_entries.peer_name import check_peer_name
 from ...errors import InvalidCommand
-from .. import limits, rules, sharing
+from .. import rules, sharing
 from ..columns import Converted, Layout
 from ..command import WIDE_LEVEL, Level
 from ..draft import Draft, on_delete, on_put
@@ -24,10 +24,12 @@ from ..rows import NO_INDEXES, Indexes, indexes_to_pb
 from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
+from ..tags import validate_tags
 from .nodes import NODES, Node, watch_node
 from .peerings import PEERING_LEVEL
 
 TRANSPARENT_LEVEL = Level(21)
+LONG_TAGS_LEVEL = Level(26)
 
 CONNECT_PROXY = "connect-proxy"
 MESH_GATEWAY = "mesh-gateway"
@@ -35,9 +37,6 @@ INGRESS_GATEWAY = "ingress-gateway"
 API_GATEWAY = "api-gateway"
 TERMINATING_GATEWAY = "terminating-gateway"
 GATEWAY_KINDS = (MESH_GATEWAY, INGRESS_GATEWAY, API_GATEWAY, TERMINATING_GATEWAY)
-
-TAGS_MAX = 64
-"""Tags of one instance; DNS and filters walk them."""
 
 UPSTREAMS_MAX = 256
 """Destinations of one proxy, one local listener each."""
@@ -243,6 +242,7 @@ def put_service(draft: Draft, node: Node, row: Service) -> None:
         is_wide=draft.has_level(WIDE_LEVEL),
         has_gateways=draft.has_level(PEERING_LEVEL),
         has_transparent=draft.has_level(TRANSPARENT_LEVEL),
+        has_long_tags=draft.has_level(LONG_TAGS_LEVEL),
     )
     draft.put(SERVICES, row)
 
@@ -274,15 +274,18 @@ def _delete_with_node(draft: Draft, node: Node) -> None:
 
 
 def validate_service(
-    row: Service, *, is_wide: bool = False, has_gateways: bool = True, has_transparent: bool = True
+    row: Service,
+    *,
+    is_wide: bool = False,
+    has_gateways: bool = True,
+    has_transparent: bool = True,
+    has_long_tags: bool = True,
 ) -> None:
     rules.label("Service ID", row.id)
     rules.label("Service Name", row.name)
     if "/" in row.name and not is_wide:
         raise InvalidCommand(f"Service Name {row.name!r}: must not contain '/'")
-    refuse_unless(len(row.tags) <= TAGS_MAX, f"Tags: more than {TAGS_MAX}")
-    for tag in row.tags:
-        rules.text("Tags", tag, limits.LABEL_BYTES_MAX)
+    validate_tags(row.tags, may_be_long=has_long_tags)
     rules.address("Address", row.address)
     rules.port("Port", row.port)
     rules.socket_path("SocketPath", row.socket_path)

@@ -205,7 +205,7 @@ def test_what_is_not_there_is_not_found(world: World, command: object) -> None:
 @pytest.mark.parametrize(
     ("row", "field"),
     [
-        (service("web-1", "web", tags=("x",) * 65), "Tags"),
+        (service("web-1", "web", tags=("x",) * 16_385), "Tags"),
         (service("web-1", "web", address="0.0.0.0"), "Address"),
         (service("web-1", "web", address="not a host"), "Address"),
         (service("web-1", "a/b", connect_native=True), "Service Name"),

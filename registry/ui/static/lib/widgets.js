@@ -8,6 +8,8 @@ import { href } from "./router.js";
 /** @import { Page } from "./router.js" */
 /** @typedef {keyof typeof SHAPES} Tone */
 
+const TAGS_LISTED_MAX = 12;
+const TAG_CHARS_MAX = 80;
 const TOAST_MS = 8000;
 const RING = "M8 2a6 6 0 100 12A6 6 0 008 2z";
 
@@ -91,6 +93,18 @@ export function health(status) {
   /** @type {Record<string, Tone>} */
   const tones = { passing: "good", warning: "warn", critical: "bad" };
   return badge(tones[status] ?? "idle", status);
+}
+
+/**
+ * The beginning of a service's tags, for a list: Traefik's may fill a screen.
+ * @param {readonly string[] | null | undefined} list
+ */
+export function firstTags(list) {
+  const shown = (list ?? [])
+    .slice(0, TAGS_LISTED_MAX)
+    .map((it) => (it.length > TAG_CHARS_MAX ? `${it.slice(0, TAG_CHARS_MAX)}…` : it));
+  const more = (list?.length ?? 0) - shown.length;
+  return tags(more ? [...shown, `and ${more} more`] : shown);
 }
 
 /** @param {readonly Child[] | null | undefined} list */

@@ -4,7 +4,7 @@ import { ApiError, get, path, unless } from "../lib/api.js";
 import { h, redraw } from "../lib/dom.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
-import { card, code, facts, heading, health, tags } from "../lib/widgets.js";
+import { card, code, facts, firstTags, heading, health, tags } from "../lib/widgets.js";
 import { severity } from "./nodes.js";
 
 /** @import { Page } from "../lib/router.js" */
@@ -61,7 +61,7 @@ function instanceTable() {
       },
       { title: "Health", value: (it) => it.Status, cell: (it) => health(it.Status) },
       { title: "Port", value: (it) => it.SocketPath ?? (it.Port || "") },
-      { title: "Tags", cell: (it) => tags(it.Tags) },
+      { title: "Tags", cell: (it) => firstTags(it.Tags) },
     ],
   });
 }

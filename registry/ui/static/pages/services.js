@@ -5,7 +5,7 @@ import { LIST_POLL_MS, listServices } from "../lib/catalog.js";
 import { h, redraw } from "../lib/dom.js";
 import { compare, table } from "../lib/table.js";
 import { FIGURES, notes, rank, serviceLink, stateBadge } from "../lib/traffic.js";
-import { heading, tags } from "../lib/widgets.js";
+import { firstTags, heading } from "../lib/widgets.js";
 
 /** @import { Summary } from "../lib/catalog.js" */
 /** @import { Column } from "../lib/table.js" */
@@ -23,7 +23,7 @@ const COLUMNS = [
   },
   ...FIGURES,
   { title: "Mesh", value: connection },
-  { title: "Tags", value: (it) => it.Tags?.join(" ") ?? "", cell: (it) => tags(it.Tags) },
+  { title: "Tags", value: (it) => it.Tags?.join(" ") ?? "", cell: (it) => firstTags(it.Tags) },
 ];
 
 /** @param {Partial<Summary>} service */

@@ -242,8 +242,11 @@ class Inventory(_message.Message):
     SERVICES_FIELD_NUMBER: _builtins.int
     TRUST_FIELD_NUMBER: _builtins.int
     GATEWAYS_FIELD_NUMBER: _builtins.int
+    TAKES_LONG_TAGS_FIELD_NUMBER: _builtins.int
     trust: _builtins.bytes
     gateways: _builtins.bytes
+    takes_long_tags: _builtins.bool
+    """more than 64, or longer than 240 characters"""
     @_builtins.property
     def services(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]: ...
     def __init__(
@@ -252,10 +255,11 @@ class Inventory(_message.Message):
         services: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         trust: _builtins.bytes = ...,
         gateways: _builtins.bytes = ...,
+        takes_long_tags: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["gateways", b"gateways", "services", b"services", "trust", b"trust"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gateways", b"gateways", "services", b"services", "takes_long_tags", b"takes_long_tags", "trust", b"trust"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

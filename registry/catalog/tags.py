@@ -1,0 +1,45 @@
+"""The bounds of an instance's tags. Routers such as Traefik keep their whole configuration in them."""
+
+from collections.abc import Sequence
+
+import orjson
+
+from ..errors import InvalidCommand
+from . import limits, rules
+from .rules import refuse_unless
+
+TAGS_MAX = 16_384
+"""Tags of one instance. DNS and filters walk them."""
+
+TAGS_BYTES_MAX = 256 * 1024
+"""All tags of one instance, as JSON. An agent sends them with its node and checks in 512 KiB."""
+
+SHORT_TAGS_MAX = 64
+SHORT_TAG_CHARS_MAX = limits.LABEL_BYTES_MAX
+"""What servers below LONG_TAGS_LEVEL take, also from a peer."""
+
+
+def are_long(tags: Sequence[str]) -> bool:
+    """Whether only the rules of LONG_TAGS_LEVEL take them."""
+    return len(tags) > SHORT_TAGS_MAX or max(map(len, tags), default=0) > SHORT_TAG_CHARS_MAX
+
+
+def short_ones(tags: Sequence[str]) -> list[str]:
+    """The tags that every version takes."""
+    return [tag for tag in tags if len(tag) <= SHORT_TAG_CHARS_MAX][:SHORT_TAGS_MAX]
+
+
+def json_bytes(tags: tuple[str, ...]) -> int:
+    return len(orjson.dumps(tags))
+
+
+def validate_tags(tags: tuple[str, ...], *, may_be_long: bool) -> None:
+    """Raises InvalidCommand."""
+    if not are_long(tags):
+        return
+    most = TAGS_MAX if may_be_long else SHORT_TAGS_MAX
+    refuse_unless(len(tags) <= most, f"Tags: more than {most}")
+    if not may_be_long:
+        rules.text("Tags", max(tags, key=len), SHORT_TAG_CHARS_MAX)
+    if (size := json_bytes(tags)) > TAGS_BYTES_MAX:
+        raise InvalidCommand(f"Tags: have {size} bytes together; give at most {TAGS_BYTES_MAX}")
