@@ -1,6 +1,9 @@
 """`/v1/coordinate/*`: where nodes are on the network, as far as somebody has said so."""
 
+from collections.abc import Iterable
+
 from ..acl.access import Access
+from ..catalog.feature_level import is_server_node
 from ..catalog.state import State
 from ..catalog.tables.coordinates import (
     COORDINATES,
@@ -9,7 +12,7 @@ from ..catalog.tables.coordinates import (
     Coordinate,
     set_coordinate,
 )
-from ..catalog.tables.nodes import NODES, WATCH_NODES
+from ..catalog.tables.nodes import NODES, WATCH_NODES, Node
 from ..local_services.errors import Undecodable
 from ..local_services.fields import Fields, decode_object, read_whole
 from . import read_rights
@@ -22,21 +25,23 @@ UNKNOWN = Coordinate("", vec=(0.0,) * DIMENSIONS, error=1.5, height=1e-5)
 
 
 def datacenters(reading: ReadRequest) -> Answer:
-    rows = reading.read_filter.keep(reading.state[NODES].values(), read_rights.node)
-    shown = [_shown(reading.state, row.name) for row in rows]
+    state = reading.state
+    servers = [row for row in state[NODES].values() if is_server_node(state, row.name)]
+    rows = reading.read_filter.keep(servers, read_rights.node)
+    shown = _measured(state, rows)
     body = {"Datacenter": reading.parts.datacenter, "AreaID": "wan", "Coordinates": shown}
-    return _answer(reading, [body] if shown else [])
+    return _answer(reading, [body] if rows else [])
 
 
 def nodes(reading: ReadRequest) -> Answer:
     rows = reading.read_filter.keep(reading.state[NODES].values(), read_rights.node)
-    return _answer(reading, [_shown(reading.state, row.name) for row in rows])
+    return _answer(reading, _measured(reading.state, rows))
 
 
 def node(reading: ReadRequest) -> Answer:
     name = reading.needed("Missing node name")
     reading.caller.require("node", name, Access.READ)
-    found = (name,) in reading.state[NODES]
+    found = (name,) in reading.state[COORDINATES]
     answer = _answer(reading, [_shown(reading.state, name)] if found else None)
     return answer if found else Answer(None, answer.index, answer.keys, missing="")
 
@@ -44,6 +49,11 @@ def node(reading: ReadRequest) -> Answer:
 def _answer(reading: ReadRequest, body: object) -> Answer:
     found = reading.state.read(None, WATCH_COORDINATES, WATCH_NODES)
     return Answer(body, found.index, found.keys)
+
+
+def _measured(state: State, rows: Iterable[Node]) -> list[Json]:
+    """From a made-up coordinate, `consul rtt` would print a time that nobody measured."""
+    return [_shown(state, row.name) for row in rows if (row.name,) in state[COORDINATES]]
 
 
 def _shown(state: State, name: str) -> Json:

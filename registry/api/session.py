@@ -1,11 +1,15 @@
 """`/v1/session/*`: sessions, which hold locks on keys."""
 
+from functools import partial
+
 from weft.kernel.durations import InvalidDuration, parse_duration_ns
 
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
+from ..catalog import any_case
 from ..catalog.tables.checks import NODE_ALIVE_ID
 from ..catalog.tables.sessions import (
+    LOCK_DELAY_MS_MAX,
     RELEASE,
     SESSION_TTL_MS_MAX,
     SESSION_TTL_MS_MIN,
@@ -49,7 +53,7 @@ def _wish(fields: Fields, session_id: str, node: str) -> Session:
         session_id,
         fields.text("Node") or node,
         fields.text("Name"),
-        round(_lock_delay_s(fields) * 1000),
+        round(min(_lock_delay_s(fields) * 1000, LOCK_DELAY_MS_MAX)),  # Consul takes more, and waits no longer
         fields.text("Behavior") or RELEASE,
         _ttl(fields.text("TTL")),
         checks if named else (NODE_ALIVE_ID,),
@@ -117,7 +121,8 @@ def info(reading: ReadRequest) -> Answer:
 
 
 def on_node(reading: ReadRequest) -> Answer:
-    found = read_node_sessions(reading.state, reading.needed("Missing node name"))
+    state = reading.state
+    found = any_case.of_node(state, reading.needed("Missing node name"), partial(read_node_sessions, state))
     return answer(found, list(map(shown, reading.read_filter.keep(found.rows, readable))))
 
 

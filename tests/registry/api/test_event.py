@@ -69,6 +69,7 @@ async def test_the_oldest_events_go(client: Client, monkeypatch: pytest.MonkeyPa
     ("path", "body", "says"),
     [
         ("", b"", "Missing name"),
+        ("_rexec", b"", "remote execution is not supported"),
         ("a", b"x" * 513, "user event exceeds sane limit of 512 bytes"),
         ("a?node=(", b"", "Invalid node filter"),
         ("a?tag=v1", b"", "Cannot provide tag filter without service filter"),
@@ -81,13 +82,15 @@ async def test_what_is_no_event_is_refused(client: Client, path: str, body: byte
 
 
 async def test_coordinates_are_told_once_somebody_has_measured(client: Client) -> None:
-    (row,) = await client.get("/v1/coordinate/nodes")
-    assert (row["Node"], row["Segment"], row["Coord"]["Vec"]) == ("n1", "", [0.0] * 8)
+    assert await client.get("/v1/coordinate/nodes") == []
+    assert (await client.call("GET", "/v1/coordinate/node/n1"))[::2] == (404, b"")
+    assert (await client.get("/v1/coordinate/datacenters"))[0]["Coordinates"] == []
     coord = {"Adjustment": 0.1, "Error": 1.0, "Height": 0.5, "Vec": [0.5] * 8}
     assert await client.put("/v1/coordinate/update", {"Node": "n1", "Segment": "", "Coord": coord}) == b""
     assert await client.get("/v1/coordinate/node/n1") == [{"Node": "n1", "Segment": "", "Coord": coord}]
+    await client.put("/v1/coordinate/update", {"Node": client.registry.node, "Coord": coord})
     (area,) = await client.get("/v1/coordinate/datacenters")
-    assert (area["Datacenter"], area["Coordinates"][0]["Node"]) == ("dc1", "n1")
+    assert (area["Datacenter"], [it["Node"] for it in area["Coordinates"]]) == ("dc1", [client.registry.node])
     assert (await client.call("GET", "/v1/coordinate/node/n2"))[::2] == (404, b"")
     for wrong in ({"Node": "n9", "Coord": coord}, {"Node": "n1", "Coord": {"Vec": [1]}}, {"Node": "n1"}):
         assert (await client.call("PUT", "/v1/coordinate/update", wrong))[0] in (400, 404)
@@ -120,9 +123,10 @@ async def test_py_consul_fires_events_and_reads_coordinates(client: Client) -> N
         assert [(row["Name"], row["Payload"]) for row in events] == [("fooname", b"foobody")]
         assert it.event.list(name="othername")[1] == []
         assert int(index) > 1
+        coord = it.agent.self()["Coord"]
+        assert it.coordinate.update("n1", coord) is True
         assert it.coordinate.nodes()[1][0]["Node"] == "n1"
         assert it.coordinate.datacenters()[0]["Datacenter"] == "dc1"
-        coord = it.coordinate.node("n1")[1][0]["Coord"]
-        assert it.coordinate.update("n1", coord) is True
+        assert it.coordinate.node("n1")[1][0]["Coord"] == coord
 
     await asyncio.to_thread(story)

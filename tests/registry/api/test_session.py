@@ -41,6 +41,7 @@ async def test_a_session_is_shown_as_consul_does(client: Client) -> None:
     }
     assert await client.get("/v1/session/list") == [row]
     assert await client.get("/v1/session/node/n1") == [row]
+    assert await client.get("/v1/session/node/N1") == [row]
     assert await client.get("/v1/session/node/n2") == []
     assert await client.get("/v1/session/info/gone") == []
     status, _, body = await client.call("PUT", f"/v1/session/renew/{session_id}")
@@ -59,6 +60,7 @@ async def test_a_session_is_shown_as_consul_does(client: Client) -> None:
         ("0s", 0),
         (7, 7 * 10**9),
         (2 * 10**9, 2 * 10**9),
+        ("90s", 60 * 10**9),
         (0.5, 5 * 10**8),
     ],
 )
