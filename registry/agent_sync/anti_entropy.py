@@ -20,8 +20,8 @@ from weft.kernel.errors import WeftError
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.tables.checks import NODE_ALIVE_ID, PASSING
 from ..catalog.tables.nodes import Node, watch_node
-from ..replica.port import Log
 from .errors import NodeNameTaken, ServerRefused
+from .local_log import LocalLog
 from .local_view import body, held
 from .plan import Deregister, NodeState, Register, RegisterNode, Step, after, plan
 from .server_client import ServerClient, ServerResponse
@@ -67,7 +67,7 @@ class AntiEntropy:
 
     def __init__(
         self,
-        local: Log,
+        local: LocalLog,
         node: Node,
         servers: ServerClient,
         tokens: TokenStore,
@@ -78,6 +78,7 @@ class AntiEntropy:
         self._title = title
         self._is_taken = False  # at the last look, by another machine
         self._woken = asyncio.Event()
+        self._hurried = asyncio.Event()  # somebody waits for the batch
         self._asked = self._answered = 0  # calls of `look_again`, and those that a whole pass has followed
         self._local = local
         self.node = node
@@ -97,6 +98,7 @@ class AntiEntropy:
         """For ever."""
         while True:
             self._woken.clear()
+            self._hurried.clear()
             index, asked = self._local.view().index, self._asked
             if self._title() in (Title.PENDING, Title.NONE):
                 self._told.set()
@@ -113,9 +115,13 @@ class AntiEntropy:
             left_s = self._look_at - self._clock.monotonic()
             if left_s > 0:
                 await self._until_changed(index, left_s)
-                await asyncio.sleep(BATCH_S)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(BATCH_S):
+                        await self._hurried.wait()
 
     async def _until_changed(self, index: int, within_s: float) -> None:
+        if self._local.changed_index > index or self._woken.is_set():
+            return
         tasks = Tasks()
         try:
             changed = tasks.spawn(self._local.wait((self._changes,), index, within_s), "a local change")
@@ -130,6 +136,23 @@ class AntiEntropy:
         title = self._title()
         return title is Title.NONE or (title is Title.IF_FAILED and self._is_taken)
 
+    @property
+    def is_ahead(self) -> bool:
+        """Whether there is a change that the servers are about to take. Not while they fail."""
+        return self._told_index < self._local.changed_index and self._is_working
+
+    @property
+    def _is_working(self) -> bool:
+        return not self._failures and self._title() is Title.OWN
+
+    async def flush(self) -> None:
+        """Ends the batch, and returns once the servers know what is registered now, or have failed."""
+        index = self._local.changed_index
+        while self._told_index < index and self._is_working:
+            self._hurried.set()
+            self._told.clear()
+            await self._told.wait()
+
     def look_again(self) -> None:
         """The catalog may have lost this node's rows, or `title` may have changed."""
         self._asked += 1
@@ -140,8 +163,7 @@ class AntiEntropy:
 
         It also returns when the agent `is_barred`.
         """
-        index = self._local.view().index_of(self._changes)  # registering again what is here changes nothing
-        asked = self._asked
+        index, asked = self._local.changed_index, self._asked
         while (self._told_index < index or self._answered < asked) and not self.is_barred:
             self._told.clear()
             await self._told.wait()
@@ -154,10 +176,10 @@ class AntiEntropy:
         pause_s = self._pace.retry_in_s(self._failures)
         if self._failures == 1 or isinstance(error, NodeNameTaken):
             log.warning("the servers are not told of this node", reason=str(error), retry_s=round(pause_s, 1))
+        index = self._local.view().index
         await asyncio.sleep(min(pause_s, RETRY_S))
-        with suppress(TimeoutError):
-            async with asyncio.timeout(pause_s - RETRY_S):
-                await self._woken.wait()
+        if pause_s > RETRY_S:  # a new primary must not wait for the backoff of an outage that is over
+            await self._until_changed(index, pause_s - RETRY_S)
 
     async def _once(self, must_look: bool) -> None:
         """Raises NoServers, OutcomeUnknown, ServerRefused, NodeNameTaken."""
@@ -165,10 +187,22 @@ class AntiEntropy:
         if self._remote is None or now >= self._look_at or must_look or self._title() is not Title.OWN:
             self._remote = await self._look()
             self._look_at = now + self._pace.look_in_s()
-        steps = plan(held(self._local.view(), self.node), self._remote, NOT_OURS)
+            await self._adopt_tags(self._remote)
+        new_tags = self._local.new_tags
+        steps = plan(held(self._local.view(), self.node), self._remote, NOT_OURS, new_tags)
         # The node comes first, what has gone second: whoever looks never sees an instance twice.
         for kind in (RegisterNode, Deregister, Register):
-            await self._carry_out([step for step in steps if isinstance(step, kind)])
+            taken = await self._carry_out([step for step in steps if isinstance(step, kind)])
+            owners = [it.owner for it in taken if isinstance(it, Register) and it.owner in new_tags]
+            if owners:
+                await self._local.tags_told({it: new_tags[it] for it in owners})
+
+    async def _adopt_tags(self, remote: NodeState) -> None:
+        """As in Consul, so that the tags return with the service should the catalog lose it."""
+        try:
+            await self._local.adopt_tags({key: row["Tags"] or () for key, row in remote.services.items()})
+        except WeftError as error:  # a full disk is no reason to tell the servers nothing
+            log.warning("the catalog's tags are not kept here", reason=str(error))
 
     async def _look(self) -> NodeState:
         name = quote(self.node.name, safe="")
@@ -199,8 +233,8 @@ class AntiEntropy:
                 f"id {remote.node['ID']}): give this one a name of its own, or stop that one"
             )
 
-    async def _carry_out(self, steps: Sequence[Step]) -> None:
-        """Some at once. What is refused stays as it is until the next look."""
+    async def _carry_out(self, steps: Sequence[Step]) -> list[Step]:
+        """Some at once; answers those that were taken. What is refused stays as it is until the next look."""
         taken: list[Step] = []
         for begin in range(0, len(steps), AT_ONCE_MAX):
             some = steps[begin : begin + AT_ONCE_MAX]
@@ -212,6 +246,7 @@ class AntiEntropy:
                     taken.append(found)
         assert self._remote is not None  # for the type checker
         self._remote = after(self._remote, *taken)
+        return taken
 
     async def _step(self, step: Step) -> Step | None:
         """None where it was refused. Raises NoServers, OutcomeUnknown, ServerRefused."""

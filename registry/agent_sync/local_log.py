@@ -5,7 +5,7 @@ this disk, and `sync` tells the servers.
 """
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 
 import structlog
@@ -22,7 +22,7 @@ from ..catalog.expiry import expire, expiry_due
 from ..catalog.rows import NO_INDEXES
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.checks import CHECKS_BY_SERVICE
-from ..catalog.tables.nodes import Node
+from ..catalog.tables.nodes import NODES, Node, watch_node
 from ..catalog.tables.services import SERVICES, SERVICES_BY_NAME, watch_service
 from ..errors import NotReady
 from ..replica.port import Result, Status
@@ -43,6 +43,7 @@ class LocalLog:
         self._stamp = stamp
         self._state = State()
         self._unsure: set[str] = set()  # keys of files whose write failed: nobody knows what they hold
+        self._new_tags: Mapping[str, int] = {}
         self._watchers = Watchers()
         self._turn = asyncio.Lock()
         self._tasks = Tasks()
@@ -64,7 +65,42 @@ class LocalLog:
         checks = [replace(row, node=node.name, indexes=NO_INDEXES) for it in found for row in it.checks]
         for some, theirs in batches(services, checks):
             log._state = log._applied(register(stamp(), node, some, theirs)).state
+        log._new_tags = {it.key: log._state.index for it in found if it.has_new_tags}
         return log
+
+    @property
+    def new_tags(self) -> Mapping[str, int]:
+        """Services with EnableTagOverride whose tags win over the catalog's, each with the index of its
+        registration. The mapping never changes."""
+        return self._new_tags
+
+    @property
+    def changed_index(self) -> int:
+        """Of the last command that the servers must hear of."""
+        return max((self._state.index_of(watch_node(self._node.name)), *self._new_tags.values()))
+
+    async def tags_told(self, told: Mapping[str, int]) -> None:
+        """The servers took these of `new_tags`."""
+        async with self._turn:
+            left = {key: index for key, index in self._new_tags.items() if told.get(key) != index}
+            try:
+                await self._commit(self._state, (), left)
+            except WeftError as error:  # the next write repeats it
+                self._new_tags = left
+                log.warning("the service's tags count as new after a restart", reason=str(error))
+
+    async def adopt_tags(self, theirs: Mapping[str, Sequence[str]]) -> None:
+        """Takes the catalog's tags, by service id, where a service allows that and has no newer ones.
+
+        Raises CommandRefused, EnvironmentProblem.
+        """
+        async with self._turn:
+            for row in tuple(self._state[SERVICES].prefix((self._node.name,))):
+                tags = tuple(theirs.get(row.id, row.tags))
+                if row.enable_tag_override and tags != row.tags and row.id not in self._new_tags:
+                    node = self._state[NODES].get((row.node,)) or self._node
+                    applied = self._applied(register(self._stamp(), node, [replace(row, tags=tags)]))
+                    await self._commit(applied.state, applied.touched, self._new_tags)
 
     async def propose(self, command: Command) -> Result:
         """Raises CommandRefused, EnvironmentProblem (then nothing changed), NotReady."""
@@ -81,33 +117,43 @@ class LocalLog:
             try:
                 self._check_open()
                 applied = self._applied(command)
-                await self._persist(applied)
+                await self._commit(applied.state, applied.touched, self._tags_after(command, applied.state))
             except WeftError as error:
                 return error
-            self._state = applied.state
-            self._watchers.notify(applied.touched)
             return Result(applied.answer.index, applied.answer.value)
 
-    async def _persist(self, applied: Applied) -> None:
-        """Writes the files whose rows have changed."""
-        before, now = self._state, applied.state
-        names = [key[1] for key in applied.touched if key == watch_service(key[-1])]
+    def _tags_after(self, command: Command, state: State) -> Mapping[str, int]:
+        """A registration counts even if it repeats the last one, because the catalog may differ by now."""
+        given = {row.id: state.index for row in command.register.services if row.enable_tag_override}
+        found = {**self._new_tags, **given}
+        return {key: index for key, index in found.items() if (self._node.name, key) in state[SERVICES]}
+
+    async def _commit(self, now: State, touched: Collection[WatchKey], new_tags: Mapping[str, int]) -> None:
+        """Writes the files whose rows have changed, and then shows the change."""
+        before = self._state
+        names = [key[1] for key in touched if key == watch_service(key[-1])]
         keys = {
             row.id for it in (before, now) for name in names for row in it[SERVICES_BY_NAME].prefix((name,))
         }
         self._unsure |= {key for key in ("", *keys) if self._rows(before, key) != self._rows(now, key)}
-        await asyncio.to_thread(self._keep, {key: self._rows(now, key) for key in sorted(self._unsure)})
+        self._unsure |= new_tags.keys() ^ self._new_tags.keys()
+        files = {key: self._rows(now, key, has_new_tags=key in new_tags) for key in sorted(self._unsure)}
+        if files:
+            await asyncio.to_thread(self._keep, files)
         self._unsure.clear()
+        self._state, self._new_tags = now, new_tags
+        is_news = now.index in new_tags.values()
+        self._watchers.notify((*touched, watch_node(self._node.name)) if is_news else touched)
 
     def _applied(self, command: Command) -> Applied:
         applied = apply(self._state, command, self._state.index + 1)
         raise_refusal(applied.answer)
         return applied
 
-    def _rows(self, state: State, key: str) -> Registration | None:
+    def _rows(self, state: State, key: str, *, has_new_tags: bool = False) -> Registration | None:
         service = state[SERVICES].get((self._node.name, key))
         checks = tuple(state[CHECKS_BY_SERVICE].prefix((self._node.name, key)))
-        return Registration(service, checks) if service or checks else None
+        return Registration(service, checks, has_new_tags) if service or checks else None
 
     def _keep(self, files: Mapping[str, Registration | None]) -> None:
         for key, rows in files.items():

@@ -1,7 +1,18 @@
 """What an agent answers itself: this node's services, its checks, the process. All else is the servers'."""
 
-from ..api.route import Route
+from dataclasses import replace
+from functools import partial
+
+from ..api.agent_membership import JOIN_PATH, require_member
+from ..api.handling import Call
+from ..api.permission import SIEVED
+from ..api.respond import Reply
+from ..api.route import Route, ask
 from ..api.routes import ROUTES
+from .errors import ServerRefused
+from .events import PATH as EVENTS_PATH
+from .events import LocalEvents
+from .server_client import ServerClient
 
 _LOCAL = (
     "/v1/agent/check/",
@@ -20,3 +31,19 @@ _LOCAL = (
     "/v1/agent/version",
 )
 LOCAL_ROUTES: tuple[Route, ...] = tuple(it for it in ROUTES if it.path.startswith(_LOCAL))
+
+
+def local_routes(servers: ServerClient) -> tuple[Route, ...]:
+    """LOCAL_ROUTES, and those that are about this node but need a fact from the servers."""
+    join = [replace(it, handler=partial(_join, servers)) for it in ROUTES if it.path == JOIN_PATH]
+    return *LOCAL_ROUTES, *join, ask(EVENTS_PATH, LocalEvents(servers).list_all, SIEVED)
+
+
+async def _join(servers: ServerClient, call: Call) -> Reply:
+    """The route's guard has asked for `agent:write` on this node, and not on a server's."""
+    address = call.needed("Missing address")
+    told = await servers.ask("GET", "/v1/status/peers", "")
+    if told.status != 200:
+        raise ServerRefused("listing the servers", told.status, told.body)
+    require_member(address, told.json())
+    return Reply()

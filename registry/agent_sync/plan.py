@@ -5,7 +5,7 @@ decides (indexes) and without fields that this version does not know: a newer se
 the same for ever.
 """
 
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -75,8 +75,11 @@ class Deregister:
 Step = RegisterNode | Register | Deregister
 
 
-def plan(local: NodeState, remote: NodeState, not_ours: frozenset[str]) -> list[Step]:
+def plan(
+    local: NodeState, remote: NodeState, not_ours: frozenset[str], new_tags: Container[str] = ()
+) -> list[Step]:
     """The steps that make `remote` what `local` is, in order. Checks in `not_ours` are the servers' own.
+    `new_tags` has the services with EnableTagOverride that were registered since the servers were told.
 
     What is no more goes first, so that a service with a new id never shows twice.
     """
@@ -91,17 +94,18 @@ def plan(local: NodeState, remote: NodeState, not_ours: frozenset[str]) -> list[
         for key, row in remote.checks.items()
         if key not in local.checks and key not in not_ours and row["ServiceID"] not in gone
     ]
-    return steps + _told(local, remote)
+    return steps + _told(local, remote, new_tags)
 
 
-def _told(local: NodeState, remote: NodeState) -> list[Step]:
+def _told(local: NodeState, remote: NodeState, new_tags: Container[str]) -> list[Step]:
     changed: dict[str, list[Json]] = {}
     for key, row in local.checks.items():
         if not same(row, remote.checks.get(key), _compared(row)):
             changed.setdefault(row["ServiceID"], []).append(row)
     steps: list[Step] = []
     for owner in ("", *local.services):
-        service = _wanted(local.services[owner], remote.services.get(owner)) if owner else None
+        there = None if owner in new_tags else remote.services.get(owner)  # its tags may have changed unseen
+        service = _wanted(local.services[owner], there) if owner else None
         checks = changed.get(owner, [])
         for at in range(0, len(checks) or bool(service), CHECKS_PER_STEP_MAX):
             steps.append(Register(owner, service, tuple(checks[at : at + CHECKS_PER_STEP_MAX])))

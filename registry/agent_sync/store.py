@@ -6,7 +6,7 @@ would deregister the service everywhere.
 """
 
 import hashlib
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +30,7 @@ class Registration:
 
     service: Service | None
     checks: tuple[Check, ...]
+    has_new_tags: bool = False  # with EnableTagOverride: the servers have yet to take this registration
 
     @property
     def key(self) -> str:
@@ -57,7 +58,9 @@ class Store:
         service = rows.service
         document = {
             "service": _plain(service_to_pb(service)) if service else None,
-            "checks": [_plain(check_to_pb(row)) for row in rows.checks],
+            # Tags may be large, and `apply` copies them to each check again.
+            "checks": [_plain(check_to_pb(replace(row, service_tags=()))) for row in rows.checks],
+            "has_new_tags": rows.has_new_tags,
         }
         write_private(self._file(rows.key), orjson.dumps(document, option=orjson.OPT_INDENT_2))
 
@@ -89,4 +92,4 @@ def _read(file: Path) -> Registration:
         raise DataDirProblem(
             f"{file}: is no registration that this version can read; delete it to go on without that service"
         ) from None
-    return Registration(service, checks)
+    return Registration(service, checks, document.get("has_new_tags") is True)

@@ -1,5 +1,7 @@
 """`/v1/agent/{join,leave,force-leave}`: what is left of them without gossip."""
 
+from collections.abc import Collection
+
 from ..catalog.cross_table.registrations import deregister_node
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID
@@ -10,17 +12,23 @@ from .handling import Call
 from .operator import known_servers
 from .respond import Reply
 
+JOIN_PATH = "/v1/agent/join/:address"
+
 
 async def join(call: Call) -> Reply:
     """Succeeds if the address is already a member. This call cannot add a member."""
     address = call.needed("Missing address")
-    servers = [server.member.address for server in known_servers(call)]
+    require_member(address, [server.member.address for server in known_servers(call)])
+    return Reply()
+
+
+def require_member(address: str, servers: Collection[str]) -> None:
+    """Raises BadRequest unless the address names a server, with or without its port."""
     if address not in servers and address not in {_host(it) for it in servers}:
         raise BadRequest(
             f"{address[:100]} is no member, and there is no gossip to ask it by: start that process with "
             "--retry-join (a server) or --server (an agent)"
         )
-    return Reply()
 
 
 def _host(address: str) -> str:

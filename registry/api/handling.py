@@ -48,6 +48,9 @@ from .errors import BadRequest
 from .query import Query
 from .respond import Reply, json_reply
 
+AGENT_NODE = "agent-node"
+"""The query parameter in which an agent names its node. Any client can send it, so it grants no right."""
+
 
 class Minter(Protocol):
     """Makes credentials of instances (`identity.credentials`)."""
@@ -100,6 +103,7 @@ class Parts:
     default_allow: bool  # what is decided where no intention matches
     key_list_policy: bool = False  # reading many keys at once takes the right to list them
     xds_port: Callable[[], int] = lambda: -1  # -1: xDS is not served
+    listeners: Callable[[], Mapping[str, str]] = dict  # HOST:PORT of "http", "https" and "dns"
     leaving: asyncio.Event = field(default_factory=asyncio.Event)  # set: the process is to end
     tokens: AgentTokens = field(default_factory=AgentTokens)  # of this agent itself
     audit: Audit = field(default_factory=Unaudited)
@@ -156,6 +160,11 @@ class ReadRequest:
     keeps: Callable[[Row], bool] = keeps_all  # `?filter=`, asked about rows as they are answered
     body: bytes = b""  # of a read by POST
 
+    @property
+    def node(self) -> str:
+        """Where the request was made (AGENT_NODE)."""
+        return self.query.text(AGENT_NODE) or self.parts.agent.node.name
+
     def needed(self, message: str) -> str:
         """The name. Raises BadRequest with Consul's text for an empty one."""
         if not self.name:
@@ -197,6 +206,11 @@ class Call:
     source: str = ""  # whom limits count it to
     is_from_here: bool = False  # asked by a program of this machine (`origin`)
     is_current: bool = False  # the server has caught up with the leader for this request
+
+    @property
+    def node(self) -> str:
+        """Where the request was made (AGENT_NODE)."""
+        return self.query.text(AGENT_NODE) or self.parts.agent.node.name
 
     def needed(self, message: str) -> str:
         """The name. Raises BadRequest with Consul's text for an empty one."""

@@ -22,7 +22,7 @@ def in_order(
     near = reading.query.text("near")
     if not near:
         return found, list(rows)
-    node = reading.parts.agent.node.name if near == "_agent" else near
+    node = reading.node if near == "_agent" else near
     wider = reading.state.read(found.rows, *found.keys, WATCH_COORDINATES)
     if not read_rights.node_name(reading.caller.may, node):
         return wider, list(rows)

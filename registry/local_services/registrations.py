@@ -17,6 +17,7 @@ from ..acl.caller import EVERYBODY, Caller
 from ..catalog.batches import batches
 from ..catalog.cross_table.registrations import deregister_check, deregister_services, register
 from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.rows import same_content
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS, Check, update_check
 from ..catalog.tables.nodes import Node
@@ -24,6 +25,7 @@ from ..catalog.tables.services import SERVICES, Service, instance_key
 from ..replica.writer import Writer
 from . import maintenance
 from .check_definition import CheckSpec, with_floor
+from .defined_tags import DefinedTags
 from .entrance import check_rows
 from .errors import InvalidDefinition, NoPortLeft, NotTtl, UnknownCheck, UnknownService
 from .moving import moved_check, moved_service
@@ -116,7 +118,9 @@ class LocalServices:
             lambda stamp: register(stamp, self.node, rows, checks, replace_checks_of=replaced)
         )
 
-    async def define(self, services: Sequence[ServiceSpec], checks: Sequence[CheckSpec]) -> None:
+    async def define(
+        self, services: Sequence[ServiceSpec], checks: Sequence[CheckSpec], tags: DefinedTags | None = None
+    ) -> None:
         """Registers what files of this machine say, in as many commands as it takes. Statuses stay.
 
         Raises InvalidDefinition, NoPortLeft, and what Log.propose raises.
@@ -132,9 +136,13 @@ class LocalServices:
             found = [check for spec in specs for check in spec.checks]
             found += [check_row(spec, self.node.name) for spec in checks]
             self._permit_scripts(found, local=True)
-            for some, theirs in batches(rows, found):
-                kept = [self._continued(self._view(), check) for check in theirs]
-                await self._writer.propose(partial(register, node=self.node, services=some, checks=kept))
+            tags = tags or DefinedTags()
+            await self._register_again([self._with_tags(row, tags) for row in rows], found)
+            await tags.remember(rows)
+
+    def _with_tags(self, row: Service, defined: DefinedTags) -> Service:
+        old = self._view()[SERVICES].get((row.node, row.id))
+        return replace(row, tags=old.tags) if old and defined.are_old(row) else row
 
     async def move(self, node: Node, lost: str) -> None:
         """The node has another address. `lost` is the one before, if this machine no longer has it.
@@ -147,9 +155,19 @@ class LocalServices:
             checks = [
                 moved_check(it, services.get(it.service_id), lost, node.address) for it in self.checks()
             ]
-            for some, theirs in batches(list(services.values()), checks):
-                kept = [self._continued(self._view(), check) for check in theirs]
-                await self._writer.propose(partial(register, node=node, services=some, checks=kept))
+            await self._register_again(list(services.values()), checks)
+
+    async def _register_again(self, services: list[Service], checks: list[Check]) -> None:
+        """Leaves out an unchanged service with EnableTagOverride, or its tags would win once more."""
+        for some, theirs in batches(services, checks):
+            view = self._view()
+            changed = [
+                row
+                for row in some
+                if not (row.enable_tag_override and same_content(row, view[SERVICES].get((row.node, row.id))))
+            ]
+            kept = [self._continued(view, check) for check in theirs]
+            await self._writer.propose(partial(register, node=self.node, services=changed, checks=kept))
 
     def permit_local(self, row: Check) -> None:
         """Raises InvalidDefinition for a check that files of this machine may not define."""

@@ -1,0 +1,62 @@
+"""`/v1/event/list` at an agent: the cluster's events, filtered by this node and its own services.
+
+A server that does not know EVERY_NODE leaves out the events that are not for its node.
+"""
+
+from collections.abc import Sequence
+from urllib.parse import urlencode
+
+from ..api.event import EVERY_NODE, index_of
+from ..api.handling import Call
+from ..api.respond import TEXT_TYPE, Reply
+from ..api.views import Json
+from ..catalog.tables.events import EVENTS_MAX, Event, is_for
+from ..identity.management import token_of
+from .server_client import CALL_S, ServerClient
+
+PATH = "/v1/event/list"
+VERDICTS_MAX = 4 * EVENTS_MAX  # lists by other names and tokens bring the events in another order
+_DECIDED_HERE = ("index", "wait", "token", "pretty", "cached")
+
+
+class LocalEvents:
+    """Each event is judged once, when the agent first sees it. Were an event to come and go with a service or
+    a tag, `consul watch` would run its handler for old events."""
+
+    def __init__(self, servers: ServerClient) -> None:
+        self._servers = servers
+        self._verdicts: dict[str, bool] = {}  # by event id, oldest first
+
+    async def list_all(self, call: Call) -> Reply:
+        """Blocks until the filtered list has another last event. Raises NoServers, BadRequest."""
+        query, now = call.query, call.parts.clock.monotonic
+        secret = token_of(query.text("token"), call.headers) or call.parts.tokens.of("default")
+        passed_on = [it for it in query.pairs() if it[0] not in _DECIDED_HERE]
+        target = f"{PATH}?{urlencode([(EVERY_NODE, ''), *passed_on])}"
+        known, deadline = query.index(), now() + query.wait_s()
+        parked, wait_s = "", 0.0
+        while True:
+            told = await self._servers.ask("GET", target + parked, secret, within_s=CALL_S + wait_s * 17 / 16)
+            if told.status != 200:
+                return Reply(told.status, told.body, told.headers.get("Content-Type", TEXT_TYPE))
+            rows = self._mine(call, told.json())
+            index = index_of(rows[-1]["ID"]) if rows else 1
+            wait_s = deadline - now()
+            if index != known or wait_s <= 0:
+                meta = {key: it for key, it in told.headers.items() if key.lower().startswith("x-consul-")}
+                meta = {key: it for key, it in meta.items() if key.lower() != "x-consul-index"}
+                return call.json(rows, meta | {"X-Consul-Index": str(index)})
+            parked = f"&index={told.headers['X-Consul-Index']}&wait={int(wait_s * 1000) + 1}ms"
+
+    def _mine(self, call: Call, rows: Sequence[Json]) -> list[Json]:
+        agent = call.parts.agent
+        services = agent.services()
+        for row in rows:
+            if row["ID"] not in self._verdicts:
+                filters = row["NodeFilter"], row["ServiceFilter"], row["TagFilter"]
+                event = Event(row["LTime"], row["ID"], row["Name"], b"", *filters)
+                self._verdicts[event.id] = is_for(event, agent.node.name, services)
+        mine = [row for row in rows if self._verdicts[row["ID"]]]
+        for oldest in list(self._verdicts)[:-VERDICTS_MAX]:
+            del self._verdicts[oldest]
+        return mine

@@ -1,0 +1,81 @@
+"""A forwarded request belongs to the node where it was made (trap 46).
+
+The agent writes its node into the request, in words that a client could use itself. So the name grants no
+right, it is part of every cache key, and it survives the hop from a follower to the leader.
+"""
+
+import asyncio
+from contextlib import suppress
+from urllib.parse import quote, unquote_plus
+
+import orjson
+
+from ..api.handling import AGENT_NODE
+from ..catalog.tables.checks import NODE_ALIVE_ID
+from ..local_services.errors import Undecodable
+from ..local_services.fields import canonical, decode_object
+from .anti_entropy import AntiEntropy
+
+SETTLE_S = 3.0  # telling a server takes milliseconds; a request does not wait for one that hangs
+_CHECK_LISTS = ("checks", "nodechecks")
+
+
+class OwnNode:
+    """`has_lease` says whether the servers keep a `serfHealth` check for the node."""
+
+    def __init__(self, sync: AntiEntropy, *, has_lease: bool) -> None:
+        self._sync = sync
+        self._has_lease = has_lease
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether a local change is on its way to the servers."""
+        return self._sync.is_ahead
+
+    async def settle(self) -> None:
+        """Waits for that change. Consul's clients register a check, and name it in their next request."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SETTLE_S):
+                await self._sync.flush()
+
+    def claim(self, method: str, path: str, target: str, body: bytes | None) -> tuple[str, bytes | None]:
+        """The target and the body to send. `path` is the decoded path of `target`."""
+        node = self._sync.node.name
+        if method == "GET":
+            return target_of(node, path, target), body
+        if path == "/v1/session/create":
+            return target, session_of(node, body or b"", has_lease=self._has_lease)
+        return target, body
+
+
+def target_of(node: str, path: str, target: str) -> str:
+    """Names the node in `near=_agent`, and wherever only the server knows whether the node matters."""
+    asks_node = path == "/v1/agent/members" or (path.startswith("/v1/query/") and path.endswith("/execute"))
+    if not asks_node and "_agent" not in target and "%" not in target:
+        return target
+    raw_path, _, query = target.partition("?")
+    name = quote(node, safe="")
+    parts = [f"{AGENT_NODE}={name}"] if asks_node else []  # of a repeated key, the first counts
+    parts += [f"near={name}" if unquote_plus(it) == "near=_agent" else it for it in query.split("&") if it]
+    return f"{raw_path}?{'&'.join(parts)}" if parts else raw_path
+
+
+def session_of(node: str, body: bytes, *, has_lease: bool) -> bytes:
+    """The body of `session/create` with its default node. A server refuses what cannot be read here."""
+    try:
+        given = decode_object(body) if body.strip() else {}
+    except Undecodable:
+        return body
+    spelling = {canonical(key): key for key in given}  # of two spellings, the last counts
+    node_key = spelling.get("node", "Node")
+    if given.get(node_key) not in (None, "", node):
+        return body
+    given[node_key] = node
+    if not has_lease:
+        for key in (spelling.get(name, name) for name in _CHECK_LISTS):
+            checks = given.get(key)
+            if isinstance(checks, list):
+                given[key] = [it for it in checks if it != NODE_ALIVE_ID]
+            elif checks is None:
+                given[key] = []
+    return orjson.dumps(given)

@@ -1,0 +1,44 @@
+"""The tags that definition files last gave to services with `EnableTagOverride`.
+
+Files are read at every start and reload. That is no new registration, so tags that somebody has since set in
+the catalog stay. Tags that were edited in the file win.
+"""
+
+import asyncio
+from collections.abc import Iterable
+from pathlib import Path
+
+import orjson
+
+from weft.kernel.files import write_private
+
+from ..catalog.tables.services import Service
+
+FILE = "defined-tags.json"
+
+
+class DefinedTags:
+    """`folder` is the data directory; None remembers nothing over restarts."""
+
+    def __init__(self, folder: Path | None = None) -> None:
+        self._file = folder / FILE if folder else None
+        self._tags = _recall(self._file)
+
+    def are_old(self, row: Service) -> bool:
+        return row.enable_tag_override and self._tags.get(row.id) == list(row.tags)
+
+    async def remember(self, rows: Iterable[Service]) -> None:
+        """Raises EnvironmentProblem."""
+        tags: dict[str, object] = {row.id: list(row.tags) for row in rows if row.enable_tag_override}
+        if tags != self._tags and self._file:
+            await asyncio.to_thread(write_private, self._file, orjson.dumps(tags))
+        self._tags = tags
+
+
+def _recall(file: Path | None) -> dict[str, object]:
+    """Without a readable file, the definitions count as new."""
+    try:
+        found = orjson.loads(file.read_bytes()) if file else {}
+    except (OSError, orjson.JSONDecodeError):
+        return {}
+    return found if isinstance(found, dict) else {}
