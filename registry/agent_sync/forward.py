@@ -23,6 +23,7 @@ from ..identity.management import token_of
 from ..operator.forward import FORWARDED
 from .cached_reads import CachedReads, wish_of
 from .headers import end_to_end
+from .own_node import OwnNode
 from .server_client import CALL_S, RESTORE_PATH, OpenResponse, ServerClient, ServerRequest
 
 log = structlog.get_logger(__name__)
@@ -41,15 +42,15 @@ class TooManyForwards(UsageError):
 
 
 class Forwarder:
-    """`default_token` stands for a request without one; `node` is what `near=_agent` means."""
+    """`default_token` stands for a request without one."""
 
     def __init__(
-        self, servers: ServerClient, reads: CachedReads, default_token: Callable[[], str], node: str
+        self, servers: ServerClient, reads: CachedReads, default_token: Callable[[], str], own: OwnNode
     ) -> None:
         self._servers = servers
         self._reads = reads
         self._default_token = default_token
-        self._node = node
+        self._own = own
         self._count = 0
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
@@ -64,14 +65,18 @@ class Forwarder:
 
     async def _pass_on(self, request: web.BaseRequest) -> web.StreamResponse:
         streams = request.method == "PUT" and request.rel_url.path == RESTORE_PATH
-        body = _blocks(request) if streams else await read_body(request) or None
+        whole = None if streams else await read_body(request) or None
+        if self._own.is_ahead:
+            await self._own.settle()
+        sent = target(request.rel_url.raw_path_qs)
+        sent, whole = self._own.claim(request.method, request.rel_url.path, sent, whole)
         query = Query(request.rel_url.query)
         secret = token_of(query.text("token"), request.headers) or self._default_token()
         asked = ServerRequest(
             request.method,
-            target(request.rel_url.raw_path_qs, self._node),
+            sent,
             _headers(request, secret),
-            body,
+            _blocks(request) if streams else whole,
             UPLOAD_S if streams else patience_s(query),
             repeatable=not streams,
         )
@@ -128,19 +133,14 @@ def patience_s(query: Query) -> float:
     return wait_s + wait_s / 16 + PARKED_MARGIN_S
 
 
-def target(path_and_query: str, node: str) -> str:
-    """Path and query as the client wrote them, but for a token, which goes into a header (trap 28), and
-    `near=_agent`, which is this node and not the server's."""
+def target(path_and_query: str) -> str:
+    """Path and query as the client wrote them, but for a token, which goes into a header (trap 28)."""
     if not path_and_query.startswith("/"):  # as `OPTIONS *`; behind a host it would name another one
         raise NotFound(WITHOUT_V1)
     path, mark, query = path_and_query.partition("?")
-    kept = [_meant(part, node) for part in query.split("&") if not _is_token(part)] if query else []
+    kept = [part for part in query.split("&") if not _is_token(part)] if query else []
     return path + (mark + "&".join(kept) if kept else "")
 
 
 def _is_token(part: str) -> bool:
     return unquote_plus(part.partition("=")[0]) == "token"
-
-
-def _meant(part: str, node: str) -> str:
-    return f"near={node}" if part == "near=_agent" else part

@@ -43,8 +43,9 @@ from ..agent_sync.discovery import Discovery
 from ..agent_sync.dns import ForwardingResolver, RemoteAnswers
 from ..agent_sync.forward import Forwarder
 from ..agent_sync.local_log import LocalLog
-from ..agent_sync.local_routes import LOCAL_ROUTES
+from ..agent_sync.local_routes import local_routes
 from ..agent_sync.minter import RemoteMinter
+from ..agent_sync.own_node import OwnNode
 from ..agent_sync.remote_alias import RemoteAlias
 from ..agent_sync.renaming import take_name
 from ..agent_sync.server_client import ServerClient, Trust
@@ -380,7 +381,8 @@ class AgentProcess:
 
     async def _listen(self, parts: Parts, tokens: TokenStore) -> None:
         reads = CachedReads(self.servers, self._callers, Cache(), self._clock.monotonic)
-        forwarder = Forwarder(self.servers, reads, lambda: tokens.of("default"), self.node.name)
+        own = OwnNode(self._sync, has_lease=self.member is not None)
+        forwarder = Forwarder(self.servers, reads, lambda: tokens.of("default"), own)
 
         async def elsewhere(request: web.BaseRequest) -> web.StreamResponse:
             if (request.method, request.path) != ("GET", agent_report.PATH):
@@ -389,7 +391,7 @@ class AgentProcess:
                 raise Forbidden(f"{agent_report.PATH} answers only programs of this machine")
             return web.json_response(self.report())
 
-        api = Api(parts, LOCAL_ROUTES, elsewhere, self.settings.ui)
+        api = Api(parts, local_routes(self.servers), elsewhere, self.settings.ui)
         self._closers.append(api.close)
         self.http = join(LOOPBACK, await api.start(LOOPBACK, self.settings.http_port))
         if https := self.settings.https:

@@ -34,17 +34,16 @@ def test_headers_of_one_connection_stay_behind() -> None:
         ("/v1/kv/a?token=secret", "/v1/kv/a"),
         ("/v1/kv/a?raw&token=secret&index=3", "/v1/kv/a?raw&index=3"),
         ("/v1/kv/a?%74oken=secret&raw", "/v1/kv/a?raw"),
-        ("/v1/catalog/nodes?near=_agent&filter=a+%3D%3D+b", "/v1/catalog/nodes?near=n1&filter=a+%3D%3D+b"),
     ],
 )
 def test_a_token_never_travels_in_the_address(asked: str, sent: str) -> None:
-    assert target(asked, "n1") == sent
+    assert target(asked) == sent
 
 
 @pytest.mark.parametrize("asked", ["*", "", "evil.example/v1/kv/a", "@evil.example/"])
 def test_only_a_path_is_put_behind_a_server(asked: str) -> None:
     with pytest.raises(NotFound):
-        target(asked, "n1")
+        target(asked)
 
 
 def test_a_parked_query_may_take_its_wait_and_what_jitter_adds() -> None:
