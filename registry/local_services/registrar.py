@@ -17,6 +17,7 @@ class Registrar:
 
     caller: Caller
     is_from_here: bool
+    is_plain: bool = False  # by plain HTTP from elsewhere, where anybody on the network can read a token
 
     def bound(self, checks: Iterable[Check], services: Iterable[Service], state: State) -> list[Check]:
         """The checks with what binds them: one from elsewhere reaches its own addresses alone, and an alias

@@ -86,7 +86,13 @@ class LocalServices:
         return row
 
     async def register(
-        self, definition: bytes, caller: Caller, *, replace_checks: bool = False, is_from_here: bool = False
+        self,
+        definition: bytes,
+        caller: Caller,
+        *,
+        replace_checks: bool = False,
+        is_from_here: bool = False,
+        is_plain: bool = False,
     ) -> str:
         """Registers a service and its sidecar, all or nothing; checks that exist keep their status.
         `is_from_here`: a program of this machine asks.
@@ -94,7 +100,7 @@ class LocalServices:
         Answers the key of the instance, which its sidecar's credential is bound to.
         Raises Undecodable, InvalidDefinition, NoPortLeft, PermissionDenied, and what Log.propose raises.
         """
-        spec, who = parse_service(definition, self.home, caller), Registrar(caller, is_from_here)
+        spec, who = parse_service(definition, self.home, caller), Registrar(caller, is_from_here, is_plain)
         if spec.sidecar is None:
             await self._propose([spec], who, replace_checks)
         else:
@@ -111,7 +117,7 @@ class LocalServices:
         given = [check for spec in specs for check in spec.checks]
         may_register(who.caller, view, rows, given)
         check_rows(view, self.node.address, rows, given)
-        self._permit_scripts(given)
+        self._permit_scripts(given, is_plain=who.is_plain)
         checks = [self._continued(view, check) for check in who.bound(given, rows, view)]
         replaced = [row.id for row in rows] if replace_checks else []
         await self._writer.propose(
@@ -215,7 +221,9 @@ class LocalServices:
             ids.append(sidecar.id)
         await self._writer.propose(lambda stamp: deregister_services(stamp, self.node.name, ids))
 
-    async def register_check(self, spec: CheckSpec, caller: Caller, *, is_from_here: bool = False) -> None:
+    async def register_check(
+        self, spec: CheckSpec, caller: Caller, *, is_from_here: bool = False, is_plain: bool = False
+    ) -> None:
         """Adds a check to a service of this node, or to the node itself. `is_from_here` as in `register`.
 
         Raises InvalidDefinition, UnknownService, PermissionDenied, and what Log.propose raises.
@@ -228,14 +236,16 @@ class LocalServices:
         view = self._view()
         may_register(caller, view, (), [row])
         check_rows(view, self.node.address, (), [row])
-        self._permit_scripts([row])
+        self._permit_scripts([row], is_plain=is_plain)
         (row,) = Registrar(caller, is_from_here).bound([row], (), view)
         row = self._continued(view, row)
         await self._writer.propose(lambda stamp: register(stamp, self.node, (), [row]))
 
-    def _permit_scripts(self, rows: list[Check], *, local: bool = False) -> None:
+    def _permit_scripts(self, rows: list[Check], *, local: bool = False, is_plain: bool = False) -> None:
         """Raises InvalidDefinition. `local`: files of this machine say it, and not the API."""
         if any(row.definition.args for row in rows):
+            if is_plain:
+                raise InvalidDefinition("Scripts are disabled over plain HTTP; define the check in a file")
             refuse_scripts(self._scripts, local=local)
 
     def _service_keys(self) -> set[tuple[str, str]]:
