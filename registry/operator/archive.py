@@ -8,6 +8,7 @@ everything before it answers anything. All of it blocks: run it on a thread.
 import gzip
 import hashlib
 import io
+import shutil
 import struct
 import tarfile
 import tempfile
@@ -30,6 +31,7 @@ SMALL_BYTES_MAX = 64 * 1024  # meta.json, SHA256SUMS
 RECORD_BYTES_MAX = COMMAND_BYTES_MAX  # a row came in a command, so it is smaller
 SPOOL_BYTES = 8 * 1024 * 1024  # what is larger goes to a file in the directory for temporary files
 BLOCK_BYTES = 256 * 1024
+TAR_BLOCK_BYTES = 512
 GZIP_LEVEL = 3
 _LENGTH = struct.Struct(">I")
 
@@ -104,10 +106,7 @@ class StateWriter:
         out = io.BytesIO()
         moment = meta.created_ms // 1000
         self._file.seek(0)
-        with (
-            gzip.GzipFile(fileobj=out, mode="wb", compresslevel=GZIP_LEVEL, mtime=moment) as zipped,
-            tarfile.open(fileobj=zipped, mode="w", format=tarfile.USTAR_FORMAT) as tar,
-        ):
+        with gzip.GzipFile(fileobj=out, mode="wb", compresslevel=GZIP_LEVEL, mtime=moment) as zipped:
             for name, content, length in (
                 (META, io.BytesIO(text), len(text)),
                 (STATE, self._file, size),
@@ -115,7 +114,11 @@ class StateWriter:
             ):
                 entry = tarfile.TarInfo(name)
                 entry.size, entry.mode, entry.mtime = length, 0o600, moment
-                tar.addfile(entry, content)
+                zipped.write(entry.tobuf(tarfile.USTAR_FORMAT))
+                shutil.copyfileobj(content, zipped, BLOCK_BYTES)
+                zipped.write(bytes(-length % TAR_BLOCK_BYTES))
+            # `tarfile` would pad to 10 KiB, and `consul snapshot save` refuses bytes after these two blocks.
+            zipped.write(bytes(2 * TAR_BLOCK_BYTES))
         out.seek(0)
         return out
 
