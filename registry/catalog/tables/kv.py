@@ -91,7 +91,9 @@ def _directories(key: str) -> list[WatchKey]:
 
 
 def read_key(state: State, key: str) -> Read[KeyValue | None]:
-    return state.read(state[KV].get((key,)), watch_key(key))
+    """As in Consul, an absent key has the index of all keys. Its reader waits for that key alone."""
+    row = state[KV].get((key,))
+    return state.read(row, watch_key(key)) if row else Read(None, _index_of_all(state), (watch_key(key),))
 
 
 def read_keys_under(state: State, prefix: str) -> Read[tuple[KeyValue, ...]]:
@@ -99,13 +101,28 @@ def read_keys_under(state: State, prefix: str) -> Read[tuple[KeyValue, ...]]:
 
     The index is that of these keys alone, deleted ones included. What is waited for is their directory: a
     change beside them wakes the reader, who finds the index where it was.
+
+    As in Consul, a prefix without any has the index of all keys, and a change near it ends the wait. Spring
+    Cloud watches its prefixes in turn, and would otherwise wait out each absent one.
     """
-    index = state.floor
+    index = 0
     for key, moved in state.moved.items(watch_key(prefix)):
         if key[0] != watch_key.word or not key[1].startswith(prefix):
             break
         index = max(index, moved.index)
-    return Read(tuple(kv_under(state, prefix)), index, (watch_directory(prefix),))
+    rows = tuple(kv_under(state, prefix))
+    if not (rows or index):
+        return Read((), _index_of_all(state), (_nearest_with_keys(state, prefix),))
+    return Read(rows, max(index, state.floor), (watch_directory(prefix),))
+
+
+def _index_of_all(state: State) -> int:
+    return max(state.index_of(watch_directory("")), state.floor)
+
+
+def _nearest_with_keys(state: State, prefix: str) -> WatchKey:
+    everything, *inner = _directories(prefix)
+    return next((it for it in reversed(inner) if _DIRECTORY.has_rows(state, it[1])), everything)
 
 
 def kv_under(state: State, prefix: str) -> Iterator[KeyValue]:

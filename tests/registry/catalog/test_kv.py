@@ -88,7 +88,7 @@ def test_the_table_is_a_dictionary(steps: list[tuple[object, ...]]) -> None:
                 key for key in oracle.rows if key.startswith(prefix)
             )
             moved = [at for key, at in oracle.changed.items() if key.startswith(prefix)]
-            assert read.index == max(moved, default=1)
+            assert read.index == max(moved or oracle.changed.values(), default=1)
 
 
 def _command(verb: str, key: object, *rest: object) -> Command:
