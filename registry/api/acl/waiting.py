@@ -1,0 +1,42 @@
+"""Blocking reads of ACLs."""
+
+from dataclasses import replace
+from functools import wraps
+
+from ...catalog.acl_rules import WATCH_ACL
+from ..blocking import JITTER_SHARE, parked
+from ..current_caller import caller_now
+from ..errors import NotFound
+from ..handling import Call, CallHandler
+from ..permission import Guard
+from ..respond import Reply, refuse
+from ..route import Route, ask
+
+
+def watched(path: str, handler: CallHandler, guard: Guard) -> Route:
+    """With `?index=`, the read waits until its answer changes. All ACLs share one index."""
+
+    @wraps(handler)
+    async def read(call: Call) -> Reply:
+        parts, after_index = call.parts, call.query.index()
+        deadline = parts.clock.monotonic() + call.query.wait_s() * (1 + parts.draw() / JITTER_SHARE)
+        index, reply = await _look(handler, call)
+        known = reply.body if index <= after_index else None
+        while after_index and reply.body == known and (left_s := deadline - parts.clock.monotonic()) > 0:
+            await parked(call, (WATCH_ACL,), index, left_s)
+            if call.is_current:  # a server that is cut off meanwhile must show no secret (trap 44)
+                await parts.log.read_index()
+            call = replace(call, caller=await caller_now(call))
+            guard.check(call.caller, call.name, parts.agent.node.name)
+            index, reply = await _look(handler, call)
+        return replace(reply, headers={**reply.headers, "X-Consul-Index": str(index)})
+
+    return ask(path, read, guard)
+
+
+async def _look(handler: CallHandler, call: Call) -> tuple[int, Reply]:
+    index = call.parts.log.view().index_of(WATCH_ACL)
+    try:
+        return index, await handler(call)
+    except NotFound as error:  # it may come
+        return index, refuse(error)
