@@ -40,7 +40,9 @@ async def change(call: Call) -> Reply:
     """Updates the autopilot settings. Returns `true`, or `false` if the `?cas=` index does not match."""
     settings = read_whole(decode_object(call.body), "", _parse)
     cas = call.query.text("cas")
-    if cas and not (cas.isascii() and cas.isdigit() and len(cas) <= 20 and int(cas) < 2**64):
+    if call.query.flag("cas") and not (
+        cas.isascii() and cas.isdigit() and len(cas) <= 20 and int(cas) < 2**64
+    ):
         raise BadRequest(f"Error parsing cas value: {cas[:50]!r} is no index")
     expected = int(cas) if cas else None  # compared in the log: this server's view may be an old one
     try:

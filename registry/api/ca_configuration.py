@@ -130,7 +130,7 @@ def _per_second(config: Fields, now: int) -> int:
 
 def _cas(call: Call) -> int:
     text = call.query.text("cas")
-    if not text:
+    if not call.query.flag("cas"):
         return 0
     if not text.isascii() or not text.isdigit() or len(text) > 18:
         raise BadRequest("Invalid cas: write the ModifyIndex that was read")

@@ -1,7 +1,10 @@
 """`/v1/kv/:key`: keys and values."""
 
 import base64
+import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from weft.pb.catalog.v1.command_pb2 import Command
@@ -9,7 +12,7 @@ from weft.pb.catalog.v1.kv_pb2 import KvOp
 
 from ..acl.access import Access
 from ..acl.authorizer import Authorizer
-from ..acl.caller import Caller
+from ..acl.caller import Caller, PermissionDenied
 from ..catalog.command import Builder, Stamp
 from ..catalog.cross_table.txn import READS
 from ..catalog.state import Read
@@ -24,6 +27,7 @@ from ..catalog.tables.kv import (
     unlock_kv,
     validate_key,
 )
+from ..errors import InvalidSession
 from .errors import BadRequest
 from .handling import Answer, Call, ReadRequest, answer
 from .query import Query
@@ -31,6 +35,8 @@ from .respond import Reply
 from .views import Json
 
 MISSING_NAME = "Missing key name"
+MISSING_SESSION = "missing session"
+_SLASHES = re.compile(r"/(\.?/)+")
 RAW_TYPE = "text/plain"
 RAW_HEADERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
 """A value is anybody's bytes: a browser that is led here must not run them."""
@@ -49,6 +55,15 @@ def permit(caller: Caller, verb: int, key: str, *, key_list_policy: bool) -> Non
 
 def get(reading: ReadRequest) -> Answer:
     """Returns one key, all keys with that prefix (`?recurse`), or only their names (`?keys`)."""
+    found = _get(reading)
+    if found.missing is not None and (clean := _SLASHES.sub("/", reading.name)) != reading.name:
+        with suppress(PermissionDenied):
+            other = _get(replace(reading, name=clean))  # Consul redirects `a//b` to `a/b`
+            return other if other.missing is None else replace(found, keys=(*found.keys, *other.keys))
+    return found
+
+
+def _get(reading: ReadRequest) -> Answer:
     query = reading.query
     if query.flag("keys"):
         return _names(reading)
@@ -123,6 +138,8 @@ async def put(call: Call) -> Reply:
     _permit(call, KvOp.SET, key)
     flags, expected = call.query.unsigned("flags") or 0, call.query.unsigned("cas")
     acquire, release = call.query.text("acquire"), call.query.text("release")
+    if (call.query.flag("acquire") or call.query.flag("release")) and not (acquire or release):
+        raise InvalidSession(MISSING_SESSION)
 
     def build(stamp: Stamp) -> Command:
         if acquire:

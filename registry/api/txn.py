@@ -1,6 +1,7 @@
 """`/v1/txn`: operations on keys and on the catalog, all of them or none."""
 
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, NoReturn
 
 import orjson
@@ -54,11 +55,20 @@ async def put(call: Call) -> Reply:
         raise NotReady("there is no leader now; retry later")
     state = call.parts.log.view()
     _permit_all(call, state, transaction)
+    if failures := _without_session(transaction):
+        return _refused(failures)
     try:
         result = await call.parts.writer.propose(lambda stamp: txn_command(stamp, transaction))
     except TransactionRefused as refusal:
         return _refused(txn.failures_of(refusal))
     return call.json(_answer(call, txn.results_of(result.value)))
+
+
+def _without_session(transaction: pb.Txn) -> txn.Failures:
+    """The log would let nobody unlock a key that nobody holds, and so write it."""
+    locks = (_Verb.LOCK, _Verb.UNLOCK)
+    ops = enumerate(transaction.ops)
+    return [(number, kv.MISSING_SESSION) for number, op in ops if op.kv.verb in locks and not op.kv.session]
 
 
 async def _read(call: Call, transaction: pb.Txn) -> Reply:
@@ -67,13 +77,13 @@ async def _read(call: Call, transaction: pb.Txn) -> Reply:
     state, status = log.view(), log.status()
     _permit_all(call, state, transaction)
     results, failures = _run(begin(state, state.index, state.time_ms), transaction)
-    if failures:
-        return _refused(failures)
     headers = {
         "X-Consul-KnownLeader": "true" if status.leader else "false",
         "X-Consul-LastContact": str(int(status.last_contact_s * 1000)),
         "X-Consul-Effective-Consistency": sure.value,
     }
+    if failures:
+        return replace(_refused(failures), headers=headers)
     return call.json(_answer(call, results), headers)
 
 
