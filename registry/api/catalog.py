@@ -1,12 +1,13 @@
 """`/v1/catalog/*`: nodes, services and instances, health left aside."""
 
+import re
 from dataclasses import replace
 from functools import partial
 
 from ..catalog import any_case
 from ..catalog.health import ServiceEntry, read_service_nodes
 from ..catalog.state import Read
-from ..catalog.tables.nodes import WATCH_NODES, read_nodes
+from ..catalog.tables.nodes import WATCH_NODES, node_by_id, read_nodes
 from ..catalog.tables.services import WATCH_SERVICES, read_node, read_service_names, watch_service
 from ..catalog.tables.virtual_addresses import virtual_address
 from . import read_rights
@@ -15,6 +16,8 @@ from .health import has_meta, instances, mesh_endpoints, selected
 from .near import in_order
 from .respond import Reply
 from .views import Json, catalog_service, health_service, node
+
+_ID_PREFIX = re.compile(r"[0-9A-Fa-f-]{2,36}")  # Consul takes as few as two digits
 
 
 async def datacenters(call: Call) -> Reply:
@@ -31,10 +34,13 @@ def nodes(reading: ReadRequest) -> Answer:
 
 
 def node_services(reading: ReadRequest) -> Answer:
-    """Returns a node with its services by id, or null for an unknown node, as in Consul."""
-    found = any_case.of_node(
-        reading.state, reading.needed("Missing node name"), partial(read_node, reading.state)
-    )
+    """Returns a node with its services by id, or null for an unknown node. The node's id finds it too."""
+    state, name = reading.state, reading.needed("Missing node name")
+    found = any_case.of_node(state, name, partial(read_node, state))
+    if found.rows is None and _ID_PREFIX.fullmatch(name):
+        named = node_by_id(state, name)
+        found = read_node(state, named.name) if named else found
+        found = state.read(found.rows, *found.keys, WATCH_NODES)
     if found.rows is None:
         return answer(found, None)
     row, services = found.rows

@@ -9,7 +9,6 @@ from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_node
 from ..catalog.state import Read
 from ..catalog.tables.checks import (
     PASSING,
-    STATUSES,
     Check,
     read_checks_in,
     read_node_checks,
@@ -17,7 +16,6 @@ from ..catalog.tables.checks import (
 )
 from ..catalog.tables.nodes import NODES, WATCH_NODES, Node
 from . import read_rights
-from .errors import BadRequest
 from .handling import Answer, ReadRequest, answer
 from .near import in_order
 from .query import Query
@@ -83,11 +81,8 @@ def node_checks(reading: ReadRequest) -> Answer:
 
 
 def state_checks(reading: ReadRequest) -> Answer:
-    status = reading.needed("Missing check state")
-    if status not in ("any", *STATUSES):
-        raise BadRequest(f'Invalid check state "{status[:50]}": use any, passing, warning or critical')
-    found = read_checks_in(reading.state, status)
-    return _checks(reading, found)
+    """Lists the checks in a state. No check is in the state `unknown`, or in any other that Weft lacks."""
+    return _checks(reading, read_checks_in(reading.state, reading.needed("Missing check state")))
 
 
 def _checks(reading: ReadRequest, found: Read[tuple[Check, ...]]) -> Answer:

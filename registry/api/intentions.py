@@ -37,6 +37,8 @@ _ECHOED = (
     "CreateIndex",
     "ModifyIndex",
     "LegacyID",
+    "DefaultAddr",  # clients older than Consul 1.9 send these two
+    "DefaultPort",
 )
 
 
@@ -138,9 +140,10 @@ def source_key(text: str) -> str:
 
 
 def service_name(text: str) -> str:
-    """`name`, or `default/name`, or `default/default/name`. Raises BadRequest for other tenants."""
+    """`name`, or `default/name`, or `default/default/name`; also `*/*`. Raises BadRequest for others."""
     *tenancy, name = text.split("/")
-    if not name or len(tenancy) > 2 or any(part not in ("default", "") for part in tenancy):
+    ours = ("default", "", "*") if name == "*" else ("default", "")
+    if not name or len(tenancy) > 2 or any(part not in ours for part in tenancy):
         raise BadRequest(f"Invalid service {text[:100]!r}: write its name, or default/<name>")
     return name
 

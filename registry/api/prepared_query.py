@@ -16,6 +16,7 @@ from ..catalog.tables.prepared_queries import (
     Rendered,
     delete_query,
     find_query,
+    query_named,
     set_query,
 )
 from ..errors import Conflict
@@ -111,6 +112,9 @@ async def delete(call: Call) -> Reply:
 
 
 async def _propose(call: Call, row: PreparedQuery, *, update: bool) -> None:
+    other = query_named(call.parts.log.view(), row.name, template=row.template) if row.is_named else None
+    if other and other.id != row.id:
+        raise NameTaken(f"name {row.name[:128]!r} aliases an existing query name")
     try:
         await call.parts.writer.propose(lambda stamp: set_query(stamp, row, update=update))
     except Conflict as conflict:
@@ -256,7 +260,7 @@ def _executed(reading: ReadRequest, name: str) -> Answer:
         state = peer_state(state, peer, rows)
     kept = sorted(rows, key=lambda _: reading.parts.draw())
     near = reading.query.text("near") or wish["Near"]
-    node = reading.parts.agent.node.name if near == "_agent" else near
+    node = reading.node if near == "_agent" else near
     if node and read_rights.node_name(reader.may, node):  # the order tells where the node is
         kept = distance.nearest_first(state, kept, node, reading.parts.draw)
     limit = reading.query.unsigned("limit") or len(kept)

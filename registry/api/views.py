@@ -204,7 +204,14 @@ def catalog_check(row: Check, state: State, peer: str = "") -> Json:
     has_target = it.http or it.tcp or it.udp or it.grpc or it.h2ping or it.os_service or it.ttl_ms
     if has_target and not (row.type and (row.node, SERVER_SERVICE) in state[SERVICES]):
         shown["Definition"] = _definition(it)
+        shown["Type"] = row.type or _type(it)
     return shown
+
+
+def _type(it: CheckDefinition) -> str:
+    """Consul tells it from the definition where the registration does not say."""
+    kinds = {"http": it.http, "tcp": it.tcp, "udp": it.udp, "grpc": it.grpc, "h2ping": it.h2ping}
+    return next((name for name, target in kinds.items() if target), "os_service" if it.os_service else "ttl")
 
 
 def _definition(it: CheckDefinition) -> Json:

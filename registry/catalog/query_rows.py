@@ -1,7 +1,9 @@
 """Which instances a prepared query answers with, and in what order: the same for HTTP and DNS."""
 
+from functools import partial
 from typing import Any
 
+from . import any_case
 from .health import ServiceEntry, read_connect_nodes, read_service_nodes
 from .state import State
 from .tables.checks import CRITICAL, PASSING
@@ -12,8 +14,11 @@ Json = dict[str, Any]
 def instances(state: State, wish: Json) -> list[ServiceEntry]:
     """Those that are well and have what is asked for. `wish` is `Service` of a rendered query."""
     name = wish["Service"]
-    rows = (read_connect_nodes(state, name) if wish["Connect"] else read_service_nodes(state, name)).rows
-    return [row for row in rows if matches(row, wish)]
+    if wish["Connect"]:
+        found = read_connect_nodes(state, name)
+    else:
+        found = any_case.of_service(state, name, partial(read_service_nodes, state))
+    return [row for row in found.rows if matches(row, wish)]
 
 
 def matches(row: ServiceEntry, wish: Json) -> bool:

@@ -21,6 +21,7 @@ from weft.kernel.text import decode
 from ..catalog.state import WATCH_EVERYTHING
 from ..errors import DiskFull
 from ..replica.port import Log
+from .defined_tags import DefinedTags
 from .definition_files import Definitions, FileService, Permit, any_check
 from .definition_shapes import FILE_BYTES_MAX, is_definition_file
 from .registrations import LocalServices
@@ -81,6 +82,7 @@ class DefinitionFiles:
         self._registered = registered
         self._turn = asyncio.Lock()
         self._known = _recall(self._memory)
+        self._tags = DefinedTags(memory)
         self._seen: Signature = ()  # of what was read last, well or not
         self._loaded = False
 
@@ -109,7 +111,7 @@ class DefinitionFiles:
             now = both if found.faults else now
             gone = Ids(both.services - now.services, both.checks - now.checks)
             await self._remember(both)
-            await self._agent.define([it.spec for it in found.services], found.checks)
+            await self._agent.define([it.spec for it in found.services], found.checks, self._tags)
             await self._registered(found.services)
             await self._agent.withdraw(sorted(gone.services), sorted(gone.checks))
             await self._remember(now)

@@ -35,6 +35,7 @@ class Node:
 NODES: Table[Node] = Table(
     Layout("node", Node), place=1, key=("name",), watches=lambda row: (WATCH_NODES, watch_node(row.name))
 )
+NODES_BY_ID = NODES.index("id", "name", where="id")
 
 WATCH_NODES: WatchKey = ("nodes",)  # any node's own row
 watch_node: Watch = Watch("node", NODES)  # a node's row, its services and its checks
@@ -42,6 +43,18 @@ watch_node: Watch = Watch("node", NODES)  # a node's row, its services and its c
 
 def read_nodes(state: State) -> Read[tuple[Node, ...]]:
     return state.read(tuple(state[NODES].values()), WATCH_NODES)
+
+
+def node_by_id(state: State, text: str) -> Node | None:
+    """The node with this id, or the only one whose id begins so. Of nodes with one id, the newest."""
+    begin, found = text.lower(), None
+    for (node_id, _), row in state[NODES_BY_ID].items((begin,)):
+        if not node_id.startswith(begin):
+            break
+        if found and found.id != node_id:
+            return None
+        found = row if found is None or row.indexes.create > found.indexes.create else found
+    return found
 
 
 def put_node(draft: Draft, row: Node) -> None:

@@ -51,6 +51,10 @@ class PreparedQuery:
         """A template without a name is the one for all names."""
         return bool(self.name) or self.template
 
+    @property
+    def folded_name(self) -> str:
+        return self.name.lower()
+
 
 WATCH_QUERIES: WatchKey = ("queries",)
 QUERIES = Table(
@@ -60,6 +64,7 @@ QUERIES = Table(
     watches=lambda _: (WATCH_QUERIES,),
 )
 QUERIES_BY_NAME = QUERIES.index("template", "name", where="is_named")
+QUERIES_BY_FOLDED_NAME = QUERIES.index("template", "folded_name", "name", where="is_named")
 QUERIES_BY_SESSION = QUERIES.index("session", "id", where="session")
 
 
@@ -166,15 +171,21 @@ class Rendered:
     document: dict[str, Any]
 
 
+def query_named(state: State, name: str, *, template: bool) -> PreparedQuery | None:
+    """In any letter case. Older versions stored names that differ only so, and the exact one wins."""
+    exact = state[QUERIES_BY_NAME].get((template, name))
+    return exact or next(state[QUERIES_BY_FOLDED_NAME].prefix((template, name.lower())), None)
+
+
 def find_query(state: State, name: str) -> Rendered | None:
     """By id, by name, or by the longest template whose name the name begins with."""
-    row = state[QUERIES].get((name,)) or state[QUERIES_BY_NAME].get((False, name))
+    row = state[QUERIES].get((name.lower(),)) or query_named(state, name, template=False)
     if row is not None and not row.template:
         return Rendered(row, orjson.loads(row.definition))
     if row is not None:
         return _rendered(row, row.name)
-    for length in range(len(name), -1, -1):
-        if found := state[QUERIES_BY_NAME].get((True, name[:length])):
+    for length in range(min(len(name), limits.LABEL_BYTES_MAX), -1, -1):
+        if found := query_named(state, name[:length], template=True):
             return _rendered(found, name)
     return None
 

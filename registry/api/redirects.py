@@ -1,0 +1,27 @@
+"""The redirects of Go's HTTP server, on which Consul's clients rely without knowing it."""
+
+import posixpath
+
+from yarl import URL
+
+from .respond import Reply
+from .routes import ROUTES, RouteTable
+
+_TABLE = RouteTable(ROUTES)
+_WITHOUT_SLASH = frozenset(
+    parent for it in ROUTES if (parent := it.path.partition("/:")[0]) != it.path and not _TABLE.knows(parent)
+)
+
+
+def redirect(url: URL) -> Reply | None:
+    """301 for `/v1/kv`, `//v1/status/leader` and the like. A path with a route is served as it is written."""
+    path = url.raw_path
+    if not (path in _WITHOUT_SLASH or "//" in path or "/." in path) or _TABLE.knows(path):
+        return None
+    clean = posixpath.normpath("/" + path.lstrip("/"))
+    if clean != "/" and (path.endswith("/") or clean in _WITHOUT_SLASH):
+        clean += "/"
+    if not (_TABLE.knows(clean) or clean.startswith("/v1/")):
+        return None
+    query = f"?{url.raw_query_string}" if url.raw_query_string else ""
+    return Reply(301, b"Moved Permanently", headers={"Location": clean + query})
