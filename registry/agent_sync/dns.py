@@ -8,22 +8,36 @@ import base64
 import struct
 from collections.abc import Callable
 from dataclasses import replace
+from urllib.parse import quote
 
 import dns.exception
-import dns.flags
 import dns.message
 from dns.rcode import NOERROR, NXDOMAIN, REFUSED, SERVFAIL
-from dns.rdatatype import A
+from dns.rdatatype import CNAME, SRV, A
 
 from weft.kernel.errors import WeftError
 
-from ..dns.answer import Reply
-from ..dns.message import HEADER, Query, Transport, read, write
-from ..dns.names import Aliases
-from ..dns.records import ASKED, address_record, packed, wire_of
+from ..dns.completion import foreign_ends
+from ..dns.message import (
+    AA,
+    HEADER,
+    QUESTION,
+    RA,
+    RECORD,
+    TC,
+    Query,
+    Transport,
+    asking,
+    read,
+    reply_of,
+    write,
+)
+from ..dns.names import Aliases, is_in_domains
+from ..dns.records import ASKED, SRV_HEAD, Reply, wire_of
 from ..dns.recursor import Recursors
 from ..dns.resolver import Forward
 from .cache import Cache, CachedResponse, Key
+from .own_node import OwnNode
 from .server_client import ServerClient
 
 ASKING_MAX = 512  # questions under way; a resolver asks again
@@ -31,6 +45,10 @@ STALE_MAX_S = 24 * 3600.0  # RFC 8767, 5.1 suggests one to three days
 CACHE_BYTES_MAX = 8 * 1024 * 1024
 ASK_WITHIN_S = 4.0  # resolvers give up after five seconds
 PATH = "/v1/internal/dns"
+NOTHING = Reply(SERVFAIL, is_ours=False)
+_ASKED = b"\xc0\x0c"  # the pointer to the question's name, with which a server begins its records
+_CNAME_IN = QUESTION.pack(CNAME, 1)  # type and class; the same bytes elsewhere only cost time
+_OUR_ENDINGS = (b"\x06consul\0", b"\x04weft\0")
 
 
 class ForwardingResolver:
@@ -38,15 +56,13 @@ class ForwardingResolver:
 
     def take(self, wire: bytes, transport: Transport) -> bytes | Forward | None:
         query = read(wire, transport)
-        return Forward(query, query.question, NOTHING) if isinstance(query, Query) else query
-
-
-NOTHING = Reply(SERVFAIL, is_ours=False)
+        return Forward(query) if isinstance(query, Query) else query
 
 
 class RemoteAnswers:
     """Asks `servers` with the token that `token` gives; `recursors`, where there are any, about names that no
-    server of ours knows. `now` is a monotonic clock in seconds."""
+    server of ours knows. `now` is a monotonic clock in seconds; `node` is this agent's. A question
+    waits until the servers know the changes of `own`."""
 
     def __init__(
         self,
@@ -55,120 +71,129 @@ class RemoteAnswers:
         recursors: Recursors | None,
         now: Callable[[], float],
         aliases: Aliases | None = None,
+        node: str = "",
+        own: OwnNode | None = None,
     ) -> None:
+        self._own = own
         self._aliases = aliases
         self._servers = servers
         self._token = token
         self._recursors = recursors
         self._now = now
+        self._targets = {
+            it: f"{PATH}?agent-node={quote(node, safe='')}&transport={it.name.lower()}&dns="
+            for it in Transport
+        }
         self._cache = Cache(CACHE_BYTES_MAX)
         self._under_way = 0
 
     async def answer(self, asked: Forward) -> bytes:
         """SERVFAIL where no server answers and nothing is remembered."""
-        query = asked.query
-        if not self._aliases or query.question.name not in self._aliases:
-            return await self._answer(asked)
-        virtual = query.question._replace(name=self._aliases[query.question.name])
-        renamed = replace(query, question=virtual, wants_recursion=False)
-        found = await self._answer(Forward(renamed, virtual, NOTHING))
-        return write(query, _addresses(found), recursion=bool(self._recursors))
+        query, recursors = asked.query, self._recursors
+        if self._aliases and (virtual := self._aliases.get(query.question.name)):
+            found = await self._of_catalog(replace(query, question=query.question._replace(name=virtual)))
+            return write(query, _addresses(found), recursion=bool(recursors))
+        found = await self._of_catalog(query)
+        if recursors:
+            if not (found and _flags(found) & AA):
+                if query.wants_recursion and not is_in_domains(query.question.name):
+                    return await recursors.answer(asked)
+            elif _names_hosts(found) and (reply := _reply(found)) and foreign_ends(query.question, reply):
+                return await recursors.answer(Forward(query, reply))
+        return self._put_back(query, found) if found else write(query, NOTHING, recursion=bool(recursors))
 
-    async def _answer(self, asked: Forward) -> bytes:
-        query = asked.query
-        key = _key(query, self._token())
+    async def _of_catalog(self, query: Query) -> bytes | None:
+        """A server's answer, of now or of late; None where there is none."""
+        target = self._targets[query.transport] + base64.urlsafe_b64encode(asking(query)).decode().rstrip("=")
+        key = Key(target, self._token(), "", "")
         kept = self._cache.get(key)
         if kept and kept.age_s(self._now()) < kept.fresh_s:
-            return self._put_back(query, kept.body)
-        found = await self._asked(query) if self._under_way < ASKING_MAX else None
+            return kept.body
+        found = await self._asked(query, key) if self._under_way < ASKING_MAX else None
         if found is None:
-            if kept and kept.age_s(self._now()) <= STALE_MAX_S:
-                return self._put_back(query, kept.body)
-            return write(query, NOTHING, recursion=bool(self._recursors))
-        if self._recursors and query.wants_recursion and _is_foreign(found):
-            return await self._recursors.answer(asked)
-        if (fresh_s := _fresh_s(found)) is not None:
-            self._cache.put(key, CachedResponse({}, found, self._now(), fresh_s))
-        elif _is_refused(found):
+            return kept.body if kept and kept.age_s(self._now()) <= STALE_MAX_S else None
+        rcode = _flags(found) & 0xF
+        if rcode in (NOERROR, NXDOMAIN):
+            self._cache.put(key, CachedResponse({}, found, self._now(), _fresh_s(found)))
+        elif rcode == REFUSED:
             self._cache.drop(key)  # a token that has ended is told nothing later either
-        return self._put_back(query, found)
+        return found
 
-    async def _asked(self, query: Query) -> bytes | None:
-        """A server's answer; None where there is none."""
-        text = base64.urlsafe_b64encode(_wire(query)).decode().rstrip("=")
-        target = f"{PATH}?transport={query.transport.name.lower()}&dns={text}"
+    async def _asked(self, query: Query, key: Key) -> bytes | None:
         self._under_way += 1
         try:
-            told = await self._servers.ask("GET", target, self._token(), within_s=ASK_WITHIN_S)
+            if self._own and self._own.is_ahead:
+                await self._own.settle()
+            told = await self._servers.ask("GET", key.target, key.secret, within_s=ASK_WITHIN_S)
         except WeftError:
             return None
         finally:
             self._under_way -= 1
         if told.status == 403:
             return write(query, Reply(REFUSED, is_ours=False), recursion=False)
-        whole = told.status == 200 and len(told.body) >= HEADER.size + len(wire_of(query.question.name))
-        return told.body if whole else None
+        return told.body if told.status == 200 and len(told.body) > HEADER.size else None
 
     def _put_back(self, query: Query, wire: bytes) -> bytes:
         """An answer to the same question, as the answer to this client's."""
         name = wire_of(query.question.name)
-        number, flags = query.id, _flags(wire)
-        flags |= dns.flags.RA if self._recursors else 0
-        return struct.pack("!HH", number, flags) + wire[4:12] + name + wire[12 + len(name) :]
-
-
-def _addresses(wire: bytes) -> Reply:
-    """The addresses in an answer, for whichever name was asked."""
-    try:
-        message = dns.message.from_wire(wire)
-    except (dns.exception.DNSException, ValueError, struct.error):
-        return NOTHING
-    found = [(rrset.ttl, it.address) for rrset in message.answer if rrset.rdtype == A for it in rrset]
-    return Reply(message.rcode(), [address_record(ASKED, ttl_s, packed(it)) for ttl_s, it in found])
-
-
-def _wire(query: Query) -> bytes:
-    made = dns.message.make_query(
-        query.question.name,
-        query.question.kind,
-        query.rdclass,
-        use_edns=0 if query.edns else False,
-        want_dnssec=bool(query.edns and query.edns.wants_dnssec),
-        payload=query.edns.payload if query.edns else None,
-        flags=dns.flags.RD if query.wants_recursion else 0,
-        id=0,
-    )
-    return made.to_wire()
-
-
-def _key(query: Query, secret: str) -> Key:
-    """Every input of an answer. Letters' case is put back, so it is none."""
-    asked = f"{query.question.name.canonicalize()} {query.question.kind} {query.rdclass}"
-    how = f"{query.transport.name} {query.edns} {query.wants_recursion}"
-    return Key(asked, secret, "", how)
-
-
-def _is_foreign(wire: bytes) -> bool:
-    """Refused, and not by who is answerable for the name."""
-    return _is_refused(wire) and not _flags(wire) & dns.flags.AA
-
-
-def _is_refused(wire: bytes) -> bool:
-    return _flags(wire) & 0xF == REFUSED
+        flags = _flags(wire) | (RA if self._recursors else 0)
+        return struct.pack("!HH", query.id, flags) + wire[4:12] + name + wire[12 + len(name) :]
 
 
 def _flags(wire: bytes) -> int:
-    flags: int = struct.unpack_from("!H", wire, 2)[0]
-    return flags
+    return int.from_bytes(wire[2:4])
 
 
-def _fresh_s(wire: bytes) -> float | None:
-    """For how long an answer may be told again without asking; None for what is not kept."""
+def _reply(wire: bytes) -> Reply | None:
+    """This takes as long as all else together, so the usual answer does without it."""
     try:
-        message = dns.message.from_wire(wire)
+        message = dns.message.from_wire(wire, one_rr_per_rrset=True)
     except (dns.exception.DNSException, ValueError, struct.error):
         return None
-    if message.rcode() not in (NOERROR, NXDOMAIN):
-        return None
-    times = [rrset.ttl for rrset in (*message.answer, *message.authority)]
-    return float(min(times, default=0))
+    return replace(reply_of(message), is_ours=True)
+
+
+def _addresses(wire: bytes | None) -> Reply:
+    """The addresses in an answer, for whichever name was asked."""
+    reply = _reply(wire) if wire else None
+    if reply is None:
+        return NOTHING
+    return Reply(reply.rcode, [it._replace(name=ASKED) for it in reply.answer if it.kind == A])
+
+
+def _first_record(wire: bytes) -> int:
+    """Where the first answer's type begins; 0 where there is no answer about the question's name."""
+    at = HEADER.size
+    while at < len(wire) and wire[at]:
+        at += 1 + wire[at]
+    at += 1 + QUESTION.size
+    is_there = wire[6:8] != b"\0\0" and wire.startswith(_ASKED, at) and at + 2 + RECORD.size <= len(wire)
+    return at + len(_ASKED) if is_there else 0
+
+
+def _names_hosts(wire: bytes) -> bool:
+    """Whether the answer may lack a foreign host's address. A truncated one has no room for any."""
+    at = _first_record(wire)
+    if not at or _flags(wire) & TC:
+        return False
+    kind = RECORD.unpack_from(wire, at)[0]
+    if kind != SRV:
+        return bool(kind == CNAME)
+    for _ in range(int.from_bytes(wire[6:8])):
+        at += RECORD.size
+        end = at + int.from_bytes(wire[at - 2 : at])
+        if not wire.endswith(_OUR_ENDINGS, at + SRV_HEAD.size, end):
+            return True
+        at = end + len(_ASKED)
+    return _CNAME_IN in wire[at - len(_ASKED) :]  # a host of ours may stand for a foreign one
+
+
+def _fresh_s(wire: bytes) -> float:
+    """For how long an answer may be told again without asking. An empty one never is."""
+    at = _first_record(wire)
+    if not at:
+        return 0.0
+    kind, _, ttl_s, _ = RECORD.unpack_from(wire, at)
+    if ttl_s and kind == CNAME and (reply := _reply(wire)):  # the links of a chain differ in their TTL
+        ttl_s = min(it.ttl_s for it in reply.answer)
+    return float(ttl_s)

@@ -1,7 +1,7 @@
 """`/v1/internal/dns`: one DNS query in bytes, as agents pass it on (in the shape of RFC 8484, 4.1: `?dns=`).
 
 The token of the request says what may be told, as in the rest of the API; `?transport=udp` bounds the answer
-as a datagram. Recursors are the agent's own matter.
+as a datagram. `?agent-node=` names the node that asks. Recursors are the agent's own matter.
 """
 
 import base64
@@ -20,7 +20,7 @@ async def answer(call: Call) -> Reply:
     """Answers a DNS query in wire format. An invalid query gets 400."""
     wire = _decoded(call.query.text("dns"))
     transport = Transport.UDP if call.query.text("transport") == "udp" else Transport.TCP
-    found = call.parts.server.dns.take(wire, transport, call.caller)
+    found = call.parts.server.dns.take(wire, transport, call.caller, call.node)
     if not isinstance(found, bytes):
         raise BadRequest("Invalid dns: not a query")
     return Reply(200, found, MESSAGE_TYPE)

@@ -10,9 +10,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeVar
 
-import dns.name
-from dns.rcode import NOERROR, NXDOMAIN, REFUSED, SERVFAIL, Rcode
-from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A, RdataType
+from dns.rcode import NXDOMAIN, REFUSED, SERVFAIL
+from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A
 
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.peers import qualified
@@ -31,10 +30,12 @@ from ..catalog.tables.peerings import established_peer
 from ..catalog.tables.prepared_queries import find_query
 from ..catalog.tables.virtual_addresses import virtual_address
 from . import records
+from .completion import completed, open_ends
 from .directory import Directory
 from .instances import Instance, Instances, host_of, ingress_listeners, of_entries
+from .limits import LOOKUPS_MAX
 from .names import DOMAINS, Aliases, Kind, Target, fold, hex_address, read_name, reverse_address
-from .records import ASKED, HostAddress, Record
+from .records import ASKED, HostAddress, Question, Record, Reply
 
 T = TypeVar("T")
 NAME_SERVERS_MAX = 3  # as Consul
@@ -60,24 +61,6 @@ class AnswerOptions:
     aliases: Aliases = field(default_factory=dict)
 
 
-class Question(NamedTuple):
-    name: dns.name.Name
-    kind: RdataType
-
-
-@dataclass(slots=True)
-class Reply:
-    """An answer before it is made to fit. `alias` is a foreign name that the answer ends in, if it does.
-    `is_ours` is False where the name is in no domain of ours: then a recursor may know."""
-
-    rcode: Rcode = NOERROR
-    answer: list[Record] = field(default_factory=list)
-    authority: list[Record] = field(default_factory=list)
-    additional: list[Record] = field(default_factory=list)
-    alias: dns.name.Name | None = None
-    is_ours: bool = True
-
-
 class QueryContext(NamedTuple):
     """All that an answer depends on, besides the choices. `now_s` is seconds since the Unix epoch; `draw`
     gives random numbers in [0, 1); more answers than `answers_max` would not fit."""
@@ -89,6 +72,7 @@ class QueryContext(NamedTuple):
     draw: Callable[[], float]
     answers_max: int
     owner: Callable[[str], Caller | None]  # of a prepared query, by the accessor id of its token
+    node: str = ""  # where the question was asked: what `Near: _agent` means
     in_order: bool = False  # the rows have an order that is to be kept
 
     def some(self, rows: Iterable[T]) -> list[T]:
@@ -113,6 +97,20 @@ class Catalog:
         self._peers = PeerCatalogs()
 
     def answer(self, asking: QueryContext) -> Reply:
+        """Host names in the answer come with their addresses, as far as the catalog has them."""
+        question, reply = asking.question, self._lookup(asking)
+        kind = ANY if question.kind == SRV else question.kind
+        asked: set[bytes] = set()
+        while hosts := [it for it in open_ends(question, reply) if records.wire_of(it) not in asked]:
+            for host in hosts:
+                if len(asked) >= LOOKUPS_MAX:
+                    return reply
+                asked.add(records.wire_of(host))
+                found = self._lookup(asking._replace(question=Question(host, kind)))
+                reply = completed(question, reply, host, found)
+        return reply
+
+    def _lookup(self, asking: QueryContext) -> Reply:
         name, aliases = asking.question.name, self._choices.aliases
         if aliases and name in aliases:  # our SOA does not speak for the alias's zone
             return replace(self._answer(asking, read_name(aliases[name])), authority=[])
@@ -250,7 +248,7 @@ class Catalog:
         ]
         if self._choices.only_passing:
             entries = [row for row in entries if row.status == PASSING]
-        near, peer = wish["Near"], ""
+        near, peer = asking.node if wish["Near"] == "_agent" else wish["Near"], ""
         if not entries and may_read_imported(may, "service", "node"):
             only_passing = wish["OnlyPassing"] or self._choices.only_passing
             ended = fail_over(asking.state, wish | {"OnlyPassing": only_passing}, "")
@@ -266,6 +264,9 @@ class Catalog:
     ) -> Reply | None:
         if not rows:
             return None
+        if any(row.on_node for row in rows):
+            name = records.wire_of(asking.question.name).lower()
+            rows = [row.on_node if row.on_node and row.place.alias.lower() == name else row for row in rows]
         if asking.question.kind == SRV:
             return self._srv(asking, target, rows, ttl_s)
         return self._addresses(asking, [row.place for row in rows], ttl_s)
@@ -288,18 +289,16 @@ class Catalog:
         """A and AAAA of these places. Where they have but names, an alias of one of them: a name has one
         alias at most, and nothing besides (RFC 1034, 3.6.2)."""
         kind = asking.question.kind
-        if kind not in (A, AAAA, ANY):
+        if kind not in (A, AAAA, ANY) and (kind != CNAME or any(place.plain for place in places)):
             return Reply()
-        found = dict.fromkeys(place.address(kind) for place in places)
+        found = dict.fromkeys([place.address(kind) for place in places])
         found.pop(b"", None)
         if found:
             return Reply(answer=[records.address_record(ASKED, ttl_s, it) for it in asking.some(found)])
         aliases = [place.alias for place in places if place.alias]
         if not aliases:
             return Reply()
-        alias = asking.some(aliases)[0]
-        name, _ = dns.name.from_wire(alias, 0)
-        return Reply(answer=[records.name_record(ASKED, CNAME, ttl_s, alias)], alias=name)
+        return Reply(answer=[records.name_record(ASKED, CNAME, ttl_s, asking.some(aliases)[0])])
 
     # Nodes and addresses
 
@@ -312,7 +311,7 @@ class Catalog:
     def _node_reply(self, asking: QueryContext, node: Node) -> Reply:
         kind, ttl_s = asking.question.kind, self._choices.node_ttl_s
         reply = self._addresses(asking, [records.node_place(node)], ttl_s)
-        if kind in (TXT, ANY) and not reply.alias:
+        if kind in (TXT, ANY) and not any(it.kind == CNAME for it in reply.answer):
             reply.answer += records.meta_records(ttl_s, node.meta)
         elif kind in (A, AAAA):
             reply.additional += records.meta_records(ttl_s, node.meta)

@@ -6,6 +6,7 @@ read of it, under the very rules that decided so.
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from typing import NamedTuple
 
 from ..acl.access import Access
@@ -18,7 +19,7 @@ from ..catalog.tables.imported_services import watch_imported
 from ..catalog.tables.nodes import Node
 from ..catalog.tables.services import watch_connect, watch_service
 from ..mesh.gateways.ingress_bindings import exposed, read_ingress_nodes
-from .limits import INSTANCES_KEPT_MAX
+from .limits import ADDRESSES_KEPT_MAX, INSTANCES_KEPT_MAX
 from .names import fold
 from .records import SRV_HEAD, SRV_PRIORITY, HostAddress, absolute, node_place, packed, place
 
@@ -45,6 +46,7 @@ class Instance(NamedTuple):
     place: HostAddress
     srv: bytes
     host: Host | None
+    on_node: "Instance | None" = None  # stands in where the address is the very name that was asked for
 
 
 @dataclass(slots=True)
@@ -129,6 +131,16 @@ def _instance(row: ServiceEntry, status: str, peer: str) -> Instance:
     tagged = {kind: it.address for kind, it in service.tagged_addresses.items()}
     where = place(service.address, tagged) if service.address else node_place(row.node)
     weight = service.weight_passing if is_passing else service.weight_warning
+    host: Host | None
+    on_node = None
+    if where.alias:
+        host = Host(where.alias, is_ours=False)
+        if service.address:
+            on_node = _instance(row._replace(service=replace(service, address="")), status, peer)
+    elif service.address:
+        host = _hex_host(where.plain, _cluster(service.datacenter, peer)) if where.plain else None
+    else:
+        host = host_of(row.node, peer)
     return Instance(
         row.node.name,
         service.name,
@@ -136,15 +148,9 @@ def _instance(row: ServiceEntry, status: str, peer: str) -> Instance:
         is_passing,
         where,
         SRV_HEAD.pack(SRV_PRIORITY, weight, service.port),
-        _service_host(row, where, peer) if service.address else host_of(row.node, peer),
+        host,
+        on_node,
     )
-
-
-def _service_host(row: ServiceEntry, where: HostAddress, peer: str) -> Host | None:
-    """What stands for the instance's own address."""
-    if where.plain:
-        return _hex_host(where.plain, _cluster(row.service.datacenter, peer))
-    return Host(where.alias, is_ours=False) if where.alias else None
 
 
 def _cluster(datacenter: str, peer: str) -> tuple[bytes, ...]:
@@ -171,6 +177,7 @@ def _hex_host(address: bytes, cluster: tuple[bytes, ...]) -> Host | None:
 _LONGEST = b"\x06consul\0"  # of the domains that may follow
 
 
+@lru_cache(ADDRESSES_KEPT_MAX)
 def _ours(labels: tuple[bytes, ...]) -> bytes | None:
     whole = absolute(labels, _LONGEST)
     return whole[: -len(_LONGEST)] if whole else None

@@ -41,6 +41,19 @@ RECURSOR_TIMEOUT_S = 2.0
 RECURSORS_MAX = 8
 """More than a client would wait for."""
 
+ALIAS_HOPS_MAX = 8
+"""CNAME records in a row that are followed. Consul follows three."""
+
+LOOKUPS_MAX = 64
+"""Host names that the catalog, and then the recursors, look up for one answer. Further SRV targets come
+without an address."""
+
+COMPLETION_S = 3.0
+"""For all of these lookups at recursors. Resolvers give up after five seconds."""
+
+ADDRESSES_KEPT_MAX = 8192
+"""Addresses and names of nodes remembered in wire form: all instances of a node share them."""
+
 REINDEX_S = 1.0
 """How often names by address are gathered anew: all rows are looked at, 30 ms for 100,000."""
 

@@ -1,8 +1,8 @@
 """Sans-IO. Bytes to a query, a reply to bytes: as many records as the transport and the client take.
 
-RFC 1035 and RFC 6891. The library reads what others wrote; records of ours are in wire form already. What
-cannot be read is answered FORMERR by its header alone, or not at all where it is no query: two servers that
-answered each other's answers would never stop.
+RFC 1035 and RFC 6891. The library reads what others wrote, but for the usual query; records of ours are in
+wire form already. What cannot be read is answered FORMERR by its header alone, or not at all where it is no
+query: two servers that answered each other's answers would never stop.
 """
 
 import struct
@@ -13,11 +13,12 @@ from typing import NamedTuple
 import dns.exception
 import dns.flags
 import dns.message
+import dns.name
 import dns.rdataclass
+import dns.rrset
 from dns.rcode import BADVERS, FORMERR, NOTIMP, REFUSED, Rcode
-from dns.rdatatype import AAAA, ANY, AXFR, IXFR, NS, OPT, SRV, TSIG, A
+from dns.rdatatype import AAAA, ANY, AXFR, CNAME, IXFR, NS, OPT, SRV, TSIG, A
 
-from .answer import Question, Reply
 from .limits import (
     ANSWERS_MAX,
     QUESTION_BYTES_MAX,
@@ -26,7 +27,7 @@ from .limits import (
     UDP_BYTES_PLAIN,
     UDP_BYTES_TOLD,
 )
-from .records import ASKED, ROOT, SRV_HEAD, Record, wire_of
+from .records import ASKED, ROOT, SRV_HEAD, Question, Record, Reply, wire_of
 
 HEADER = struct.Struct("!HHHHHH")  # id, flags, and how many records each section has
 QUESTION = struct.Struct("!HH")  # type, class
@@ -34,7 +35,12 @@ RECORD = struct.Struct("!HHIH")  # type, class, TTL, and the length of the data
 OPT_BYTES = 1 + RECORD.size
 POINTER_MAX = 0x3F00  # less than 14 bits hold, by more than where in the data a name may begin
 ADDRESS_BYTES = 16  # an A record with a pointer for its name, the shortest there is
-_TARGET_AT: dict[int, int] = {SRV: SRV_HEAD.size, NS: 0}  # where in the data the name is that glue is about
+_TARGET_AT: dict[int, int] = {SRV: SRV_HEAD.size, NS: 0, CNAME: 0}  # where in the data a host's name begins
+QR, AA, TC, RD, RA = map(int, (dns.flags.QR, dns.flags.AA, dns.flags.TC, dns.flags.RD, dns.flags.RA))
+DO = int(dns.flags.DO)  # an operation on the library's flags takes a microsecond
+_USUAL_KINDS = {int(kind): kind for kind in (A, AAAA, SRV)}
+_USUAL_COUNTS = (b"\0\1\0\0\0\0\0\0", b"\0\1\0\0\0\0\0\1")  # one question, and perhaps EDNS
+_OPTIONS = {0: b"", 12: b"\0\x0a\0\x08"}  # by their length, how they begin: none, or a client's cookie
 UDP_PLAIN_ANSWERS = 3
 """Addresses told over UDP to who has no EDNS: a random choice, no truncation (Consul's udp_answer_limit)."""
 
@@ -81,12 +87,14 @@ def read(wire: bytes, transport: Transport) -> Query | bytes | None:
     if len(wire) < HEADER.size:
         return None
     number, flags, questions, _, _, _ = HEADER.unpack_from(wire)
-    if flags & dns.flags.QR:
+    if flags & QR:
         return None
     if (flags >> 11) & 0xF:
         return bare(number, flags, NOTIMP)
     if questions != 1 or len(wire) > QUESTION_BYTES_MAX:
         return bare(number, flags, FORMERR)
+    if usual := _usual(wire, number, flags, transport):
+        return usual
     try:
         message = dns.message.from_wire(wire)
     except (dns.exception.DNSException, ValueError, struct.error):
@@ -94,11 +102,39 @@ def read(wire: bytes, transport: Transport) -> Query | bytes | None:
     return _checked(message, transport)
 
 
+def _usual(wire: bytes, number: int, flags: int, transport: Transport) -> Query | None:
+    """Reads a plain query for A, AAAA or SRV in a tenth of the library's time. None: it is another."""
+    if wire[4 : HEADER.size] not in _USUAL_COUNTS:
+        return None
+    labels, at = [], HEADER.size
+    try:
+        while length := wire[at]:
+            labels.append(wire[at + 1 : at + 1 + length])
+            at += 1 + length
+        name = dns.name.Name((*labels, b""))  # refuses a pointer, as a label that is too long
+        kind, rdclass = QUESTION.unpack_from(wire, at + 1)
+        at += 1 + QUESTION.size
+        edns = None
+        if wire[HEADER.size - 1]:
+            record, payload, more, length = RECORD.unpack_from(wire, at + 1)
+            begins = _OPTIONS.get(length)
+            if wire[at] or record != OPT or more & ~DO or begins is None:
+                return None
+            if not wire.startswith(begins, at + OPT_BYTES):
+                return None
+            edns, at = Edns(payload, bool(more)), at + OPT_BYTES + length
+    except (IndexError, struct.error, dns.exception.DNSException):
+        return None
+    if at != len(wire) or rdclass != dns.rdataclass.IN or kind not in _USUAL_KINDS:
+        return None
+    return Query(number, Question(name, _USUAL_KINDS[kind]), transport, bool(flags & RD), edns)
+
+
 def _checked(message: dns.message.Message, transport: Transport) -> Query | bytes:
     (asked,) = message.question
     edns = None
     if message.edns >= 0:
-        edns = Edns(message.payload, bool(message.ednsflags & dns.flags.DO))
+        edns = Edns(int(message.payload), bool(message.ednsflags & dns.flags.DO))
     query = Query(
         message.id,
         Question(asked.name, asked.rdtype),
@@ -118,6 +154,29 @@ def _checked(message: dns.message.Message, transport: Transport) -> Query | byte
     return query
 
 
+def asking(query: Query) -> bytes:
+    """The query anew: with the id 0, in lower case and without EDNS options."""
+    name, edns = wire_of(query.question.name).lower(), query.edns
+    head = HEADER.pack(0, RD if query.wants_recursion else 0, 1, 0, 0, bool(edns))
+    opt = ROOT + RECORD.pack(OPT, edns.payload, DO if edns.wants_dnssec else 0, 0) if edns else b""
+    return head + name + QUESTION.pack(query.question.kind, query.rdclass) + opt
+
+
+def reply_of(found: dns.message.Message) -> Reply:
+    """Another server's answer, which we are not answerable for."""
+    answer, authority, additional = map(_records, (found.answer, found.authority, found.additional))
+    return Reply(found.rcode(), answer, authority, additional, is_ours=False)
+
+
+def _records(section: list[dns.rrset.RRset]) -> list[Record]:
+    return [
+        Record(wire_of(rrset.name), rrset.rdtype, rrset.ttl, data.to_wire() or b"")
+        for rrset in section
+        if rrset.rdclass == dns.rdataclass.IN
+        for data in rrset
+    ]
+
+
 def bare(number: int, flags: int, rcode: Rcode) -> bytes:
     """A header that answers with a code and nothing else."""
     kept = flags & (0xF << 11 | dns.flags.RD)
@@ -134,27 +193,21 @@ def write(query: Query, reply: Reply, *, recursion: bool) -> bytes:
     is_cut = counts[0] < len(wanted)
     if not is_cut:
         counts[2] = writer.add(reply.additional)
-    flags = dns.flags.QR | reply.rcode & 0xF
-    for flag, is_set in (
-        (dns.flags.AA, reply.is_ours),
-        (dns.flags.TC, is_cut),
-        (dns.flags.RD, query.wants_recursion),
-        (dns.flags.RA, recursion),
-    ):
-        flags |= flag if is_set else 0
+    flags = QR | reply.rcode & 0xF | AA * reply.is_ours | TC * is_cut
+    flags |= RD * query.wants_recursion | RA * recursion
     return writer.finished(flags, counts, _opt(query.edns, reply.rcode) if query.edns else b"")
 
 
 def _opt(edns: Edns, rcode: Rcode) -> bytes:
     """What we say by EDNS (RFC 6891, 6.1.2): the upper bits of the code, and that DNSSEC was asked for."""
-    flags = rcode >> 4 << 24 | (dns.flags.DO if edns.wants_dnssec else 0)
+    flags = rcode >> 4 << 24 | (DO if edns.wants_dnssec else 0)
     return ROOT + RECORD.pack(OPT, UDP_BYTES_TOLD, flags, 0)
 
 
 def _sampled(query: Query, reply: Reply) -> list[Record]:
     plain = query.transport is Transport.UDP and query.edns is None and reply.is_ours
     if plain and query.question.kind in (A, AAAA, ANY):
-        return reply.answer[:UDP_PLAIN_ANSWERS]
+        return reply.answer[: UDP_PLAIN_ANSWERS + sum(it.kind == CNAME for it in reply.answer)]
     return reply.answer
 
 

@@ -26,7 +26,8 @@ Aliases = Mapping[dns.name.Name, dns.name.Name]
 DOMAINS = (dns.name.from_text("consul."), dns.name.from_text("weft."))
 DEFAULT = b"default"  # the only namespace, and the only partition
 NAME_SERVER = b"ns"
-_REVERSE = (dns.reversename.ipv4_reverse_domain, dns.reversename.ipv6_reverse_domain)
+_DOMAINS = {domain.labels[0]: domain for domain in DOMAINS}
+_REVERSE = ([b"in-addr", b"arpa"], [b"ip6", b"arpa"])
 
 
 class Kind(Enum):
@@ -77,13 +78,15 @@ def fold(name: str) -> bytes:
 
 def read_name(name: dns.name.Name) -> Target:
     """What an absolute name asks for."""
-    if any(name.is_subdomain(zone) and name != zone for zone in _REVERSE):
-        return Target(Kind.REVERSE)
-    for domain in DOMAINS:
-        if name.is_subdomain(domain):
-            labels = [label.lower() for label in name.relativize(domain).labels]
-            return _read(labels, domain)
-    return Target(Kind.FOREIGN)
+    labels = [label.lower() for label in name.labels[:-1]]
+    if labels and (domain := _DOMAINS.get(labels[-1])):
+        return _read(labels[:-1], domain)
+    return Target(Kind.REVERSE if labels[2:] and labels[-2:] in _REVERSE else Kind.FOREIGN)
+
+
+def is_in_domains(name: dns.name.Name) -> bool:
+    """Whether only we can answer for an absolute name. No recursor is to hear of it."""
+    return len(name.labels) > 1 and name.labels[-2].lower() in _DOMAINS
 
 
 def virtual_name(service: str) -> dns.name.Name:

@@ -7,13 +7,16 @@ They are packed here and not by the library, which makes an object of each name 
 import ipaddress
 import struct
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import NamedTuple
 
 import dns.name
+from dns.rcode import NOERROR, Rcode
 from dns.rdatatype import AAAA, ANY, CNAME, NS, PTR, SOA, SRV, TXT, A, RdataType
 
 from ..catalog.tables.nodes import Node
-from .limits import TXT_BYTES_MAX
+from .limits import ADDRESSES_KEPT_MAX, TXT_BYTES_MAX
 
 IPV4, IPV6 = "lan_ipv4", "lan_ipv6"  # tagged addresses by which one row has an address of either kind
 SRV_PRIORITY = 1
@@ -36,6 +39,23 @@ class Record(NamedTuple):
     data: bytes
 
 
+class Question(NamedTuple):
+    name: dns.name.Name
+    kind: RdataType
+
+
+@dataclass(slots=True)
+class Reply:
+    """An answer before it is made to fit. `is_ours` is False where the name is in no domain of ours: then a
+    recursor may know."""
+
+    rcode: Rcode = NOERROR
+    answer: list[Record] = field(default_factory=list)
+    authority: list[Record] = field(default_factory=list)
+    additional: list[Record] = field(default_factory=list)
+    is_ours: bool = True
+
+
 class HostAddress(NamedTuple):
     """Where something is: packed addresses, or b""; or else the DNS name of a host that has one."""
 
@@ -46,14 +66,14 @@ class HostAddress(NamedTuple):
 
     def address(self, kind: RdataType) -> bytes:
         """What answers a question for `kind`; b"" where nothing does."""
-        tagged = {A: self.v4, AAAA: self.v6}.get(kind, b"")
+        tagged = self.v4 if kind == A else self.v6 if kind == AAAA else b""
         found = tagged or self.plain
         return found if kind == ANY or len(found) == _BYTES.get(kind) else b""
 
 
 def place(address: str, tagged: Mapping[str, str] | None = None) -> HostAddress:
     """Of a row's address and its tagged addresses."""
-    v4, v6 = ((tagged or {}).get(kind, "") for kind in (IPV4, IPV6))
+    v4, v6 = (tagged.get(IPV4, ""), tagged.get(IPV6, "")) if tagged else ("", "")
     plain = packed(address)
     alias = absolute(address.rstrip(".").encode().split(b".")) if address and not plain else None
     return HostAddress(plain, packed(v4), packed(v6), alias or b"")
@@ -63,6 +83,7 @@ def node_place(node: Node) -> HostAddress:
     return place(node.address, node.tagged_addresses)
 
 
+@lru_cache(ADDRESSES_KEPT_MAX)
 def packed(address: str) -> bytes:
     """Four or 16 bytes; b"" for what is no address."""
     try:
@@ -73,7 +94,7 @@ def packed(address: str) -> bytes:
 
 def wire_of(name: dns.name.Name) -> bytes:
     """An absolute name in wire form, its letters as they are."""
-    return b"".join(bytes((len(label),)) + label for label in name.labels)
+    return b"".join([len(label).to_bytes() + label for label in name.labels])
 
 
 def absolute(labels: Iterable[bytes], under: bytes = ROOT) -> bytes | None:

@@ -6,18 +6,18 @@ and a socket of its own, so a random port (RFC 5452, 9): whoever forges one has 
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 import dns.exception
 import dns.flags
 import dns.message
-import dns.rdataclass
-import dns.rrset
 import structlog
 from dns.rcode import NOTIMP, REFUSED, SERVFAIL
 
-from .answer import Question, Reply
-from .limits import RECURSIONS_MAX, RECURSOR_TIMEOUT_S, UDP_BYTES_TOLD
-from .records import Record, wire_of
+from .completion import completed, foreign_ends, kind_for_others
+from .limits import COMPLETION_S, RECURSIONS_MAX, RECURSOR_TIMEOUT_S, UDP_BYTES_TOLD
+from .message import Query, reply_of, write
+from .records import Question, Reply
 from .resolver import Forward
 from .settings import Recursor
 
@@ -35,33 +35,42 @@ class Recursors:
         self._under_way = 0
 
     async def answer(self, asked: Forward) -> bytes:
-        """The client's answer; SERVFAIL where nobody answers, or too much is under way."""
-        if self._under_way >= RECURSIONS_MAX:
-            return asked.finished(None)
-        self._under_way += 1
-        try:
-            return asked.finished(await self._ask(asked))
-        finally:
-            self._under_way -= 1
+        """The client's answer. Where nobody answers, or too much is under way, that is what we began, or
+        else SERVFAIL."""
+        query, reply = asked.query, asked.begun
+        if self._under_way < RECURSIONS_MAX:
+            self._under_way += 1
+            try:
+                reply = await (self._complete(query, reply) if reply else self._ask(query, query.question))
+            finally:
+                self._under_way -= 1
+        return write(query, reply or Reply(SERVFAIL, is_ours=False), recursion=True)
 
-    async def _ask(self, asked: Forward) -> Reply | None:
+    async def _complete(self, query: Query, reply: Reply) -> Reply:
+        question = query.question
+        with suppress(TimeoutError):
+            async with asyncio.timeout(COMPLETION_S):
+                for host in foreign_ends(question, reply):
+                    found = await self._ask(query, Question(host, kind_for_others(question)))
+                    if found is None:
+                        break
+                    reply = completed(question, reply, host, found)
+        return reply
+
+    async def _ask(self, query: Query, question: Question) -> Reply | None:
         last = None
         for recursor in self._recursors:
-            query = self._query(asked)
+            made = _make_query(question, self._entropy, bool(query.edns and query.edns.wants_dnssec))
             try:
                 async with asyncio.timeout(RECURSOR_TIMEOUT_S):
-                    found = await _exchange(recursor, query)
+                    found = await _exchange(recursor, made)
             except (OSError, EOFError, TimeoutError, dns.exception.DNSException) as error:
                 log.debug("a recursor does not answer", recursor=recursor.host, reason=repr(error))
                 continue
-            last = _reply(found)
+            last = reply_of(found)
             if last.rcode not in _ELSEWHERE:
                 return last
         return last
-
-    def _query(self, asked: Forward) -> dns.message.Message:
-        edns = asked.query.edns
-        return _make_query(asked.question, self._entropy, bool(edns and edns.wants_dnssec))
 
 
 def _make_query(
@@ -126,27 +135,3 @@ class _Waiting(asyncio.DatagramProtocol):
     def error_received(self, exc: Exception) -> None:
         if not self._waiting.done():
             self._waiting.set_exception(exc)
-
-
-def _reply(found: dns.message.Message) -> Reply:
-    return Reply(
-        found.rcode(),
-        _records(found.answer),
-        _records(found.authority),
-        _records(found.additional),
-        is_ours=False,
-    )
-
-
-def _records(section: list[dns.rrset.RRset]) -> list[Record]:
-    return [
-        Record(wire_of(rrset.name), rrset.rdtype, rrset.ttl, _data(data.to_wire()))
-        for rrset in section
-        if rrset.rdclass == dns.rdataclass.IN
-        for data in rrset
-    ]
-
-
-def _data(written: bytes | None) -> bytes:
-    assert written is not None  # it is returned where no file is given
-    return written

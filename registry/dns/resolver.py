@@ -1,32 +1,26 @@
 """Sans-IO. From the bytes of a query to the bytes of its answer, or to what recursors have to be asked."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
-from dns.rcode import REFUSED, SERVFAIL
+from dns.rcode import REFUSED
 
 from ..acl.caller import Caller
 from ..catalog.state import State
 from ..identity.errors import TokenUnknown
-from .answer import AnswerOptions, Catalog, QueryContext, Question, Reply
+from .answer import AnswerOptions, Catalog, QueryContext
+from .completion import foreign_ends
 from .message import Query, Transport, read, write
+from .records import Question, Reply
 
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """A question for recursors, asked on behalf of `query`. `begun` is what we answer ourselves."""
+    """A query that others must answer. `begun` is our own answer, where only hosts' addresses are missing."""
 
     query: Query
-    question: Question
-    begun: Reply
-
-    def finished(self, found: Reply | None) -> bytes:
-        """The answer, once recursors have given theirs; None: none did."""
-        if self.begun.alias:  # the alias is an answer even where nobody knows its address
-            answer = self.begun.answer + (found.answer if found else [])
-            return write(self.query, replace(self.begun, answer=answer), recursion=True)
-        return write(self.query, found or Reply(SERVFAIL, is_ours=False), recursion=True)
+    begun: Reply | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +35,7 @@ class Denial:
 class DnsResolver:
     """Takes queries. `view` gives the newest state, `caller` who asks, and raises TokenUnknown; `owner` whose
     rights a prepared query has, by the accessor id of its token; `wall` is seconds since the Unix epoch,
-    `draw` random numbers from 0 to 1."""
+    `draw` random numbers from 0 to 1; `node` is this server's."""
 
     def __init__(
         self,
@@ -53,6 +47,7 @@ class DnsResolver:
         draw: Callable[[], float],
         *,
         recursion: bool,
+        node: str = "",
     ) -> None:
         self._catalog = Catalog(choices)
         self._view = view
@@ -61,25 +56,28 @@ class DnsResolver:
         self._wall = wall
         self._draw = draw
         self._recursion = recursion
+        self._node = node
 
     def take(
-        self, wire: bytes, transport: Transport, caller: Caller | None = None
+        self, wire: bytes, transport: Transport, caller: Caller | None = None, node: str = ""
     ) -> bytes | Forward | Denial | None:
         """The answer; or what to ask first; or None, which gets no answer. `caller` is who asks, where the
-        question came with a token of its own."""
+        question came with a token of its own; `node` is where, if at an agent."""
         query = read(wire, transport)
         if not isinstance(query, Query):
             return query
         try:
-            reply = self._reply(query, caller)
+            reply = self._reply(query, caller, node or self._node)
         except TokenUnknown as error:
             answer = write(query, Reply(REFUSED, is_ours=False), recursion=self._recursion)
             return Denial(query.question, str(error), answer)
-        if self._recursion and query.wants_recursion and (question := _foreign(query, reply)):
-            return Forward(query, question, reply)
+        if self._recursion and reply.is_ours and foreign_ends(query.question, reply):
+            return Forward(query, reply)
+        if self._recursion and not reply.is_ours and query.wants_recursion:
+            return Forward(query)
         return write(query, reply, recursion=self._recursion)
 
-    def _reply(self, query: Query, caller: Caller | None) -> Reply:
+    def _reply(self, query: Query, caller: Caller | None, node: str) -> Reply:
         """Raises TokenUnknown."""
         state = self._view()
         return self._catalog.answer(
@@ -91,12 +89,6 @@ class DnsResolver:
                 self._draw,
                 query.answers_max,
                 partial(self._owner, state),
+                node,
             )
         )
-
-
-def _foreign(query: Query, reply: Reply) -> Question | None:
-    """What only others can answer; None where nothing is left to ask."""
-    if reply.alias:
-        return Question(reply.alias, query.question.kind)
-    return None if reply.is_ours else query.question

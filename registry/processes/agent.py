@@ -377,6 +377,7 @@ class AgentProcess:
             definitions=self.definitions,
             leaving=self.leaving,
             xds_port=lambda: self.xds.port,
+            listeners=lambda: {"http": self.http, "https": self.https, "dns": self.dns},
         )
 
     async def _listen(self, parts: Parts, tokens: TokenStore) -> None:
@@ -398,14 +399,20 @@ class AgentProcess:
             host = self.settings.client_address
             self.https = join(host, await api.start(host, https.port, https.context()))
         if dns := self.settings.dns:
-            await self._answer_dns(dns, lambda: tokens.of("dns") or dns.token or tokens.of("default"))
+            await self._answer_dns(dns, lambda: tokens.of("dns") or dns.token or tokens.of("default"), own)
         self._closers.append(self.xds.close)
         await self.xds.start(parts, self.settings.xds_port)  # last: its default yields to all other ports
 
-    async def _answer_dns(self, settings: DnsSettings, token: Callable[[], str]) -> None:
+    async def _answer_dns(self, settings: DnsSettings, token: Callable[[], str], own: OwnNode) -> None:
         recursors = Recursors(settings.recursors, os.urandom) if settings.recursors else None
         answers = RemoteAnswers(
-            self.servers, token, recursors, self._clock.monotonic, settings.choices.aliases
+            self.servers,
+            token,
+            recursors,
+            self._clock.monotonic,
+            settings.choices.aliases,
+            self.node.name,
+            own,
         )
         server = DnsServer(ForwardingResolver(), answers, self._clock.monotonic)
         self._closers.append(server.close)

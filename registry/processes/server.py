@@ -31,7 +31,7 @@ from ..dns.settings import NO_DNS, DnsSettings
 from ..errors import DiskFull, NotReady
 from ..host import LOOPBACK, join, port_free
 from ..identity.admission import Admission
-from ..identity.authenticator import Authenticator, caller_of
+from ..identity.authenticator import Authenticator
 from ..identity.certificate_keys import CertificateKeys
 from ..identity.credentials import Credentials
 from ..identity.issuer import Issuer
@@ -85,6 +85,7 @@ from .data_keys import Keys, keys_of
 from .log_engine import open_log
 from .own_node import check_datacenter, ensure_cluster, node_name, node_of
 from .readiness import Formation, check_operator_key
+from .server_dns import resolver_of
 from .server_secrets import ServerSecrets
 from .settings import ServerSettings
 
@@ -265,7 +266,7 @@ class Registry:
             enroller=port.enroller,
             secrets=self.secrets.keeper,
             cluster_info=port.cluster_info,
-            dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=()), draw),
+            dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=())),
             key_sets=KeySets(monotonic),
             members=self._members,
             authenticator=self.authenticator,
@@ -290,6 +291,7 @@ class Registry:
             limits=self.limits,
             leaving=self.leaving,
             xds_port=lambda: self.xds.port,
+            listeners=lambda: {"http": self.http, "https": self.https, "dns": self.dns},
             key_list_policy=bool(self.settings.acl and self.settings.acl.key_list_policy),
         )
         return parts, server
@@ -351,29 +353,22 @@ class Registry:
             tls = cluster.files.https_context()
             port = await api.start(cluster.client_address, cluster.https_port, tls)
             self.https = join(cluster.advertise, port)
-        await self._answer_dns(parts.draw)
+        await self._answer_dns()
         await server.start()
         await self._port.start()
         self._closers.append(self.xds.close)
         await self.xds.start(parts, self.settings.xds_port)  # last: its default yields to all other ports
 
-    def _dns_resolver(self, settings: DnsSettings, draw: Callable[[], float]) -> DnsResolver:
-        authenticator = self.authenticator
-        return DnsResolver(
-            settings.choices,
-            self.log.view,
-            lambda state: caller_of(authenticator, state, settings.token),
-            self._owner,
-            self._clock.wall,
-            draw,
-            recursion=bool(settings.recursors),
+    def _dns_resolver(self, settings: DnsSettings) -> DnsResolver:
+        return resolver_of(
+            settings, self.node, self.log.view, self.authenticator, self._owner, self._clock.wall
         )
 
-    async def _answer_dns(self, draw: Callable[[], float]) -> None:
+    async def _answer_dns(self) -> None:
         settings = self.settings.dns
         if settings is None:
             return
-        dns_resolver = self._dns_resolver(settings, draw)
+        dns_resolver = self._dns_resolver(settings)
         server = DnsServer(
             dns_resolver,
             Recursors(settings.recursors, os.urandom),

@@ -139,7 +139,7 @@ async def test_names_of_others_go_to_recursors_where_there_are_any() -> None:
     class Recursors:
         async def answer(self, asked: Forward) -> bytes:
             answer = dns.message.make_response(
-                dns.message.make_query(asked.question.name, "A", id=asked.query.id)
+                dns.message.make_query(asked.query.question.name, "A", id=asked.query.id)
             )
             answer.set_rcode(dns.rcode.NXDOMAIN)
             return answer.to_wire()
@@ -150,6 +150,22 @@ async def test_names_of_others_go_to_recursors_where_there_are_any() -> None:
     assert asked.rcode() == dns.rcode.NXDOMAIN
     own = await Agent(FakeServers(), Recursors()).ask("web.service.consul")
     assert own.flags & dns.flags.RA
+
+
+async def test_a_question_waits_for_this_agents_own_registration() -> None:
+    servers: Any = FakeServers()
+
+    class Own:
+        is_ahead = True
+
+        async def settle(self) -> None:
+            assert not servers.asked
+            self.is_ahead = False
+
+    agent, own = Agent(servers), Own()
+    agent.answers = RemoteAnswers(servers, str, None, float, own=own)
+    assert address(await agent.ask("web.service.consul")) == "10.0.0.1"
+    assert not own.is_ahead
 
 
 def test_what_is_no_query_is_answered_here() -> None:

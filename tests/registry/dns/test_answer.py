@@ -1,6 +1,7 @@
 """Answers from a catalog: which records, for whom, and what is said where there are none."""
 
 import re
+from dataclasses import replace
 from typing import Any
 
 import dns.flags
@@ -155,6 +156,11 @@ def test_a_host_name_is_an_alias_and_a_target(world: World) -> None:
     assert texts(resolver(world).ask("ext.service.consul", "SRV")) == ["1 1 8080 db.example.com."]
     world.register(service("ext-2", "ext", address="10.1.1.1"))
     assert texts(resolver(world).ask("ext.service.consul")) == ["10.1.1.1"]  # an alias stands alone
+
+
+def test_the_host_name_of_a_node_is_the_srv_target(world: World) -> None:
+    world.do(register(stamp(), replace(node("far"), address="far.example"), [service("db", on="far")], []))
+    assert texts(resolver(world).ask("db.service.consul", "SRV")) == ["1 1 8080 far.example."]
 
 
 def test_a_name_that_dns_cannot_say_is_replaced_by_its_address(world: World) -> None:

@@ -2,7 +2,9 @@
 
 import random
 from typing import Any
+from unittest.mock import patch
 
+import dns.edns
 import dns.flags
 import dns.message
 import dns.name
@@ -14,7 +16,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from registry.dns import limits
+from registry.dns import limits, message
 from registry.dns.message import HEADER, Transport
 from tests.support.catalog import World, check, service
 from tests.support.dns import Resolver, rcode, texts
@@ -221,3 +223,21 @@ def test_any_catalog_can_be_told(
         for payload in (None, 512, 4096):
             found = asked.ask(f"{name}.service.consul", kind, transport, payload)
             assert rcode(found) in ("NOERROR", "NXDOMAIN")
+
+
+USUAL = [
+    dns.message.make_query("Web.service.consul", kind, id=7, **how).to_wire()
+    for kind in ("A", "SRV")
+    for how in ({}, {"want_dnssec": True}, {"use_edns": 0, "options": [dns.edns.GenericOption(10, bytes(8))]})
+]
+
+
+@pytest.mark.parametrize("wire", USUAL, ids=range(len(USUAL)))
+def test_the_short_way_reads_a_query_as_the_library_does(wire: bytes) -> None:
+    with patch.object(dns.message, "from_wire", None):
+        assert isinstance(message.read(wire, UDP), message.Query)
+    changed = [wire[:at] + bytes((it,)) + wire[at + 1 :] for at in range(len(wire)) for it in (0, 1, 64, 192)]
+    wires = [wire, wire + b"x", *changed, *(wire[:at] for at in range(len(wire)))]
+    short = [repr(message.read(it, UDP)) for it in wires]
+    with patch.object(message, "_usual", lambda *_: None):
+        assert short == [repr(message.read(it, UDP)) for it in wires]

@@ -1,0 +1,62 @@
+"""Sans-IO. Completes an answer that names hosts: a CNAME, or the targets of SRV records.
+
+A stub resolver follows no CNAME, so the answer must end in addresses (RFC 1034, 4.3.2). The catalog completes
+names in our domains, and a recursor all others. Names here are in wire form.
+"""
+
+from dataclasses import replace
+
+import dns.name
+from dns.rdatatype import AAAA, ANY, CNAME, SRV, A, RdataType
+
+from .limits import ALIAS_HOPS_MAX, LOOKUPS_MAX
+from .names import is_in_domains
+from .records import ASKED, SRV_HEAD, Question, Record, Reply, wire_of
+
+_ADDRESSES = (A, AAAA, CNAME)
+
+
+def open_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
+    """The hosts whose addresses the reply lacks. A loop, or a chain that is too long, has no open end."""
+    if question.kind == SRV:
+        starts = [it.data[SRV_HEAD.size :] for it in reply.answer if it.kind == SRV]
+        known = {it.name.lower(): it for it in reply.additional}
+    elif question.kind in (A, AAAA, ANY) and reply.answer and reply.answer[0].kind == CNAME:
+        starts = [wire_of(question.name)]
+        known = {(it.name or starts[0]).lower(): it for it in reply.answer}
+    else:
+        return []
+    ends = dict.fromkeys(_end(name, known) for name in starts)
+    return [dns.name.from_wire(name, 0)[0] for name in ends if name]
+
+
+def foreign_ends(question: Question, reply: Reply) -> list[dns.name.Name]:
+    """The open ends that a recursor may know."""
+    return [name for name in open_ends(question, reply) if not is_in_domains(name)][:LOOKUPS_MAX]
+
+
+def _end(name: bytes, known: dict[bytes, Record]) -> bytes:
+    for _ in range(ALIAS_HOPS_MAX + 1):
+        record = known.get(name.lower())
+        if record is None:
+            return name
+        if record.kind != CNAME:
+            break
+        name = record.data
+    return b""
+
+
+def kind_for_others(question: Question) -> RdataType:
+    """What a recursor is asked about a host. Many refuse ANY (RFC 8482)."""
+    return AAAA if question.kind == AAAA else A
+
+
+def completed(question: Question, reply: Reply, host: dns.name.Name, found: Reply) -> Reply:
+    """Adds what was `found` about `host`. The reply keeps its code, as in Consul."""
+    name = wire_of(host)
+    more = [
+        it._replace(name=name) if it.name == ASKED else it for it in found.answer if it.kind in _ADDRESSES
+    ]
+    if question.kind == SRV:
+        return replace(reply, additional=list(dict.fromkeys(reply.additional + more)))
+    return replace(reply, answer=reply.answer + more)
