@@ -205,8 +205,6 @@ def _validate(spec: CheckSpec) -> None:
 
 
 def _validate_target(definition: CheckDefinition) -> None:
-    if definition.grpc_use_tls and definition.tls_skip_verify:
-        raise InvalidDefinition("Invalid check: GRPCUseTLS always verifies: leave out TLSSkipVerify")
     if definition.http:
         _validate_url(definition.http)
     if definition.method and definition.method.upper() not in _METHODS:
@@ -246,7 +244,7 @@ def _host_ports(definition: CheckDefinition) -> tuple[tuple[str, str], ...]:
 def _validate_url(url: str) -> None:
     try:
         parts = urlsplit(url)
-        valid = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        valid = parts.scheme in ("http", "https") and bool(parts.hostname or parts.port) and parts.port != 0
     except ValueError:
         valid = False
     if not valid:
@@ -254,13 +252,13 @@ def _validate_url(url: str) -> None:
 
 
 def split_host_port(target: str) -> tuple[str, int]:
-    """`host:port` or `[v6]:port`. Raises ValueError."""
-    host, _, port = target.rpartition(":")
+    """`host:port`, `[v6]:port` or `:port`. Raises ValueError."""
+    host, colon, port = target.rpartition(":")
     if host.startswith("[") and host.endswith("]"):
         host = host[1:-1]
     elif ":" in host:
         raise ValueError(target)
-    if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
+    if not colon or not port.isascii() or not port.isdigit() or not 0 < int(port) < 65536:
         raise ValueError(target)
     return host, int(port)
 

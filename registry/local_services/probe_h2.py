@@ -1,23 +1,93 @@
-"""HTTP/2 PING checks: a connection is made, and its peer must acknowledge a PING (RFC 9113, 6.7)."""
+"""Checks that speak HTTP/2 themselves: a PING that the peer must acknowledge (RFC 9113, 6.7), and gRPC's
+health check over TLS without verification, which grpcio does not offer."""
 
 import asyncio
+from collections.abc import Callable
+
+from google.protobuf.message import DecodeError
+from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
 from ..catalog.tables.checks import CRITICAL, PASSING, CheckDefinition
 from .addresses import AddressPolicy
-from .sockets import resolve, tls_context
+from .sockets import Target, resolve, tls_context
 from .status import Outcome
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 OPAQUE = b"weftping"
 FRAME_BYTES_MAX = 16_384  # SETTINGS_MAX_FRAME_SIZE before anybody raised it (RFC 9113, 6.5.2)
-FRAMES_MAX = 64  # before the acknowledgement: SETTINGS, a WINDOW_UPDATE, and what a server may like to say
-_SETTINGS, _PING, _GOAWAY = 0x4, 0x6, 0x7
-_ACK = 0x1
+FRAMES_MAX = 64  # before the answer: SETTINGS, a WINDOW_UPDATE, and what a server may like to say
+_DATA, _HEADERS, _RST_STREAM, _SETTINGS, _PING, _GOAWAY = 0x0, 0x1, 0x3, 0x4, 0x6, 0x7
+_ACK, _END_STREAM, _END_HEADERS, _PADDED = 0x1, 0x1, 0x4, 0x8
+_PREFIX_BYTES = 5  # of a gRPC message: whether it is compressed, and its length
+Judge = Callable[[int, int, bytes], Outcome | None]
+"""The verdict after a frame of this kind, with these flags and payload; None to read on."""
 
 
 async def probe_h2ping(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
     """Raises OSError, ssl.SSLError, ForbiddenAddress."""
+
+    def judge(kind: int, flags: int, payload: bytes) -> Outcome | None:
+        is_answer = kind == _PING and flags & _ACK and payload == OPAQUE
+        return Outcome(PASSING, "HTTP2 ping was successful") if is_answer else None
+
     target = await resolve(definition.h2ping, reach)
+    found = await _converse(definition, target, _frame(_PING, 0, OPAQUE), judge)
+    return Outcome(found.status, f"H2PING {definition.h2ping}: {found.output}")
+
+
+async def probe_unverified_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
+    """Raises as `probe_h2ping`."""
+    place, _, service = definition.grpc.partition("/")
+    received = bytearray()
+
+    def judge(kind: int, flags: int, payload: bytes) -> Outcome | None:
+        if kind == _DATA:
+            received.extend(payload[1 : len(payload) - sum(payload[:1])] if flags & _PADDED else payload)
+        if len(received) >= _PREFIX_BYTES + int.from_bytes(received[1:_PREFIX_BYTES]):
+            return _health(bytes(received[_PREFIX_BYTES:]))
+        has_ended = kind == _RST_STREAM or (kind in (_DATA, _HEADERS) and flags & _END_STREAM)
+        return Outcome(CRITICAL, "the call failed; does the server know this service?") if has_ended else None
+
+    request = _health_request(definition.tls_server_name or place, service)
+    found = await _converse(definition, await resolve(place, reach), request, judge)
+    return Outcome(found.status, f"gRPC check {definition.grpc}: {found.output}")
+
+
+def _health_request(authority: str, service: str) -> bytes:
+    headers = {
+        ":method": "POST",
+        ":scheme": "https",
+        ":path": "/grpc.health.v1.Health/Check",
+        ":authority": authority,
+        "content-type": "application/grpc",
+        "te": "trailers",
+    }
+    block = b"".join(b"\0" + _literal(name) + _literal(value) for name, value in headers.items())
+    message = HealthCheckRequest(service=service).SerializeToString()
+    body = b"\0" + len(message).to_bytes(4) + message
+    return _frame(_HEADERS, _END_HEADERS, block, stream=1) + _frame(_DATA, _END_STREAM, body, stream=1)
+
+
+def _literal(text: str) -> bytes:
+    """RFC 7541, 5.2, without Huffman's code."""
+    data = text.encode()
+    length, rest = [min(len(data), 127)], len(data) - 127
+    while rest >= 0:
+        length.append(rest & 127 | (128 if rest > 127 else 0))
+        rest = rest >> 7 or -1
+    return bytes(length) + data
+
+
+def _health(message: bytes) -> Outcome:
+    try:
+        status = HealthCheckResponse.FromString(message).status
+        name = HealthCheckResponse.ServingStatus.Name(status)
+    except (DecodeError, ValueError):
+        return Outcome(CRITICAL, "the answer is not of grpc.health.v1")
+    return Outcome(PASSING, "success") if status == HealthCheckResponse.SERVING else Outcome(CRITICAL, name)
+
+
+async def _converse(definition: CheckDefinition, target: Target, request: bytes, judge: Judge) -> Outcome:
     context = None
     if not definition.h2ping_plaintext:
         context = tls_context(definition)
@@ -29,30 +99,29 @@ async def probe_h2ping(definition: CheckDefinition, reach: AddressPolicy) -> Out
     try:
         tls = writer.get_extra_info("ssl_object")  # None also once the peer has closed
         if tls and tls.selected_alpn_protocol() != "h2":
-            return Outcome(CRITICAL, f"H2PING {definition.h2ping}: the server offers no HTTP/2 (ALPN h2)")
-        writer.write(PREFACE + _frame(_SETTINGS) + _frame(_PING, 0, OPAQUE))
-        return await _acknowledged(definition.h2ping, reader, writer)
+            return Outcome(CRITICAL, "the server offers no HTTP/2 (ALPN h2)")
+        writer.write(PREFACE + _frame(_SETTINGS) + request)
+        return await _answer(reader, writer, judge)
     except asyncio.IncompleteReadError:
-        return Outcome(CRITICAL, f"H2PING {definition.h2ping}: the connection was closed before the answer")
+        return Outcome(CRITICAL, "the connection was closed before the answer")
     finally:
         writer.transport.abort()  # no close_notify to wait for: a server may never send its own
 
 
-async def _acknowledged(target: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Outcome:
+async def _answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, judge: Judge) -> Outcome:
     for _ in range(FRAMES_MAX):
         head = await reader.readexactly(9)
         length, kind, flags = int.from_bytes(head[:3]), head[3], head[4]
         if length > FRAME_BYTES_MAX:
-            return Outcome(CRITICAL, f"H2PING {target}: what answers does not speak HTTP/2")
-        payload = await reader.readexactly(length)
-        if kind == _PING and flags & _ACK and payload == OPAQUE:
-            return Outcome(PASSING, f"H2PING {target}: HTTP2 ping was successful")
+            return Outcome(CRITICAL, "what answers does not speak HTTP/2")
+        if outcome := judge(kind, flags, await reader.readexactly(length)):
+            return outcome
         if kind == _GOAWAY:
-            return Outcome(CRITICAL, f"H2PING {target}: the server goes away")
+            return Outcome(CRITICAL, "the server goes away")
         if kind == _SETTINGS and not flags & _ACK:
             writer.write(_frame(_SETTINGS, _ACK))
-    return Outcome(CRITICAL, f"H2PING {target}: no acknowledgement within {FRAMES_MAX} frames")
+    return Outcome(CRITICAL, f"no acknowledgement within {FRAMES_MAX} frames")
 
 
-def _frame(kind: int, flags: int = 0, payload: bytes = b"") -> bytes:
-    return len(payload).to_bytes(3) + bytes((kind, flags)) + bytes(4) + payload
+def _frame(kind: int, flags: int = 0, payload: bytes = b"", stream: int = 0) -> bytes:
+    return len(payload).to_bytes(3) + bytes((kind, flags)) + stream.to_bytes(4) + payload

@@ -3,6 +3,7 @@
 import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
 from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
@@ -21,7 +22,8 @@ from .addresses import AddressPolicy
 from .check_definition import TIMEOUT_DEFAULT_S
 from .errors import ForbiddenAddress, InvalidDefinition
 from .os_service import probe_os_service
-from .probe_h2 import probe_h2ping
+from .own_machine import on_loopback
+from .probe_h2 import probe_h2ping, probe_unverified_grpc
 from .probe_udp import probe_udp
 from .scripts import ScriptPolicy, refuse_scripts, run_script
 from .sockets import checked_socket, reach_of, resolve, tls_context
@@ -55,25 +57,29 @@ class Prober:
     async def probe(self, check: Check, hosts: Collection[str] = ()) -> Outcome:
         """One verdict. Whatever goes wrong is critical, and never raised. `hosts` are addresses and names of
         the check's service and node: one that was registered over the network connects to no others."""
-        definition = check.definition
         try:
             if check.type == "script":
-                return await self._run_script(definition)
+                return await self._run_script(check.definition)
             return await self._look(check, hosts)
         except (ForbiddenAddress, InvalidDefinition) as error:
             return Outcome(CRITICAL, str(error))
         except (OSError, ssl.SSLError, aiohttp.ClientError, ValueError) as error:
-            return Outcome(CRITICAL, _complaint(error, definition))
+            return Outcome(CRITICAL, _complaint(error, check.definition))
         except Exception as error:  # a bug must not leave the last verdict standing for ever
             log.error("probe failed", check=check.id, exc_info=error)
             return Outcome(CRITICAL, f"the probe itself failed ({type(error).__name__}): see the log")
 
     async def _look(self, check: Check, hosts: Collection[str]) -> Outcome:
         timeout_s = check.definition.timeout_ms / 1000 or TIMEOUT_DEFAULT_S
+        *preferred, last = on_loopback(check)
         async with self._slots:
             try:
                 async with asyncio.timeout(timeout_s):
-                    return await self._kinds[check.type](check.definition, await reach_of(check, hosts))
+                    look, reach = self._kinds[check.type], await reach_of(check, hosts)
+                    for definition in preferred:
+                        with suppress(OSError):  # nobody listens there
+                            return await look(definition, reach)
+                    return await look(last, reach)
             except TimeoutError:
                 return Outcome(CRITICAL, f"timed out after {timeout_s:g} s")
 
@@ -92,6 +98,7 @@ async def _probe_http(definition: CheckDefinition, reach: AddressPolicy) -> Outc
             method,
             definition.http,
             headers=_headers(definition),
+            skip_auto_headers=("Accept-Encoding",),  # people read the body, and nothing unpacks it
             data=definition.body.encode() or None,
             max_redirects=REDIRECTS_MAX,
             allow_redirects=not definition.disable_redirects,
@@ -140,7 +147,7 @@ def _place(definition: CheckDefinition) -> str:
     if not definition.http:
         return _target(definition).partition("/")[0]
     parts = urlsplit(definition.http)
-    host = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname
+    host = f"[{parts.hostname}]" if ":" in (parts.hostname or "") else parts.hostname or ""
     return f"{host}:{parts.port or (443 if parts.scheme == 'https' else 80)}"
 
 
@@ -164,6 +171,8 @@ async def _probe_tcp(definition: CheckDefinition, reach: AddressPolicy) -> Outco
 
 async def _probe_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
     """grpc.health.v1: `host:port` asks for the whole server, `host:port/service` for one service."""
+    if definition.grpc_use_tls and definition.tls_skip_verify:
+        return await probe_unverified_grpc(definition, reach)
     target, _, service = definition.grpc.partition("/")
     host, address, port = await resolve(target, reach)
     async with _channel(definition, host, address, port) as channel:
@@ -172,7 +181,9 @@ async def _probe_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outc
             answer = await health_pb2_grpc.HealthStub(channel).Check(request)
         except grpc.aio.AioRpcError as error:
             if "Connection refused" in (error.details() or ""):
-                return Outcome(CRITICAL, f"connection refused on {target}")
+                raise ConnectionRefusedError from None
+            if "failed to connect to all addresses" in (error.details() or ""):
+                raise ConnectionError(f"{error.code().name}: {error.details()}") from None
             return Outcome(CRITICAL, f"gRPC check {definition.grpc}: {error.code().name}: {error.details()}")
     name = health_pb2.HealthCheckResponse.ServingStatus.Name(answer.status)
     if answer.status == health_pb2.HealthCheckResponse.SERVING:

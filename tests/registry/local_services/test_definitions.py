@@ -64,7 +64,6 @@ def test_too_short_an_interval_is_lengthened_as_in_consul() -> None:
         {"TCP": "a", "Interval": "1s"},
         {"TCP": "a:0", "Interval": "1s"},
         {"GRPC": "a:99999/s", "Interval": "1s"},
-        {"GRPC": "a:1", "GRPCUseTLS": True, "TLSSkipVerify": True, "Interval": "1s"},
         {"TCP": "a:1", "HTTP": "http://a/", "Interval": "1s"},
         {"TTL": "10s", "Interval": "1s"},
         {"TTL": "-1s"},

@@ -1,0 +1,61 @@
+"""Sans-IO. A check of `0.0.0.0:80`, `[::]:80` or `:80` means this machine, as it does to Consul's dialler.
+
+Only the target as it is written counts. A name or a redirect that leads to such an address stays forbidden.
+"""
+
+import ipaddress
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+from ..catalog.tables.checks import Check, CheckDefinition
+from .errors import ForbiddenAddress
+
+_IPV4, _IPV6 = "127.0.0.1", "[::1]"
+
+
+def on_loopback(check: Check) -> tuple[CheckDefinition, ...]:
+    """The definitions to try, in order. Raises ForbiddenAddress for a check from another machine."""
+    it = check.definition
+    target = it.http or it.tcp or it.udp or it.grpc or it.h2ping
+    if not target:
+        return (it,)
+    before, host, after = _around_host(target, is_url=bool(it.http))
+    hosts = _loopbacks(host)
+    if hosts and check.from_elsewhere:
+        raise ForbiddenAddress(
+            f"{host or 'an empty host'} means loopback: a check that was registered over the network "
+            "connects only to its service and its node; register it on this machine, or name their address"
+        )
+    return tuple(_aimed_at(it, before + each + after) for each in hosts) or (it,)
+
+
+def _around_host(target: str, *, is_url: bool) -> tuple[str, str, str]:
+    authority = urlsplit(target).netloc if is_url else target.partition("/")[0]
+    start = (target.find("//") + 2 if is_url else 0) + authority.rfind("@") + 1
+    place = authority.rpartition("@")[2]
+    host = place[: place.find("]") + 1] if place.startswith("[") else place.partition(":")[0]
+    return target[:start], host, target[start + len(host) :]
+
+
+def _loopbacks(host: str) -> tuple[str, ...]:
+    """None for the host of one machine. `[::]` also means IPv4, which may be all that the machine has."""
+    try:
+        address = ipaddress.ip_address(host.strip("[]") or "0.0.0.0")
+    except ValueError:
+        return ()
+    if isinstance(address, ipaddress.IPv6Address):
+        address = address.ipv4_mapped or address
+    if not address.is_unspecified:
+        return ()
+    return (_IPV4,) if address.version == 4 else (_IPV6, _IPV4)
+
+
+def _aimed_at(it: CheckDefinition, target: str) -> CheckDefinition:
+    return replace(
+        it,
+        http=it.http and target,
+        tcp=it.tcp and target,
+        udp=it.udp and target,
+        grpc=it.grpc and target,
+        h2ping=it.h2ping and target,
+    )
