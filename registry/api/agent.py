@@ -15,6 +15,7 @@ from ..local_services.fields import Fields, decode_object, read_whole
 from ..local_services.permission import may_write_check
 from ..local_services.runner import MARKS
 from . import read_rights
+from .agent_config import debug_config
 from .coordinate import coord_of
 from .errors import BadRequest
 from .handling import Call, CallHandler
@@ -45,7 +46,7 @@ async def self_(call: Call) -> Reply:
     return call.json(
         {
             "Config": config,
-            "DebugConfig": {"DefaultIntentionPolicy": "allow" if parts.default_allow else "deny"},
+            "DebugConfig": debug_config(parts),
             "Coord": coord_of(parts.log.view(), node.name),
             "Member": own_member(call),
             "Stats": stats,

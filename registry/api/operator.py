@@ -138,7 +138,7 @@ def _member(name: str, address: str, port: int, tags: dict[str, str], status: in
         "Name": name,
         "Addr": address,
         "Port": port,
-        "Tags": tags,
+        "Tags": tags | {"segment": ""},  # Nomad warns of a member without one
         "Status": status,
         **protocol,
         **delegate,
