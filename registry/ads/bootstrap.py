@@ -1,9 +1,9 @@
 """Sans-IO. The bootstrap documents of Envoy and of gRPC."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePath
-from typing import Any
+from typing import Any, NamedTuple
 
 from ..xds.names import CERTIFICATE_PROVIDER, ENVOY_RUNTIME, SERVER_LISTENER_TEMPLATE
 from .contract import TOKEN_KEY
@@ -15,6 +15,15 @@ SOCKET, CERTIFICATES = "xds.sock", "certs"  # in the directory of a gRPC instanc
 CHAIN_FILE, KEY_FILE, ROOTS_FILE = "cert.pem", "key.pem", "ca.pem"
 REFRESH_INTERVAL = "1s"  # of those files; a revoked leaf must be replaced at once
 _AGENT, _ADMIN, _PROMETHEUS = "local_agent", "self_admin", "prometheus_backend"  # Consul's cluster names
+
+
+class ExposedPath(NamedTuple):
+    """One path of the application that callers outside the mesh reach, such as a health check."""
+
+    listener: Address
+    path: str
+    application: Address
+    is_http2: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +39,8 @@ class EnvoyOptions:
     prometheus: Address | None = None
     prometheus_path: str = "/metrics"
     prometheus_backend_port: int = 0
+    exposed: Sequence[ExposedPath] = ()
+    stats_tags: Mapping[str, str] = field(default_factory=dict)
 
 
 def envoy_bootstrap(options: EnvoyOptions) -> Json:
@@ -42,8 +53,10 @@ def envoy_bootstrap(options: EnvoyOptions) -> Json:
     source = {"transport_api_version": "V3", "grpc_services": [service]}
     # Without a time-out, an Envoy that got no configuration never says that it is ready.
     by_ads = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"}
+    tags = [{"tag_name": name, "fixed_value": value} for name, value in options.stats_tags.items()]
     return {
         "node": {"id": options.proxy_id, "cluster": options.service},
+        **({"stats_config": {"stats_tags": tags}} if tags else {}),
         "admin": _admin(options),
         "static_resources": _static_resources(options),
         "dynamic_resources": {
@@ -96,13 +109,15 @@ def _static_resources(options: EnvoyOptions) -> Json:
             clusters.append(_cluster(backend, ("127.0.0.1", options.prometheus_backend_port)))
         route = options.prometheus_path, backend, "/stats/prometheus"
         listeners.append(_one_path("envoy_prometheus_metrics_listener", options.prometheus, *route))
+    for number, it in enumerate(options.exposed):
+        name = f"exposed_path_{number}"
+        clusters.append(_cluster(name, it.application, is_http2=it.is_http2))
+        listeners.append(_one_path(name, it.listener, it.path, name, it.path))
     return {"clusters": clusters, "listeners": listeners}
 
 
 def _agent_cluster(options: EnvoyOptions) -> Json:
-    cluster, kind = _cluster(_AGENT, options.agent), "upstreams.http.v3.HttpProtocolOptions"
-    http2 = _typed(kind, explicit_http_config={"http2_protocol_options": {}})
-    cluster["typed_extension_protocol_options"] = {f"envoy.extensions.{kind}": http2}
+    cluster = _cluster(_AGENT, options.agent, is_http2=True)
     if options.agent_ca_pem:
         context = {"validation_context": {"trusted_ca": {"inline_string": options.agent_ca_pem}}}
         cluster["transport_socket"] = _extension(
@@ -111,13 +126,18 @@ def _agent_cluster(options: EnvoyOptions) -> Json:
     return cluster
 
 
-def _cluster(name: str, address: Address) -> Json:
+def _cluster(name: str, address: Address, *, is_http2: bool = False) -> Json:
     endpoints = [{"lb_endpoints": [{"endpoint": {"address": _address(address)}}]}]
-    return {"name": name, "type": "STATIC", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
+    made = {"name": name, "type": "STATIC", "load_assignment": {"cluster_name": name, "endpoints": endpoints}}
+    if is_http2:
+        kind = "upstreams.http.v3.HttpProtocolOptions"
+        http2 = _typed(kind, explicit_http_config={"http2_protocol_options": {}})
+        made["typed_extension_protocol_options"] = {f"envoy.extensions.{kind}": http2}
+    return made
 
 
 def _one_path(name: str, address: Address, path: str, cluster: str, rewritten: str) -> Json:
-    """A listener that shows one page of the admin port, and no other."""
+    """A listener that shows one page of a cluster, and no other."""
     route = {"match": {"path": path}, "route": {"cluster": cluster, "prefix_rewrite": rewritten}}
     manager = _extension(
         "http",

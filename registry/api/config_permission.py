@@ -8,13 +8,23 @@ from ..acl.caller import Caller
 from ..catalog.tables.intentions import SERVICE_INTENTIONS
 from ..config_entries.entry import Entry
 from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
+from ..config_entries.service_defaults import ProxyDefaults
 
 
 def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
     """Entries of a service go by the service, intentions by theirs, those of the whole mesh by `mesh`."""
     if kind == SERVICE_INTENTIONS:
         return authorizer.allows_intention(name, access)
-    return authorizer.allows(*_resource(kind, name), access)
+    return _serves_a_proxy(authorizer, kind, access) or authorizer.allows(*_resource(kind, name), access)
+
+
+def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
+    """Whoever may run a sidecar may read its defaults: a service's token builds Envoy's bootstrap."""
+    return (
+        kind == ProxyDefaults.KIND
+        and access is Access.READ
+        and authorizer.allows_any("service", Access.WRITE)
+    )
 
 
 def may_create(authorizer: Authorizer, kind: str) -> bool:
@@ -30,7 +40,7 @@ def require(caller: Caller, kind: str, name: str, access: Access) -> None:
     """Raises PermissionDenied."""
     if kind == SERVICE_INTENTIONS:
         caller.require_intention(name, access)
-    else:
+    elif not _serves_a_proxy(caller.may, kind, access):
         caller.require(*_resource(kind, name), access)
 
 

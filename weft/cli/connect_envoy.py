@@ -26,10 +26,11 @@ from .connect_options import (
 from .output import say, show_json
 
 if TYPE_CHECKING:
-    from registry.ads.bootstrap import EnvoyOptions
+    from registry.ads.bootstrap import EnvoyOptions, ExposedPath
 
 VERSION_TIMEOUT_S = 30.0
 READY_KEY, PROMETHEUS_KEY = "envoy_ready_bind_addr", "envoy_prometheus_bind_addr"
+TAGS_KEY = "envoy_stats_tags"
 _HOT_RESTART_FLAGS = ("--restart-epoch", "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")
 EPILOG = """
 \b
@@ -127,7 +128,7 @@ def _options(api: ApiClient, sidecar: Sidecar, given: Mapping[str, Any]) -> "Env
 
     config = ({} if given["no_central_config"] else _proxy_defaults(api)) | sidecar.config
     keys = (READY_KEY, PROMETHEUS_KEY)
-    if unused := sorted(key for key in config if key.startswith("envoy_") and key not in keys):
+    if unused := sorted(key for key in config if key.startswith("envoy_") and key not in (*keys, TAGS_KEY)):
         say(f"weft: ignoring {', '.join(unused)}; extend the bootstrap with -- --config-yaml", err=True)
     ready, prometheus = (parse_address(str(config[key]), key) if config.get(key) else None for key in keys)
     return EnvoyOptions(
@@ -142,7 +143,35 @@ def _options(api: ApiClient, sidecar: Sidecar, given: Mapping[str, Any]) -> "Env
         prometheus=prometheus,
         prometheus_path=given["prometheus_scrape_path"],
         prometheus_backend_port=given["prometheus_backend_port"],
+        exposed=[_exposed(it, config.get("bind_address") or sidecar.address) for it in sidecar.exposed],
+        stats_tags=_stats_tags(config.get(TAGS_KEY) or []),
     )
+
+
+def _exposed(given: Mapping[str, Any], host: str) -> "ExposedPath":
+    """A Nomad job in a network of its own lets the agent check its application so. Raises ConfigError."""
+    from registry.ads.bootstrap import ExposedPath
+
+    label, path, protocol = "Proxy.Expose.Paths", given.get("path"), given.get("protocol") or "http"
+    if not isinstance(path, str) or not path.startswith("/") or protocol not in ("http", "http2", "grpc"):
+        raise ConfigError(f"{label}: give a Path that begins with /, and the Protocol http or http2")
+    host = f"[{host}]" if ":" in host else host or "0.0.0.0"
+    return ExposedPath(
+        listener=parse_address(f"{host}:{given.get('listenerport') or ''}", f"{label}: ListenerPort"),
+        path=path.partition("?")[0],
+        application=parse_address(f"127.0.0.1:{given.get('localpathport') or ''}", f"{label}: LocalPathPort"),
+        is_http2=protocol != "http",
+    )
+
+
+def _stats_tags(given: object) -> dict[str, str]:
+    """Of NAME=VALUE. As in Consul, a name alone has the value 1."""
+    pairs = (str(it).partition("=") for it in (given if isinstance(given, list) else [given]))
+    return {
+        name.lower(): value if equals else "1"
+        for name, equals, value in pairs
+        if name and (value or not equals)
+    }
 
 
 def _proxy_defaults(api: ApiClient) -> dict[str, Any]:
@@ -151,7 +180,7 @@ def _proxy_defaults(api: ApiClient) -> dict[str, Any]:
         return dict(api.get("/v1/config/proxy-defaults/global", stale="").get("Config") or {})
     except ApiError as error:
         if error.status != 404:
-            reason = "the token lacks mesh:read" if error.status == 403 else error.text
+            reason = "this version of the servers needs mesh:read" if error.status == 403 else error.text
             say(f"weft: any envoy_* keys of proxy-defaults are not used: {reason}", err=True)
         return {}
 

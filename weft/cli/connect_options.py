@@ -55,6 +55,8 @@ class Sidecar(NamedTuple):
     config: dict[str, Any]
     node: str
     xds_port: int
+    address: str  # "" is the node's
+    exposed: list[dict[str, Any]]  # Proxy.Expose.Paths, with keys in lower case
 
 
 def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar:
@@ -75,9 +77,16 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
     if row.get("Kind") != "connect-proxy":
         raise ConfigError(f"{row['ID']} is not a sidecar: use --sidecar-for, or `weft gateway` for a gateway")
     proxy, xds = row["Proxy"], row.get("xDS", {"Node": "", "Port": -1})  # an older agent has none
-    return Sidecar(
-        row["ID"], proxy["DestinationServiceName"], proxy.get("Config") or {}, xds["Node"], xds["Port"]
-    )
+    service, config = proxy["DestinationServiceName"], proxy.get("Config") or {}
+    paths = _folded(proxy.get("Expose")).get("paths") or []
+    exposed = [_folded(it) for it in (paths if isinstance(paths, list) else [paths])]
+    return Sidecar(row["ID"], service, config, xds["Node"], xds["Port"], row["Address"], exposed)
+
+
+def _folded(given: object) -> dict[str, Any]:
+    """The agent echoes `Expose` as it came: in either spelling, and from HCL as a list of one."""
+    pairs = given[0] if isinstance(given, list) and given else given
+    return {key.replace("_", "").lower(): it for key, it in pairs.items()} if isinstance(pairs, dict) else {}
 
 
 def _sidecar_of(api: ApiClient, service: str) -> str:

@@ -6,7 +6,6 @@ import re
 
 import pytest
 
-from tests.support.guarded import MANAGEMENT
 from weft.cli import run
 
 
@@ -47,11 +46,27 @@ async def test_the_flags_that_nomad_gives(connect):
 async def test_bootstrap_keys_come_from_proxy_defaults(site, connect):
     config = {"envoy_prometheus_bind_addr": "127.0.0.1:9102", "envoy_statsd_url": "udp://localhost:8125"}
     await site.told("PUT", "/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": config})
-    line = f"envoy -sidecar-for web -bootstrap -token {MANAGEMENT}"
+    line = "envoy -sidecar-for web -bootstrap"
     _, out, err = await connect(f"{line} -prometheus-scrape-path /scrape -prometheus-backend-port 20100")
     assert all(it in out for it in ("9102", "/scrape", "20100")) and "ignoring envoy_statsd_url" in err
     _, out, _ = await connect(f"{line} -no-central-config")
     assert bootstrap(out)["static_resources"]["listeners"] == []
+
+
+async def test_only_a_token_that_may_run_a_sidecar_reads_proxy_defaults_without_mesh_read(site, token):
+    entry = {"Kind": "proxy-defaults", "Name": "global"}
+    await site.told("PUT", "/v1/config", entry)
+    await site.told("PUT", "/v1/config", {"Kind": "mesh"})
+    await site.told("PUT", "/v1/acl/policy", {"Name": "r", "Rules": 'service_prefix "" { policy = "read" }'})
+    reader = await site.told("PUT", "/v1/acl/token", {"Policies": [{"Name": "r"}]})
+    for holder, method, path, body, expected in (
+        (token, "GET", "/v1/config/proxy-defaults/global", None, 200),
+        (token, "GET", "/v1/config/mesh/mesh", None, 403),
+        (token, "PUT", "/v1/config", entry, 403),
+        (reader, "GET", "/v1/config/proxy-defaults/global", None, 403),
+    ):
+        status, _, _ = await site.client.call(method, path, body, X_Consul_Token=holder["SecretID"])
+        assert status == expected, (method, path)
 
 
 async def test_another_teams_proxy_that_names_this_instance_is_not_its_sidecar(site, connect):
