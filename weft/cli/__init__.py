@@ -53,6 +53,7 @@ COMMANDS = {
     "proxies": "List sidecars and the state of their configuration.",
     "peering": "Join this cluster to others.",
     "migrate": "Move from App Mesh, Consul or Istio.",
+    "consul": "Run a command in Consul's spelling, or install a `consul` that does.",
     "kv": "Read and write the key/value store.",
     "join-token": "Manage the tokens that let agents join.",
     "login": "Log in with an auth method and save the token.",

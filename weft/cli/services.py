@@ -134,6 +134,13 @@ def _read(file: Path, api: ApiClient) -> tuple[list[Body], list[Body]]:
     return services, checks
 
 
+def ids_in(file: Path, api: ApiClient) -> list[str]:
+    """Of the services that `file` defines. Raises UsageError."""
+    from registry.local_services.definition_shapes import field_of
+
+    return [str(field_of(it, "id") or field_of(it, "name", "service")) for it in _read(file, api)[0]]
+
+
 def _write(path: Path, answer: Any) -> None:
     from ..kernel.credential import Credential
 

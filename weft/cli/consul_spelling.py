@@ -1,0 +1,150 @@
+"""Reads a command line of Consul, and spells it for the command of Weft that does the same."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import click
+
+ARGUMENT = "argument"  # Consul's flag is an argument of Weft's command
+_NO_EFFECT = ("client-cert", "client-key")  # Weft asks for no client certificate
+_TENANTS = ("namespace", "partition", "ns")
+_BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "false"), False)
+
+
+@dataclass(frozen=True, slots=True)
+class Spelling:
+    """`words` name Weft's command, where it has another name. `idle` switches change nothing in Weft."""
+
+    words: str = ""
+    renamed: Mapping[str, str] = field(default_factory=dict)
+    idle: tuple[str, ...] = ()
+
+
+_SAME = Spelling()
+_META = ("meta",)  # adds Raft indexes to a table
+_BY_NAME, _BY_ID = {"name": ARGUMENT}, {"id": ARGUMENT, "accessor-id": ARGUMENT}
+COMMANDS: dict[str, Spelling] = {
+    "acl auth-method create": Spelling(renamed=_BY_NAME, idle=_META),
+    "acl auth-method delete": Spelling(renamed=_BY_NAME),
+    "acl binding-rule delete": Spelling(renamed=_BY_ID),
+    "acl role create": Spelling(renamed=_BY_NAME | {"policy-name": "policy"}, idle=_META),
+    "acl token create": Spelling(
+        renamed={"policy-name": "policy", "role-name": "role", "expires-ttl": "ttl"}, idle=("local", "meta")
+    ),
+    "acl token delete": Spelling(renamed=_BY_ID),
+    "acl token read": Spelling(renamed=_BY_ID, idle=("self", "meta")),
+    "connect envoy": Spelling(idle=("omit-deprecated-tags", "enable-config-gen-logging")),
+    **dict.fromkeys(
+        ("acl binding-rule create", "acl policy create", "acl policy read"), Spelling(idle=_META)
+    ),
+    **{
+        f"acl {it} list": Spelling(idle=_META)
+        for it in ("auth-method", "binding-rule", "policy", "role", "token")
+    },
+    **{
+        f"{group} {verb}".strip(): _SAME
+        for group, verbs in {
+            "": "login logout maint members reload version",
+            "acl": "bootstrap",
+            "acl policy": "delete",
+            "acl role": "delete",
+            "catalog": "datacenters nodes services",
+            "config": "delete list read write",
+            "connect ca": "get-config",
+            "intention": "check create delete get list match",
+            "kv": "delete export get import put",
+            "operator autopilot": "get-config set-config state",
+            "operator raft": "list-peers remove-peer transfer-leader",
+            "services": "deregister register",
+            "snapshot": "inspect restore save",
+        }.items()
+        for verb in verbs.split()
+    },
+}
+_INSTEAD = {
+    "agent": "run `weft agent` or `weft server`",
+    "connect proxy": "run `weft sidecar`",
+    "debug": "run `weft debug`",
+    "exec": "Weft runs no remote commands",
+    "force-leave": "see `weft operator remove-agent`",
+    "join": "see `weft join`",
+    "leave": "stop the agent, or see `weft leave`",
+    "lock": "Consul's own program works with a Weft agent",
+    "peering": "see `weft peering`",
+    "rtt": "Weft measures no round-trip times",
+    "tls": "see `weft tls`",
+    "watch": "Consul's own program works with a Weft agent",
+}
+
+
+class Line(NamedTuple):
+    """The arguments of Weft's command, and the datacenter that they are meant for, if one is named."""
+
+    arguments: list[str]
+    datacenter: str
+
+
+def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
+    """The name of a command, and the words after it. Raises ClickException."""
+    if words[0] in ("-v", "-version", "--version"):
+        return "version", ()
+    names = [" ".join(words[:count]) for count in (3, 2, 1) if count <= len(words)]
+    for name in names:
+        if name in COMMANDS:
+            return name, words[name.count(" ") + 1 :]
+    for name in names:
+        if name in _INSTEAD:
+            raise click.ClickException(f"`consul {name}` is not a command of Weft: {_INSTEAD[name]}")
+        if near := sorted(it.removeprefix(f"{name} ") for it in COMMANDS if it.startswith(f"{name} ")):
+            raise click.ClickException(f"of `consul {name}`, Weft has only: {', '.join(near)}")
+    raise click.ClickException(f"`consul {words[0][:40]}` is not a command of Weft; see: weft consul --help")
+
+
+def respelled(
+    name: str, words: Sequence[str], switches: Mapping[str, bool], *, is_tls: bool, address: str
+) -> Line:
+    """`switches` tells of each option of Weft's command whether it takes no value. `is_tls` and `address` are
+    what the environment says. Raises UsageError."""
+    spelling, rest = COMMANDS[name], list(words)
+    options, arguments, datacenter = [], [], ""
+    for flag, value in _flags(rest, spelling, switches):
+        if flag in ("h", "help"):
+            return Line(["--help"], "")
+        if flag in _TENANTS and value not in ("", "default"):
+            raise click.UsageError(f"-{flag}: Weft has only the default one")
+        if flag == ARGUMENT:
+            arguments.append(value or "")
+        elif flag == "http-addr":
+            address = value or ""
+        elif flag == "datacenter":
+            datacenter = value or ""
+        elif flag == "format" and value == "pretty":
+            continue
+        elif f"--{flag}" in switches:
+            options.append(f"--{flag}" if value is None else f"--{flag}={value}")
+    if address and "--http-addr" in switches:
+        options.append(f"--http-addr={'https://' if is_tls and '://' not in address else ''}{address}")
+    return Line([*options, "--", *arguments, *rest], datacenter)
+
+
+def _flags(
+    words: list[str], spelling: Spelling, switches: Mapping[str, bool]
+) -> Iterator[tuple[str, str | None]]:
+    """Takes the flags off `words` as Go does, up to the first argument. A switch that is on has no value."""
+    known = dict.fromkeys((*_NO_EFFECT, *_TENANTS, "datacenter", "http-addr", ARGUMENT), False)
+    known |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)  # a fresh answer is a stale one too
+    known |= {flag.removeprefix("--"): is_switch for flag, is_switch in switches.items()}
+    while words and words[0].startswith("-") and words[0] != "-" and (word := words.pop(0)) != "--":
+        given, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
+        flag = spelling.renamed.get(given, given)
+        if flag not in known or given == ARGUMENT:
+            raise click.UsageError(f"Weft's command has no flag -{given[:40]}")
+        if not known[flag]:
+            if not equals and not words:
+                raise click.UsageError(f"-{given} needs a value")
+            yield flag, value if equals else words.pop(0)
+        elif equals and value.lower() not in _BOOLEANS:
+            raise click.UsageError(f"-{given} is true or false")
+        elif not equals or _BOOLEANS[value.lower()]:
+            yield flag, None
