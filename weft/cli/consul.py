@@ -46,9 +46,8 @@ def command(context: click.Context, folder: Path | None, words: tuple[str, ...])
     else:
         try:
             _run(context, words)
-        except click.UsageError as error:
-            error.exit_code = 1  # as in Consul, where 2 is the denial of `intention check`
-            raise
+        except click.UsageError as error:  # exits with 1, because 2 is the denial of `intention check`
+            raise click.ClickException(f"{error.format_message()} (add -h for the flags)") from None
 
 
 def _run(context: click.Context, words: Sequence[str]) -> None:

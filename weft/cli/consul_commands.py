@@ -102,7 +102,7 @@ def _entries(api: ApiClient, kind: str, expression: str) -> None:
 @click.option("--separator", default="/", show_default=True, metavar="TEXT")
 @takes_address
 @click.pass_context
-def _get(context: click.Context, api: ApiClient, key: str, separator: str, **asked: bool) -> None:
+def _get(context: click.Context, /, api: ApiClient, key: str, separator: str, **asked: bool) -> None:
     """Print the value of KEY."""
     key, keys, recurse = key.removeprefix("/"), asked.pop("keys"), asked.pop("recurse")
     if keys:
@@ -147,7 +147,7 @@ def _deregister(context: click.Context, api: ApiClient, files: tuple[Path, ...],
 @takes_address
 @takes_format
 @click.pass_context
-def _create_policy(context: click.Context, rules: str, **given: Any) -> None:
+def _create_policy(context: click.Context, /, rules: str, **given: Any) -> None:
     """Create a policy."""
     is_file = rules == "-" or rules.startswith("@")
     source = {"rules_file": rules.removeprefix("@")} if is_file else {"rules": rules}
