@@ -20,6 +20,7 @@ OPAQUE_ITEMS_MAX = 1024  # in all of an opaque object
 INTEGER_MAX = 2**31 - 1
 PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
 STREAM_FIELDS_LEVEL = 24  # idle limits, client timeouts, the buffer budget, KeepSlashes
+PORT_FIELDS_LEVEL = 26
 
 Check = Callable[[str, str], None]  # value and path; raises InvalidEntry
 
@@ -332,6 +333,11 @@ def since_peering(made: Any) -> Any:
 def since_streams(made: Any) -> Any:
     """A field that servers before STREAM_FIELDS_LEVEL do not know."""
     return field(replace(spec_of(made), level=STREAM_FIELDS_LEVEL), made.default)
+
+
+def since_ports(made: Any) -> Any:
+    """A field that servers before PORT_FIELDS_LEVEL do not know."""
+    return field(replace(spec_of(made), level=PORT_FIELDS_LEVEL), made.default)
 
 
 def _is_empty(value: object) -> bool:

@@ -23,6 +23,7 @@ from .fields import (
     optional_integer,
     pattern,
     since_peering,
+    since_ports,
     since_streams,
     tenancy,
     text,
@@ -33,6 +34,7 @@ from .routing import POLICIES, FailoverPolicy, PrioritizeByLocality
 from .schema import refuse_unless
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
+OVERRIDES_MAX = 256
 _ENVOY = "there is no Envoy here"
 _TRANSPARENT = "set `Proxy.Mode` in each service's registration"
 _EXPOSE = "checks of other machines go to the sidecar's own port"
@@ -54,7 +56,11 @@ class Limits:
     """Circuit breakers. What is above them fails at once, and is counted."""
 
     max_connections: int = integer(
-        "MaxConnections", "Connections to all instances together; no limit by default.", 0, 1_000_000
+        "MaxConnections",
+        "Connections to all instances together; no limit by default. Requests and TCP streams share a "
+        "connection, so this does not limit them.",
+        0,
+        1_000_000,
     )
     max_pending: int = integer(
         "MaxPendingRequests", "Requests waiting for a connection; 16384 by default.", 0, 65_536
@@ -197,7 +203,7 @@ class Upstreams:
         "Defaults", UpstreamConfig, "Settings for all upstreams of this service."
     )
     overrides: tuple[UpstreamConfig, ...] = objects(
-        "Overrides", UpstreamConfig, "Settings for single upstreams, by Name.", most=256
+        "Overrides", UpstreamConfig, "Settings for single upstreams, by Name.", most=OVERRIDES_MAX
     )
 
     def check(self, path: str) -> None:
@@ -309,6 +315,15 @@ class ServiceDefaults(Entry):
             "KeepSlashes",
             "Passes `%2F`, `%5C` and `//` in paths to this service, also where rules read the path. "
             "Overrides the `mesh` entry.",
+        )
+    )
+    virtual_port: int = since_ports(
+        integer(
+            "VirtualPort",
+            "The only port of this service's virtual address; any port by default. A transparent proxy "
+            "resets connections to other ports.",
+            0,
+            65_535,
         )
     )
     upstreams: Upstreams | None = nested(

@@ -88,6 +88,7 @@ class OutboundCompiler:
                 caller.proxy.mode,
                 caller.proxy.rest_json,
                 address,
+                caller.state[CONFIG_ENTRIES],
                 linked,
                 caller.knows_peering,
             )

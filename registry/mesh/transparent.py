@@ -14,6 +14,7 @@ from ..catalog.tables.intentions import INTENTIONS, WILDCARD, watch_intention_so
 from ..catalog.tables.services import Proxy, Upstream
 from ..catalog.tables.transparent_proxies import WATCH_ADDRESSES
 from ..catalog.tables.virtual_addresses import ADDRESSES, ROUTED, virtual_address
+from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.compile import compile_chain
 from ..intentions.match import check
 from .memo import Memo
@@ -68,7 +69,10 @@ def original_destinations(state: State, proxy: Proxy, name: str) -> list[str]:
     if proxy.mode != TRANSPARENT:
         return []
     real = [at for at, service in read_transparent(proxy.rest_json).addresses.items() if service == name]
-    return [it for it in (virtual_address(state, name), *real) if it]
+    virtual, defaults = virtual_address(state, name), get_config(state, ServiceDefaults.KIND, name)
+    if virtual and isinstance(defaults, ServiceDefaults) and defaults.virtual_port:
+        virtual += f":{defaults.virtual_port}"
+    return [it for it in (virtual, *real) if it]
 
 
 def _destinations(state: State, cluster: Cluster) -> dict[str, list[str]]:

@@ -46,6 +46,12 @@ def test_upstreams_follow_the_catalog_and_the_intentions(site):
     assert not orders.has_listener and str(site.sidecar().transparent) == "127.0.0.1:15001"
 
 
+def test_a_virtual_port_closes_the_other_ports(site):
+    (address,) = site.sidecar().upstreams["orders"].original_destinations
+    site.put("service-defaults", "orders", VirtualPort=80)
+    assert site.sidecar().upstreams["orders"].original_destinations == (f"{address}:80",)
+
+
 def test_a_routed_name_goes_by_the_service_that_it_leads_to(site):
     intend(site, "*", "*", allow=False)
     site.put("proxy-defaults", "global", Config={"protocol": "http"})
