@@ -41,8 +41,14 @@ def test_each_redirect_rule_names_the_user_and_a_destination():
         ("names --alias 'a b=c'", "write HOST=SERVICE"),
         ("names --alias a..b=c", "label is empty"),
         ("names --alias com=c", "full host name"),
+        ("names --alias a.b=c --search 'x y'", "no --alias lies in"),
     ],
 )
 def test_bad_input_is_refused(typed, problem):
     done = dry_run(typed)
     assert done.exit_code and problem in f"{done.output}{done.exception}"
+
+
+def test_a_search_domain_goes_before_the_short_names():
+    done = dry_run("names --alias a.staging.svc=a.staging --search staging.svc --short")
+    assert "~a.staging.svc staging.svc virtual.consul\n" in done.output

@@ -36,12 +36,24 @@ LINK_ADDRESS = "169.254.88.53/32"  # systemd-resolved ignores a link without an 
 )
 @click.option("--short", is_flag=True, help="Resolve a plain `orders` as orders.virtual.consul.")
 @click.option(
+    "--search",
+    default="",
+    metavar="DOMAIN",
+    help="Resolve a plain `orders` as the alias orders.DOMAIN. It goes before --short.",
+)
+@click.option(
     "--dns-port", type=click.IntRange(1, 65535), default=8600, show_default=True, help="The agent's."
 )
 @click.option("--off", is_flag=True, help="Undo this command.")
 @dry_run_option
 def command(
-    token_file: Path | None, alias: tuple[str, ...], short: bool, dns_port: int, off: bool, dry_run: bool
+    token_file: Path | None,
+    alias: tuple[str, ...],
+    short: bool,
+    search: str,
+    dns_port: int,
+    off: bool,
+    dry_run: bool,
 ) -> None:
     """Let this machine resolve the names of the mesh.
 
@@ -49,7 +61,9 @@ def command(
     restarts the agent. Each run replaces the aliases of the last.
     """
     token = read_token(token_file) if token_file else ""
-    text = drop_in(alias, dns_port, is_short=short, has_token=bool(token) or TOKEN_FILE.exists())
+    text = drop_in(
+        alias, dns_port, is_short=short, has_token=bool(token) or TOKEN_FILE.exists(), search=search
+    )
     if dry_run:
         say(
             *(
@@ -74,7 +88,7 @@ def command(
     say("systemd-resolved now asks the agent. Try: getent hosts NAME.virtual.consul")
 
 
-def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: bool) -> str:
+def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: bool, search: str = "") -> str:
     """Weft needs its own link: of two global servers, systemd-resolved stays with the one that last answered.
 
     No step can fail the agent. Raises BadParameter.
@@ -84,7 +98,10 @@ def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: boo
         raise click.BadParameter(
             f"{plain[0]!r}: give the full host name, or use --short", param_hint="--alias"
         )
-    domains = [f"~{it}" for it in ("consul", "weft", *hosts)] + (["virtual.consul"] if is_short else [])
+    if search and not any(it.lower().endswith(f".{search.lower()}") for it in hosts):
+        raise click.BadParameter(f"no --alias lies in {search[:80]!r}; give one", param_hint="--search")
+    domains = [f"~{it}" for it in ("consul", "weft", *hosts)]
+    domains += filter(None, (search, "virtual.consul" if is_short else ""))
     steps = (
         f"ip link add {LINK} type dummy",
         f"ip link add {LINK} type bridge",  # for kernels without dummy links
