@@ -9,14 +9,16 @@ import orjson
 from weft.kernel.errors import WeftError
 
 from ..config_entries.api_rules import taken
-from ..config_entries.checks import NAME, service_name
+from ..config_entries.checks import NAME
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.kinds import KINDS, entry_of
 from ..config_entries.schema import Spec, canonical, fields_of, show
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.validate import ROUTING
 from ..mesh.entrance import check_parts
+from .external import KIND as EXTERNAL
 from .plan import Json, Key, Level, Plan, compact
+from .redirect_ports import assign_ports
 from .source import Field
 
 INTENTIONS = "service-intentions"
@@ -69,8 +71,16 @@ def finish(plan: Plan) -> Plan:
         if not (_HOST.fullmatch(host) and _HOST.fullmatch(service)):
             del plan.aliases[host]
             plan.note(Level.DROPPED, f"host {host[:80]}", "This is not a host name. It gets no alias.")
+    assign_ports(plan)
     plan.drop_unread()
     return plan
+
+
+def pruned(plan: Plan, kind: type, part: Json, origin: Field) -> Json:
+    """One resource's part of a shared entry, without what Weft refuses. That resource gets the notes."""
+    for path, reason in list(_prune(kind, part, "")):
+        plan.note(Level.DROPPED, Field(None, origin.resource, path=f"(as {path})"), reason)
+    return part
 
 
 def file_name(folder: str, name: str) -> str:
@@ -86,17 +96,21 @@ def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str =
     plan.definitions[file], plan.origins[Key("definition", file)] = definition, origin
 
 
-def check_definitions(plan: Plan, read: Callable[[bytes], object]) -> None:
-    """Removes and reports the definitions for which `read`, an agent's reader, raises WeftError."""
+def check_definitions(plan: Plan, admit: Callable[[Json], object]) -> None:
+    """Removes and reports the services for which `admit`, a registry's own checks, raises WeftError."""
     for file, definition in list(plan.definitions.items()):
         try:
-            read(orjson.dumps(definition))
-            if "Connect" in definition:
-                service_name(definition["Name"], "Name")
+            admit(definition)
         except WeftError as error:
             del plan.definitions[file]
             origin = plan.origins[Key("definition", file)]
-            plan.note(Level.DROPPED, origin, f"Weft refuses the service definition: {error}.")
+            plan.leave_out(origin, f"Weft refuses the service definition: {error}.")
+    for key in [it for it in plan.items if it.kind == EXTERNAL]:
+        try:
+            admit(plan.items[key]["Service"])
+        except WeftError as error:
+            del plan.items[key]
+            plan.leave_out(plan.origins[key], f"Weft refuses {key}: {error}.")
 
 
 def _prune(kind: Any, raw: Any, path: str) -> Iterator[tuple[str, str]]:
@@ -157,7 +171,8 @@ def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
     if origin.resource == str(key):
         plan.drop(origin, text, level)
     else:
-        plan.note(level, origin, text)
+        for source in plan.sources.get(key, {"": origin}).values():
+            plan.note(level, source, text)
 
 
 def _broken_chains(plan: Plan) -> Iterator[tuple[Key, WeftError]]:

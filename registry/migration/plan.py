@@ -51,8 +51,10 @@ class Plan:
     definitions: dict[str, Json] = field(default_factory=dict)  # of services, by file name
     aliases: dict[str, str] = field(default_factory=dict)  # old host name -> service
     origins: dict[Key, Field] = field(default_factory=dict)
+    sources: dict[Key, dict[str, Field]] = field(default_factory=dict)  # all resources in a config entry
     _resources: dict[str, Field] = field(default_factory=dict)
     _left_out: set[str] = field(default_factory=set)
+    _partial: set[str] = field(default_factory=set)
     _notes: dict[Note, None] = field(default_factory=dict)
 
     def read(self, resource: Field) -> Field:
@@ -77,9 +79,22 @@ class Plan:
         self.spend(1 + len(name) // CHARS_PER_STEP, origin)
         if (key := Key(kind, name)) not in self.items:
             self.put(key, {"Kind": kind, "Name": name}, origin)
+        self.sources.setdefault(key, {}).setdefault(origin.resource, origin)
         return self.items[key]
 
     def note(self, level: Level, about: Field | str, text: str) -> None:
+        """Only a step for the user leaves a resource whole."""
+        self._add(level, about, text)
+        if level != Level.TODO:
+            self._partial.add(about if isinstance(about, str) else about.resource)
+
+    def remark(self, about: Field, text: str) -> None:
+        """Reports a change that alters no answer, if the field is present."""
+        if about:
+            about.take()
+            self._add(Level.CHANGED, about, text)
+
+    def _add(self, level: Level, about: Field | str, text: str) -> None:
         place = (about, "") if isinstance(about, str) else (about.resource, about.path)
         file = "" if isinstance(about, str) else about.file
         self.budget.spend(OUTPUT_STEPS + sum(map(len, (*place, text))) // CHARS_PER_STEP, file, place[0])
@@ -93,6 +108,11 @@ class Plan:
             if not about.path:
                 self._left_out.add(about.resource)
 
+    def leave_out(self, about: Field, text: str) -> None:
+        """Reports a resource of which the plan keeps nothing that works."""
+        self.note(Level.DROPPED, about, text)
+        self._left_out.add(about.resource)
+
     def drop_unread(self) -> None:
         for resource in self._resources.values():
             for it in resource.unread():
@@ -104,10 +124,9 @@ class Plan:
 
     def tally(self) -> dict[str, Counter[str]]:
         """For each kind of the source, how many resources are `whole`, `partial` and `left out`."""
-        partial = {it.resource for it in self._notes if it.level in (Level.WIDER, Level.DROPPED)}
         found: dict[str, Counter[str]] = {}
         for name in sorted(self._resources):
-            fate = "left out" if name in self._left_out else "partial" if name in partial else "whole"
+            fate = "left out" if name in self._left_out else "partial" if name in self._partial else "whole"
             found.setdefault(name.partition("/")[0], Counter())[fate] += 1
         return found
 

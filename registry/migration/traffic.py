@@ -6,13 +6,24 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from weft.proxy_rules.routes import ALL
 from weft.proxy_rules.targets import PENDING_DEFAULT
 
-from .plan import Json, Level, Plan
+from ..config_entries.service_defaults import OVERRIDES_MAX, UpstreamConfig
+from .admission import pruned
+from .plan import Json, Key, Level, Plan, compact
 from .source import Field
 
 PENDING_REQUESTS_MAX = 65_536  # what the registry takes
+REQUESTS_MAX = 1_000_000  # likewise; a higher limit stands for none
 OTHER_DEFAULTS = (
     "By default, Weft ejects an instance after 5 failures in a row, "
-    f"and lets {PENDING_DEFAULT} requests wait."
+    f"and lets {PENDING_DEFAULT} requests wait. Without a RetryBudget, it retries a fifth of the requests "
+    "at most."
+)
+NO_ROUTE = "no-route"
+"""A service without instances. It takes the requests that the source would not forward."""
+NO_RETRY_BUDGET = {"Percent": 100, "Min": 10_000}  # the most that the registry takes
+NO_QUEUE = (
+    "The plan limits concurrent requests to the number of HTTP/1.1 connections. "
+    "Further requests get 503 at once, and do not wait."
 )
 Weighted = Sequence[tuple[int, Json]]  # relative weights, each with the fields of a split
 
@@ -53,22 +64,57 @@ def percentages(weights: Sequence[int]) -> list[float]:
     return [it * 100 / ALL for it in steps]
 
 
-def pending_requests(plan: Plan, limit: Field) -> int:
-    if limit.integer() > PENDING_REQUESTS_MAX:
-        plan.note(Level.CHANGED, limit, f"Weft lets at most {PENDING_REQUESTS_MAX} requests wait.")
-    return min(limit.integer(), PENDING_REQUESTS_MAX)
+def protocol_of(plan: Plan, service: str) -> str:
+    """As the plan declares it so far."""
+    return str(plan.items.get(Key("service-defaults", service), {}).get("Protocol", ""))
+
+
+def limits(plan: Plan, protocol: str, connections: Field, pending: Field, requests: Field) -> Json:
+    """Envoy's circuit breakers. Sidecars multiplex, so Weft's MaxConnections would limit no call.
+
+    Envoy's does not limit HTTP/2 either. A service without a declared protocol counts as HTTP/1.1.
+    For TCP, see `limit_tcp`.
+    """
+    most, waiting = requests.integer(), min(pending.integer(), PENDING_REQUESTS_MAX)
+    if not connections.integer() or protocol in ("http2", "grpc"):
+        if connections.integer():
+            plan.remark(connections, "It limits no HTTP/2 request, so the plan omits it.")
+        if pending.integer() > waiting:
+            plan.remark(pending, f"Weft lets at most {PENDING_REQUESTS_MAX} requests wait.")
+    elif (
+        protocol != "tcp" and connections.integer() <= REQUESTS_MAX and not 0 < most <= connections.integer()
+    ):
+        plan.drop(connections, NO_QUEUE)
+        most, waiting = connections.integer(), 0
+    return dict(
+        compact({"MaxConcurrentRequests": most if most <= REQUESTS_MAX else 0, "MaxPendingRequests": waiting})
+    )
+
+
+def limit_tcp(plan: Plan, service: str, connections: Field) -> None:
+    """App Mesh and Istio hold each instance to the limit."""
+    if 0 < connections.integer() <= REQUESTS_MAX:
+        plan.entry("service-defaults", service, connections)["MaxInboundConnections"] = connections.integer()
+        text = (
+            "The plan sets MaxInboundConnections. An instance refuses further connections at once, and takes "
+            "no more callers' sidecars than that."
+        )
+        plan.drop(connections, text)
 
 
 def override(plan: Plan, callers: Iterable[str], service: str, settings: Json, origin: Field) -> None:
     """Weft keeps ejection and connection limits with each caller."""
-    names = sorted(callers)
+    names, settings = sorted(callers), pruned(plan, UpstreamConfig, settings, origin)
     if settings and not names:
         text = "The input names no caller. Set ejection and limits in the UpstreamConfig of each caller."
         plan.note(Level.DROPPED, origin, text)
     plan.spend(len(names), origin)
     for caller in names if settings else ():
         config = plan.entry("service-defaults", caller, origin).setdefault("UpstreamConfig", {})
-        config.setdefault("Overrides", []).append({"Name": service, **settings})
+        if len(overrides := config.setdefault("Overrides", [])) < OVERRIDES_MAX:
+            overrides.append({"Name": service, **settings})
+        else:
+            plan.note(Level.DROPPED, origin, f"A caller has settings for at most {OVERRIDES_MAX} upstreams.")
 
 
 def meta_key(label: str) -> str:

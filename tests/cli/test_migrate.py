@@ -180,11 +180,41 @@ def test_the_files_of_an_agent_keep_their_checks(migrate, tmp_path):
     assert file.read_text() == "edited"
 
 
-def test_a_definition_that_an_agent_would_refuse_is_reported(migrate, tmp_path):
-    file = saved(tmp_path / "db.hcl", 'service { name = "db" port = 70000 }')
+TWICE = ", ".join(f'{{ destination_name = "a" local_bind_port = {it} }}' for it in (8, 9))
+
+
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        ('name = "db" port = 70000', "Invalid Port"),
+        ('name = "consul"', "the registry's own"),
+        ('name = "a b" connect { sidecar_service {} }', "letters, digits"),
+        ('name = "db" connect { sidecar_service { proxy { config { protocol = "x" } } } }', "not supported"),
+        (
+            f'name = "db" connect {{ sidecar_service {{ proxy {{ upstreams = [{TWICE}] }} }} }}',
+            "declared twice",
+        ),
+    ],
+)
+def test_a_definition_that_weft_would_refuse_is_left_out(migrate, tmp_path, text, problem):
+    file = saved(tmp_path / "db.hcl", f"service {{ {text} }}")
     found = json.loads(migrate("consul", "--only=services", "--definitions", file, "--format=json"))
     assert not found["Definitions"]
-    assert "Invalid Port" in found["Notes"][0]["Text"]
+    assert [(it["Read"], it["LeftOut"]) for it in found["Read"]] == [(1, 1)]
+    assert problem in found["Notes"][0]["Text"]
+
+
+def test_an_external_service_moves_once(sides, migrate):
+    service = {"Service": "rds", "Port": 5432, "Tags": ["a"], "Meta": {"empty": ""}}
+    check = {"Name": "ping", "Status": "passing", "ServiceID": "rds"}
+    sides[0].put(
+        "catalog/register", {"Node": "aws", "Address": "db.example", "Service": service, "Check": check}
+    )
+    assert "Items written: 1. Weft matches" in migrate("consul", "--only=services", "--apply")
+    assert "Items written: 0." in migrate("consul", "--only=services", "--apply")
+    (found,) = sides[1].api.get("/v1/health/service/rds", passing="")
+    assert (found["Node"]["Address"], found["Service"]["Port"]) == ("db.example", 5432)
+    sides[0].put("catalog/deregister", {"Node": "aws"})
 
 
 def test_a_wrong_address_or_token_is_named(sides, migrate, tmp_path):

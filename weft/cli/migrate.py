@@ -55,7 +55,8 @@ def appmesh(paths: Sequence[str], mesh: str, parameter: Sequence[str], **given: 
     """Move a mesh of AWS App Mesh.
 
     Each PATH is a file, a directory, or "-" for standard input. The files hold answers of `aws appmesh
-    describe-*`, CloudFormation templates, Terraform state or ECS task definitions.
+    describe-*`, CloudFormation templates, Terraform state, manifests of the EKS controller or ECS task
+    definitions.
     """
     from registry.migration.appmesh.translate import Options, translate
 
@@ -132,7 +133,8 @@ def istio(paths: Sequence[str], identity: Sequence[str], faults_until: datetime 
 def consul(only: Sequence[str], agent: Sequence[str], definitions: Sequence[str], **given: Any) -> int:
     """Move a running Consul datacenter.
 
-    The command copies ACLs, config entries, intentions, keys and prepared queries. It only reads Consul.
+    The command copies ACLs, config entries, intentions, keys, prepared queries and external services.
+    It only reads Consul.
     """
     from registry.migration.consul.translate import translate
 

@@ -65,12 +65,14 @@ def read_dump(
     """Raises WeftError."""
     from registry.acl.templates import GLOBAL_MANAGEMENT_ID
     from registry.config_entries.kinds import KINDS, NOT_YET
+    from registry.migration.consul.bridge import mark_of
     from registry.migration.consul.rows import ACL_KINDS
     from registry.migration.consul.translate import Dump
 
     of_part = {"acl": ACL_KINDS, "config": (*KINDS, *NOT_YET), "kv": ("key",), "queries": ("query",)}
     kinds, has_services = {kind for it in parts for kind in of_part.get(it, ())}, "services" in parts
     settings, policies = consul.settings, (consul.token or {}).get("Policies") or ()
+    parts_of_files = [_definitions(it) for it in files if has_services]
     return Dump(
         settings=settings,
         now=utc_now(),
@@ -79,9 +81,10 @@ def read_dump(
         is_whole=not settings.has_acls or any(it["ID"] == GLOBAL_MANAGEMENT_ID for it in policies),
         needs_list_right=bool(consul.agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy")),
         others=list(_others(consul)),
-        services=_service_names(consul) if has_services else (),
+        instances=[it for it in consul.instances() if not mark_of(it["Service"])] if has_services else (),
         agents=[_agent(it) for it in (consul, *agents) if has_services],
-        files=[found for it in files if has_services for found in _definitions(it)],
+        files=[it for services, _ in parts_of_files for it in services],
+        file_checks=[it for _, checks in parts_of_files for it in checks],
     )
 
 
@@ -93,14 +96,6 @@ def _others(consul: Registry) -> Iterator[str]:
         yield from (f"{kind}/{it['Name']}" for it in rows if it["Name"] != "default")
 
 
-def _service_names(consul: Registry) -> set[str]:
-    from registry.catalog.feature_level import SERVER_SERVICE
-    from registry.migration.consul.bridge import mark_of
-
-    rows = (it["Service"] for it in consul.instances())
-    return {it["Service"] for it in rows if not it.get("Kind") and not mark_of(it)} - {SERVER_SERVICE}
-
-
 def _agent(agent: Registry) -> "Agent":
     from registry.migration.consul.definitions import Agent
 
@@ -108,13 +103,15 @@ def _agent(agent: Registry) -> "Agent":
     return Agent(agent.agent["Config"]["NodeName"], services, checks)
 
 
-def _definitions(path: Path) -> "list[tuple[str, Json]]":
+def _definitions(path: Path) -> "list[list[tuple[str, Json]]]":
+    """The services and the checks of a file."""
     from registry.local_services.definition_shapes import FILE_BYTES_MAX, bodies, split
 
     from ..kernel.hcl import loads
 
     file = str(path)
     document = loads(read_text(path, file, FILE_BYTES_MAX), file, bytes_max=FILE_BYTES_MAX)
-    if others := [it for it in document if it.lower() not in ("service", "services")]:
+    ours, others = split(document)
+    if others:
         say(f"{file}: not a service, so not in the plan: {', '.join(others)}", err=True)
-    return [(file, it) for it in bodies(split(document)[0], "service", file)]
+    return [[(file, it) for it in bodies(ours, kind, file)] for kind in ("service", "check")]

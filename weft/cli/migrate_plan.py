@@ -58,11 +58,10 @@ class Migration:
 
     def run(self, plan: "Plan", kinds: Collection[str] = ()) -> int:
         """Returns the exit code. `kinds` are compared even if the plan has none of them."""
-        from registry.local_services.service_definition import NodeRef, parse_service
         from registry.migration.admission import check_definitions
         from registry.migration.consul.rows import comparable
 
-        check_definitions(plan, lambda body: parse_service(body, NodeRef("", plan.target.datacenter)))
+        check_definitions(plan, lambda it: _admit(it, plan.target.datacenter))
         given, kinds = self._given, {*kinds, *(it.kind for it in plan.items)}
         rows = self.weft.rows(kinds) if self.weft else {}
         found = report(plan, comparable(rows))
@@ -105,6 +104,23 @@ class Migration:
             say(f"Service definitions: {len(found['Definitions'])}. {where}")
 
 
+def _admit(definition: "Json", datacenter: str) -> None:
+    """The checks of an agent and of the catalog, for a machine that is not known yet. Raises WeftError."""
+    from registry.catalog.tables.checks import validate_check
+    from registry.catalog.tables.services import validate_service
+    from registry.local_services.entrance import check_service
+    from registry.local_services.service_definition import NodeRef, parse_service
+    from registry.local_services.sidecar_service import expand
+
+    node, address, sidecar_port = "node", "192.0.2.1", 21_255
+    asked = parse_service(orjson.dumps(definition), NodeRef(node, datacenter))
+    for it in (asked, *([expand(asked, sidecar_port, address)] if asked.sidecar else ())):
+        validate_service(it.service, is_wide=True)
+        check_service(it.service, address)
+        for check in it.checks:
+            validate_check(check, is_wide=True)
+
+
 def _apply(weft: Registry, plan: "Plan", found: "Json", rows: "Mapping[Key, Json]") -> int:
     from registry.migration.plan import Key
 
@@ -117,12 +133,15 @@ def _apply(weft: Registry, plan: "Plan", found: "Json", rows: "Mapping[Key, Json
 
 def _save(folder: Path, plan: "Plan", found: "Json", *, may_replace: bool) -> None:
     """Tokens, keys and private keys go only to the registry."""
+    from registry.migration import external
     from registry.migration.admission import file_name
 
     documents = {f"services/{name}": {"Service": it} for name, it in plan.definitions.items()}
     for key, body in plan.items.items():
         if "Kind" in body and "PrivateKey" not in body:
             documents[f"config/{file_name(*key)}"] = body
+        elif key.kind == external.KIND:
+            documents[file_name("external", key.name)] = body
     files = {folder / name: _pretty(it) for name, it in documents.items()}
     if plan.aliases:
         files[folder / "aliases.txt"] = "".join(

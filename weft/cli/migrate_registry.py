@@ -100,9 +100,13 @@ class Registry:
         return {key_of(kind, row): row for kind, rows in listed for row in rows}
 
     def _table(self, kind: str) -> "list[Json]":
+        from registry.migration import external
+        from registry.migration.consul.bridge import mark_of
         from registry.migration.consul.rows import ACL_KINDS, TABLES
 
         table = TABLES[kind]
+        if kind == external.KIND:
+            return external.among(it for it in self.instances() if not mark_of(it["Service"]))
         if kind == "key":
             return self.optional(table.listing, 404, recurse="", consistent="") or []
         if kind in ACL_KINDS and not self.settings.has_acls:

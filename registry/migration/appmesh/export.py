@@ -1,4 +1,4 @@
-"""Finds App Mesh resources in answers of the AWS API, in CloudFormation templates and in Terraform state."""
+"""Finds App Mesh resources in answers of the AWS API, CloudFormation, Terraform state and manifests."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -10,6 +10,7 @@ from ..documents import Document
 from ..plan import Level, Plan
 from ..source import Field, add_once, unknowns
 from . import cloudformation
+from .kubernetes import Manifests
 
 KINDS = ("gatewayRoute", "route", "virtualNode", "virtualService", "virtualRouter", "virtualGateway", "mesh")
 """A child comes before its parent, whose name it also carries."""
@@ -56,7 +57,7 @@ def read_export(plan: Plan, documents: Sequence[Document], given: Mapping[str, s
     if not any(export[kind] for kind in KINDS):
         raise UsageError(
             "the input has no App Mesh resource; give answers of `aws appmesh describe-*`, CloudFormation "
-            "templates or Terraform state"
+            "templates, Terraform state, or manifests of the controller for Kubernetes"
         )
     for kind, name, resource in listed:
         if name not in export[kind]:
@@ -79,7 +80,7 @@ def _name(found: _Found, head: Field) -> str:
 
 
 def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) -> Iterator[_Found]:
-    templates, parameters = [], {}
+    templates, parameters, manifests = [], {}, Manifests(plan)
     for file, value, _ in documents:
         for body in value if isinstance(value, list) else [value]:
             top = Field(body if isinstance(body, dict) else {}, "", file)
@@ -87,6 +88,8 @@ def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) ->
                 yield from _terraform(top["values"]["rootModule"] or top)
             elif isinstance(template := top["TemplateBody"].value or body, dict) and "Resources" in template:
                 templates.append(Document(file, template))
+            elif top["apiVersion"] and top["kind"]:
+                manifests.add(top)
             elif top["ParameterKey"]:
                 parameters[top["ParameterKey"].text()] = top["ParameterValue"].text()
             elif found := list(_of_api(top)):
@@ -95,6 +98,7 @@ def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) ->
                     plan.note(Level.TODO, file, "This list has a next page. Check that the input has it too.")
             else:
                 plan.note(Level.DROPPED, file, "A document in this file is not an App Mesh export.")
+    yield from (_Found(*it) for it in manifests.resources())
     for file, logical_id, kind, body in cloudformation.resources(
         templates, parameters | dict(given), plan.budget
     ):

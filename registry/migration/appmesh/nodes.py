@@ -45,10 +45,12 @@ def defaults(plan: Plan, listener: Listener) -> None:
     entry = plan.entry("service-defaults", listener.service, listener.spec)
     entry["Protocol"] = listener.protocol
     timeout, tls = listener.spec["timeout"][listener.protocol], listener.spec["tls"]
-    if listener.protocol != "tcp":
+    if listener.protocol == "tcp":
+        entry["TCPIdleTimeout"] = duration(timeout["idle"])
+    else:
         entry["LocalRequestTimeoutMs"] = duration_ms(timeout["perRequest"], REQUEST_TIMEOUT_MS)
-    plan.drop(timeout["idle"], "A listener has no idle time-out. HTTP routes have IdleTimeout.")
-    plan.drop(tls["certificate"], _OWN_CERTIFICATES, Level.CHANGED)
+        plan.drop(timeout["idle"], "An HTTP listener has no idle time-out. Routes have IdleTimeout.")
+    plan.remark(tls["certificate"], _OWN_CERTIFICATES)
     text = (
         "Intentions replace the check of client certificates, and allow each node with this backend. "
         "Review them, and bind the application to loopback."
@@ -90,13 +92,20 @@ def upstream_settings(plan: Plan, listener: Listener) -> Json:
                 "Interval": duration(outliers["interval"]),
                 "BaseEjectionTime": duration(outliers["baseEjectionDuration"]),
             },
-            "Limits": {
-                "MaxConnections": pool["maxConnections"].integer(),
-                "MaxPendingRequests": traffic.pending_requests(plan, pool["maxPendingRequests"]),
-                "MaxConcurrentRequests": pool["maxRequests"].integer(),
-            },
+            "Limits": traffic.limits(
+                plan,
+                listener.protocol,
+                pool["maxConnections"],
+                pool["maxPendingRequests"],
+                pool["maxRequests"],
+            ),
         }
     )
+    if listener.protocol == "tcp":
+        traffic.limit_tcp(plan, listener.service, pool["maxConnections"])
+    elif "Limits" in found:
+        text = "App Mesh limits each instance of the node. Weft limits each caller, over all instances."
+        plan.note(Level.CHANGED, pool, text)
     if share := outliers["maxEjectionPercent"]:  # 0 would stand for Weft's default
         found.setdefault("PassiveHealthCheck", {})["MaxEjectionPercent"] = share.integer() or 1
     return found
@@ -111,8 +120,9 @@ def discovery(plan: Plan, node: Field) -> dict[str, str]:
     for it in (cloud_map, found["dns"]):
         ip_preference(plan, it)
     if found:
-        text = "Instances register with Weft. A host without a sidecar needs an egress gateway."
-        plan.note(Level.CHANGED, found, text)
+        plan.note(
+            Level.TODO, found, "Register each instance. A host without a sidecar needs an egress gateway."
+        )
     return traffic.meta({it["key"].required(): it["value"].text() for it in cloud_map["attributes"]})
 
 
@@ -123,10 +133,10 @@ def ip_preference(plan: Plan, discovery: Field) -> None:
 def proxy_settings(plan: Plan, spec: Field) -> None:
     """What virtual nodes and virtual gateways share."""
     for backend in (spec["backendDefaults"], *(it["virtualService"] for it in spec["backends"])):
-        plan.drop(backend["clientPolicy"]["tls"], _OWN_CERTIFICATES, Level.CHANGED)
+        plan.remark(backend["clientPolicy"]["tls"], _OWN_CERTIFICATES)
     log = spec["logging"]["accessLog"]["file"]
     if path := log["path"].text():
         wanted = {"Enabled": True} | ({} if path == "/dev/stdout" else {"Type": "file", "Path": path})
         chosen = plan.entry("proxy-defaults", "global", log).setdefault("AccessLogs", wanted)
-        plan.note(Level.CHANGED, log, f"All sidecars write an access log, to {chosen.get('Path', 'stdout')}.")
+        plan.remark(log["path"], f"All sidecars write an access log, to {chosen.get('Path', 'stdout')}.")
     plan.drop(log["format"], "The access log has one format, in JSON.")

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from ..plan import Json, Plan, compact
 from ..source import Field
-from ..traffic import range_pattern
+from ..traffic import NO_RETRY_BUDGET, range_pattern
 from .nodes import PROTOCOLS, REQUEST_TIMEOUT_MS, duration
 
 LAST_PRIORITY = 1001
@@ -98,5 +98,6 @@ def policies(timeout: Field, retry: Field | None, default_retries: Json) -> Json
         "NumRetries": retry["maxRetries"].integer(),
         "RetryOn": [_RETRY_ON.get(it, it) for it in events],
         "PerTryTimeout": duration(retry["perRetryTimeout"]),
+        "RetryBudget": dict(NO_RETRY_BUDGET),
     }
     return found | (retries if retries["NumRetries"] else {"PerTryTimeout": retries["PerTryTimeout"]})

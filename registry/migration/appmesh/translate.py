@@ -5,11 +5,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 
+from ...config_entries.routing import RouteDestination
 from .. import traffic
-from ..admission import DENY_ALL, INTENTIONS, define, finish
+from ..admission import DENY_ALL, INTENTIONS, define, finish, pruned
 from ..budget import Budget
 from ..documents import Document
-from ..plan import OUTPUT_STEPS, Json, Level, Plan, Target, compact
+from ..plan import OUTPUT_STEPS, Json, Key, Level, Plan, Target, compact
 from ..source import Field, unknowns
 from . import gateways, nodes, routes
 from .export import TASK, Export, read_export
@@ -91,7 +92,7 @@ class _Mesh:
         name = f"{node}-node"
         while any(name in known for known in self._export.values()):
             name += "-node"
-        self._plan.note(Level.CHANGED, f"virtualNode/{node}", f"The name is taken. The service is {name}.")
+        self._plan.remark(Field(node, f"virtualNode/{node}"), f"The name is taken. The service is {name}.")
         return name
 
     def _virtual_service(self, name: str, resource: Field) -> None:
@@ -105,6 +106,7 @@ class _Mesh:
         self._used.add(found.resource)
         self._fronts[name] = nodes.listeners(name, found)
         for at, front in enumerate(self._fronts[name]):
+            self._plan.entry("service-defaults", front.service, resource)["VirtualPort"] = front.port
             if kind == "virtualNode":
                 self._straight(front, self._nodes[behind][at].service, resource)
             else:
@@ -135,8 +137,10 @@ class _Mesh:
             splitter = f"{front.service}.{route.resource.resource.rpartition('/')[2]}"
             to = traffic.destination(self._plan, splitter, targets, weighted)
             to |= routes.policies(route.spec["timeout"], route.spec["retryPolicy"], self._retries)
+            to = pruned(self._plan, RouteDestination, to, route.resource)
             router = self._plan.entry("service-router", front.service, origin)
             router.setdefault("Routes", []).append({"Match": route.match or None, "Destination": to})
+            self._plan.entry("service-router", front.service, route.resource)
 
     def _target(self, target: Field) -> str:
         name = target["virtualNode"].required()
@@ -146,10 +150,16 @@ class _Mesh:
         port = target["port"].integer()
         self._plan.spend(len(listeners), target)
         found = next((it.service for it in listeners if port in (0, it.port)), "")
-        if not found:
-            text = f"The input lacks this listener of {name}. Define the service and its intentions."
-            self._plan.note(Level.TODO, target, text)
-        return found or name
+        if found:
+            return found
+        if listeners:
+            self._plan.note(
+                Level.DROPPED, target, f"{name} has no listener on port {port}. These calls fail."
+            )
+            return traffic.NO_ROUTE
+        text = f"The input lacks {name}. These calls fail until you define the service and its intentions."
+        self._plan.note(Level.DROPPED, target, text)
+        return name
 
     def _virtual_node(self, name: str, node: Field) -> None:
         """The sidecar of the first listener makes the node's calls."""
@@ -186,7 +196,10 @@ class _Mesh:
             self._plan.aliases[host] = host
             return [{"DestinationName": host}]
         address = self._addresses[host]
-        text = f"Add `{address} {host}` to /etc/hosts. No program may listen on that port of all addresses."
+        text = (
+            f"Add `{address} {host}` to /etc/hosts. No program may listen on that port of all addresses. "
+            "Two callers of this host need separate network namespaces."
+        )
         self._plan.note(Level.TODO, origin, text)
         return [
             {"DestinationName": it.service, "LocalBindAddress": address, "LocalBindPort": it.port}
@@ -205,6 +218,11 @@ class _Mesh:
             for route in own:
                 if parent not in self._export["virtualGateway"]:
                     self._plan.drop(route.resource, "The input lacks its virtual gateway.")
+                    continue
+                opened = self._plan.items.get(Key("api-gateway", parent), {}).get("Listeners", ())
+                self._plan.spend(len(opened), route.resource)
+                if not any(route.port in (0, it["Port"]) for it in opened):
+                    self._plan.drop(route.resource, "The plan has no listener of its gateway for it.")
                     continue
                 target = route.spec["action"]["target"]
                 host = target["virtualService"]["virtualServiceName"].required()

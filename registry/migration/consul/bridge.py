@@ -22,6 +22,7 @@ from ...discovery_chain.validate import KINDS as CHAIN_KINDS
 from ...discovery_chain.validate import ROUTING
 from ...filter.expression import filter_of
 from ...filter.rows import HEALTH_ENTRY
+from .. import external
 from ..admission import INTENTIONS, normal
 from ..plan import Json, Key, compact
 from .overlay import BRIDGE, GATEWAY, RESOLVER, VIA_CONSUL, VIA_WEFT, is_of_bridge, lane_name, without_bridge
@@ -98,8 +99,9 @@ class Bridge:
             self._consul_proxy(lane)
         for name, it in self.in_consul.proxies.items():
             it["Proxy"]["DestinationServiceID"] = name  # without a local id, Consul's agent logs errors
-        _copy_names(consul, self.in_weft, VIA_CONSUL)
-        _copy_names(weft, self.in_consul, VIA_WEFT)
+        shared = _external_names(consul) & _external_names(weft)
+        _copy_names(consul, self.in_weft, VIA_CONSUL, shared)
+        _copy_names(weft, self.in_consul, VIA_WEFT, shared)
 
     def _lanes(self, far: Side, suffix: str) -> Iterator[Lane]:
         for service, rows in far.in_mesh.items():
@@ -248,9 +250,16 @@ def mark_of(service: Json) -> str:
     return str((service.get("Meta") or {}).get(BRIDGE, ""))
 
 
-def _copy_names(source: Side, wanted: Wanted, suffix: str) -> None:
-    """Plain copies of the instances, for DNS and health queries. No agent owns their nodes."""
-    for it in source.real:
+def _external_names(side: Side) -> set[str]:
+    return set(map(external.name_of, external.among(side.real)))
+
+
+def _copy_names(source: Side, wanted: Wanted, suffix: str, shared: set[str]) -> None:
+    """Plain copies of the instances, for DNS and health queries. No agent owns their nodes.
+
+    Both registries already hold the `shared` external services.
+    """
+    for it in (it for it in source.real if external.name_of(it) not in shared):
         node, service = it["Node"], it["Service"]
         if not service.get("Kind") and service["Service"] != SERVER_SERVICE:
             keys = ("ID", "Service", "Tags", "Address", "Port", "Meta", "Weights")

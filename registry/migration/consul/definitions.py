@@ -4,15 +4,19 @@ The catalog does not have them: it lacks the targets of checks. Consul's own pro
 Weft would take the Envoys for its sidecars.
 """
 
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
+from ...catalog.tables.checks import NODE_ALIVE_ID
 from ...config_entries.schema import canonical, fields_of
 from ...config_entries.service_defaults import UpstreamConfig
 from ..admission import define
 from ..plan import Json, Level, Plan, compact
 from ..source import Field
+from .checks import stand_ins
 from .overlay import BRIDGE
+from .upstreams import Defaults, settings
 
 _PLAIN = ("ID", "Tags", "Address", "Port", "SocketPath", "Meta", "Weights", "EnableTagOverride", "Locality")
 _PROXY = ("LocalServiceAddress", "LocalServicePort", "LocalServiceSocketPath", "Mode", "MeshGateway")
@@ -20,10 +24,15 @@ _UPSTREAM = (
     *("DestinationName", "DestinationPeer", "DestinationNamespace", "DestinationPartition", "MeshGateway"),
     *("LocalBindAddress", "LocalBindPort", "LocalBindSocketPath", "LocalBindSocketMode"),
 )
+_SCRIPT = ("Args", "ScriptArgs")
+_CHECK_HEAD = ("id", "checkid", "serviceid", "token")
+_NO_TOKEN = "The file has no token. Give it when you register the service."
 _DERIVED = ("Datacenter", "ContentHash", "CreateIndex", "ModifyIndex")
 _AUTOMATIC_ADDRESSES = ("lan_ipv4", "wan_ipv4", "lan_ipv6", "wan_ipv6", "consul-virtual")
 _CONFIG = {key for key, it in fields_of(UpstreamConfig).items() if it.spec.is_supported}
-_CONFIG |= {"bindaddress", "bindport"}
+BIND_KEYS = ("bind_address", "bind_port")  # Weft reads them only from a definition
+_CONFIG |= set(map(canonical, BIND_KEYS))
+_ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr")
 
 
 class Agent(NamedTuple):
@@ -33,10 +42,16 @@ class Agent(NamedTuple):
 
 
 def define_all(
-    plan: Plan, agents: Sequence[Agent], files: Sequence[tuple[str, Json]], modes: Mapping[str, str]
+    plan: Plan,
+    agents: Sequence[Agent],
+    files: Sequence[tuple[str, Json]],
+    file_checks: Sequence[tuple[str, Json]],
+    defaults: Defaults,
 ) -> set[str]:
-    """Returns the names of the services. `modes` has the proxy mode of each; `*` is the default."""
-    names, ids = set[str](), set[str]()
+    """Returns the names of the services. `file_checks` stand beside the services in their files."""
+    names, ids, beside = set[str](), set[str](), defaultdict(list)
+    for file, body in file_checks:
+        beside[Field(body, "check", file)["ServiceID"].text()].append(Field(body, "check", file))
     for number, (file, body) in enumerate(files, 1):
         head = Field(body, "service", file)
         name = (head["ID"] or head["Name"]).required()
@@ -44,11 +59,22 @@ def define_all(
         ids.add(name)
         service = plan.read(Field(body, f"service/{name}", file))
         checks = {it: service[it].take() for it in ("Check", "Checks") if service[it]}
+        if more := [_as_part(plan, service, it) for it in beside.pop(name, ())]:
+            checks["Checks"] = [*(it.value for it in service["Checks"]), *more]
+        if any(it[key] for it in (service["Check"], *Field(checks, "")["Checks"]) for key in _SCRIPT):
+            plan.note(Level.TODO, service, "It has a script check. The agent must allow script checks.")
         sidecar = service["Connect"]["SidecarService"]
-        if made := _definition(plan, service, sidecar, modes):
+        if made := _definition(plan, service, sidecar, defaults):
             define(plan, name, made | checks, service)
         names.add(service["Name"].text())
+    for it in (it for group in beside.values() for it in group):
+        _node_check(plan, (it["ID"] or it["CheckID"] or it["Name"]).text())
     for agent in agents:
+        by_service = defaultdict(list)
+        for check in agent.checks:
+            by_service[check.get("ServiceID") or ""].append(check)
+        for check in (it for it in by_service[""] if it["CheckID"] != NODE_ALIVE_ID):
+            _node_check(plan, f"{agent.node}/{check['CheckID']}")
         own = [it for it in agent.services if BRIDGE not in (it.get("Meta") or ())]
         proxies = {it["Proxy"].get("DestinationServiceID"): it for it in own if it.get("Proxy")}
         attached = {proxies[it["ID"]]["ID"] for it in own if it["ID"] in proxies}
@@ -56,13 +82,31 @@ def define_all(
             body = compact(row | {"Sidecar": proxies.get(row["ID"])}) | {"Meta": row.get("Meta") or None}
             body["Weights"] = row.get("Weights")
             service = plan.read(Field(body, f"service/{agent.node}/{row['ID']}"))
-            if made := _definition(plan, service, service["Sidecar"], modes):
-                define(plan, row["ID"], made | _stand_in_check(plan, service, agent), service, agent.node)
+            if made := _definition(plan, service, service["Sidecar"], defaults):
+                made |= stand_ins(plan, service, by_service[row["ID"]])
+                define(plan, row["ID"], made, service, agent.node)
+            for check in by_service[body["Sidecar"]["ID"]] if "Sidecar" in body else ():
+                if check.get("Type", "tcp") not in ("tcp", "alias"):
+                    place = Field(None, service.resource, path=f"check {check['CheckID']}")
+                    plan.note(Level.DROPPED, place, "The sidecar gets Weft's usual checks instead.")
             names.add(row["Service"])
     return names
 
 
-def _definition(plan: Plan, service: Field, sidecar: Field, modes: Mapping[str, str]) -> Json:
+def _as_part(plan: Plan, service: Field, check: Field) -> Json:
+    """Alone, a check without an id goes by its name."""
+    if check["Token"]:
+        plan.note(Level.TODO, service, _NO_TOKEN)
+    own = {key: it for key, it in check.value.items() if canonical(key) not in _CHECK_HEAD}
+    return own | {"CheckID": (check["ID"] or check["CheckID"] or check["Name"]).text()}
+
+
+def _node_check(plan: Plan, name: str) -> None:
+    text = "The check belongs to no service in the plan. Register it with Weft's agent on its machine."
+    plan.drop(plan.read(Field(name or "unnamed", f"check/{name}")), text)
+
+
+def _definition(plan: Plan, service: Field, sidecar: Field, defaults: Defaults) -> Json:
     if service["Kind"].text():
         plan.drop(
             service, "This is a proxy of Consul's. Start `weft gateway` or `weft sidecar` in its place."
@@ -74,20 +118,18 @@ def _definition(plan: Plan, service: Field, sidecar: Field, modes: Mapping[str, 
     addresses = {key: it.take() for key, it in service["TaggedAddresses"].pairs()}
     own = {key: it for key, it in addresses.items() if service.file or key not in _AUTOMATIC_ADDRESSES}
     made |= compact({"TaggedAddresses": own})
-    plan.drop(service["Token"], "The file has no token. Give it when you register the service.", Level.TODO)
+    plan.drop(service["Token"], _NO_TOKEN, Level.TODO)
     text = "The service gets a sidecar. Let the application speak plaintext on loopback."
     if service["Connect"]["Native"].flag():
         plan.note(Level.TODO, service["Connect"]["Native"], text)
     elif not sidecar:
         return made
-    return made | {
-        "Connect": {"SidecarService": _sidecar(plan, sidecar, modes.get(name) or modes.get("*", ""))}
-    }
+    return made | {"Connect": {"SidecarService": _sidecar(plan, sidecar, defaults.mode(name), defaults)}}
 
 
-def _sidecar(plan: Plan, sidecar: Field, mode: str) -> Json:
+def _sidecar(plan: Plan, sidecar: Field, mode: str, defaults: Defaults) -> Json:
     sidecar.skip("Kind", "ID", "Service", "Name", "Namespace", "Partition", "TaggedAddresses", *_DERIVED)
-    plan.drop(sidecar["Port"], "Weft's agent chooses the sidecar's port.", Level.CHANGED)
+    plan.remark(sidecar["Port"], "Weft's agent chooses the sidecar's port.")
     proxy, upstreams = sidecar["Proxy"], []
     proxy.skip("DestinationServiceName", "DestinationServiceID")
     drop_extensions(plan, proxy["EnvoyExtensions"])
@@ -105,32 +147,15 @@ def _sidecar(plan: Plan, sidecar: Field, mode: str) -> Json:
         elif it["DestinationType"].text("service") != "service" or it["Datacenter"].text(here) != here:
             plan.drop(it, "An upstream is a service of this cluster or of a peer. Use a resolver or peering.")
         else:
-            upstreams.append(_copied(it, _UPSTREAM) | known_config(plan, it["Config"]))
+            config, protocol = it["Config"], defaults.protocol(it["DestinationName"].text())
+            kept = settings(plan, config, known_config(plan, config), protocol)
+            upstreams.append(_copied(it, _UPSTREAM) | ({"Config": kept} if kept else {}))
     redirect = _copied(proxy["TransparentProxy"], ["OutboundListenerPort"])
-    parts = {"Mode": mode, "Upstreams": upstreams, "TransparentProxy": redirect}
-    made = (
-        {key: it for key, it in parts.items() if it}
-        | _copied(proxy, _PROXY)
-        | known_config(plan, proxy["Config"])
-    )
+    shared = {key: defaults.config[key] for key in BIND_KEYS if key in defaults.config}
+    own = shared | known_config(plan, proxy["Config"])
+    parts = {"Mode": mode, "Upstreams": upstreams, "TransparentProxy": redirect, "Config": own}
+    made = {key: it for key, it in parts.items() if it} | _copied(proxy, _PROXY)
     return _copied(sidecar, ("Address", "Tags", "Meta", "Weights")) | {"Proxy": made}
-
-
-def _stand_in_check(plan: Plan, service: Field, agent: Agent) -> Json:
-    row = service.value
-    checks = [it for it in agent.checks if it.get("ServiceID") == row["ID"]]
-    for it in checks:
-        text = "Consul's API does not show what a check runs. The plan checks the port; see --definitions."
-        plan.note(Level.DROPPED, Field(None, service.resource, path=f"check {it['CheckID']}"), text)
-    if not checks or "Port" not in row:
-        return {}
-    host = "127.0.0.1" if "Sidecar" in row else row.get("Address", "127.0.0.1")
-    return {
-        "Check": {
-            "TCP": f"[{host}]:{row['Port']}" if ":" in host else f"{host}:{row['Port']}",
-            "Interval": "10s",
-        }
-    }
 
 
 def _copied(source: Field, keys: Sequence[str]) -> dict[str, Any]:
@@ -143,12 +168,16 @@ def drop_extensions(plan: Plan, extensions: Field) -> None:
 
 
 def known_config(plan: Plan, config: Field) -> Json:
-    """The part of an opaque `Config` that has an effect in Weft, under that key."""
+    """The part of an opaque `Config` that has an effect in Weft."""
     kept = {}
     for key, it in config.pairs():
         if canonical(key) in _CONFIG:
             kept[key] = it.take()
+        elif key in _ENVOY_KEYS:
+            kept[key] = it.take()
+            text = "Run the sidecar with `weft connect envoy`. `weft sidecar` does not serve this address."
+            plan.note(Level.TODO, it, text)
         else:
             level = Level.WIDER if key.endswith("listener_json") else Level.DROPPED
             plan.drop(it, "This key has no effect in Weft. See service-defaults and proxy-defaults.", level)
-    return {"Config": kept} if kept else {}
+    return kept

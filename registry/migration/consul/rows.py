@@ -8,6 +8,7 @@ from ...acl.login import as_stored
 from ...acl.rules import spelled_out
 from ...acl.templates import GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID
 from ...catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
+from .. import external
 from ..admission import normal
 from ..compare import fingerprint
 from ..plan import Json, Key, compact
@@ -51,6 +52,7 @@ TABLES = {
     ),
     "query": Table("/v1/query", "/v1/query", "ID", ("Name", "Token", "Template", "Service", "DNS")),
     "key": Table("/v1/kv/", "/v1/kv", "Key", ("Key", "Flags", "Value")),
+    external.KIND: Table("/v1/catalog/nodes", "/v1/catalog/register", "", ("Node", "Service", "Checks")),
 }
 """All other kinds are config entries."""
 ACL_KINDS = tuple(kind for kind, it in TABLES.items() if it.path.startswith("/v1/acl/"))
@@ -65,6 +67,8 @@ class Request(NamedTuple):
 
 def key_of(kind: str, row: Json) -> Key:
     """Ids differ between two registries, so a row goes by its name or its content."""
+    if kind == external.KIND:
+        return Key(kind, external.name_of(row))
     if kind == "binding-rule":
         return Key(kind, f"{row['AuthMethod']}/{fingerprint(shape(kind, row))[:12]}")
     return Key(kind, row.get("Name") or (row[TABLES[kind].id] if kind in TABLES else kind))
@@ -77,6 +81,8 @@ def is_built_in(row: Json) -> bool:
 
 def shape(kind: str, row: Json) -> Json:
     """A row of TABLES as it is written and compared. Raises WeftError where Weft would refuse it."""
+    if kind == external.KIND:
+        return external.registration(row)
     body: Json = compact({it: row.get(it) for it in TABLES[kind].fields})
     for links in body.keys() & {"Policies", "Roles"}:
         body[links] = [{"Name": it["Name"]} for it in body[links]]
@@ -118,6 +124,6 @@ def write_request(key: Key, body: Json, old: Json) -> Request:
     if key.kind not in TABLES:
         return Request("PUT", "/v1/config", {"cas": old.get("ModifyIndex", 0)}, keeping_bridge(body, old))
     table = TABLES[key.kind]
-    if old:
+    if old and table.id:
         return Request("PUT", f"{table.path}/{old[table.id]}", {}, body)
     return Request("POST" if key.kind == "query" else "PUT", table.path, {}, body)

@@ -15,16 +15,19 @@ from ...acl.limits import TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN
 from ...acl.login import read_config
 from ...acl.rules import parse_rules
 from ...acl.secrets import HIDDEN
+from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.tables.acl_auth_methods import AuthMethod, validate_auth_method
 from ...catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
 from ...config_entries.kinds import KINDS
+from .. import external
 from ..admission import DENY_ALL, INTENTIONS, finish
 from ..compare import write_order
 from ..plan import Json, Key, Level, Plan, Target, compact
 from ..source import Field
-from .definitions import Agent, define_all, drop_extensions, known_config
+from .definitions import BIND_KEYS, Agent, define_all, drop_extensions, known_config
 from .overlay import RESOLVER, without_bridge
 from .rows import ACL_KINDS, TABLES, is_built_in, shape
+from .upstreams import Defaults, settings
 
 _BOOKKEEPING = (
     "ID",
@@ -50,29 +53,23 @@ class Dump:
     is_whole: bool = True  # the token may read everything
     needs_list_right: bool = False
     others: Sequence[str] = ()  # datacenters, peerings, namespaces and partitions, as `peering/west`
-    services: Collection[str] = ()  # of the catalog
     agents: Sequence[Agent] = ()
     files: Sequence[tuple[str, Json]] = ()  # service definitions, each with its file
+    file_checks: Sequence[tuple[str, Json]] = ()  # that stand beside them
+    instances: Sequence[Json] = ()  # of the catalog, as `health/service` shows them
 
 
 def translate(dump: Dump, target: Target) -> Plan:
     """Raises UsageError if Consul has nothing to move."""
-    plan, refused = Plan(target), set[Key]()
+    plan, refused, defaults = Plan(target), set[Key](), Defaults(dump.rows)
     for key in sorted((it for it in dump.rows if it.kind in dump.kinds), key=write_order):
         row = dump.rows[key]
         if key.kind not in TABLES:
             if own := without_bridge(row):
-                _entry(plan, key, deepcopy(own), dump.settings)
+                _entry(plan, key, deepcopy(own), dump.settings, defaults)
         elif not is_built_in(row) and not _row(plan, key, row, refused, dump.now):
             refused.add(key)
-    modes = {
-        "*" if key.kind == "proxy-defaults" else key.name: row["Mode"]
-        for key, row in dump.rows.items()
-        if row.get("Mode")
-    }
-    for name in set(dump.services) - define_all(plan, dump.agents, dump.files, modes):
-        text = "No definition was read. Give --agent or --definitions, or register the service with Weft."
-        plan.drop(plan.read(Field(name, f"service/{name}")), text, Level.TODO)
+    _services(plan, dump, defaults)
     if not plan.tally():
         raise UsageError("Consul has nothing to move; check --consul-addr and the token")
     for name in dump.others:
@@ -84,6 +81,34 @@ def translate(dump: Dump, target: Target) -> Plan:
     if INTENTIONS in dump.kinds:
         _mesh_defaults(plan, dump.settings)
     return finish(plan)
+
+
+def _services(plan: Plan, dump: Dump, defaults: Defaults) -> None:
+    defined = define_all(plan, dump.agents, dump.files, dump.file_checks, defaults)
+    covered = {(Field(it, "")["Name"] or Field(it, "")["Service"]).text() for _, it in dump.files}
+    outside = {external.name_of(it): it for it in external.among(dump.instances)}
+    read = {it.node for it in dump.agents}
+    for it in dump.instances:
+        name, service = external.name_of(it), it["Service"]["Service"]
+        if it["Service"].get("Kind") or service == SERVER_SERVICE or it["Node"]["Node"] in read:
+            continue
+        if name in outside:
+            _external(plan, Key(external.KIND, name), it)
+        elif service not in covered:
+            text = "No definition was read. Give --agent or --definitions, or register the service with Weft."
+            resource = f"service/{name if service in defined else service}"
+            plan.drop(plan.read(Field(name, resource)), text, Level.TODO)
+
+
+def _external(plan: Plan, key: Key, instance: Json) -> None:
+    resource = plan.read(Field(None, str(key)))
+    for it in instance["Checks"]:
+        text = "The check keeps the status that it has now. Point the program that updates it at Weft."
+        plan.note(Level.DROPPED, Field(None, str(key), path=f"check {it['CheckID']}"), text)
+    if (instance["Service"].get("Connect") or {}).get("Native"):
+        text = "It has no certificate of Weft's. Give it a sidecar, or link it to an egress gateway."
+        plan.note(Level.DROPPED, Field(None, str(key), path="Connect.Native"), text)
+    plan.put(key, external.registration(instance), resource)
 
 
 def _row(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> bool:
@@ -154,7 +179,7 @@ def _validate(key: Key, body: Json) -> None:
             raise UsageError(f"a value has at most {KV_VALUE_BYTES_MAX} bytes")
 
 
-def _entry(plan: Plan, key: Key, body: Json, consul: Target) -> None:
+def _entry(plan: Plan, key: Key, body: Json, consul: Target, defaults: Defaults) -> None:
     resource = plan.read(Field(dict(body), str(key)))
     resource.take()  # admission reports each field that Weft lacks
     here = plan.target.datacenter
@@ -173,6 +198,11 @@ def _entry(plan: Plan, key: Key, body: Json, consul: Target) -> None:
     for target in (it for _, each in resource["Failover"].pairs() for it in each["Targets"]):
         if target["Datacenter"].text(here) != here:
             plan.drop(target["Datacenter"], "It has no effect. Peer the clusters, and use Peer.")
+    upstreams = resource["UpstreamConfig"]
+    for it in filter(None, (upstreams["Defaults"], *upstreams["Overrides"])):
+        made = settings(plan, it, it.value, defaults.protocol(it["Name"].text()) if it["Name"] else "")
+        it.value.clear()  # it is a part of `body`
+        it.value.update(made)
     if body.pop("Mode", "") == "transparent":
         plan.note(Level.TODO, resource["Mode"], "The definitions carry the mode. Set up `weft redirect`.")
     if key.kind == "mesh" and compact(body.pop("TransparentProxy", None)):
@@ -181,7 +211,11 @@ def _entry(plan: Plan, key: Key, body: Json, consul: Target) -> None:
     if body.pop("EnvoyExtensions", None):
         drop_extensions(plan, resource["EnvoyExtensions"])
     if body.pop("Config", None):
-        body |= known_config(plan, resource["Config"])
+        config = resource["Config"]
+        if kept := settings(plan, config, known_config(plan, config), ""):
+            body["Config"] = kept
+        for it in filter(None, map(config.__getitem__, BIND_KEYS)):
+            plan.note(Level.TODO, it, "Only a definition sets it. Add it to those that the plan lacks.")
     if key.kind.endswith("-gateway"):
         plan.note(Level.TODO, resource, "Start a gateway of this name with `weft gateway`.")
     if key.kind == INTENTIONS:

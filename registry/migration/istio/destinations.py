@@ -4,10 +4,13 @@ import json
 import re
 from collections.abc import Collection, Mapping
 
+from ...config_entries.routing import ServiceResolver
 from .. import traffic
+from ..admission import pruned
 from ..plan import Json, Level, Plan, compact
 from ..source import Field
-from .inventory import Inventory
+from .inventory import HALF_NAME, UNKNOWN_HOST, Inventory, Service
+from .outside import Outside
 
 MAX_EJECTION_PERCENT = 10  # Istio's default
 _POLICIES = {
@@ -32,38 +35,106 @@ def subset(labels: Mapping[str, str]) -> Json:
     return {"Filter": " and ".join(tests)}
 
 
-def destination_rule(mesh: Inventory, rule: Field, callers: Mapping[str, Collection[str] | None]) -> None:
+class Destinations:
     """`callers` has the upstreams of each service with workloads; None stands for all."""
-    plan, spec = mesh.plan, rule["spec"]
-    if "*" in spec["host"].required() or spec["workloadSelector"]:
-        plan.drop(rule, "A resolver is for one service and all its callers. See UpstreamConfig for others.")
-        return
-    name, policy = mesh.service(spec["host"].text(), rule).name, spec["trafficPolicy"]
-    for it in spec["subsets"]:
-        subsets = plan.entry("service-resolver", name, rule).setdefault("Subsets", {})
-        made = subset(it["labels"].text_map())
-        if subsets.setdefault(subset_name(it["name"].required()), made) != made:
-            plan.drop(it, "Another subset of this service has the same name in Weft. Rename one.")
-        plan.drop(it["trafficPolicy"], "The policy of a service holds for all its subsets.")
-    if policy["tls"]["mode"].text("ISTIO_MUTUAL") != "ISTIO_MUTUAL":
-        text = "Sidecars always use mutual TLS. For TLS to an outside host, use an egress gateway."
-        plan.drop(policy["tls"], text)
-    plan.drop(policy["portLevelSettings"], "A Weft service has one port. Move the settings up one level.")
-    own = {
-        "LoadBalancer": _balancer(plan, policy["loadBalancer"]),
-        "ConnectTimeout": policy["connectionPool"]["tcp"]["connectTimeout"].text(),
-        "PrioritizeByLocality": policy["loadBalancer"]["localityLbSetting"]["enabled"].flag()
-        and {"Mode": "failover"},
-    }
-    for key, value in compact(own).items():
-        if plan.entry("service-resolver", name, rule).setdefault(key, value) != value:
-            plan.note(Level.DROPPED, policy, f"Another DestinationRule already sets {key}.")
-    names = (
-        it for it, upstreams in callers.items() if it != name and (upstreams is None or name in upstreams)
-    )
-    if settings := _upstream_settings(plan, policy):
-        plan.spend(len(callers), rule)
-        traffic.override(plan, names, name, settings, policy)
+
+    def __init__(
+        self, mesh: Inventory, outside: Outside, callers: Mapping[str, Collection[str] | None]
+    ) -> None:
+        self._mesh, self._plan, self._outside, self._callers = mesh, mesh.plan, outside, callers
+        self._ruled: dict[str, list[Field]] = {}  # by host
+
+    def add(self, rule: Field) -> None:
+        """Adds the subsets, which routes need."""
+        plan, spec = self._plan, rule["spec"]
+        host = spec["host"].required()
+        if "*" in host or spec["workloadSelector"]:
+            plan.drop(
+                rule, "A resolver is for one service and all its callers. See UpstreamConfig for others."
+            )
+            return
+        if self._mesh.is_half_name(host):
+            plan.drop(rule, HALF_NAME)
+            return
+        service = self._outside.called(host) if host in self._outside else self._mesh.service(host, rule)
+        if "." in host and service.name == host and not service.is_declared:
+            plan.note(Level.DROPPED, spec["host"], UNKNOWN_HOST)
+        service.has_retry_limit |= bool(spec["trafficPolicy"]["connectionPool"]["http"]["maxRetries"])
+        self._ruled.setdefault(service.name, []).append(rule)
+        for it in spec["subsets"]:
+            subsets = plan.entry("service-resolver", service.name, rule).setdefault("Subsets", {})
+            made = subset(it["labels"].text_map())
+            if subsets.setdefault(subset_name(it["name"].required()), made) != made:
+                plan.drop(it, "Another subset of this service has the same name in Weft. Rename one.")
+            level = Level.WIDER if service.is_outside else Level.DROPPED  # calls may leave without their TLS
+            plan.drop(it["trafficPolicy"], "The policy of a service holds for all its subsets.", level)
+
+    def add_policies(self, gateways: Collection[str]) -> None:
+        """After the routes, which find the ports of outside hosts. As in Istio, one policy counts."""
+        mesh = self._mesh
+        for name, rules in self._ruled.items():
+            shared = (mesh.services[name].namespace, mesh.options.root_namespace)
+            with_policy = [it for it in rules if it["spec"]["trafficPolicy"]]
+            with_policy.sort(key=lambda it: (*shared, mesh.namespace(it)).index(mesh.namespace(it)))
+            for it in with_policy[1:]:
+                self._plan.drop(it["spec"]["trafficPolicy"], "Another DestinationRule sets this service's.")
+            for rule in with_policy[:1]:
+                links = self._outside.links(name)
+                namespace = "" if mesh.namespace(rule) in shared or links else mesh.namespace(rule)
+                services = [it.service for it in links] or [mesh.services[name]]
+                policies = _by_port(self._plan, rule["spec"]["trafficPolicy"], [it.port for it in services])
+                for link in links:
+                    self._outside.originate_tls(link, policies[link.service.port]["tls"])
+                for service in services:
+                    self._policy(service, policies[service.port], namespace, gateways)
+
+    def _policy(self, service: Service, policy: Field, namespace: str, gateways: Collection[str]) -> None:
+        """With a `namespace`, Istio applies the policy only to the callers there."""
+        plan, name = self._plan, service.name
+        if not service.is_outside and policy["tls"]["mode"].text("ISTIO_MUTUAL") != "ISTIO_MUTUAL":
+            text = "Sidecars always use mutual TLS. For TLS to an outside host, use an egress gateway."
+            plan.drop(policy["tls"], text)
+        by_locality = policy["loadBalancer"]["localityLbSetting"]["enabled"]
+        if by_locality.flag():
+            plan.note(Level.TODO, by_locality, "Add a Locality to each service definition.")
+        own = {
+            "LoadBalancer": _balancer(plan, policy["loadBalancer"]),
+            "ConnectTimeout": policy["connectionPool"]["tcp"]["connectTimeout"].text(),
+            "PrioritizeByLocality": by_locality.flag() and {"Mode": "failover"},
+        }
+        if own := compact(own):
+            plan.entry("service-resolver", name, policy).update(pruned(plan, ServiceResolver, own, policy))
+            if namespace:
+                plan.note(Level.CHANGED, policy, "Its balancing now holds for the callers of all namespaces.")
+        if traffic.protocol_of(plan, name) == "tcp":
+            connections = policy["connectionPool"]["tcp"]["maxConnections"]
+            if service.is_outside:
+                plan.drop(connections, "Weft does not limit the TCP connections to an outside host.")
+            else:
+                traffic.limit_tcp(plan, name, connections)
+        if settings := _upstream_settings(plan, policy, traffic.protocol_of(plan, name)):
+            plan.spend(len(self._callers), policy)
+            callers = {
+                it
+                for it, upstreams in self._callers.items()
+                if (upstreams is None or name in upstreams or service.is_outside)
+                and it != name
+                and namespace in ("", self._mesh.services[it].namespace)
+            }
+            traffic.override(plan, callers.union(() if namespace else gateways), name, settings, policy)
+
+
+def _by_port(plan: Plan, policy: Field, ports: list[int]) -> dict[int, Field]:
+    """The settings for a port replace the whole policy. They inherit nothing."""
+    found = dict.fromkeys(ports, policy)
+    for it in policy["portLevelSettings"]:
+        if found.get(number := it["port"]["number"].integer()) is policy:
+            found[number] = it
+        else:
+            plan.drop(it, "The plan has no service for this port.")
+    if policy not in found.values():
+        policy.skip("loadBalancer", "connectionPool", "outlierDetection", "tls")
+    return found
 
 
 def _balancer(plan: Plan, balancer: Field) -> Json:
@@ -95,14 +166,19 @@ def _balancer(plan: Plan, balancer: Field) -> Json:
     }
 
 
-def _upstream_settings(plan: Plan, policy: Field) -> Json:
+def _upstream_settings(plan: Plan, policy: Field, protocol: str) -> Json:
     pool, outliers = policy["connectionPool"], policy["outlierDetection"]
-    limits = {
-        "MaxConnections": pool["tcp"]["maxConnections"].integer(),
-        "MaxPendingRequests": traffic.pending_requests(plan, pool["http"]["http1MaxPendingRequests"]),
-        "MaxConcurrentRequests": pool["http"]["http2MaxRequests"].integer(),
-    }
-    plan.drop(pool["http"]["maxRetries"], "Set RetryBudget on the routes.")
+    http = pool["http"]
+    if http["h2UpgradePolicy"].value == "UPGRADE" and protocol != "tcp":
+        protocol = "http2"
+    limits = traffic.limits(
+        plan,
+        protocol,
+        pool["tcp"]["maxConnections"],
+        http["http1MaxPendingRequests"],
+        http["http2MaxRequests"],
+    )
+    plan.drop(http["maxRetries"], "Set RetryBudget on the routes.")
     found: Json = compact({"Limits": limits})
     if outliers:
         errors = outliers["consecutive5xxErrors"].integer(5)

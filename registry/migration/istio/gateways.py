@@ -5,7 +5,8 @@ from typing import NamedTuple
 from ..plan import Json, Level
 from ..source import Field
 from .inventory import Inventory
-from .routes import Router, merge_routes, route_count
+from .outside import Outside
+from .routes import NO_MATCH, Router, is_open, merge_routes, route_count
 
 _PROTOCOLS = {"HTTP": "http", "HTTPS": "http", "HTTP2": "http2", "GRPC": "grpc", "TCP": "tcp", "TLS": "tcp"}
 
@@ -59,7 +60,7 @@ def _tls(mesh: Inventory, tls: Field, gateway: str) -> Json:
     return {"Certificates": [{"Name": name}], **versions}
 
 
-def attach(mesh: Inventory, resource: Field, listeners: list[Listener]) -> bool:
+def attach(mesh: Inventory, outside: Outside, resource: Field, listeners: list[Listener]) -> bool:
     """Binds a VirtualService to the listeners that admit it. Returns whether any does."""
     plan, routed = mesh.plan, set[str]()
     plan.spend(len(listeners), resource)
@@ -69,7 +70,7 @@ def attach(mesh: Inventory, resource: Field, listeners: list[Listener]) -> bool:
                 continue
             label = "tcp" if listener.is_tcp else host.replace("*", "_")
             name = f"{listener.gateway}.{listener.port}.{label}"
-            router = Router(mesh, resource, name, listener.gateway, listener.port)
+            router = Router(mesh, outside, resource, name, listener.gateway, listener.port)
             if listener.is_tcp:
                 if not router.tcp():
                     continue
@@ -91,6 +92,13 @@ def attach(mesh: Inventory, resource: Field, listeners: list[Listener]) -> bool:
             if parent not in route["Parents"]:
                 route["Parents"].append(parent)
     return bool(routed)
+
+
+def report_unmatched(mesh: Inventory) -> None:
+    """After all VirtualServices, since several may share a host."""
+    for key in [it for it in mesh.plan.items if it.kind == "http-route"]:
+        for source in mesh.plan.sources[key].values() if is_open(mesh, key.name) else ():
+            mesh.plan.note(Level.CHANGED, source, NO_MATCH)
 
 
 def covers(pattern: str, host: str) -> bool:

@@ -17,6 +17,9 @@ _POD_OWNERS = ("Deployment", "StatefulSet", "DaemonSet", "Rollout")
 _PROTOCOLS = {"http": "http", "http2": "http2", "kubernetes.io/h2c": "http2", "grpc": "grpc"}
 _OPAQUE = ("tcp", "tls", "https", "mongo", "mysql", "redis")
 _DOMAIN = ".svc.cluster.local"
+ONE_PORT = "A Weft service has one TCP port, so calls to this one fail. Define a service for each port."
+UNKNOWN_HOST = "No Service or ServiceEntry in the input has this host. Calls fail until you register it."
+HALF_NAME = "Istio takes a host with a dot as it is, so this names no Service. Write the full name."
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,7 @@ class Workload(NamedTuple):
     ports: dict[str, int]  # by name
     address: str
     resource: Field
+    is_machine: bool = False  # its ports have the names of the service's ports
 
 
 @dataclass
@@ -46,8 +50,14 @@ class Service:
     port: int = 0
     target_port: str = ""  # a number, or the name of a workload's port
     workloads: list[Workload] = field(default_factory=list)
+    port_name: str = ""
+    is_declared: bool = False  # by a Service or a ServiceEntry
+    is_outside: bool = False  # an egress gateway stands for it
+    has_retry_limit: bool = False
 
     def port_of(self, workload: Workload) -> int:
+        if workload.is_machine and self.port_name in workload.ports:
+            return workload.ports[self.port_name]
         is_number = self.target_port.isdecimal() and len(self.target_port) <= 5
         return int(self.target_port) if is_number else workload.ports.get(self.target_port, self.port)
 
@@ -57,6 +67,7 @@ class Inventory:
         """Raises UsageError."""
         self.plan, self.options = plan, options
         self.services: dict[str, Service] = {}
+        self.hosts: dict[str, str] = {}  # a full host name -> its service
         self.used_routes: set[Field] = set()
         self._kinds: dict[str, dict[str, Field]] = defaultdict(dict)
         self._asked: set[str] = set()
@@ -109,8 +120,32 @@ class Inventory:
             short, _, own = host.removesuffix(_DOMAIN).partition(".")
             namespace = own or namespace
             name, host = self.qualified(short, namespace), f"{short}.{namespace}{_DOMAIN}"
-            self.plan.aliases[host] = self.plan.aliases[name] = name
+            self.hosts[host] = name
         return self.services.setdefault(name, Service(name, namespace, resource))
+
+    def is_half_name(self, host: str) -> bool:
+        """As `reviews.default`. A pod's resolver completes such a name, but Istio takes it as it is."""
+        return host not in self.hosts and host.removesuffix(".svc") + _DOMAIN in self.hosts
+
+    def add_aliases(self) -> None:
+        """Each name that Kubernetes resolves. A plain name means the service of the caller's namespace."""
+        plan, plain = self.plan, {it.namespace: dict[str, str]() for it in self.workloads}
+        for host, name in self.hosts.items():
+            plan.aliases[host] = name
+            if host.endswith(_DOMAIN):
+                half = host.removesuffix(_DOMAIN)
+                for it in (half, f"{half}.svc"):
+                    plan.aliases.setdefault(it, name)
+                short, _, namespace = half.rpartition(".")
+                plain.setdefault(namespace, {})[short] = name
+        if len(plain) == 1:
+            plan.aliases.update(*plain.values())
+        elif plain:
+            text = (
+                "A plain host name means the service of the caller's namespace, so it has no alias. "
+                f"Give each caller the search domain NAMESPACE{_DOMAIN} (`weft redirect names --search`)."
+            )
+            plan.note(Level.TODO, "", text)
 
     def _unlisted(self, top: Field) -> Iterator[Field]:
         if isinstance(top.value, list):
@@ -145,15 +180,15 @@ class Inventory:
             self.plan.drop(resource["spec"], text, Level.TODO)
             yield self._workload(resource, pod["metadata"]["labels"].text_map(), account, ports)
         for resource in (*self.all("WorkloadEntry"), *self.all("WorkloadGroup")):
-            yield self._machine(resource, resource["spec"]["template"] or resource["spec"])
+            yield self.machine(resource, resource["spec"]["template"] or resource["spec"])
             self.plan.drop(resource["spec"]["probe"], "Add a Check to the service definition.")
 
-    def _machine(self, resource: Field, entry: Field) -> Workload:
+    def machine(self, resource: Field, entry: Field) -> Workload:
         places = resource["metadata"], resource["spec"]["metadata"], entry
         labels = {key: value for it in places for key, value in it["labels"].text_map().items()}
         ports = {name: it.integer() for name, it in entry["ports"].pairs()}
         made = self._workload(resource, labels, entry["serviceAccount"], ports)
-        return made._replace(address=entry["address"].text())
+        return made._replace(address=entry["address"].text(), is_machine=True)
 
     def _workload(
         self, resource: Field, labels: dict[str, str], account: Field, ports: dict[str, int]
@@ -165,6 +200,9 @@ class Inventory:
         for resource in self.all("Service"):
             spec = resource["spec"]
             spec.skip("clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy")
+            if spec["clusterIP"].value == "None":
+                text = "The name gets one virtual address. Callers cannot list or choose single pods."
+                self.plan.drop(spec["clusterIP"], text)
             for key, usual in (
                 ("type", "ClusterIP"),
                 ("sessionAffinity", "None"),
@@ -176,17 +214,19 @@ class Inventory:
         for resource in filter(is_inside, self.all("ServiceEntry")):
             spec = resource["spec"]
             spec.skip("resolution")
-            inline = [self._machine(resource, it) for it in spec["endpoints"]]
+            inline = [self.machine(resource, it) for it in spec["endpoints"]]
             for host in spec["hosts"].texts():
                 service = self.service(host, resource)
-                self.plan.aliases[host] = service.name
+                self.hosts[host if "." in host else f"{host}.{service.namespace}{_DOMAIN}"] = service.name
                 self._serve(service, [it._replace(name=f"{it.name}-{n}") for n, it in enumerate(inline, 1)])
                 self._fill(service, spec, spec["workloadSelector"]["labels"])
         served = {it.resource for service in self.services.values() for it in service.workloads}
         for it in self.workloads:
             if it.resource not in served:
-                name = it.resource["metadata"]["name"].text()
-                self.service(it.labels.get("app", name), it.resource).workloads.append(it)
+                name = it.labels.get("app", it.resource["metadata"]["name"].text())
+                while self.service(name, it.resource).is_declared:  # whose selector leaves it out
+                    name += "-unselected"
+                self.service(name, it.resource).workloads.append(it)
 
     def _serve(self, service: Service, workloads: list[Workload]) -> None:
         for it in workloads:
@@ -194,20 +234,39 @@ class Inventory:
         service.workloads += workloads
 
     def _fill(self, service: Service, spec: Field, selector: Field) -> None:
+        service.is_declared = True
         if labels := selector.text_map():
             selected = self.selected_workloads(labels, spec)
             self._serve(service, [it for it in selected if it.namespace == service.namespace])
+        if not service.workloads:
+            text = f"The input has no workload of {service.name}. Calls fail until you register instances."
+            self.plan.note(Level.DROPPED, spec, text)
         for port in spec["ports"]:
             if service.port or port["protocol"].text().upper() in ("UDP", "SCTP"):
-                self.plan.drop(port, "A Weft service has one TCP port. Define a service for each port.")
+                self.plan.drop(port, ONE_PORT)
                 continue
             service.port = (port["number"] or port["port"]).integer()
-            name = port["name"].text()
+            name = service.port_name = port["name"].text()
+            self.plan.entry("service-defaults", service.name, port)["VirtualPort"] = service.port
             service.target_port = port["targetPort"].text(name if port["number"] else "")
             word = (port["protocol"] if port["number"] else port["appProtocol"]).text(name).lower()
-            word = "http" if word.startswith("grpc-web") else word.partition("-")[0]
-            if protocol := "tcp" if word in _OPAQUE else _PROTOCOLS.get(word):
+            if protocol := protocol_named(word):
                 self.plan.entry("service-defaults", service.name, port)["Protocol"] = protocol
+            if not port["number"] and service.target_port and not service.target_port.isdecimal():
+                self._keep_listening(service, port["targetPort"])
+
+    def _keep_listening(self, service: Service, target_port: Field) -> None:
+        """Kubernetes sends no call to a pod that lacks the named port."""
+        before = service.workloads
+        service.workloads = [it for it in before if it.is_machine or service.target_port in it.ports]
+        if before and not service.workloads:
+            self.plan.note(Level.DROPPED, target_port, "No workload in the input has this port. Calls fail.")
+
+
+def protocol_named(word: str) -> str:
+    """Of a port's name or protocol, in lower case. Empty where sidecars must detect it."""
+    word = "http" if word.startswith("grpc-web") else word.partition("-")[0]
+    return "tcp" if word in _OPAQUE else _PROTOCOLS.get(word, "")
 
 
 def is_inside(service_entry: Field) -> bool:

@@ -5,13 +5,14 @@ import re
 from .. import traffic
 from ..plan import Json, Key, Level, compact
 from ..source import Field
+from ..traffic import NO_ROUTE
 from .destinations import subset, subset_name
-from .inventory import Inventory
+from .inventory import HALF_NAME, UNKNOWN_HOST, Inventory
+from .outside import Outside
 
-NO_ROUTE = "no-route"
-"""A service without instances. It takes the requests that Istio would not forward."""
 MESH = "mesh"  # the name of all sidecars in `gateways`
 RETRY_ON = "connect-failure,refused-stream,unavailable,cancelled"  # Istio's default, with two attempts
+NO_MATCH = "A request that matches no route gets 503, not 404."
 _TESTS = ("Exact", "Prefix", "Regex")
 _EVERYTHING: tuple[Json, ...] = ({}, {"PathPrefix": "/"})
 
@@ -24,8 +25,10 @@ def gateway_names(mesh: Inventory, names: Field, resource: Field) -> list[str]:
 class Router:
     """The routes of one VirtualService under one name, as sidecars or one gateway see them."""
 
-    def __init__(self, mesh: Inventory, resource: Field, name: str, gateway: str, port: int) -> None:
-        self._mesh, self._plan, self._resource = mesh, mesh.plan, resource
+    def __init__(
+        self, mesh: Inventory, outside: Outside, resource: Field, name: str, gateway: str, port: int
+    ) -> None:
+        self._mesh, self._plan, self._outside, self._resource = mesh, mesh.plan, outside, resource
         self._name, self._gateway, self._port = name, gateway, port
 
     def http(self) -> None:
@@ -106,11 +109,32 @@ class Router:
         plan.drop(route["rewrite"]["authority"], "Only an egress gateway rewrites the Host header.")
         plan.drop(route["rewrite"]["uriRegexRewrite"], "A route can only replace a prefix.", Level.WIDER)
         to |= {"RequestTimeout": route["timeout"].text(), "Mirrors": [it for it in copies if it["Percent"]]}
-        return to | _retries(route["retries"])
+        to |= _retries(route["retries"])
+        known = (self._mesh.services.get(it["Service"]) for _, it in targets)
+        if route["retries"] and "NumRetries" in to and not any(it and it.has_retry_limit for it in known):
+            to["RetryBudget"] = dict(traffic.NO_RETRY_BUDGET)
+        return to
 
     def _target(self, destination: Field) -> Json:
-        service = self._mesh.service(destination["host"].required(), self._resource)
-        if destination["port"]["number"].integer(service.port) != service.port and service.port:
+        host, port = destination["host"].required(), destination["port"]["number"].integer()
+        if self._mesh.is_half_name(host):
+            self._plan.drop(destination, HALF_NAME)
+            return {"Service": NO_ROUTE}
+        if host in self._outside:
+            service = self._outside.service(host, port)
+        else:
+            service = self._mesh.service(host, self._resource)
+        if "egressgateway" in host:
+            text = "Weft does not route at an egress gateway, so these calls fail. Route to the outside host."
+            self._plan.note(Level.DROPPED, destination, text)
+        elif not service.is_declared and not service.workloads:
+            if "." in host and service.name == host:
+                self._plan.note(Level.DROPPED, destination["host"], UNKNOWN_HOST)
+            else:
+                self._plan.note(
+                    Level.TODO, destination["host"], f"The input lacks {service.name}. Register it."
+                )
+        if port and service.port and port != service.port:
             text = f"The service has only port {service.port} in Weft. These calls fail."
             self._plan.drop(destination, text)
             return {"Service": NO_ROUTE}
@@ -162,7 +186,12 @@ def close_router(mesh: Inventory, name: str, origin: Field) -> None:
     routes = mesh.plan.entry("service-router", name, origin).setdefault("Routes", [])
     if not any(map(_takes_all, routes)):
         routes.append({"Match": None, "Destination": {"Service": NO_ROUTE}})
-        mesh.plan.note(Level.CHANGED, origin, "A request that matches no route gets 503, not 404.")
+        mesh.plan.note(Level.CHANGED, origin, NO_MATCH)
+
+
+def is_open(mesh: Inventory, name: str) -> bool:
+    """Whether some requests match no route of a router."""
+    return not any(map(_takes_all, mesh.plan.items[Key("service-router", name)]["Routes"]))
 
 
 def route_count(mesh: Inventory, name: str) -> int:

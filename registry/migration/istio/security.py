@@ -103,7 +103,7 @@ def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
     app = mesh.qualified(_app(labels), namespace) if _app(labels) and not is_global else ""
     for service in mesh.candidate_services(labels, app) if app else mesh.services.values():
         plan.spend(1, resource)
-        if not is_global and service.namespace != namespace:
+        if service.is_outside or (not is_global and service.namespace != namespace):
             continue
         fits = mesh.fits(labels, service.workloads, resource)
         if any(fits) or not labels:

@@ -2,19 +2,19 @@
 
 from collections.abc import Sequence
 
+from ...catalog.tables.services import UPSTREAMS_MAX
 from .. import traffic
 from ..admission import define, finish
 from ..budget import Budget
 from ..documents import Document
 from ..plan import Json, Level, Plan, Target, compact
 from ..source import Field
-from .destinations import destination_rule
-from .gateways import attach, covers, gateway
-from .inventory import Inventory, Options, Service, is_inside
+from .destinations import Destinations
+from .gateways import attach, covers, gateway, report_unmatched
+from .inventory import HALF_NAME, Inventory, Options, Service
+from .outside import Outside
 from .routes import MESH, Router, close_router, gateway_names
 from .security import translate_security
-
-EGRESS_PORT = 15002  # the transparent proxy has 15001
 
 
 def translate(documents: Sequence[Document], options: Options, target: Target) -> Plan:
@@ -24,13 +24,15 @@ def translate(documents: Sequence[Document], options: Options, target: Target) -
     callers = {it.name: _define(mesh, it, sidecars) for it in mesh.services.values() if it.workloads}
     for resource in sidecars:
         _sidecar(mesh.plan, resource)
-    for resource in mesh.all("DestinationRule"):
-        destination_rule(mesh, resource, callers)
-    _virtual_services(mesh)
-    for resource in mesh.all("ServiceEntry"):
-        if not is_inside(resource):
-            _outside(mesh.plan, resource)
+    outside = Outside(mesh)
+    destinations = Destinations(mesh, outside, callers)
+    for resource in _oldest_first(mesh, "DestinationRule"):
+        destinations.add(resource)
+    _virtual_services(mesh, outside)
+    destinations.add_policies([it.name for it in mesh.plan.items if it.kind == "api-gateway"])
+    outside.finish()
     translate_security(mesh)
+    mesh.add_aliases()
     for resource in mesh.all("Telemetry"):
         _telemetry(mesh, resource)
     for resource in mesh.all("ServiceAccount"):
@@ -46,7 +48,8 @@ def translate(documents: Sequence[Document], options: Options, target: Target) -
 def _define(mesh: Inventory, service: Service, sidecars: list[Field]) -> list[str] | None:
     """Adds the definitions of a service. Returns the upstreams that a Sidecar lists for it, if one does."""
     upstreams = _upstreams(mesh, service, sidecars)
-    proxy = {"Mode": "transparent", "Upstreams": [{"DestinationName": it} for it in upstreams or ()]}
+    listed = upstreams if upstreams and len(upstreams) <= UPSTREAMS_MAX else ()  # intentions give them too
+    proxy = {"Mode": "transparent", "Upstreams": [{"DestinationName": it} for it in listed]}
     for it in service.workloads:
         name = it.name if it.name.startswith(service.name) else f"{service.name}-{it.name}"
         if f"{name}.json" in mesh.plan.definitions:
@@ -78,8 +81,8 @@ def _upstreams(mesh: Inventory, service: Service, sidecars: list[Field]) -> list
     egress, found = max(fitting, key=lambda it: it[0])[1], set()
     for namespace, _, pattern in (it.partition("/") for each in egress for it in each["hosts"].texts()):
         namespace = service.namespace if namespace == "." else namespace
-        mesh.plan.spend(len(mesh.plan.aliases), egress)
-        for host, name in mesh.plan.aliases.items():
+        mesh.plan.spend(len(mesh.hosts), egress)
+        for host, name in mesh.hosts.items():
             if namespace in ("*", mesh.services[name].namespace) and covers(pattern, host):
                 found.add(name)
     return sorted(found - {service.name}) if egress else None
@@ -95,29 +98,35 @@ def _sidecar(plan: Plan, resource: Field) -> None:
         plan.drop(mode, "Weft does not block hosts outside the mesh. Use a firewall.", Level.WIDER)
 
 
-def _virtual_services(mesh: Inventory) -> None:
+def _oldest_first(mesh: Inventory, kind: str) -> list[Field]:
+    return sorted(mesh.all(kind), key=lambda it: it["metadata"]["creationTimestamp"].text())
+
+
+def _virtual_services(mesh: Inventory, outside: Outside) -> None:
     plan, routed = mesh.plan, set[str]()
     listeners = {mesh.name(it): gateway(mesh, it) for it in mesh.all("Gateway")}
-    oldest_first = sorted(
-        mesh.all("VirtualService"), key=lambda it: it["metadata"]["creationTimestamp"].text()
-    )
-    for resource in oldest_first:
+    for resource in _oldest_first(mesh, "VirtualService"):
         spec, is_used = resource["spec"], False
         names = gateway_names(mesh, spec["gateways"], resource) or [MESH]
         for name in (it for it in names if it != MESH):
-            if attach(mesh, resource, listeners.get(name, [])):
+            if attach(mesh, outside, resource, listeners.get(name, [])):
                 is_used = True
             else:
                 plan.drop(spec["gateways"], f"The plan has no listener of {name} for these routes.")
         own = set()
         for host in spec["hosts"] if MESH in names else ():
-            service = None if "*" in host.required() else mesh.service(host.text(), resource)
+            if mesh.is_half_name(host.required()):
+                plan.drop(host, HALF_NAME)
+                continue
+            if not (spec["http"] or spec["tcp"]):
+                continue
+            service = _called(mesh, outside, host.text(), resource) if "*" not in host.text() else None
             if service is None or service.name in routed:
                 plan.drop(host, "Each service has one router, and a router is for one service.")
             elif service.name not in own:
                 own.add(service.name)
-                router = Router(mesh, resource, service.name, MESH, service.port)
-                if spec["http"]:
+                router = Router(mesh, outside, resource, service.name, MESH, service.port)
+                if spec["http"] and not (spec["tcp"] and traffic.protocol_of(plan, service.name) == "tcp"):
                     router.http()
                     close_router(mesh, service.name, resource)
                 else:
@@ -131,27 +140,17 @@ def _virtual_services(mesh: Inventory) -> None:
             continue
         for route in {*spec["http"], *spec["tcp"]} - mesh.used_routes:
             plan.drop(route, "No call takes this route in Weft.")
+    report_unmatched(mesh)
 
 
-def _outside(plan: Plan, resource: Field) -> None:
-    spec = resource["spec"]
-    spec.skip("resolution")
-    for port in spec["ports"]:
-        port.skip("name", "protocol")
-    rule = {
-        "Name": resource.resource.partition("/")[2],
-        "Hosts": [it.lower() for it in (*spec["hosts"].texts(), *spec["addresses"].texts())],
-        "Ports": [it["number"].integer() for it in spec["ports"]],
-    }
-    entry = plan.entry("egress", "global", resource)
-    entry["BindPort"] = EGRESS_PORT
-    entry.setdefault("Rules", []).append(rule)
-    plan.drop(spec["endpoints"], "Register these hosts, and link them to an egress gateway.")
-    text = (
-        f"The rule binds only programs that use the proxy at 127.0.0.1:{EGRESS_PORT}, and admits them all. "
-        "Weft does not block direct connections."
-    )
-    plan.note(Level.WIDER, resource, text)
+def _called(mesh: Inventory, outside: Outside, host: str, resource: Field) -> Service:
+    """The service to which a VirtualService's host now leads."""
+    if host in outside:
+        return outside.called(host)
+    service = mesh.service(host, resource)
+    if "." in host:
+        mesh.hosts.setdefault(host, service.name)
+    return service
 
 
 def _telemetry(mesh: Inventory, resource: Field) -> None:
@@ -166,7 +165,7 @@ def _telemetry(mesh: Inventory, resource: Field) -> None:
         plan.drop(it["providers"], "Set Tracing.OTLPEndpoint in proxy-defaults.", Level.TODO)
     for it in spec["accessLogging"]:
         made["AccessLogs"] = {"Enabled": not it["disabled"].flag()}
-        plan.drop(it["providers"], "Sidecars write the access log to stdout, in JSON.", Level.CHANGED)
+        plan.remark(it["providers"], "Sidecars write the access log to stdout, in JSON.")
     plan.drop(spec["metrics"], "Sidecars serve a fixed set of Prometheus metrics.")
     if compact(made):
         plan.entry("proxy-defaults", "global", resource).update(compact(made))

@@ -80,6 +80,7 @@ def test_a_route_keeps_its_match_and_its_policies():
         "NumRetries": 3,
         "RetryOn": ["5xx", "internal"],
         "PerTryTimeout": "250ms",
+        "RetryBudget": {"Percent": 100, "Min": 10_000},
     }
 
 
@@ -198,3 +199,109 @@ def test_a_range_matches_exactly_its_numbers():
     for start, end in combinations((-120, -10, -1, 0, 1, 9, 10, 100, 150, 1001), 2):
         pattern = re.compile(range_pattern(start, end))
         assert [it for it in range(-200, 1200) if pattern.fullmatch(str(it))] == list(range(start, end))
+
+
+def pooled(protocol, **pool):
+    return planned(
+        listening("virtualNode", "a", protocol, connectionPool={protocol: pool}),
+        described("virtualService", "s", provider={"virtualNode": {"virtualNodeName": "a"}}),
+        *(
+            described("virtualNode", it, backends=[{"virtualService": {"virtualServiceName": "s"}}])
+            for it in "xy"
+        ),
+    )
+
+
+@pytest.mark.parametrize(
+    ("protocol", "pool"),
+    [("http", {"maxConnections": 4, "maxPendingRequests": 2}), ("grpc", {"maxRequests": 4})],
+)
+def test_a_connection_pool_limits_requests(protocol, pool):
+    plan = pooled(protocol, **pool)
+    assert plan.items["service-defaults", "x"]["UpstreamConfig"]["Overrides"] == [
+        {"Name": "a", "Limits": {"MaxConcurrentRequests": 4}}
+    ]
+    assert plan.tally()["virtualNode"] == {"partial": 1, "whole": 2}
+
+
+def test_a_tcp_pool_limits_the_instance():
+    assert pooled("tcp", maxConnections=4).items["service-defaults", "a"]["MaxInboundConnections"] == 4
+
+
+def test_a_virtual_service_has_only_its_port():
+    plan = routed(route("x", {"prefix": "/"}, targets=[{"virtualNode": "a", "weight": 1, "port": 81}]))
+    assert plan.items["service-defaults", "s"]["VirtualPort"] == 80
+    assert plan.items["service-router", "s"]["Routes"][0]["Destination"]["Service"] == "no-route"
+    assert plan.tally()["route"] == {"partial": 1}
+
+
+def test_a_route_whose_router_is_refused_is_not_whole():
+    assert routed(route("x", {"path": {"regex": "(?=a)"}})).tally()["route"] == {"partial": 1}
+
+
+def manifest(kind, name, namespace="shop", **spec):
+    head = {"name": name, "namespace": namespace}
+    return {"apiVersion": "appmesh.k8s.aws/v1beta2", "kind": kind, "metadata": head, "spec": spec}
+
+
+def test_manifests_give_the_plan_of_the_api():
+    listeners = [{"portMapping": {"port": 80, "protocol": "http"}}]
+    targets = [
+        {"virtualNodeRef": {"name": "one"}, "weight": 1},
+        {"virtualNodeARN": "arn:aws:appmesh:r:1:mesh/m/virtualNode/b", "weight": 3},
+    ]
+    routes = [{"name": "x", "httpRoute": {"match": {"prefix": "/"}, "action": {"weightedTargets": targets}}}]
+    items = [
+        manifest("VirtualNode", "one", awsName="a", podSelector={}, listeners=listeners),
+        manifest("VirtualNode", "two", awsName="b", podSelector={}, listeners=listeners),
+        manifest("VirtualRouter", "router", awsName="r", listeners=listeners, routes=routes),
+        manifest(
+            "VirtualService",
+            "front",
+            awsName="s",
+            provider={"virtualRouter": {"virtualRouterRef": {"name": "router"}}},
+        ),
+        manifest("BackendGroup", "all", virtualservices=[{"name": "front"}]),
+        manifest(
+            "VirtualNode", "web", "other", awsName="web", backendGroups=[{"name": "all", "namespace": "shop"}]
+        ),
+        {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}},
+    ]
+    plan = planned({"apiVersion": "v1", "kind": "List", "items": items})
+    weighted = [{"virtualNode": "a", "weight": 1}, {"virtualNode": "b", "weight": 3}]
+    expected = routed(route("x", {"prefix": "/"}, targets=weighted))
+    assert (plan.items, plan.definitions, plan.notes) == (
+        expected.items,
+        expected.definitions,
+        expected.notes,
+    )
+
+
+def test_a_gateway_route_finds_its_gateway_by_labels():
+    listeners = [{"portMapping": {"port": 80, "protocol": "http"}}]
+    to = {"target": {"virtualService": {"virtualServiceRef": {"name": "s"}}}}
+    selectors = {
+        "in": {"matchLabels": {"edge": "in"}},
+        "out": {"matchExpressions": [{"key": "edge", "operator": "NotIn", "values": ["in"]}]},
+    }
+    parts = [
+        *(
+            manifest("VirtualGateway", name, namespaceSelector=it, listeners=listeners)
+            for name, it in selectors.items()
+        ),
+        manifest("GatewayRoute", "x", httpRoute={"match": {"prefix": "/"}, "action": to}),
+    ]
+    with pytest.raises(UsageError, match="add its Namespace"):
+        planned(*parts)
+    namespace = {
+        "apiVersion": "v1",
+        "kind": "Namespace",
+        "metadata": {"name": "shop", "labels": {"edge": "in"}},
+    }
+    found = planned(*parts, namespace).items["http-route", "in_shop.x_shop"]
+    assert found["Rules"][0]["Services"] == [{"Name": "s.shop"}]
+
+
+def test_an_older_manifest_is_refused_with_the_way_to_export():
+    with pytest.raises(UsageError, match="aws appmesh describe"):
+        planned(manifest("Mesh", "m") | {"apiVersion": "appmesh.k8s.aws/v1beta1"})

@@ -201,3 +201,78 @@ def test_removal_leaves_the_rows_of_the_user():
     assert not list(
         steps(side(denial, entry("resolver", Failover={"*": {"Service": "x"}}), api=[]), Wanted())
     )
+
+
+def test_a_check_keeps_its_id_and_a_ttl_check_its_kind():
+    kinds = {"beat": "ttl", "page": "http", "_service_maintenance:w": "maintenance"}
+    checks = [{"CheckID": name, "ServiceID": "w", "Type": it} for name, it in kinds.items()]
+    agent = Agent(
+        "n", [{"ID": "w", "Service": "w", "Port": 80}], [*checks, {"CheckID": "disk", "Type": "ttl"}]
+    )
+    plan = planned(agents=[agent])
+    assert plan.definitions["n/w.json"]["Checks"] == [
+        {"CheckID": "beat", "TTL": "2m"},
+        {"CheckID": "page", "TCP": "127.0.0.1:80", "Interval": "10s"},
+    ]
+    assert plan.tally() == {"service": {"partial": 1}, "check": {"left out": 1}}
+
+
+def test_a_check_beside_its_service_in_a_file_joins_it():
+    check = {"name": "beat", "service_id": "w", "ttl": "9s"}
+    plan = planned(files=[("f", {"name": "w"})], file_checks=[("f", check)])
+    assert plan.definitions["w.json"]["Checks"] == [{"name": "beat", "ttl": "9s", "CheckID": "beat"}]
+
+
+def test_only_an_instance_without_an_agent_goes_into_the_catalog():
+    def instance(node, *checks):
+        service, found = {"ID": "db", "Service": "db"}, [{"CheckID": it} for it in checks]
+        return {"Node": {"Node": node, "Address": "10.0.0.7"}, "Service": service, "Checks": found}
+
+    rows = [
+        instance("rds"),
+        instance("esm", "ping"),
+        instance("n", "serfHealth"),
+        instance("unread", "serfHealth"),
+    ]
+    plan = planned(instances=rows, agents=[Agent("n", [rows[2]["Service"]], [])])
+    assert [it.name for it in plan.items] == ["rds/db", "esm/db"]
+    assert plan.tally() == {
+        "external-service": {"whole": 1, "partial": 1},
+        "service": {"whole": 1, "left out": 1},
+    }
+
+
+@pytest.mark.parametrize(
+    ("protocol", "kept"), [("http", {"Limits": {"MaxConcurrentRequests": 10}}), ("tcp", {})]
+)
+def test_a_limit_on_connections_limits_requests_or_is_reported(protocol, kept):
+    upstream = {
+        "destination_name": "api",
+        "local_bind_port": 9,
+        "config": {"limits": {"max_connections": 10}},
+    }
+    plan = planned(
+        entry("defaults", Protocol=protocol),
+        entry(
+            "defaults",
+            "web",
+            UpstreamConfig={"Overrides": [{"Name": "api", "Limits": {"MaxConnections": 10}}]},
+        ),
+        files=[("f", {"name": "w", "connect": {"sidecar_service": {"proxy": {"upstreams": [upstream]}}}})],
+    )
+    (found,) = plan.definitions["w.json"]["Connect"]["SidecarService"]["Proxy"]["Upstreams"]
+    assert found.get("Config", {}) == kept
+    assert plan.items["service-defaults", "web"]["UpstreamConfig"]["Overrides"] == [{"Name": "api"} | kept]
+    assert len(fields(plan, "dropped")) == 2
+
+
+def test_settings_of_proxy_defaults_reach_the_place_where_they_work():
+    config = {"envoy_prometheus_bind_addr": "0.0.0.0:9102", "bind_address": "10.0.0.7"}
+    plan = planned(
+        ("proxy-defaults", {"Kind": "proxy-defaults", "Name": "global", "Config": config}),
+        files=[("f", {"name": "w", "connect": {"sidecar_service": {}}})],
+    )
+    assert plan.items["proxy-defaults", "global"]["Config"] == config
+    assert plan.definitions["w.json"]["Connect"]["SidecarService"]["Proxy"] == {
+        "Config": {"bind_address": "10.0.0.7"}
+    }

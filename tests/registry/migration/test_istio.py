@@ -245,3 +245,138 @@ def test_intentions_never_allow_more_and_allow_less_only_with_a_note():
             after = weft_allows(plan.items["service-intentions", "api"]["Sources"], caller, method, path)
             is_told = "dropped" in levels or (levels and caller == "unlisted")
             assert after == before or (before and is_told), (policies, caller, method, path)
+
+
+def service(name, namespace="default", ports=(("http", 80),), **spec):
+    ports = [{"name": word, "port": number} for word, number in ports]
+    return resource("Service", name, namespace, **{"selector": {"app": name}, "ports": ports} | spec) | {
+        "apiVersion": "v1"
+    }
+
+
+def ruled(policy, *more, protocol="http", namespace="default"):
+    host = "api.default.svc.cluster.local"
+    rule = resource("DestinationRule", "d", namespace, host=host, trafficPolicy=policy)
+    return planned(rule, service("api", ports=[(protocol, 80)]), workload("api"), workload("web"), *more)
+
+
+def overrides(plan, caller="web"):
+    return plan.items.get(("service-defaults", caller), {}).get("UpstreamConfig", {}).get("Overrides")
+
+
+POOL = {"connectionPool": {"tcp": {"maxConnections": 10}}}
+TEN = [{"Name": "api", "Limits": {"MaxConcurrentRequests": 10}}]
+
+
+@pytest.mark.parametrize(
+    ("protocol", "expected", "inbound", "fate"),
+    [
+        ("http", TEN, None, "partial"),
+        ("any", TEN, None, "partial"),
+        ("grpc", None, None, "whole"),
+        ("tcp", None, 10, "partial"),
+    ],
+)
+def test_a_limit_on_connections_limits_what_it_did(protocol, expected, inbound, fate):
+    plan = ruled(POOL, protocol=protocol)
+    assert (overrides(plan), plan.tally()["DestinationRule"]) == (expected, {fate: 1})
+    assert plan.items["service-defaults", "api"].get("MaxInboundConnections") == inbound
+
+
+def test_the_settings_of_a_port_replace_the_policy():
+    assert (
+        overrides(ruled({"outlierDetection": {}, "portLevelSettings": [{"port": {"number": 80}} | POOL]}))
+        == TEN
+    )
+
+
+def test_a_gateway_obeys_a_policy_too():
+    servers = [{"port": {"number": 80, "protocol": "HTTP"}, "hosts": ["*"]}]
+    assert overrides(ruled(POOL, resource("Gateway", "g", servers=servers)), "g") == TEN
+
+
+def test_a_rule_of_another_namespace_binds_only_its_callers():
+    plan = ruled(POOL, workload("job", "ops"), namespace="ops")
+    assert (overrides(plan), overrides(plan, "job.ops")) == (None, TEN)
+
+
+def test_a_second_rule_for_a_service_costs_the_callers_nothing():
+    plan = ruled(POOL, resource("DestinationRule", "e", host="api", trafficPolicy=POOL))
+    assert overrides(plan) == TEN
+    assert "DestinationRule/e spec.trafficPolicy" in places(plan, "dropped")
+
+
+def test_a_service_has_only_its_first_port():
+    plan = planned(service("api", ports=[("http", 80), ("http-admin", 81)]), workload("api"))
+    assert plan.items["service-defaults", "api"]["VirtualPort"] == 80
+    assert places(plan, "dropped") == ["Service/api spec.ports[1]"]
+
+
+def test_a_plain_name_has_an_alias_only_where_it_has_one_meaning():
+    one = service("api", "staging"), workload("api", "staging")
+    names = ["api.staging", "api.staging.svc", "api.staging.svc.cluster.local"]
+    assert planned(*one).aliases == dict.fromkeys(["api", *names], "api.staging")
+    both = planned(*one, service("api"), workload("api")).aliases
+    assert both == dict.fromkeys(names, "api.staging") | {
+        it.replace("staging", "default"): "api" for it in names
+    }
+
+
+def test_transparent_definitions_differ_in_their_ports():
+    found = planned(workload("a"), workload("b"), workload("c")).definitions.values()
+    assert [it["Connect"]["SidecarService"]["Proxy"].get("TransparentProxy") for it in found] == [
+        None,
+        {"OutboundListenerPort": 15101},
+        {"OutboundListenerPort": 15102},
+    ]
+
+
+def test_a_workload_that_a_service_does_not_select_gets_none_of_its_calls():
+    versions = (workload("api", version=it) for it in ("v1", "v2"))
+    plan = planned(service("api", selector={"app": "api", "version": "v1"}), *versions)
+    assert [it["ID"] for it in plan.definitions.values() if it["Name"] == "api"] == ["api-v1"]
+
+
+@pytest.mark.parametrize(
+    "lost",
+    [
+        service("db"),
+        service("db", selector={"app": "api"}, clusterIP="None"),
+        resource("ServiceEntry", "e", hosts=["a.example"], location="MESH_INTERNAL", resolution="DNS"),
+        resource("DestinationRule", "d", host="api.default"),
+        resource(
+            "VirtualService", "v", hosts=["api"], http=[{"route": [{"destination": {"host": "a.example"}}]}]
+        ),
+        resource(
+            "VirtualService", "v", hosts=["api"], http=[{"match": [{"uri": {"exact": "/"}}], "route": TO_API}]
+        ),
+    ],
+)
+def test_what_changes_an_answer_is_not_whole(lost):
+    assert "whole" not in planned(workload("api"), lost).tally()[lost["kind"]]
+
+
+def test_a_host_of_a_virtual_service_gets_an_alias():
+    plan = planned(
+        workload("api"), resource("VirtualService", "v", hosts=["a.example"], http=[{"route": TO_API}])
+    )
+    assert plan.aliases["a.example"] == "a.example"
+
+
+def test_an_outside_host_with_routes_goes_through_a_gateway_and_keeps_its_tls():
+    ports = [{"number": 443, "protocol": "HTTPS"}, {"number": 80, "protocol": "HTTP"}]
+    to = [{"destination": {"host": "a.example", "port": {"number": 443}}}]
+    policy = {"portLevelSettings": [{"port": {"number": 443}, "tls": {"mode": "SIMPLE"}}]}
+    plan = planned(
+        resource("ServiceEntry", "e", hosts=["a.example", "b.example"], ports=ports),
+        resource("VirtualService", "v", hosts=["a.example"], http=[{"route": to}]),
+        resource("DestinationRule", "d", host="a.example", trafficPolicy=policy),
+        resource("AuthorizationPolicy", "nothing"),
+    )
+    assert plan.aliases == {"a.example": "a.example"}
+    assert plan.items["service-defaults", "a.example"]["VirtualPort"] == 80
+    assert plan.items["service-router", "a.example"]["Routes"][0]["Destination"]["Service"] == "a.example-443"
+    plain, secure = plan.items["terminating-gateway", "terminating-gateway"]["Services"]
+    assert (plain.get("CAFile"), secure["Name"], secure["SNI"]) == (None, "a.example-443", "a.example")
+    assert plan.items["external-service", "outside-a.example/a.example-443-1"]["Service"]["Port"] == 443
+    assert not any(it.kind == "service-intentions" for it in plan.items)

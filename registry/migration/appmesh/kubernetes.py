@@ -1,0 +1,178 @@
+"""Brings manifests of App Mesh's controller for Kubernetes into the shape of the AWS API."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from ..plan import Json, Level, Plan
+from ..source import Field
+
+GROUP, VERSION = "appmesh.k8s.aws", "v1beta2"
+_KINDS = ("mesh", "virtualNode", "virtualService", "virtualRouter", "virtualGateway", "gatewayRoute")
+_MEMBERSHIP = ("awsName", "meshRef", "meshOwner", "virtualGatewayRef", "backendGroups", "routes")
+_SELECTORS = ("podSelector", "namespaceSelector", "gatewayRouteSelector")
+
+
+class Manifests:
+    """Each method raises UsageError."""
+
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self._found: list[tuple[str, Field]] = []
+        self._kinds: dict[str, dict[tuple[str, str], Field]] = defaultdict(dict)  # by namespace and name
+
+    def add(self, top: Field) -> None:
+        """Workloads and Services say nothing that a virtual node lacks."""
+        kind, (group, _, version) = top["kind"].required(), top["apiVersion"].text().rpartition("/")
+        if kind.endswith("List"):
+            if top["metadata"]["continue"]:
+                top.refuse("is one page of a list; export all pages with `kubectl get -o yaml`")
+            for it in top["items"]:
+                self.add(it)
+        elif group == GROUP and version != VERSION:
+            top.refuse(f"only {GROUP}/{VERSION} is read; export the mesh with `aws appmesh describe-*`")
+        elif group == GROUP or kind == "Namespace":
+            resource = Field(top.value, f"{kind}/{top['metadata']['name'].required()}", top.file)
+            resource.budget, kind = self._plan.budget, kind[:1].lower() + kind[1:]
+            self._found.append((kind, resource))
+            self._kinds[kind][_namespace(resource), resource["metadata"]["name"].text()] = resource
+        elif kind == "NetworkPolicy":
+            name = f"{kind}/{top['metadata']['name'].text()}"
+            self._plan.note(Level.WIDER, name, "Weft has no counterpart. Use intentions or a firewall.")
+
+    def resources(self) -> Iterator[tuple[str, str, Json]]:
+        """The file, the kind and the body of each resource."""
+        for kind, resource in self._found:
+            if kind not in _KINDS:
+                if kind not in ("namespace", "backendGroup"):
+                    self._plan.note(Level.DROPPED, resource, "App Mesh has no such kind.")
+                continue
+            spec, name = resource["spec"], _aws_name(kind, resource)
+            head = {"meshName": name if kind == "mesh" else self._mesh(resource), f"{kind}Name": name}
+            made = self._spec(spec, _namespace(resource), (*_MEMBERSHIP, *_SELECTORS))
+            if "meshServiceDiscovery" in made:
+                made["serviceDiscovery"] = made.pop("meshServiceDiscovery")
+            if grouped := [{"virtualService": {"virtualServiceName": it}} for it in self._grouped(resource)]:
+                made["backends"] = [
+                    *(it.value for it in Field(made, resource.resource)["backends"]),
+                    *grouped,
+                ]
+            if kind == "gatewayRoute":
+                head["virtualGatewayName"] = self._gateway(resource)
+            if kind == "virtualNode" and spec["listeners"] and spec["podSelector"].value is None:
+                text = "It selects no pods. Give its host a sidecar, or link it to an egress gateway."
+                self._plan.note(Level.DROPPED, f"{kind}/{name}", text)
+            yield resource.file, kind, head | {"spec": made}
+            for it in spec["routes"]:
+                route = {
+                    "routeName": it["name"].required(),
+                    "spec": self._spec(it, _namespace(resource), ("name",)),
+                }
+                yield resource.file, "route", head | route
+
+    def _spec(self, spec: Field, namespace: str, without: tuple[str, ...] = ()) -> Json:
+        """References become names."""
+        made: Json = {}
+        for key, it in spec.pairs():
+            kind = key[:-3]
+            if key in without:
+                continue
+            if kind in _KINDS and key.endswith(("Ref", "ARN")):
+                name = (
+                    self._named(kind, it, namespace) if key.endswith("Ref") else it.text().rpartition("/")[2]
+                )
+                is_target = spec.path.rpartition("[")[0].endswith("weightedTargets") and spec.path.endswith(
+                    "]"
+                )
+                made[kind if is_target else f"{kind}Name"] = name
+            else:
+                made[key] = self._value(it, namespace)
+        return made
+
+    def _value(self, field: Field, namespace: str) -> Any:
+        if isinstance(field.value, list):
+            return [self._value(it, namespace) for it in field]
+        return self._spec(field, namespace) if isinstance(field.value, dict) else field.value
+
+    def _named(self, kind: str, reference: Field, namespace: str) -> str:
+        name, namespace = reference["name"].required(), reference["namespace"].text(namespace)
+        found = self._kinds[kind].get((namespace, name))
+        return _aws_name(kind, found) if found else _default_name(kind, name, namespace)
+
+    def _all(self, kind: str, about: Field) -> list[Field]:
+        self._plan.spend(len(self._kinds[kind]), about)
+        return list(self._kinds[kind].values())
+
+    def _grouped(self, node: Field) -> Iterator[str]:
+        """The virtual services of a node's backend groups. `*` stands for all of a namespace."""
+        for reference in node["spec"]["backendGroups"]:
+            name, namespace = reference["name"].required(), reference["namespace"].text(_namespace(node))
+            if name == "*":
+                services = (it for it in self._all("virtualService", node) if _namespace(it) == namespace)
+                yield from (_aws_name("virtualService", it) for it in services)
+            elif group := self._kinds["backendGroup"].get((namespace, name)):
+                yield from (
+                    self._named("virtualService", it, namespace) for it in group["spec"]["virtualservices"]
+                )
+            else:
+                text = f"The input lacks the backend group {name}. These calls fail."
+                self._plan.note(Level.DROPPED, f"virtualNode/{_aws_name('virtualNode', node)}", text)
+
+    def _mesh(self, resource: Field) -> str:
+        if reference := resource["spec"]["meshRef"]:
+            return self._named("mesh", reference, "default")
+        meshes = self._all("mesh", resource)
+        return _aws_name("mesh", self._owner("mesh", meshes, resource)) if meshes else ""
+
+    def _gateway(self, route: Field) -> str:
+        if reference := route["spec"]["virtualGatewayRef"]:
+            return self._named("virtualGateway", reference, _namespace(route))
+        labels = route["metadata"]["labels"].text_map()
+        gateways = [
+            it
+            for it in self._all("virtualGateway", route)
+            if _selects(it["spec"]["gatewayRouteSelector"], labels)
+        ]
+        return (
+            _aws_name("virtualGateway", self._owner("virtualGateway", gateways, route))
+            if gateways
+            else "unknown"
+        )
+
+    def _owner(self, kind: str, owners: list[Field], resource: Field) -> Field:
+        """The one whose selector fits the resource's namespace."""
+        name = _namespace(resource)
+        if namespace := self._kinds["namespace"].get(("default", name)):
+            labels = namespace["metadata"]["labels"].text_map() | {"kubernetes.io/metadata.name": name}
+            owners = [it for it in owners if _selects(it["spec"]["namespaceSelector"], labels)]
+        if len(owners) != 1:
+            resource.refuse(
+                f"belongs to no single {kind}; add its Namespace with the labels, or spec.{kind}Ref"
+            )
+        return owners[0]
+
+
+def _namespace(resource: Field) -> str:
+    is_global = resource["kind"].text() in ("Mesh", "Namespace")
+    return "default" if is_global else resource["metadata"]["namespace"].text("default")
+
+
+def _aws_name(kind: str, resource: Field) -> str:
+    name = resource["metadata"]["name"].required()
+    return resource["spec"]["awsName"].text(_default_name(kind, name, _namespace(resource)))
+
+
+def _default_name(kind: str, name: str, namespace: str) -> str:
+    return name if kind == "mesh" else f"{name}{'.' if kind == 'virtualService' else '_'}{namespace}"
+
+
+def _selects(selector: Field, labels: dict[str, str]) -> bool:
+    for it in selector["matchExpressions"]:
+        operator, value = (
+            it["operator"].choice("In", "NotIn", "Exists", "DoesNotExist"),
+            labels.get(it["key"].text()),
+        )
+        holds = value in it["values"].texts() if operator.endswith("In") else value is not None
+        if holds == ("Not" in operator):
+            return False
+    return selector["matchLabels"].text_map().items() <= labels.items()

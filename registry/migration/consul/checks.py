@@ -1,0 +1,33 @@
+"""Stand-ins for an agent's checks. Consul's API shows the id and type of a check, but not what it runs."""
+
+from collections.abc import Sequence
+
+from ..plan import Json, Level, Plan, compact
+from ..source import Field
+
+TTL_GUESS = "2m"  # outlasts a heartbeat of once a minute
+_SEE = "see --definitions"
+
+
+def stand_ins(plan: Plan, service: Field, checks: Sequence[Json]) -> Json:
+    """The checks of a definition. They keep their ids, which heartbeats and sessions name."""
+    made = []
+    for it in checks:
+        probe, text = _probe(service.value, it)
+        plan.note(Level.DROPPED, Field(None, service.resource, path=f"check {it['CheckID']}"), text)
+        if probe:
+            made.append(compact({key: it.get(key) for key in ("CheckID", "Name", "Notes")}) | probe)
+    return {"Checks": made} if made[1:] else {"Check": made[0]} if made else {}
+
+
+def _probe(service: Json, check: Json) -> tuple[Json, str]:
+    if check.get("Type") == "maintenance":
+        return {}, "The instance is in maintenance. Repeat that in Weft with `weft maint`."
+    if check.get("Type") == "ttl":
+        return {"TTL": TTL_GUESS}, f"Consul's API does not show a TTL. The plan takes {TTL_GUESS}; {_SEE}."
+    if check.get("Type") in ("alias", "udp") or "Port" not in service:
+        return {}, f"Consul's API does not show what a check runs. The plan omits this one; {_SEE}."
+    host = "127.0.0.1" if "Sidecar" in service else service.get("Address", "127.0.0.1")
+    target = f"[{host}]:{service['Port']}" if ":" in host else f"{host}:{service['Port']}"
+    text = f"Consul's API does not show what a check runs. The plan checks the port; {_SEE}."
+    return {"TCP": target, "Interval": check.get("Interval") or "10s"}, text

@@ -1,0 +1,44 @@
+"""Gives each transparent definition its own listener port, so that any two can share a machine."""
+
+from collections.abc import Iterator
+from itertools import chain, cycle
+
+from weft.kernel.transparent import LISTENER_PORT, TRANSPARENT
+
+from .plan import Json, Level, Plan
+
+PORT_KEY = "OutboundListenerPort"
+FURTHER_PORTS = range(15_101, 21_000)  # above the ports of the egress proxy and of xDS, below sidecars' own
+
+
+def assign_ports(plan: Plan) -> None:
+    """A port that the source chose stays, unless an earlier definition of the same folder has it."""
+    proxies = {
+        file: _proxy(it) for file, it in plan.definitions.items() if _proxy(it).get("Mode") == TRANSPARENT
+    }
+    taken = {str(port) for it in plan.definitions.values() for port in _ports(it)}
+    free = cycle([it for it in chain([LISTENER_PORT], FURTHER_PORTS) if str(it) not in taken] or [0])
+    kept, has_others = set[tuple[str, str]](), False
+    for file, proxy in sorted(proxies.items()):
+        port = proxy.get("TransparentProxy", {}).get(PORT_KEY)
+        claim = file.rpartition("/")[0], str(port)
+        if not port or claim in kept:
+            port = next(free)
+        kept.add(claim)
+        if port != LISTENER_PORT:
+            proxy["TransparentProxy"], has_others = {PORT_KEY: port}, True
+    if has_others:
+        text = f"Where a definition has an {PORT_KEY}, give it to `weft redirect hold` as --redirect-port."
+        plan.note(Level.TODO, "", text)
+
+
+def _proxy(definition: Json) -> Json:
+    found: Json = definition.get("Connect", {}).get("SidecarService", {}).get("Proxy", {})
+    return found
+
+
+def _ports(definition: Json) -> Iterator[object]:
+    proxy = _proxy(definition)
+    yield from (definition.get("Port"), proxy.get("LocalServicePort"))
+    yield proxy.get("TransparentProxy", {}).get(PORT_KEY)
+    yield from (it.get("LocalBindPort") for it in proxy.get("Upstreams", ()))
