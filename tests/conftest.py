@@ -3,13 +3,14 @@
 import gc
 import os
 import signal
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
+from unittest.mock import patch
 
 import pytest
 import structlog
 from hypothesis import HealthCheck, settings
 
-from tests.support import peers
+from tests.support import doors, peers
 
 # Their assertions, too, say what they compared.
 pytest.register_assert_rewrite("tests.support.grpc_matrix", "tests.support.raw_h2")
@@ -54,6 +55,20 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    doors.parametrize(metafunc)
+
+
+@pytest.fixture(autouse=True)
+def door(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Puts an agent before each registry of a test in its second pass."""
+    if not getattr(request, "param", False):
+        yield
+        return
+    with patch("tests.support.registry.THROUGH_AGENT", True), patch("registry.operator.agents.TICK_S", 0.02):
+        yield
+
+
 CONTAINERS = "tests/e2e/containers/"
 HEAVY = ("tests/e2e/peering/", "tests/e2e/test_demo_clusters.py")
 LAST = (CONTAINERS, "tests/e2e/data_planes/")
@@ -68,6 +83,7 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """The tests of peering judge how long things take, so they end before the containers begin."""
+    items[:] = [item for item in items if not doors.is_left_out(item)]
     items.sort(key=lambda item: item.nodeid.startswith(LAST))
 
 

@@ -2,10 +2,11 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 
 import aiohttp
@@ -18,15 +19,19 @@ from registry.liveness.limits import PATIENCE_DEFAULT, AgentTimeouts
 from registry.local_services.definitions import NO_DEFINITIONS, DefinitionPaths
 from registry.local_services.scripts import ScriptPolicy
 from registry.operator.snapshot_saver import Schedule
+from registry.processes.agent import AgentProcess
 from registry.processes.server import Registry
 from registry.processes.settings import AclSettings, ServerSettings
 from registry.ui.settings import DEFAULT_UI, UiSettings
+from tests.support.local_agent import joined_agent
 from weft.kernel.credential import Credential
 from weft.pb.mesh.v1 import mesh_pb2_grpc
 from weft.pb.registration.v1 import registration_pb2_grpc
 
 TIMEOUT_S = 20.0
 POLL_S = 0.005
+THROUGH_AGENT = False  # set by the fixture `door` (tests/support/doors.py)
+SERVER_BEHIND = "server"  # the node of a server that has an agent before it
 
 
 async def until(condition: Callable[[], bool]) -> None:
@@ -36,6 +41,21 @@ async def until(condition: Callable[[], bool]) -> None:
             if condition():
                 return
             await asyncio.sleep(POLL_S)
+
+
+@dataclass(frozen=True)
+class BehindAgent:
+    """A registry whose HTTP address is that of an agent."""
+
+    server: Registry
+    front: AgentProcess
+
+    @property
+    def http(self) -> str:
+        return self.front.http
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.server, name)
 
 
 @dataclass(frozen=True)
@@ -54,7 +74,10 @@ class Client:
         named = {key.replace("_", "-"): value for key, value in headers.items()}
         data = {"data": body} if isinstance(body, bytes) else {"json": body} if body is not None else {}
         async with self.http.request(method, self.url(path), headers=named, **data) as answer:
-            return answer.status, dict(answer.headers), await answer.read()
+            found = answer.status, dict(answer.headers), await answer.read()
+        if method != "GET" and isinstance(self.registry, BehindAgent):
+            await self.registry.front._sync.flush()  # the test may look at the server's state next
+        return found
 
     async def get(self, path: str) -> Any:
         """The JSON of a read that must answer 200."""
@@ -111,8 +134,8 @@ async def running_registry(
     snapshots: Schedule | None = None,
     ui: UiSettings = DEFAULT_UI,
 ) -> AsyncIterator[Client]:
-    """Starts a registry and ends it."""
-    given = (data_dir, 0, 0, "dc1", node_name, leaf_ttl, default_allow)
+    """Starts a registry and ends it. With THROUGH_AGENT, the client calls an agent, which is `node_name`."""
+    given = (data_dir, 0, 0, "dc1", SERVER_BEHIND if THROUGH_AGENT else node_name, leaf_ttl, default_allow)
     options = {
         "scripts": scripts,
         "audit": audit,
@@ -120,14 +143,18 @@ async def running_registry(
         "agent_port": agent_port,
         "xds_port": xds_port,
         "limits": limits or LimitSettings(),
-        "definitions": definitions,
+        "definitions": NO_DEFINITIONS if THROUGH_AGENT else definitions,
         "snapshots": snapshots,
         "ui": ui,
     }
     settings = ServerSettings(*given, acl=acl, dns=dns, **options)  # type: ignore[arg-type]  # as named above
-    registry = await Registry.start(settings)
-    try:
-        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(TIMEOUT_S)) as http:
-            yield Client(registry, http)
-    finally:
-        await registry.close()
+    async with AsyncExitStack() as stack:
+        registry: Any = await Registry.start(settings)
+        stack.push_async_callback(registry.close)
+        if THROUGH_AGENT:
+            folder = data_dir.with_name(f"{data_dir.name}-agent") if data_dir else None
+            folder = folder or Path(stack.enter_context(TemporaryDirectory()))
+            agent = joined_agent(registry, folder, node_name, scripts=scripts, definitions=definitions)
+            registry = BehindAgent(registry, await stack.enter_async_context(agent))
+        timeout = aiohttp.ClientTimeout(TIMEOUT_S)
+        yield Client(registry, await stack.enter_async_context(aiohttp.ClientSession(timeout=timeout)))

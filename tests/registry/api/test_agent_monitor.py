@@ -81,7 +81,7 @@ async def client() -> AsyncIterator[Client]:
 
 
 async def test_joining_who_is_a_member_is_done_and_others_cannot_be(client: Client) -> None:
-    (leader,) = await client.get("/v1/agent/members")
+    (leader,) = await client.get("/v1/agent/members?wan")
     await client.put(f"/v1/agent/join/{leader['Addr']}:{leader['Port']}")
     await client.put(f"/v1/agent/join/{leader['Addr']}?wan=1")
     status, _, text = await client.call("PUT", "/v1/agent/join/10.9.9.9")
@@ -91,14 +91,15 @@ async def test_joining_who_is_a_member_is_done_and_others_cannot_be(client: Clie
 async def test_a_node_that_is_silent_can_be_made_to_leave(client: Client) -> None:
     status, _, text = await client.call("PUT", "/v1/agent/force-leave/nobody")
     assert (status, text) == (400, b"agent: No node found with name 'nobody'")
-    assert (await client.call("PUT", "/v1/agent/force-leave/n1"))[0] == 400, "a server is no such node"
+    server = client.registry.node
+    assert (await client.call("PUT", f"/v1/agent/force-leave/{server}"))[0] == 400, "a server is no such node"
     for name, alive in (("gone", "critical"), ("there", "passing")):
         row = check("serfHealth", status=alive, on=name)
         stamp = Stamp(1, os.urandom(16))
         command = register(stamp, node(name, address="10.0.0.9"), (), [row])
         await client.registry.log.propose(command)
         await client.put(f"/v1/agent/force-leave/{name}?prune=1")
-    assert {row["Node"] for row in await client.get("/v1/catalog/nodes")} == {"n1", "there"}
+    assert {row["Node"] for row in await client.get("/v1/catalog/nodes")} == {server, "n1", "there"}
 
 
 def test_leaving_ends_the_process_in_order() -> None:

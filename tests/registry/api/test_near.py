@@ -4,7 +4,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from tests.support.registry import Client, running_registry
+from tests.support.registry import SERVER_BEHIND, Client, running_registry
 
 PLACES = {"far": 0.3, "near": 0.01, "unknown": None}
 
@@ -37,14 +37,14 @@ async def client() -> AsyncIterator[Client]:
 async def test_rows_come_in_the_order_of_distance(client: Client, path: str, near: str) -> None:
     found = await client.get(f"{path}?near={near}")
     nodes = [row["Node"]["Node"] if isinstance(row["Node"], dict) else row["Node"] for row in found]
-    assert nodes == ["n1", "near", "far", "unknown"]
+    assert [it for it in nodes if it != SERVER_BEHIND] == ["n1", "near", "far", "unknown"]
 
 
 async def test_another_node_sees_another_order(client: Client) -> None:
     found = await client.get("/v1/catalog/nodes?near=far")
-    assert [row["Node"] for row in found] == ["far", "near", "n1", "unknown"]
+    assert [row["Node"] for row in found if row["Node"] != SERVER_BEHIND] == ["far", "near", "n1", "unknown"]
     found = await client.get("/v1/catalog/nodes?near=nobody")
-    assert sorted(row["Node"] for row in found) == ["far", "n1", "near", "unknown"]
+    assert {row["Node"] for row in found} == {"far", "n1", "near", "unknown", client.registry.node}
 
 
 async def test_trap_26_an_order_does_not_outlive_the_coordinates_it_was_made_of(client: Client) -> None:

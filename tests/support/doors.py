@@ -1,0 +1,84 @@
+"""Which tests run twice: at a server, and through an agent (`-k through_agent`, marked `long`).
+
+Every asynchronous test below FOLDERS does, unless SERVER_ONLY gives a reason. In the second pass, the client
+of `running_registry` calls an agent whose node is n1. The server's node is then `client.registry.node`.
+"""
+
+import inspect
+
+import pytest
+
+FOLDERS = ("tests/registry/api/test_", "tests/registry/local_services/", "tests/interop/test_consul_api.py")
+THROUGH_AGENT = "through_agent"
+
+SERVER_ONLY = {
+    "only a server has an audit log, limits that can be set, or a memory of repeated reads": (
+        "test_audit.py",
+        "test_limits.py",
+        "test_repeated_reads.py",
+    ),
+    "it reads metrics that only a server has": (
+        "test_agent_monitor.py::test_metrics_come_a_line_at_a_time",
+        "test_agent_node.py::test_what_an_agent_tells_of_itself",
+    ),
+    "it drives the server's own checks, or reads their definitions, which an agent keeps to itself": (
+        "test_alias_rights.py::test_a_server_looks_by_the_token",
+        "test_reach.py::test_the_sidecar_of_others_is_looked_for",
+        "test_runner.py::test_a_service_that_stays_critical_is_removed",
+        "test_runner.py::test_a_status_that_a_registration_has_overwritten",
+        "test_runner.py::test_case_heartbeat_older_than_ttl",
+    ),
+    "it takes the node of the server's gRPC port for that of the HTTP port": (
+        "test_tap.py::test_what_a_sidecar_tells_comes_to_who_asked",
+        "test_token_holders.py::test_a_deletion_names_the_holders",
+    ),
+    "it expects exact lists of nodes, members or tokens, and the agent adds one to each": (
+        "test_acl_doors.py::test_a_configured_token_uses_the_bootstrap_up",
+        "test_consul_clients.py::test_a_server_has_one_id_and_one_address",
+        "test_consul_clients.py::test_tokens",
+        "test_enrolment.py",
+        "test_filter.py::test_lists_keep_what_the_filter_says[/v1/agent/members",
+        "test_filter.py::test_lists_keep_what_the_filter_says[/v1/catalog/nodes",
+        "test_filter.py::test_lists_keep_what_the_filter_says[/v1/health/state",
+        "test_old_forms.py::test_usage_counts",
+        "test_operator.py::test_a_cluster_of_one_shows_itself",
+        "test_py_consul.py::test_py_consul_meets_errors_it_knows",
+        "test_rights_of_views.py::test_the_order_of_rows_does_not_tell",
+        "test_txn.py::test_py_consul_writes_the_catalog_and_transactions",
+    ),
+    "it restores into an unused cluster, and a cluster with an agent is in use": (
+        "test_operator.py::test_a_snapshot_goes_to_a_new_registry",
+    ),
+    "it expects a token to end at once, and an agent's own routes keep rights for 50 ms": (
+        "test_agent_node.py::test_trap_26_a_parked_hash",
+        "test_parked_rights.py::test_trap_26_a_parked_request_is_refused_once_its_token_has_ended[/v1/agent/",
+    ),
+    "an agent takes tokens before its servers enable ACLs": (
+        "test_agent_node.py::test_an_agents_token_needs_access_control",
+    ),
+    "an agent has no Raft statistics, as in Consul": (
+        "test_consul_clients.py::test_what_py_consul_relies_on",
+    ),
+    "it closes the server under a parked query, and the agent then tries other servers": (
+        "test_blocking.py::test_a_parked_query_ends_when_the_registry_closes",
+    ),
+    "it takes as long as all other tests of the pass together": ("test_openapi_fuzz.py",),
+    "a known fault: an agent words this refusal differently": ("test_kv.py::test_a_value_that_is_too_large",),
+    "a known fault: an agent shows the secret of its default token, as Consul does": (
+        "test_acl_doors.py::test_the_servers_own_token_is_neither_told_nor_ended",
+    ),
+}
+"""By reason: how the ids of tests begin, without their folder and their door."""
+
+_LEFT_OUT = tuple(it for names in SERVER_ONLY.values() for it in names)
+
+
+def parametrize(metafunc: pytest.Metafunc) -> None:
+    if metafunc.definition.nodeid.startswith(FOLDERS) and inspect.iscoroutinefunction(metafunc.function):
+        second = pytest.param(True, id=THROUGH_AGENT, marks=pytest.mark.long)
+        metafunc.parametrize("door", [pytest.param(False, id="at_server"), second], indirect=True)
+
+
+def is_left_out(item: pytest.Item) -> bool:
+    name = f"{item.path.name}::{item.name}"
+    return THROUGH_AGENT in item.name and name.replace(f"{THROUGH_AGENT}-", "").startswith(_LEFT_OUT)
