@@ -2,9 +2,12 @@
 
 from ...catalog.state import State
 from ...identity.authenticator import Authenticator
+from ...identity.management import token_of
 from ..errors import AclDisabled, NotFound
 from ..handling import Call
 from .bodies import new_id
+
+DEFAULT_TOKEN_HEADER = "X-Weft-Default-Token"
 
 
 def enabled(call: Call) -> Authenticator:
@@ -16,6 +19,11 @@ def enabled(call: Call) -> Authenticator:
 
 def newest(call: Call) -> State:
     return call.parts.log.view()
+
+
+def own_secret(call: Call) -> str:
+    """The token that the client sent; "" where it sent none, and an agent has added its default token."""
+    return "" if DEFAULT_TOKEN_HEADER in call.headers else token_of(call.query.text("token"), call.headers)
 
 
 def fresh_id(call: Call) -> str:

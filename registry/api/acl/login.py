@@ -13,13 +13,12 @@ from ...catalog.tables.acl_auth_methods import AUTH_METHODS
 from ...catalog.tables.acl_binding_rules import BINDING_RULES
 from ...catalog.tables.acl_tokens import Token, get_token
 from ...identity.errors import TokenUnknown
-from ...identity.management import token_of
 from ...local_services.fields import Fields, decode_object, read_whole
 from ..errors import Forbidden
 from ..handling import Call
 from ..respond import Reply
 from . import views
-from .context import enabled, fresh_id, missing, newest
+from .context import enabled, fresh_id, missing, newest, own_secret
 
 META_PAIRS_MAX = 64
 
@@ -92,11 +91,11 @@ def _wish(fields: Fields) -> tuple[str, str, str]:
 async def logout(call: Call) -> Reply:
     """Revokes the request's token, if a login created it.
 
-    A request without a token never revokes this server's default token.
+    A request without a token never revokes the default token of a server or an agent.
     """
     enabled(call)
     row = get_token(newest(call), call.caller.accessor_id)
-    if row is None or call.caller.is_anonymous or not token_of(call.query.text("token"), call.headers):
+    if row is None or call.caller.is_anonymous or not own_secret(call):
         raise TokenUnknown("ACL not found")
     if not row.auth_method:
         raise call.caller.denied(f"acl:{Access.WRITE.word}")

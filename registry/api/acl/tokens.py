@@ -23,7 +23,6 @@ from ...catalog.tables.acl_tokens import (
 from ...catalog.tables.holders import count_unlinked, held_by, revoke_by_token
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
-from ...identity.management import token_of
 from ...local_services.fields import Fields, decode_object, read_whole
 from ...operator.servers import TOKEN_META, registered
 from ..errors import BadRequest, Forbidden, NotFound
@@ -31,7 +30,7 @@ from ..handling import Call
 from ..respond import Reply
 from ..views import Json
 from . import bodies, views
-from .context import enabled, fresh_id, missing, newest
+from .context import enabled, fresh_id, missing, newest, own_secret
 
 SECRET_CHARS_MIN = 8  # what is shorter is guessed; a UUID has 36
 _CLONE = "/clone"
@@ -122,8 +121,8 @@ async def read(call: Call) -> Reply:
 async def read_self(call: Call) -> Reply:
     """Returns the request's own token. The call needs no permission.
 
-    A request without a token does not get the secret of this server's default token. A browser's
-    session gets no secret either.
+    A request without a token does not get the secret of a server's or an agent's default token.
+    A browser's session gets no secret either.
     """
     authenticator = enabled(call)
     state = call.parts.log.view()
@@ -131,7 +130,7 @@ async def read_self(call: Call) -> Reply:
     if row is None:
         raise TokenUnknown("ACL not found")
     own = ANONYMOUS_SECRET if call.caller.is_anonymous else HIDDEN
-    given = token_of(call.query.text("token"), call.headers)
+    given = own_secret(call)
     shown = views.token(row, state, given if given and not authenticator.session(given) else own)
     return call.json(shown | (views.expanded(row, state) if call.query.flag("expanded") else {}))
 
