@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
-from aiohttp import web
 from multidict import CIMultiDict
 
 from weft.kernel.errors import WeftError
@@ -19,8 +18,8 @@ from ..api.query import Consistency, Query
 from ..errors import NoServers, OutcomeUnknown
 from .cache import ENTRY_BYTES_MAX, Cache, CachedResponse, Key, is_discovery, is_for_everybody, key_of
 from .callers import RemoteCallers
-from .headers import end_to_end
-from .server_client import NO_LEADER, OpenResponse, ServerClient, ServerRequest
+from .exchange import OpenResponse, ServerRequest
+from .server_client import NO_LEADER, ServerClient
 
 FRESH_S = 1.0  # how old `?cached` answers may be where the client says nothing, while servers answer
 STALE_MAX_S = 3 * 24 * 3600.0  # while none does; as long as Consul keeps such answers
@@ -68,9 +67,7 @@ class CachedReads:
         self._cache = cache
         self._now = now
 
-    async def answer(
-        self, asked: ServerRequest, wish: CacheControl, secret: str
-    ) -> web.Response | OpenResponse:
+    async def answer(self, asked: ServerRequest, wish: CacheControl, secret: str) -> OpenResponse:
         """From memory, or a server's: whole, or begun where it is too large to keep.
 
         Raises TokenUnknown, NoServers, OutcomeUnknown.
@@ -83,18 +80,22 @@ class CachedReads:
         if kept and wish.cached and not wish.parked_s and kept.age_s(self._now()) <= wish.fresh_s:
             return self._from_memory(kept)
         try:
-            found = await self._fetched(asked)
+            found = await (await self._servers.begin(asked)).gathered(ENTRY_BYTES_MAX)
         except (NoServers, OutcomeUnknown) as error:
             return await self._without_servers(asked, wish, secret, error)
-        if isinstance(found, OpenResponse):
+        if found.rest:
             return found
         if found.status == 200:
-            self._cache.put(key, found.kept(self._now()))
-        elif found.status == 500 and NO_LEADER in found.body:
-            return await self._without_servers(asked, wish, secret, None) if kept else found.response()
+            self._cache.put(key, CachedResponse(found.headers, found.head, self._now()))
+        elif found.status == 500 and NO_LEADER in found.head:
+            return await self._without_servers(asked, wish, secret, None) if kept else found
         else:
             self._cache.drop(key)
-        return found.response({"X-Cache": "MISS"} if wish.cached else {})
+        if not wish.cached:
+            return found
+        headers = found.headers.copy()
+        headers["X-Cache"] = "MISS"
+        return OpenResponse(found.status, headers, found.head)
 
     async def _key(self, asked: ServerRequest, secret: str) -> Key:
         """By what the token allows now. Raises TokenUnknown, NoServers."""
@@ -106,7 +107,7 @@ class CachedReads:
 
     async def _without_servers(
         self, asked: ServerRequest, wish: CacheControl, secret: str, error: WeftError | None
-    ) -> web.Response:
+    ) -> OpenResponse:
         """Raises `error` where nothing that is young enough is known, and as `_key`."""
         kept = await self._remembered(asked, wish, secret, error)
         if wish.parked_s:
@@ -123,45 +124,11 @@ class CachedReads:
             raise error or NoServers("No cluster leader")
         return kept
 
-    def _from_memory(self, kept: CachedResponse, *, is_alone: bool = False) -> web.Response:
+    def _from_memory(self, kept: CachedResponse, *, is_alone: bool = False) -> OpenResponse:
         age_s = kept.age_s(self._now())
         headers = CIMultiDict(kept.headers)
         headers.update({"X-Cache": "HIT", "Age": str(int(age_s))})
         if is_alone:
             contact = {"X-Consul-LastContact": str(int(age_s * 1000)), "X-Consul-KnownLeader": "false"}
             headers.update(contact)
-        return web.Response(status=200, headers=headers, body=kept.body)
-
-    async def _fetched(self, asked: ServerRequest) -> "FetchedResponse | OpenResponse":
-        """A Reached is the caller's to close. Raises NoServers, OutcomeUnknown."""
-        found = await self._servers.begin(asked)
-        body = bytearray(found.head)
-        try:
-            while block := await found.response.content.readany():
-                body += block
-                if len(body) > ENTRY_BYTES_MAX:
-                    return OpenResponse(found.status, found.headers, bytes(body), found.response)
-        except BaseException as error:
-            found.response.close()
-            if isinstance(error, OSError):  # aiohttp's own among them
-                raise OutcomeUnknown(f"a server's answer broke off ({error})") from error
-            raise
-        found.response.release()
-        return FetchedResponse(found.status, end_to_end(found.headers), bytes(body))
-
-
-@dataclass(frozen=True, slots=True)
-class FetchedResponse:
-    """A server's answer, whole."""
-
-    status: int
-    headers: CIMultiDict[str]
-    body: bytes
-
-    def kept(self, now: float) -> CachedResponse:
-        return CachedResponse(self.headers, self.body, now)
-
-    def response(self, more: Mapping[str, str] | None = None) -> web.Response:
-        headers = CIMultiDict(self.headers)
-        headers.update(more or {})
-        return web.Response(status=self.status, headers=headers, body=self.body)
+        return OpenResponse(200, headers, kept.body)

@@ -25,7 +25,7 @@ from ..catalog.state import State
 from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
 from ..errors import NoServers
 from ..identity.errors import TokenUnknown
-from .server_client import ServerResponse
+from .exchange import ServerResponse
 
 FRESH_S = 0.05  # half of what a changed policy may take until it is in force
 RETRY_S = 1.0  # between attempts to ask, while no server answers: requests do not wait for each

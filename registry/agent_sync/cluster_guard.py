@@ -32,7 +32,7 @@ class ClusterGuard:
         self, own: Callable[[], str], follow: Callable[[str], None], now: Callable[[], float]
     ) -> None:
         self.foreign: dict[str, str] = {}
-        self._own = own
+        self.own = own
         self._follow = follow
         self._now = now
         self._passed_at: dict[str, float] = {}  # when the question was sent that a server last passed
@@ -56,7 +56,7 @@ class ClusterGuard:
             self._passed_at[address] = asked_at
 
     def _judge(self, address: str, theirs: str, is_restored: bool) -> None:
-        own = self._own()
+        own = self.own()
         if own and not theirs:
             raise ForeignServer(f"{address} has no cluster yet")
         if own and theirs != own and not is_restored:

@@ -1,13 +1,12 @@
 """Everything of the API that is not about this node: asked of a server, and answered as it comes.
 
-The answer is passed on in blocks, so neither a large snapshot nor a parked query holds memory here. What is
-about one connection only (RFC 9110, 7.6.1) is not passed on, in either direction.
+A large answer is passed on in blocks, so neither a large snapshot nor a parked query holds memory here. What
+is about one connection only (RFC 9110, 7.6.1) is not passed on, in either direction.
 """
 
 from collections.abc import AsyncIterator, Callable
 from urllib.parse import unquote_plus
 
-import aiohttp
 import structlog
 from aiohttp import web
 from multidict import CIMultiDict
@@ -18,23 +17,29 @@ from ..api.body import read_body
 from ..api.errors import NotFound
 from ..api.origin import PASSED_ON_FOR, passed_on
 from ..api.query import Query
-from ..api.routes import WITHOUT_V1
+from ..api.route import Requires
+from ..api.routes import ROUTES, WITHOUT_V1, RouteTable
+from ..errors import OutcomeUnknown
 from ..identity.management import token_of
 from ..operator.forward import FORWARDED
 from .cached_reads import CachedReads, wish_of
+from .exchange import CALL_S, OpenResponse, Rest, ServerRequest
 from .headers import end_to_end
 from .own_node import OwnNode
-from .server_client import CALL_S, RESTORE_PATH, OpenResponse, ServerClient, ServerRequest
+from .server_client import RESTORE_PATH, ServerClient
+from .shared_watches import parked_patience_s
 
 log = structlog.get_logger(__name__)
 
 FORWARDS_MAX = 3500  # at once, parked ones included; below what a server takes from one address
-PARKED_MARGIN_S = 30.0  # what a blocking query may take beyond its wait and jitter
 UPLOAD_S = 600.0  # a restored snapshot is answered once all of it is in force
 _OURS = frozenset(
     ("host", "content-length", "expect", "origin", "x-consul-token", "authorization", FORWARDED.lower())
 )
 """Request headers that the agent itself decides about. Who may ask from a web page was decided here."""
+
+_WATCHABLE = RouteTable(tuple(it for it in ROUTES if it.method == "GET" and it.needs is Requires.STATE))
+"""Reads of the catalog. Only the request and the state decide their answers, so clients share them."""
 
 
 class TooManyForwards(UsageError):
@@ -79,15 +84,21 @@ class Forwarder:
             _blocks(request) if streams else whole,
             UPLOAD_S if streams else patience_s(query),
             repeatable=not streams,
+            wait_s=query.wait_s() if _is_watch(request, query) else 0.0,
         )
         wish = wish_of(request.method, request.rel_url.path, query, request.headers)
         found = await (self._reads.answer(asked, wish, secret) if wish else self._servers.begin(asked))
-        if isinstance(found, web.StreamResponse):
-            return found
+        if found.rest is None:
+            return web.Response(status=found.status, headers=found.headers, body=found.head)
         try:
-            return await _streamed(request, found)
+            return await _streamed(request, found, found.rest)
         finally:
-            found.response.close()
+            found.close()
+
+
+def _is_watch(request: web.BaseRequest, query: Query) -> bool:
+    is_parked = request.method == "GET" and query.index() > 0 and not request.body_exists
+    return is_parked and _WATCHABLE.knows(request.rel_url.path)
 
 
 def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
@@ -99,25 +110,21 @@ def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
     return sent
 
 
-async def _streamed(request: web.BaseRequest, found: OpenResponse) -> web.StreamResponse:
-    response = web.StreamResponse(status=found.status, headers=end_to_end(found.headers))
+async def _streamed(request: web.BaseRequest, found: OpenResponse, rest: Rest) -> web.StreamResponse:
+    """To the end. What breaks off ends the client's connection: it must not pass for the whole."""
+    response = web.StreamResponse(status=found.status, headers=found.headers)
     await response.prepare(request)
     if found.head:
         await response.write(found.head)
-    await _copy(found.response.content, response)
-    return response
-
-
-async def _copy(content: aiohttp.StreamReader, response: web.StreamResponse) -> None:
-    """To the end. What breaks off ends the client's connection: it must not pass for the whole."""
     try:
-        while block := await content.readany():
+        while block := await rest.read():
             await response.write(block)
-    except (aiohttp.ClientError, TimeoutError) as error:
+    except OutcomeUnknown as error:
         log.warning("a server's answer broke off", reason=str(error))
         response.force_close()
         raise ConnectionResetError("the server was lost") from error
     await response.write_eof()
+    return response
 
 
 async def _blocks(request: web.BaseRequest) -> AsyncIterator[bytes]:
@@ -127,10 +134,7 @@ async def _blocks(request: web.BaseRequest) -> AsyncIterator[bytes]:
 
 def patience_s(query: Query) -> float:
     """How long the first byte of an answer may take. Raises BadRequest."""
-    if not (query.index() or query.text("hash")):
-        return CALL_S
-    wait_s = query.wait_s()
-    return wait_s + wait_s / 16 + PARKED_MARGIN_S
+    return parked_patience_s(query.wait_s()) if query.index() or query.text("hash") else CALL_S
 
 
 def target(path_and_query: str) -> str:

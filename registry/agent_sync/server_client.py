@@ -1,14 +1,14 @@
-"""Requests to the servers: over HTTPS, to whichever of them answers.
+"""Requests to the servers: over one link, to whichever of them answers.
 
 A request that no server can have taken in is sent to the next one; so is one that only reads. A write whose
-answer is lost is not repeated: its caller is told, as by a server.
+answer is lost is not repeated: its caller is told, as by a server. A request takes an HTTPS connection of its
+own only if the server is too old for links, or if no frame can hold it, as the upload of a snapshot.
 """
 
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,6 @@ from typing import Any
 import aiohttp
 import orjson
 import structlog
-from multidict import MultiMapping
 from yarl import URL
 
 from weft.kernel.bodies import read_up_to
@@ -24,23 +23,31 @@ from weft.kernel.errors import WeftError
 from weft.kernel.tls import trust_file
 
 from ..agent_join.lookup import Door
+from ..api import link_frames
 from ..errors import NoServers, OutcomeUnknown
 from ..host import join
 from .cluster_guard import CheckedConnector, ClusterGuard
+from .exchange import CALL_S as CALL_S
+from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerRequest
+from .exchange import ServerResponse as ServerResponse
+from .headers import end_to_end
+from .link import CLOSE_S
+from .links import CONNECT_S, Links
 from .server_list import ServerList
+from .shared_watches import SharedWatches
 
 log = structlog.get_logger(__name__)
 
-CONNECT_S = 3.0  # a handshake across a continent takes a tenth; a dead machine never answers
-CALL_S = 10.0  # an answer that waits for nothing; longer means that the server is gone
 AWAY_S = 2.0  # after all servers were silent, one request in this time finds out whether they still are
 SILENT_S = 0.5  # a refused connection takes a thousandth
-ANSWER_BYTES_MAX = 16 * 1024 * 1024  # of answers that the agent itself reads
-KEEPALIVE_S, KEEPALIVES = 10, 3  # a parked query learns within 40 s that its server has gone
+ANSWER_BYTES_MAX = (
+    256 * 1024 * 1024
+)  # of answers that the agent itself reads: a node's checks repeat all tags
+KEEPALIVE_S, KEEPALIVES = 10, 3  # without a link, a parked query learns within 40 s that its server has gone
+LOST_LINKS_MAX = 4  # so often a read begins anew with all servers, when its link ends
 NO_LEADER = b"No cluster leader"  # nothing was written, nothing was read: another server may know one
 RESTORE_PATH = "/v1/snapshot"
 _REFUSAL_BYTES_MAX = 64 * 1024
-_SAFE = frozenset(("GET", "HEAD", "OPTIONS"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,37 +75,6 @@ class Trust:
         return context
 
 
-@dataclass(frozen=True, slots=True)
-class ServerRequest:
-    """A request. `target` is the encoded path with its query; `within_s` bounds the time to the first byte.
-    `repeatable` False: the body can be sent once only."""
-
-    method: str
-    target: str
-    headers: Mapping[str, str]
-    body: Any = None
-    within_s: float = CALL_S
-    repeatable: bool = True
-
-
-@dataclass(frozen=True, slots=True)
-class OpenResponse:
-    """An answer that has begun. `head` is what was read of the body already."""
-
-    status: int
-    headers: MultiMapping[str]
-    head: bytes
-    response: aiohttp.ClientResponse
-
-
-class _NotTaken(Exception):
-    """No connection: the server cannot know of the request."""
-
-
-class _Lost(Exception):
-    """It was sent, and no answer came."""
-
-
 class ServerClient:
     """`server_list` chooses; `now` is a monotonic clock in seconds. `guard` checks the servers' cluster."""
 
@@ -118,11 +94,16 @@ class ServerClient:
         self._made = trust.context() if trust.ca_file or self._roots_pem else None
         # Without a limit, because callers are bounded.
         self._connectors = [
-            CheckedConnector(check, limit=0, socket_factory=_watched_socket) for check in (self._check, None)
+            CheckedConnector(self._check, limit=0, socket_factory=_watched_socket),
+            CheckedConnector(None, limit=0, socket_factory=_watched_socket, force_close=True),
         ]
         self._session, self._unchecked = map(_session, self._connectors)
+        self._links = Links(server_list, self._connect, self._terms, now)
+        self._watches = SharedWatches(self._begin)
 
     async def close(self) -> None:
+        await self._watches.close()
+        await self._links.close()
         await self._session.close()
         await self._unchecked.close()
 
@@ -138,6 +119,7 @@ class ServerClient:
     def reconnect(self) -> None:
         """This machine has another address. Connections from the old one would only time out."""
         self.ask_again()
+        self._links.cut()
         for connector in self._connectors:
             connector.cut()
 
@@ -154,20 +136,33 @@ class ServerClient:
             self._made, self._roots_pem = self._trust.context(), self._trust.roots_pem
         return self._made
 
-    @asynccontextmanager
-    async def reach(self, asked: ServerRequest) -> AsyncIterator[OpenResponse]:
-        """The answer of a server, which has begun.
+    def _terms(self) -> Hashable:
+        return self._trust.roots_pem, self._guard.own() if self._guard else ""
+
+    def _tls(self, url: URL) -> dict[str, Any]:
+        if url.scheme != "https":
+            return {}
+        return {"ssl": self._context or True, "server_hostname": self._trust.server_name}
+
+    async def _connect(self, address: str) -> aiohttp.ClientWebSocketResponse:
+        url = URL(_base(address) + link_frames.PATH)
+        socket: aiohttp.ClientWebSocketResponse = await self._session.ws_connect(
+            url,
+            protocols=(link_frames.PROTOCOL,),
+            timeout=aiohttp.ClientWSTimeout(ws_close=CLOSE_S),
+            max_msg_size=link_frames.MESSAGE_BYTES_MAX,
+            **self._tls(url),
+        )
+        return socket
+
+    async def begin(self, asked: ServerRequest) -> OpenResponse:
+        """The answer of a server, for the caller to close.
 
         Raises NoServers where none takes it, OutcomeUnknown where one may have.
         """
-        found = await self.begin(asked)
-        try:
-            yield found
-        finally:
-            found.response.close()
+        return await (self._watches.begin(asked) if asked.wait_s else self._begin(asked))
 
-    async def begin(self, asked: ServerRequest) -> OpenResponse:
-        """As `reach`, for the caller to close. Raises NoServers, OutcomeUnknown."""
+    async def _begin(self, asked: ServerRequest) -> OpenResponse:
         began_at = self._now()
         if began_at < self._away_until:
             raise NoServers("No known Consul servers")
@@ -185,19 +180,27 @@ class ServerClient:
 
     async def _first(self, asked: ServerRequest) -> OpenResponse:
         refused: OpenResponse | None = None
-        for address in self.server_list.to_try(self._now()):
+        left, lost_links = self.server_list.to_try(self._now()), 0
+        while left:
+            address, left = left[0], left[1:]
             try:
-                found = await self._ask(self._session, address, asked)
-            except _NotTaken as error:
+                found = await self._ask(address, asked)
+            except NotTaken as error:
                 self._failed(address, error)
                 continue
-            except _Lost as error:
+            except Moved:
+                self._links.note_failures()
+                left = self.server_list.to_try(self._now())
+                continue
+            except Lost as error:
                 self._failed(address, error)
-                if asked.method in _SAFE and asked.repeatable:
-                    continue
-                raise OutcomeUnknown(f"the server {address} was lost before it answered") from error
+                if not asked.is_harmless:
+                    raise OutcomeUnknown(f"the server {address} was lost before it answered") from error
+                if isinstance(error, LinkLost) and (lost_links := lost_links + 1) <= LOST_LINKS_MAX:
+                    left = self.server_list.to_try(self._now())
+                continue
             if refused:
-                refused.response.close()
+                refused.close()
             if not (asked.repeatable and found.status == 500 and NO_LEADER in found.head):
                 self.server_list.answered(address)
                 return found
@@ -211,10 +214,10 @@ class ServerClient:
         for address in self.server_list.addresses if is_restore else ():
             try:
                 if address in self.foreign:
-                    return await self._ask(self._unchecked, address, asked)
-            except _NotTaken:
+                    return await self._ask_alone(self._unchecked, address, asked)
+            except NotTaken:
                 continue
-            except _Lost as error:
+            except Lost as error:
                 raise OutcomeUnknown(f"the server {address} was lost before it answered") from error
         raise NoServers("No known Consul servers")
 
@@ -222,10 +225,19 @@ class ServerClient:
         log.debug("a server does not answer", server=address, reason=str(error))
         self.server_list.failed(address, self._now())
 
-    async def _ask(self, session: aiohttp.ClientSession, address: str, asked: ServerRequest) -> OpenResponse:
-        """Raises _NotTaken, _Lost."""
+    async def _ask(self, address: str, asked: ServerRequest) -> OpenResponse:
+        """Raises NotTaken, Lost, Moved."""
+        if asked.repeatable:
+            link = self._links.ready(address) or await self._links.open(address, asked.within_s)
+            if link and (found := await link.ask(asked)):
+                return found
+        return await self._ask_alone(self._session, address, asked)
+
+    async def _ask_alone(
+        self, session: aiohttp.ClientSession, address: str, asked: ServerRequest
+    ) -> OpenResponse:
+        """On a connection of its own. Raises NotTaken, Lost."""
         url = URL(_base(address) + asked.target, encoded=True)
-        by_tls = url.scheme == "https"
         try:
             async with asyncio.timeout(asked.within_s):
                 response = await session.request(
@@ -234,57 +246,48 @@ class ServerClient:
                     headers=asked.headers,
                     data=asked.body,
                     allow_redirects=False,
-                    ssl=self._context if by_tls and self._context else True,
-                    server_hostname=self._trust.server_name if by_tls else None,
+                    **self._tls(url),
                 )
                 # Refusals are small, and tell whether another server is to be asked.
                 refused = response.status == 500
                 head = await read_up_to(response.content, _REFUSAL_BYTES_MAX) if refused else b""
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, WeftError) as error:
-            raise _NotTaken(str(error) or type(error).__name__) from error
+            raise NotTaken(str(error) or type(error).__name__) from error
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise _Lost(str(error) or type(error).__name__) from error
-        return OpenResponse(response.status, response.headers, head, response)
+            raise Lost(str(error) or type(error).__name__) from error
+        return OpenResponse(response.status, end_to_end(response.headers), head, _HttpRest(response))
 
     async def ask(
         self, method: str, target: str, token: str, body: object = None, *, within_s: float = CALL_S
-    ) -> "ServerResponse":
+    ) -> ServerResponse:
         """A call of the agent's own, and its whole answer. Raises NoServers, OutcomeUnknown."""
         headers = {"X-Consul-Token": token} if token else {}
         data = None if body is None else orjson.dumps(body)
-        async with self.reach(ServerRequest(method, target, headers, data, within_s)) as found:
+        found = await self._begin(ServerRequest(method, target, headers, data, within_s))
+        if found.rest:
             try:
                 async with asyncio.timeout(within_s):
-                    rest = await _rest(found.response.content)
-            except (aiohttp.ClientError, TimeoutError, OSError) as error:
-                raise OutcomeUnknown(f"a server's answer broke off ({error})") from error
-            return ServerResponse(found.status, found.headers, found.head + rest)
-
-
-@dataclass(frozen=True, slots=True)
-class ServerResponse:
-    """A whole answer."""
-
-    status: int
-    headers: MultiMapping[str]
-    body: bytes
-
-    def json(self) -> Any:
-        """None for an empty one. Raises OutcomeUnknown for what is no JSON."""
-        try:
-            return orjson.loads(self.body) if self.body else None
-        except orjson.JSONDecodeError as error:
-            raise OutcomeUnknown(f"a server's answer is no JSON ({error})") from None
-
-
-async def _rest(content: aiohttp.StreamReader) -> bytes:
-    """To the end. Raises OutcomeUnknown for more than the agent reads."""
-    found = bytearray()
-    while chunk := await content.readany():
-        found += chunk
-        if len(found) > ANSWER_BYTES_MAX:
+                    found = await found.gathered(ANSWER_BYTES_MAX)
+            except TimeoutError as error:
+                raise OutcomeUnknown("a server's answer broke off (its rest did not come)") from error
+        if found.rest:
+            found.close()
             raise OutcomeUnknown(f"a server's answer is over {ANSWER_BYTES_MAX} bytes")
-    return bytes(found)
+        return ServerResponse(found.status, found.headers, found.head)
+
+
+class _HttpRest:
+    def __init__(self, response: aiohttp.ClientResponse) -> None:
+        self._response = response
+
+    async def read(self) -> bytes:
+        try:
+            return await self._response.content.readany()
+        except (aiohttp.ClientError, OSError) as error:
+            raise OutcomeUnknown(f"a server's answer broke off ({error})") from error
+
+    def close(self) -> None:
+        self._response.close()
 
 
 def _session(connector: CheckedConnector) -> aiohttp.ClientSession:

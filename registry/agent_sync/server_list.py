@@ -29,6 +29,8 @@ class ServerList:
         """Every server once, the best first."""
         if now - self._shuffled_at >= REBALANCED_S:
             self._shuffle(self._order, now)
+        if not self._failed_at:
+            return tuple(self._order)
         shunned = {it for it, at in self._failed_at.items() if now - at < SHUNNED_S}
         return tuple(sorted(self._order, key=lambda address: address in shunned))
 
@@ -41,6 +43,11 @@ class ServerList:
 
     def answered(self, address: str) -> None:
         self._failed_at.pop(address, None)
+
+    def prefer(self, address: str) -> None:
+        """It is known to be well."""
+        self.answered(address)
+        self._order.sort(key=lambda it: it != address)
 
     def learn(self, addresses: Iterable[str], now: float) -> None:
         """Those that are there now; seeds stay, for they are how to come back."""

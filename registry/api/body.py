@@ -12,8 +12,11 @@ from .errors import BodyTooLarge
 BODY_BYTES_MAX = 512 * 1024  # Consul's bound for values; a definition takes a few KiB
 
 
-async def blocks_of(request: web.BaseRequest) -> AsyncIterator[bytes]:
+async def blocks_of(request: web.BaseRequest, carried: bytes | None = None) -> AsyncIterator[bytes]:
     """The body as it comes. Raises TooSlow where a block does not."""
+    if carried is not None:
+        yield carried
+        return
     while block := await _in_time(request.content.readany()):
         yield block
 
@@ -27,11 +30,18 @@ async def _in_time(block: Awaitable[bytes]) -> bytes:
         raise TooSlow(f"the request's body did not come within {bounds.BODY_TIMEOUT_S:g} s") from None
 
 
-async def read_body(request: web.BaseRequest, too_large: type[BodyTooLarge] = BodyTooLarge) -> bytes:
-    """The body within its bound. Raises BodyTooLarge before it has taken in more, TooSlow."""
-    size = request.content_length or 0
+async def read_body(
+    request: web.BaseRequest, too_large: type[BodyTooLarge] = BodyTooLarge, *, carried: bytes | None = None
+) -> bytes:
+    """The body within its bound. Raises BodyTooLarge before it has taken in more, TooSlow.
+
+    `carried` is the body of a request that came whole, on an agent's link.
+    """
+    size = request.content_length or 0 if carried is None else len(carried)
     if size > BODY_BYTES_MAX:
         raise too_large(BODY_BYTES_MAX, size)
+    if carried is not None:
+        return carried
     return await _in_time(_whole(request.content, too_large)) if request.can_read_body else b""
 
 

@@ -13,7 +13,6 @@ from typing import IO, cast
 
 import structlog
 from aiohttp import web
-from multidict import CIMultiDict
 
 from weft.kernel.errors import PortTaken
 from weft.kernel.regex import READ_BYTES_MAX, pattern_budget
@@ -30,22 +29,24 @@ from ..limits.refusals import Limit
 from ..limits.requests import Kind
 from ..limits.settings import HEAD_TIMEOUT_S
 from ..limits.source import source_of
-from ..operator.forward import FORWARDED
 from ..ui.settings import DEFAULT_UI, UiSettings
-from . import blocking, origin, reads
+from . import blocking, link_frames, origin, reads
 from .audit import AuditContext
 from .body import blocks_of, read_body
 from .catalog_imports import ImportReads, takes_peer
 from .catching_up import catch_up
 from .connection import Connections
-from .errors import BadRequest, BodyTooLarge
+from .errors import BadRequest, BodyTooLarge, Forbidden
 from .handling import Call, CallHandler, Parts, keeps_all
+from .link import Links
 from .query import Query
 from .reads import ParsedRead, Reads, query_meta, sifted
+from .redirects import redirect
 from .repeated_reads import RepeatedReads
 from .respond import Reply, compressed, headers_of, refuse
 from .route import Requires, Route
 from .routes import ROUTES, RouteTable
+from .to_leader import ask_leader, is_for_leader
 from .ui.gate import BrowserGate
 
 log = structlog.get_logger(__name__)
@@ -87,6 +88,7 @@ class Api:
         self._imports = ImportReads(parts)
         self._reads = Reads(parts, self._imports)
         self._repeated = RepeatedReads(parts, self._reads)
+        self._links = Links(parts, self._carried)
         self._connections: Connections | None = None
         self._listeners: list[asyncio.Server] = []
 
@@ -95,6 +97,8 @@ class Api:
         if self._connections is None:
             self._connections = self._accepting(self.handle, self._repeated)
             self._connections.begin()
+            if self._parts.is_server:
+                self._links.begin()
         try:
             listener = await asyncio.get_running_loop().create_server(
                 self._connections,
@@ -141,6 +145,7 @@ class Api:
     async def close(self) -> None:
         for listener in self._listeners:
             listener.close()
+        await self._links.close(SHUTDOWN_S)
         if self._connections:
             await self._connections.end()
             self._connections.pre_shutdown()
@@ -156,6 +161,10 @@ class Api:
             if isinstance(entered, web.Response):
                 return entered
             request = entered
+        elif self._opens_link(request) and (ended := await self._links.accept(request)) is not None:
+            return ended
+        if moved := redirect(request.rel_url):
+            return await self._respond(request, moved)
         if self._elsewhere and not self._table.knows(request.rel_url.path):
             handed_on = await self._hand_on(request, self._elsewhere)
             if isinstance(handed_on, web.StreamResponse):
@@ -165,6 +174,22 @@ class Api:
             reply = await self._audited(request)
         return await self._respond(request, reply)
 
+    def _opens_link(self, request: web.BaseRequest) -> bool:
+        """Never for a browser: the gate has taken those, as their WebSockets name an Origin."""
+        return request.path == link_frames.PATH and request.method == "GET" and self._parts.is_server
+
+    async def _carried(self, request: web.BaseRequest, body: bytes) -> Reply:
+        """Answers a request that came on a link."""
+        if self._gate.concerns(request):
+            try:
+                entered = await self._gate.enter(request)
+            except Exception as error:
+                return refuse(error)
+            if isinstance(entered, web.Response):
+                return refuse(Forbidden("The web UI is not served on an agent's link"))
+            request = entered
+        return await self._audited(request, body)
+
     async def _respond(self, request: web.BaseRequest, reply: Reply) -> web.StreamResponse:
         reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
         headers = headers_of(reply, self._parts.default_policy if request.path.startswith("/v1/") else "")
@@ -173,11 +198,11 @@ class Api:
                 return await _send_stream(request, reply.stream, headers)
         return web.Response(status=reply.status, body=reply.body, headers=headers)
 
-    async def _audited(self, request: web.BaseRequest) -> Reply:
+    async def _audited(self, request: web.BaseRequest, carried: bytes | None = None) -> Reply:
         """The answer, once the line that tells of it is safe where one is called for."""
         noted, audit = AuditContext(), self._parts.audit
         try:
-            reply = await self._served(request, noted)
+            reply = await self._served(request, noted, carried)
         except asyncio.CancelledError:  # the client has gone; what it asked for may be done
             if noted.is_write:
                 audit.record(noted.event(request, None))
@@ -202,9 +227,9 @@ class Api:
                 log.warning("served a backup before its audit line", path=noted.route.path, accessor=who)
         return reply
 
-    async def _served(self, request: web.BaseRequest, noted: AuditContext) -> Reply:
+    async def _served(self, request: web.BaseRequest, noted: AuditContext, carried: bytes | None) -> Reply:
         try:
-            return await self._serve(request, noted)
+            return await self._serve(request, noted, carried)
         except Exception as error:
             noted.error = error
             if isinstance(error, TooSlow | BodyTooLarge):
@@ -228,7 +253,7 @@ class Api:
         if not request.rel_url.path.isprintable():
             raise BadRequest("Invalid URL path: it holds unprintable characters")
 
-    async def _serve(self, request: web.BaseRequest, noted: AuditContext) -> Reply:
+    async def _serve(self, request: web.BaseRequest, noted: AuditContext, carried: bytes | None) -> Reply:
         self._check(request)
         path = request.rel_url.path
         if request.method == "OPTIONS":
@@ -248,18 +273,24 @@ class Api:
         if peer := query.peer():
             route = await self._imports.route(route, peer, caller)
         keeps = _filter(route, query)
-        if self._is_for_leader(route, query):
-            return await self._ask_leader(request, secret)
+        if is_for_leader(self._parts, route, query):
+            carried = await read_body(request, carried=carried)
+            if told := await ask_leader(self._parts, request, secret, carried):
+                return told
         if route.needs is Requires.STATE:
-            body = await read_body(request) if route.method == "POST" else b""
+            body = await read_body(request, carried=carried) if route.method == "POST" else b""
             options = blocking.QueryOptions(
                 query.consistency(request.headers), query.max_stale_s(), query.index(), query.wait_s()
             )
             asked = ParsedRead(route, name, query, options, keeps, body, secret)
-            if not self._gate.concerns(request):
+            if carried is None and not self._gate.concerns(request):
                 self._repeated.remember(request, asked)
             return await self._reads.read(asked, source, noted)
-        body = await read_body(request, route.too_large) if route.needs is Requires.BODY else b""
+        body = (
+            await read_body(request, route.too_large, carried=carried)
+            if route.needs is Requires.BODY
+            else b""
+        )
         is_current = await update()  # a body may take its time
         caller = await admit()
 
@@ -267,7 +298,7 @@ class Api:
             await update()
             return await admit()
 
-        upload = _taken(blocks_of(request), admit_again) if route.needs is Requires.UPLOAD else None
+        upload = _taken(blocks_of(request, carried), admit_again) if route.needs is Requires.UPLOAD else None
         is_from_here = origin.is_from_here(request.remote or "", request.headers)
         who = (caller, ReadFilter(caller), upload, keeps, source, is_from_here, is_current)
         call = Call(query, name, request.headers, body, self._parts, *who)
@@ -291,21 +322,6 @@ class Api:
             meta = query_meta(self._parts.log.status(), self._parts.log.view().index)
             reply = replace(reply, headers={**meta, **reply.headers})
         return reply
-
-    def _is_for_leader(self, route: Route, query: Query) -> bool:
-        leader = self._parts.server.to_leader if route.at_leader else None
-        return leader is not None and leader.is_elsewhere and not query.flag("stale")
-
-    async def _ask_leader(self, request: web.BaseRequest, secret: str) -> Reply:
-        """Raises NotReady, also when the server that sent this on was wrong about who leads."""
-        leader = self._parts.server.to_leader
-        if leader is None or FORWARDED in request.headers:
-            raise NotReady("the leader has changed; retry later")
-        sent = CIMultiDict(request.headers)
-        sent["X-Consul-Token"] = secret  # this agent's own where the client has none
-        found = await leader.http(request.method, request.raw_path, sent, await read_body(request))
-        headers = dict(found.headers)
-        return Reply(found.status, found.body, headers.pop("Content-Type", ""), headers)
 
 
 def _filter(route: Route, query: Query) -> Callable[[Row], bool]:

@@ -10,7 +10,7 @@ from registry.acl.caller import EVERYBODY
 from registry.agent_sync.cache import Cache
 from registry.agent_sync.cached_reads import CachedReads, wish_of
 from registry.agent_sync.callers import NEVER, CachedToken
-from registry.agent_sync.server_client import ServerRequest
+from registry.agent_sync.exchange import OpenResponse, ServerRequest
 from registry.api.query import Query
 from registry.errors import NoServers
 from registry.identity.errors import TokenUnknown
@@ -30,21 +30,7 @@ class Answers:
             self.gone()
             raise NoServers("No known Consul servers")
         self.left -= 1
-        return _Reached()
-
-
-class _Reached:
-    status, head = 200, b"[]"
-
-    def __init__(self) -> None:
-        self.headers = CIMultiDict({"X-Consul-Index": "7"})
-        self.response = self
-        self.content = self
-
-    async def readany(self) -> bytes:
-        return b""
-
-    def release(self) -> None: ...
+        return OpenResponse(200, CIMultiDict({"X-Consul-Index": "7"}), b"[]")
 
 
 class Tokens:
@@ -87,7 +73,7 @@ async def test_trap_26_memory_is_for_who_may_read_it_at_the_end_of_a_wait(
     assert (await reads.answer(asked, wish, "secret")).status == 200
     if refusal is None:
         told: Any = await reads.answer(asked, wish, "secret")
-        assert (told.body, told.headers["X-Cache"]) == (b"[]", "HIT")
+        assert (told.head, told.headers["X-Cache"]) == (b"[]", "HIT")
     else:
         with pytest.raises(refusal):
             await reads.answer(asked, wish, "secret")

@@ -4,9 +4,10 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 from multidict import CIMultiDict, MultiDict
 
-from registry.agent_sync.forward import PARKED_MARGIN_S, _headers, patience_s, target
+from registry.agent_sync.forward import _headers, patience_s, target
 from registry.agent_sync.headers import end_to_end
 from registry.agent_sync.server_client import CALL_S
+from registry.agent_sync.shared_watches import PARKED_MARGIN_S
 from registry.api.errors import NotFound
 from registry.api.query import Query
 

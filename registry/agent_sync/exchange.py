@@ -1,0 +1,107 @@
+"""A request to a server, its answer, and the ways in which one attempt fails."""
+
+from collections.abc import Mapping
+from typing import Any, Protocol
+
+import orjson
+from msgspec import Struct
+from multidict import CIMultiDict, MultiMapping
+
+from ..api.to_leader import RENEWAL
+from ..errors import OutcomeUnknown
+
+CALL_S = 10.0  # an answer that waits for nothing; longer means that the server is gone
+_SAFE = frozenset(("GET", "HEAD", "OPTIONS"))
+
+
+class ServerRequest(Struct, frozen=True):
+    """`target` is the encoded path with its query; `within_s` bounds the time to the first byte.
+
+    `repeatable` False: the body can be sent once only. `wait_s` is above 0 for a watch that may be shared.
+    """
+
+    method: str
+    target: str
+    headers: Mapping[str, str]
+    body: Any = None
+    within_s: float = CALL_S
+    repeatable: bool = True
+    wait_s: float = 0.0
+
+    def __repr__(self) -> str:
+        return f"ServerRequest({self.method})"  # never the token
+
+    @property
+    def is_harmless(self) -> bool:
+        """Whether it may be sent again although a server may have acted on it."""
+        return self.repeatable and (self.method in _SAFE or self.target.startswith(RENEWAL))
+
+
+class Rest(Protocol):
+    """The part of a body that has yet to come."""
+
+    async def read(self) -> bytes:
+        """The next block; b"" at the end. Raises OutcomeUnknown where the answer breaks off."""
+
+    def close(self) -> None: ...
+
+
+class OpenResponse(Struct, frozen=True):
+    """An answer with its end-to-end headers. `head` is the whole body, unless there is a `rest`."""
+
+    status: int
+    headers: CIMultiDict[str]
+    head: bytes
+    rest: Rest | None = None
+
+    def close(self) -> None:
+        if self.rest:
+            self.rest.close()
+
+    async def gathered(self, bytes_max: int) -> "OpenResponse":
+        """The whole answer, or one that still has a rest if it is larger. Raises OutcomeUnknown."""
+        if self.rest is None:
+            return self
+        body = bytearray(self.head)
+        try:
+            while block := await self.rest.read():
+                body += block
+                if len(body) > bytes_max:
+                    return OpenResponse(self.status, self.headers, bytes(body), self.rest)
+        except BaseException:
+            self.close()
+            raise
+        self.close()
+        self.headers.popall("Content-Length", None)
+        return OpenResponse(self.status, self.headers, bytes(body))
+
+
+class ServerResponse(Struct, frozen=True):
+    """A whole answer."""
+
+    status: int
+    headers: MultiMapping[str]
+    body: bytes
+
+    def json(self) -> Any:
+        """None for an empty one. Raises OutcomeUnknown for what is no JSON."""
+        try:
+            return orjson.loads(self.body) if self.body else None
+        except orjson.JSONDecodeError as error:
+            raise OutcomeUnknown(f"a server's answer is no JSON ({error})") from None
+
+
+class NotTaken(Exception):
+    """The server cannot have begun the request."""
+
+
+class Lost(Exception):
+    """It was sent, and no answer came."""
+
+
+class LinkLost(Lost):
+    """The link ended before the answer came."""
+
+
+class Moved(Exception):
+    """The agent took a harmless request back, to ask another server."""

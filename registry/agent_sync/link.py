@@ -1,0 +1,226 @@
+"""The agent's end of one link: many requests at once on one WebSocket to one server."""
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+
+from aiohttp import ClientWebSocketResponse, WSMsgType
+from msgspec import DecodeError
+from multidict import CIMultiDict
+
+from weft.kernel.aio import first_of
+
+from ..api import link_frames as frames
+from ..api.link_frames import Answer, Outbox, Part, Pong, encode
+from ..errors import OutcomeUnknown
+from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerRequest
+
+TICK_S = 0.5  # silence is counted in ticks, so that a stall of the agent does not count against the server
+PING_TICKS = 2
+SILENT_TICKS = 6  # then the agent looks for another server; a renewal with a TTL of 10 s can spare 5 s
+DEAD_TICKS = 20  # then all requests fail, although no other server answers
+IDLE_TICKS = 60  # an agent that asks nothing holds no connection
+CUT_OFF_S = 2.5  # without a leader; an election takes up to 2 s
+CLOSE_S = 0.5  # for the server's answer to the end of the WebSocket
+
+
+class Link:
+    """`run` has to run, and `tick` must be called every TICK_S. `greeting` is the server's first frame."""
+
+    def __init__(self, socket: ClientWebSocketResponse, greeting: Pong) -> None:
+        self.is_retired = False  # it takes no new request, and ends with its last one
+        self.has_failed = False  # the server ended it, or fell silent for good
+        self.heard = asyncio.Event()  # clear while the server is silent
+        self.heard.set()
+        self._socket = socket
+        self._trust_domain = greeting.trust_domain
+        self._last_contact_s = greeting.last_contact_s
+        self._loop = asyncio.get_running_loop()
+        self._outbox = Outbox()
+        self._exchanges: dict[int, _Exchange] = {}
+        self._last_id = 0
+        self._ticks = self._heard_at = self._used_at = 0
+        self._ended = asyncio.Event()
+
+    @property
+    def is_silent(self) -> bool:
+        return not self.heard.is_set()
+
+    @property
+    def is_well(self) -> bool:
+        """Whether the server answers, and hears a leader."""
+        return not self.is_retired and not self.is_silent and self._last_contact_s < CUT_OFF_S
+
+    @property
+    def is_busy(self) -> bool:
+        return bool(self._exchanges)
+
+    async def ask(self, asked: ServerRequest) -> OpenResponse | None:
+        """None if no frame can hold the request. Raises NotTaken, Lost, Moved."""
+        self._last_id = number = self._last_id + 1
+        headers = list(asked.headers.items())
+        try:
+            frame = encode(frames.Ask(number, asked.method, asked.target, headers, asked.body or b""))
+        except UnicodeEncodeError:
+            return None
+        if len(frame) > frames.REQUEST_BYTES_MAX:
+            return None
+        deadline = self._loop.time() + asked.within_s
+        exchange = self._exchanges[number] = _Exchange(self, number, asked, deadline, self._loop)
+        self._used_at = self._ticks
+        self._outbox.put(frame)
+        try:
+            return await exchange.answer
+        except BaseException:
+            self.cancel(number)
+            raise
+
+    def send(self, frame: frames.Frame) -> None:
+        self._outbox.put(encode(frame))
+
+    def cancel(self, number: int) -> None:
+        if self._finish(number):
+            self.send(frames.Cancel(number))
+
+    def retire(self) -> None:
+        """Harmless requests go to another link. Writes and streams stay until they end."""
+        self.is_retired = True
+        self.heard.set()
+        for exchange in self._exchanges.values():
+            if exchange.asked.is_harmless and not exchange.answer.done():
+                exchange.answer.set_exception(Moved())
+        if not self._exchanges:
+            self.end()
+
+    def end(self) -> None:
+        """Fails all requests, and hangs up."""
+        self.is_retired = True
+        self.heard.set()
+        self._ended.set()
+        exchanges, self._exchanges = self._exchanges, {}
+        for exchange in exchanges.values():
+            exchange.fail(LinkLost("the connection has ended"))
+
+    def tick(self) -> None:
+        self._ticks += 1
+        quiet = self._ticks - self._heard_at
+        if quiet >= (DEAD_TICKS if self._exchanges else SILENT_TICKS):
+            self.has_failed = not self.is_retired
+            self.end()
+            return
+        if quiet >= SILENT_TICKS and not self.is_retired:
+            self.heard.clear()
+        if self._ticks % PING_TICKS == 0:
+            self.send(frames.Ping())
+        if self._exchanges:
+            self._used_at, now = self._ticks, self._loop.time()
+            for exchange in self._exchanges.values():
+                if exchange.deadline < now and not exchange.answer.done():
+                    exchange.fail(Lost("no answer in time"))
+        elif self._ticks - self._used_at >= IDLE_TICKS:
+            self.end()
+
+    async def run(self) -> None:
+        """Returns when the link has ended."""
+        try:
+            await first_of(self._read(), self._outbox.run(self._socket.send_bytes), self._ended.wait())
+            self.has_failed |= not self.is_retired
+        finally:
+            self.end()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(CLOSE_S):
+                    await self._socket.close()
+
+    async def _read(self) -> None:
+        with suppress(DecodeError, UnicodeDecodeError):
+            while (message := await self._socket.receive()).type is WSMsgType.BINARY:
+                self._heard_at = self._ticks
+                self.heard.set()
+                for frame in frames.FROM_SERVER.decode(message.data):
+                    self._take(frame)
+        self.has_failed |= not self.is_retired
+        self.end()
+
+    def _take(self, frame: frames.Frame) -> None:
+        if isinstance(frame, Answer):
+            exchange = self._finish(frame.id) if frame.is_whole else self._exchanges.get(frame.id)
+            if exchange and not exchange.answer.done():
+                rest = None if frame.is_whole else exchange
+                found = OpenResponse(frame.status, CIMultiDict(frame.headers), frame.body, rest)
+                exchange.answer.set_result(found)
+        elif isinstance(frame, Part):
+            if exchange := self._exchanges.get(frame.id) if frame.data else self._finish(frame.id):
+                exchange.add(frame.data)
+        elif isinstance(frame, Pong):
+            self._last_contact_s = frame.last_contact_s
+            if frame.trust_domain != self._trust_domain:  # a restore: the cluster guard must judge anew
+                self.retire()
+        elif isinstance(frame, frames.Broken | frames.Declined):
+            if exchange := self._finish(frame.id):
+                is_broken = isinstance(frame, frames.Broken)
+                exchange.fail(Lost("the server gave up") if is_broken else NotTaken("the server stops"))
+        else:
+            self.has_failed = True
+            self.retire()
+
+    def _finish(self, number: int) -> "_Exchange | None":
+        exchange = self._exchanges.pop(number, None)
+        if self.is_retired and not self._exchanges:
+            self._ended.set()
+        return exchange
+
+
+class _Exchange:
+    """One request on a link, and the `Rest` of its answer."""
+
+    __slots__ = ("_added", "_failure", "_held", "_link", "_number", "_parts", "answer", "asked", "deadline")
+
+    def __init__(
+        self, link: Link, number: int, asked: ServerRequest, deadline: float, loop: asyncio.AbstractEventLoop
+    ) -> None:
+        self.asked = asked
+        self.deadline = deadline
+        self.answer: asyncio.Future[OpenResponse] = loop.create_future()
+        self._link = link
+        self._number = number
+        self._parts: deque[bytes] | None = None  # most answers come whole
+        self._held = 0  # bytes in `_parts`
+        self._added: asyncio.Future[None] | None = None
+        self._failure = ""
+
+    def add(self, part: bytes) -> None:
+        self._held += len(part)
+        if self._held > frames.WINDOW_BYTES:
+            self.fail(Lost("the server sent more than its window"))
+            self.close()
+            return
+        if self._parts is None:
+            self._parts = deque()
+        self._parts.append(part)
+        self._wake()
+
+    def fail(self, error: Exception) -> None:
+        if not self.answer.done():
+            self.answer.set_exception(error)
+        self._failure = str(error)
+        self._wake()
+
+    def _wake(self) -> None:
+        if self._added and not self._added.done():
+            self._added.set_result(None)
+
+    async def read(self) -> bytes:
+        while not self._parts:
+            if self._failure:
+                raise OutcomeUnknown(f"a server's answer broke off ({self._failure})")
+            self._added = asyncio.get_running_loop().create_future()
+            await self._added
+        if not self._parts[0]:
+            return b""
+        part = self._parts.popleft()
+        self._held -= len(part)
+        self._link.send(frames.Credit(self._number, len(part)))
+        return part
+
+    def close(self) -> None:
+        self._link.cancel(self._number)

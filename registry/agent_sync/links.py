@@ -1,0 +1,183 @@
+"""An agent's links: opens them on demand, keeps one, and leaves a server that is silent or cut off.
+
+The agent takes its parked queries from such a server only when another one is well. So an election, or a
+stall of the only server, fails none of them.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from contextlib import suppress
+
+import aiohttp
+import structlog
+from msgspec import DecodeError
+
+from weft.kernel.aio import Tasks
+from weft.kernel.errors import WeftError
+
+from ..api.link_frames import FROM_SERVER, Pong
+from .exchange import CALL_S, NotTaken
+from .link import TICK_S, Link
+from .server_list import ServerList
+
+log = structlog.get_logger(__name__)
+
+CONNECT_S = 3.0  # a handshake across a continent takes a tenth; a dead machine never answers
+WITHOUT_LINK_S = 30.0  # a server that refused a link is asked again after this time: it may be upgraded
+SEARCH_EVERY_S = 1.0
+
+Connect = Callable[[str], Awaitable[aiohttp.ClientWebSocketResponse]]
+
+
+class Links:
+    """`terms` is what the agent trusts. When it changes, each link is opened and checked anew."""
+
+    def __init__(
+        self, servers: ServerList, connect: Connect, terms: Callable[[], Hashable], now: Callable[[], float]
+    ) -> None:
+        self._servers = servers
+        self._connect = connect
+        self._terms = terms
+        self._now = now
+        self._current: dict[str, Link] = {}
+        self._all: dict[Link, tuple[str, Hashable]] = {}  # retired ones too, with address and terms
+        self._opening: dict[str, asyncio.Task[str]] = {}
+        self._without_link_until: dict[str, float] = {}
+        self._shunned: set[Link] = set()
+        self._keeper: asyncio.Task[None] | None = None
+        self._search: asyncio.Task[None] | None = None
+        self._tasks = Tasks()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    def cut(self) -> None:
+        for link in self._all:
+            link.end()
+
+    def ready(self, address: str) -> Link | None:
+        """The link to a server, if it can take a request now."""
+        link = self._current.get(address)
+        return link if link and not link.is_retired and not link.is_silent else None
+
+    async def open(self, address: str, within_s: float) -> Link | None:
+        """None for a server that has no links. Raises NotTaken."""
+        reason = "it is silent"
+        link = self._current.get(address)
+        if link and link.is_silent:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(min(within_s, CONNECT_S)):
+                    await link.heard.wait()
+        elif not self.ready(address) and not self._has_no_links(address):
+            if address not in self._opening:
+                self._opening[address] = self._tasks.spawn(self._open(address), "opening a link")
+            opening = self._opening[address]
+            await asyncio.wait((opening,), timeout=within_s)
+            if opening.done() and not opening.cancelled():
+                reason = opening.result()
+        if (link := self.ready(address)) or self._has_no_links(address):
+            return link
+        raise NotTaken(reason)
+
+    def _has_no_links(self, address: str) -> bool:
+        return self._now() < self._without_link_until.get(address, 0.0)
+
+    async def _open(self, address: str) -> str:
+        """Returns the reason if there is no link afterwards."""
+        try:
+            async with asyncio.timeout(CALL_S):
+                link = await _greeted(await self._connect(address))
+        except aiohttp.WSServerHandshakeError:
+            known = self._servers.addresses
+            self._without_link_until = {it: at for it, at in self._without_link_until.items() if it in known}
+            self._without_link_until[address] = self._now() + WITHOUT_LINK_S
+        except (aiohttp.ClientError, TimeoutError, OSError, WeftError, NotTaken) as error:
+            return str(error) or type(error).__name__
+        else:
+            self._current[address], self._all[link] = link, (address, self._terms())
+            self._tasks.spawn(self._run(address, link), "link")
+            if self._keeper is None or self._keeper.done():
+                self._keeper = self._tasks.spawn(self._keep(), "keeper of links")
+        finally:
+            del self._opening[address]
+        return "the connection has ended"
+
+    async def _run(self, address: str, link: Link) -> None:
+        try:
+            await link.run()
+        finally:
+            del self._all[link]
+            self._shunned.discard(link)
+            if self._current.get(address) is link:
+                del self._current[address]
+
+    def note_failures(self) -> None:
+        """Puts each server last whose link has just failed."""
+        for link, (address, _) in self._all.items():
+            if link.has_failed or not (link.is_well or link.is_retired):
+                if link not in self._shunned:
+                    self._shunned.add(link)
+                    self._servers.failed(address, self._now())
+            else:
+                self._shunned.discard(link)
+
+    async def _keep(self) -> None:
+        while self._all:
+            await asyncio.sleep(TICK_S)
+            terms = self._terms()
+            for link, (_, opened_under) in self._all.items():
+                link.tick()
+                if opened_under != terms:
+                    link.retire()
+            self.note_failures()
+            first = self._current.get(next(iter(self._servers.addresses), ""))
+            if first and first.is_well:
+                self._keep_only(first)
+            elif self._ailing() and (self._search is None or self._search.done()):
+                self._search = self._tasks.spawn(self._find_another(), "search for a server")
+
+    def _ailing(self) -> list[Link]:
+        return [it for it in self._current.values() if it.is_busy and not it.is_well and not it.is_retired]
+
+    def _keep_only(self, kept: Link) -> None:
+        for address, link in self._current.items():
+            if link is not kept and not link.is_retired:
+                if not link.is_well:
+                    reason = "it is silent" if link.is_silent else "it hears no leader"
+                    log.warning("the agent leaves a server", server=address, reason=reason)
+                link.retire()
+
+    async def _find_another(self) -> None:
+        for address in self._servers.to_try(self._now()):
+            if not self._ailing():
+                return
+            if (link := self._current.get(address)) and link.is_silent:
+                continue
+            try:
+                link = await self.open(address, CONNECT_S)
+            except NotTaken:
+                self._servers.failed(address, self._now())
+                continue
+            if link and link.is_well:
+                self._servers.prefer(address)
+                self._keep_only(link)
+                return
+            if link is None:  # an older server does not say whether it is well, but it beats a silent one
+                for ailing in self._ailing():
+                    if ailing.is_silent:
+                        ailing.retire()
+        await asyncio.sleep(SEARCH_EVERY_S)
+
+
+async def _greeted(socket: aiohttp.ClientWebSocketResponse) -> Link:
+    """Raises NotTaken."""
+    try:
+        message = await socket.receive()
+        with suppress(DecodeError, UnicodeDecodeError):
+            told = FROM_SERVER.decode(message.data) if message.type is aiohttp.WSMsgType.BINARY else []
+            if len(told) == 1 and isinstance(told[0], Pong):
+                return Link(socket, told[0])
+        raise NotTaken("the server did not greet")
+    except BaseException:
+        await socket.close()
+        raise

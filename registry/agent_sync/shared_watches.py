@@ -1,0 +1,172 @@
+"""Equal blocking queries of one token share one request to a server.
+
+One rule keeps every answer as new as without sharing: a client gets only the answer to a request that was
+sent after the client came. For clients that came later, the parked request is only a signal. When it ends,
+they ask again together, and a server answers at once if the index has moved.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Hashable
+from copy import copy
+from urllib.parse import unquote_plus
+
+from msgspec.structs import replace
+
+from weft.kernel.aio import Tasks
+from weft.kernel.errors import WeftError
+
+from ..api.blocking import JITTER_SHARE
+from ..api.query import WAIT_MAX_S
+from .exchange import CALL_S, OpenResponse, ServerRequest
+
+SHARED_BYTES_MAX = 4 * 1024 * 1024  # each client of a larger answer reads its own, at its own pace
+PARKED_MARGIN_S = 30.0  # what a blocking query may take beyond its wait and jitter
+LATE_S = 0.25  # a request that moved to another server began its wait anew; its client waits this much longer
+CHECK_AFTER_S = 0.1  # clients that join within this time share one check of their token
+
+Begin = Callable[[ServerRequest], Awaitable[OpenResponse]]
+
+_Waiter = asyncio.Future[OpenResponse | None]
+"""None: the answer is too large to share."""
+
+
+def parked_patience_s(wait_s: float) -> float:
+    """How long the first byte of the answer to a blocking query may take."""
+    return wait_s + wait_s / JITTER_SHARE + PARKED_MARGIN_S
+
+
+class SharedWatches:
+    def __init__(self, begin: Begin) -> None:
+        self._begin = begin
+        self._watches: dict[Hashable, _Watch] = {}
+        self._tasks = Tasks()
+
+    async def close(self) -> None:
+        await self._tasks.close()
+
+    async def begin(self, asked: ServerRequest) -> OpenResponse:
+        """Answers a GET with an index. Raises NoServers, OutcomeUnknown."""
+        target = _without(asked.target, "wait")
+        key = target, tuple(asked.headers.items())  # all that the server gets, the token included (trap 11)
+        watch = self._watches.get(key)
+        if watch is None:
+            watch = self._watches[key] = _Watch(replace(asked, target=target), self._begin, self._tasks)
+        waiter = watch.join(asked.wait_s)
+        try:
+            found = await waiter
+        except asyncio.CancelledError:
+            if not waiter.cancelled() and not waiter.exception() and (unread := waiter.result()):
+                unread.close()
+            raise
+        finally:
+            if watch.leave(waiter):
+                del self._watches[key]
+        return found or await self._begin(watch.at_once)
+
+
+class _Watch:
+    """The clients of one key. At most two requests are under way: one that is parked, and one that is not."""
+
+    def __init__(self, asked: ServerRequest, begin: Begin, tasks: Tasks) -> None:
+        self._asked = asked  # without a wait
+        self._begin = begin
+        self._tasks = tasks
+        self._loop = asyncio.get_running_loop()
+        self._waiters: dict[_Waiter, tuple[float, asyncio.TimerHandle]] = {}  # with the end of their wait
+        self._due: set[_Waiter] = set()  # their wait is over
+        self._unchecked: set[_Waiter] = set()  # no server was asked since they came
+        self._parked: asyncio.Task[None] | None = None
+        self._glance: asyncio.Task[None] | None = None
+        self._check: asyncio.TimerHandle | None = None
+
+    @property
+    def at_once(self) -> ServerRequest:
+        """The same read, which does not block."""
+        return replace(self._asked, target=_without(self._asked.target, "index"), within_s=CALL_S)
+
+    def join(self, wait_s: float) -> _Waiter:
+        waiter: _Waiter = self._loop.create_future()
+        if self._parked is None:
+            self._parked = self._tasks.spawn(self._park(), "shared watch")
+            due_in_s = wait_s + wait_s / JITTER_SHARE + LATE_S  # the server ends this wait
+        else:
+            due_in_s = wait_s
+            self._unchecked.add(waiter)
+            self._check = self._check or self._loop.call_later(CHECK_AFTER_S, self._check_now)
+        alarm = self._loop.call_later(due_in_s, self._time_out, waiter)
+        self._waiters[waiter] = self._loop.time() + wait_s, alarm
+        return waiter
+
+    def leave(self, waiter: _Waiter) -> bool:
+        """Whether it was the last. Then the requests are cancelled."""
+        self._waiters.pop(waiter)[1].cancel()
+        self._due.discard(waiter)
+        self._unchecked.discard(waiter)
+        if self._waiters:
+            return False
+        for running in (self._parked, self._glance, self._check):
+            if running:
+                running.cancel()
+        return True
+
+    def _time_out(self, waiter: _Waiter) -> None:
+        self._due.add(waiter)
+        self._glance = self._glance or self._tasks.spawn(self._glances(), "shared read")
+
+    def _check_now(self) -> None:
+        self._check = None
+        if self._unchecked:
+            self._glance = self._glance or self._tasks.spawn(self._glances(), "shared read")
+
+    async def _park(self) -> None:
+        """Asks with the longest wait, so whatever the server answers is due to all who were there."""
+        while present := [it for it in self._waiters if not it.done()]:
+            self._unchecked.clear()
+            left_s = max(self._waiters[it][0] for it in present) - self._loop.time()
+            wait_ms = int(min(max(left_s, 0.0), WAIT_MAX_S) * 1000) + 1  # 0 would mean the default
+            target = f"{self._asked.target}&wait={wait_ms}ms"
+            asked = replace(self._asked, target=target, within_s=parked_patience_s(wait_ms / 1000))
+            await _deliver(await self._outcome(asked), present)
+        self._parked = None
+
+    async def _glances(self) -> None:
+        """Answers those whose wait is over, and refuses those who joined with a token that has no right."""
+        while self._due or (self._unchecked and not self._check):
+            due, self._due = list(self._due), set()
+            unchecked, self._unchecked = list(self._unchecked), set()
+            found = await self._outcome(self.at_once)
+            is_refusal = isinstance(found, OpenResponse) and found.status == 403
+            await _deliver(found, due + unchecked if is_refusal else due)
+        self._glance = None
+
+    async def _outcome(self, asked: ServerRequest) -> OpenResponse | Exception:
+        try:
+            return await self._begin(asked)
+        except Exception as error:
+            return error
+
+
+async def _deliver(found: OpenResponse | Exception, waiters: list[_Waiter]) -> None:
+    """One client takes an answer as it comes. Several need it whole."""
+    waiting = [it for it in dict.fromkeys(waiters) if not it.done()]
+    if isinstance(found, OpenResponse) and len(waiting) == 1:
+        waiting[0].set_result(found)
+        return
+    if isinstance(found, OpenResponse):
+        try:
+            found = await found.gathered(SHARED_BYTES_MAX) if waiting else found
+            found.close()
+        except WeftError as error:
+            found = error
+    for waiter in waiting:
+        if waiter.done():
+            continue
+        if isinstance(found, Exception):
+            waiter.set_exception(copy(found))  # one shared traceback would grow with each client
+        else:
+            waiter.set_result(None if found.rest else found)
+
+
+def _without(target: str, name: str) -> str:
+    path, _, query = target.partition("?")
+    return f"{path}?{'&'.join([it for it in query.split('&') if unquote_plus(it.partition('=')[0]) != name])}"

@@ -1,0 +1,289 @@
+"""The server's end of the links on which agents send their requests.
+
+A link gives no rights. Each request on it becomes a copy of the request that opened the link, so it has the
+same peer, and it passes the same guards, limits and audit as one on a connection of its own.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing, nullcontext, suppress
+from typing import cast
+
+import structlog
+from aiohttp import WSMsgType, web
+from msgspec import DecodeError
+from multidict import CIMultiDict
+from yarl import URL
+
+from weft.kernel.aio import Tasks, first_of
+
+from ..catalog.acl_rules import WATCH_ACL
+from ..catalog.state import State
+from ..errors import NotReady
+from ..identity.authenticator import caller_of
+from ..identity.errors import TokenUnknown
+from ..limits.refusals import Limit
+from ..limits.source import source_of
+from . import link_frames as frames
+from .errors import BadRequest
+from .handling import Parts
+from .link_frames import PART_BYTES, WINDOW_BYTES, Answer, Ask, Cancel, Credit, Outbox, Part, encode
+from .origin import is_from_here
+from .respond import Reply, compressed, headers_of, refuse
+
+log = structlog.get_logger(__name__)
+
+SILENT_S = 30.0  # an agent pings every second
+CREDIT_S = 60.0  # an agent cuts off a slow client long before
+CLOSE_S = 0.5  # for the agent's answer to the end of the WebSocket
+TOKENS_EVERY_S = 0.5  # between two searches for parked queries whose token is deleted
+TARGET_CHARS_MAX = 32 * 1024  # twice what an agent takes from its client
+HEADERS_MAX = 160  # an agent takes 128 from its client, and adds a few
+
+Serve = Callable[[web.BaseRequest, bytes], Awaitable[Reply]]
+"""Answers a request whose body has arrived."""
+
+
+class Links:
+    """All links of one server."""
+
+    def __init__(self, parts: Parts, serve: Serve) -> None:
+        self._parts = parts
+        self._serve = serve
+        self._open: set[_Link] = set()
+        self._none_open = asyncio.Event()
+        self._is_leaving = False
+        self._tasks = Tasks()
+
+    def begin(self) -> None:
+        self._tasks.spawn(self._watch_tokens(), "tokens of carried queries")
+
+    async def accept(self, request: web.BaseRequest) -> web.StreamResponse | None:
+        """Serves a link until it ends. None if the request opens none.
+
+        No link passes a proxy, because the requests on it would lack the proxy's headers.
+        """
+        socket = web.WebSocketResponse(
+            timeout=CLOSE_S,
+            receive_timeout=SILENT_S,
+            protocols=(frames.PROTOCOL,),
+            compress=False,
+            max_msg_size=frames.MESSAGE_BYTES_MAX,
+        )
+        is_direct = is_from_here("127.0.0.1", request.headers)
+        if self._is_leaving or not is_direct or not socket.can_prepare(request).protocol:
+            return None
+        await socket.prepare(request)
+        link = _Link(self._parts, self._serve, request, socket)
+        self._open.add(link)
+        self._none_open.clear()
+        try:
+            await link.run()
+        finally:
+            self._open.discard(link)
+            if not self._open:
+                self._none_open.set()
+        return socket
+
+    async def close(self, within_s: float) -> None:
+        """Tells the agents to go. Each hangs up when it has the answers to its writes."""
+        self._is_leaving = True
+        await self._tasks.close()
+        for link in self._open:
+            link.leave()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(within_s):
+                while self._open:
+                    await self._none_open.wait()
+        for link in self._open:
+            link.abort()
+
+    async def _watch_tokens(self) -> None:
+        """One parked query may stand for many clients, so a deleted token ends it at once."""
+        index = self._parts.log.view().index
+        with suppress(NotReady):  # the log closes
+            while True:
+                await self._parts.log.wait((WATCH_ACL,), index, 3600.0)
+                state, known = self._parts.log.view(), dict[str, bool]()
+                for link in self._open:
+                    for carried in link.parked():
+                        if carried.secret not in known:
+                            known[carried.secret] = self._knows(state, carried.secret)
+                        if not known[carried.secret]:
+                            link.judge_again(carried)
+                index = state.index
+                del state
+                await asyncio.sleep(TOKENS_EVERY_S)
+
+    def _knows(self, state: State, secret: str) -> bool:
+        try:
+            caller_of(self._parts.callers, state, secret)
+        except TokenUnknown:
+            return False
+        return True
+
+
+class _Carried:
+    """One request. `secret` is the token of a blocking query that has no answer yet."""
+
+    __slots__ = ("ask", "credit", "credited", "secret", "task")
+
+    def __init__(self, ask: Ask) -> None:
+        self.ask = ask
+        self.credit = WINDOW_BYTES
+        self.credited: asyncio.Event | None = None
+        self.secret = ""
+        self.task: asyncio.Task[None]
+
+
+class _Link:
+    def __init__(
+        self, parts: Parts, serve: Serve, opening: web.BaseRequest, socket: web.WebSocketResponse
+    ) -> None:
+        self._parts = parts
+        self._serve = serve
+        self._opening = opening
+        self._socket = socket
+        self._host = opening.headers.get("Host", "")
+        self._source = source_of(opening.remote or "")
+        self._outbox = Outbox()
+        self._running: dict[int, _Carried] = {}
+        self._is_leaving = False
+        self._tasks = Tasks()
+
+    async def run(self) -> None:
+        self._pong()
+        try:
+            await first_of(self._read(), self._outbox.run(self._socket.send_bytes))
+        finally:
+            await self._tasks.close()
+
+    def leave(self) -> None:
+        self._is_leaving = True
+        self._outbox.put(encode(frames.Leaving()))
+
+    def abort(self) -> None:
+        if transport := self._opening.transport:
+            transport.abort()
+
+    def parked(self) -> list[_Carried]:
+        return [it for it in self._running.values() if it.secret]
+
+    def judge_again(self, carried: _Carried) -> None:
+        """Begins the request anew, which refuses and audits it as any other."""
+        carried.task.cancel()
+        self._begin(carried.ask, is_watched=False)
+
+    async def _read(self) -> None:
+        with suppress(TimeoutError, DecodeError, UnicodeDecodeError):
+            while (message := await self._socket.receive()).type is WSMsgType.BINARY:
+                for frame in frames.FROM_AGENT.decode(message.data):
+                    if isinstance(frame, Ask) and frame.id in self._running:
+                        return
+                    self._take(frame)
+                if self._outbox.is_full:
+                    await self._outbox.room()
+
+    def _take(self, frame: frames.Frame) -> None:
+        if isinstance(frame, Ask):
+            if self._is_leaving:
+                self._outbox.put(encode(frames.Declined(frame.id)))
+            else:
+                self._begin(frame, is_watched=frame.method == "GET" and "index=" in frame.target)
+        elif isinstance(frame, Cancel):
+            if carried := self._running.pop(frame.id, None):
+                carried.task.cancel()
+        elif isinstance(frame, Credit):
+            if (carried := self._running.get(frame.id)) and carried.credited:
+                carried.credit = min(carried.credit + frame.size, WINDOW_BYTES)
+                carried.credited.set()
+        else:
+            self._pong()
+
+    def _pong(self) -> None:
+        cluster = self._parts.log.view().cluster
+        pong = frames.Pong(self._parts.log.status().last_contact_s, cluster.trust_domain if cluster else "")
+        self._outbox.put(encode(pong))
+
+    def _begin(self, ask: Ask, *, is_watched: bool) -> None:
+        carried = self._running[ask.id] = _Carried(ask)
+        carried.task = self._tasks.spawn(self._carry(carried, is_watched), "carried request")
+
+    async def _carry(self, carried: _Carried, is_watched: bool) -> None:
+        """A request takes the place of the connection that it would need without the link."""
+        limits, number = self._parts.limits, carried.ask.id
+        limit = limits.connections.enter(self._source)
+        try:
+            if limit:
+                limits.refused(limit, self._source)
+                self._outbox.put(encode(Answer(number, 429, {}, b"", True)))
+            else:
+                await self._answer(carried, is_watched)
+        except Exception as error:
+            if not isinstance(error, ConnectionResetError):
+                log.error("request failed", exc_info=error)
+            self._outbox.put(encode(frames.Broken(number)))
+        finally:
+            if not limit:
+                limits.connections.leave(self._source)
+            if self._running.get(number) is carried:
+                del self._running[number]
+
+    async def _answer(self, carried: _Carried, is_watched: bool) -> None:
+        ask = carried.ask
+        try:
+            request = self._request(ask)
+        except BadRequest as error:
+            reply, policy = refuse(error), ""
+        else:
+            carried.secret = request.headers.get("X-Consul-Token", "") if is_watched else ""
+            reply = await self._serve(request, ask.body)
+            carried.secret = ""
+            reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
+            policy = self._parts.default_policy if ask.target.startswith("/v1/") else ""
+        headers = headers_of(reply, policy)
+        if reply.stream:
+            with reply.file or nullcontext():
+                async with aclosing(cast(AsyncGenerator[bytes, None], reply.stream)) as stream:
+                    self._outbox.put(encode(Answer(ask.id, reply.status, headers, b"", False)))
+                    async for block in stream:
+                        await self._send(carried, block)
+        elif len(reply.body) > PART_BYTES:
+            headers["Content-Length"] = str(len(reply.body))
+            self._outbox.put(encode(Answer(ask.id, reply.status, headers, b"", False)))
+            await self._send(carried, reply.body)
+        else:
+            if self._outbox.is_full:
+                await self._outbox.room()
+            self._outbox.put(encode(Answer(ask.id, reply.status, headers, reply.body, True)))
+            return
+        self._outbox.put(encode(Part(ask.id, b"")))
+
+    def _request(self, ask: Ask) -> web.BaseRequest:
+        """Splits the target as aiohttp's parser does. Raises BadRequest."""
+        if len(ask.target) > TARGET_CHARS_MAX or len(ask.headers) > HEADERS_MAX:
+            raise BadRequest("Invalid request: its target is too long, or it has too many headers")
+        if not ask.target.startswith("/") or not ask.method.isidentifier() or len(ask.method) > 16:
+            raise BadRequest("Invalid request: give a method and a path")
+        path, _, query = ask.target.partition("#")[0].partition("?")
+        headers = CIMultiDict(ask.headers)
+        headers["Host"] = self._host
+        url = URL.build(path=path, query_string=query, encoded=True)
+        return self._opening.clone(method=ask.method, rel_url=url, headers=headers)
+
+    async def _send(self, carried: _Carried, block: bytes) -> None:
+        """As fast as the agent's client takes it. Raises ConnectionResetError."""
+        credited = carried.credited = carried.credited or asyncio.Event()
+        for begin in range(0, len(block), PART_BYTES):
+            part = block[begin : begin + PART_BYTES]
+            while carried.credit < len(part):
+                credited.clear()
+                try:
+                    async with asyncio.timeout(CREDIT_S):
+                        await credited.wait()
+                except TimeoutError:
+                    self._parts.limits.refused(Limit.SLOW_READER, self._source)
+                    raise ConnectionResetError("nobody takes the answer") from None
+            await self._outbox.room()
+            carried.credit -= len(part)
+            self._outbox.put(encode(Part(carried.ask.id, part)))

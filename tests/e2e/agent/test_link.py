@@ -1,0 +1,91 @@
+"""An agent's link to real servers: one that hangs, dies or stops, and versions that have no link."""
+
+import signal
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection
+from pathlib import Path
+
+import pytest
+
+from tests.support.agents import Agent, make_agent, when_known
+from tests.support.released import SECOND_RELEASE, released_weft
+from tests.support.servers import TOKEN, Cluster, Server, eventually, running_servers
+
+pytestmark = pytest.mark.long
+
+
+@contextmanager
+def started(cluster: Cluster, agent: Agent) -> Iterator[Agent]:
+    agent.start()
+    try:
+        when_known(cluster, agent.name)
+        yield agent
+    finally:
+        agent.kill()
+
+
+def connected(cluster: Cluster, agent: Agent) -> list[Server]:
+    """The server of each open connection from the agent to an HTTPS port."""
+    held = set()
+    for file in Path(f"/proc/{agent.process.pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            held.add(str(file.readlink()))
+    by_port = {int(it.told["https"].rpartition(":")[2]): it for it in cluster.servers}
+    rows = [line.split() for line in Path("/proc/net/tcp").read_text().splitlines()[1:]]
+    ports = [int(row[2][-4:], 16) for row in rows if row[3] == "01" and f"socket:[{row[9]}]" in held]
+    return [by_port[it] for it in ports if it in by_port]
+
+
+def watch(agent: Agent, key: str) -> HTTPConnection:
+    index = agent.call("GET", f"/v1/kv/{key}")[1]["X-Consul-Index"]
+    client = HTTPConnection(agent.told["http"], timeout=30)
+    client.request("GET", f"/v1/kv/{key}?raw&consistent&index={index}", headers={"X-Consul-Token": TOKEN})
+    agent.call("GET", f"/v1/kv/{key}")  # it follows the watch to the server
+    return client
+
+
+def woken(client: HTTPConnection) -> bytes:
+    with closing(client):
+        return client.getresponse().read()
+
+
+def test_a_lock_outlives_a_server_that_hangs_stops_or_dies(tmp_path: Path) -> None:
+    with running_servers(tmp_path, 3) as cluster, started(cluster, make_agent(cluster, "a1")) as agent:
+        session = agent.ok("PUT", "/v1/session/create", {"TTL": "10s", "Checks": []})["ID"]
+        for fault in ("its server hangs", "the leader hangs", "its server stops", "its server dies"):
+            parked = watch(agent, "lock")
+            (used,) = eventually(lambda: len(found := connected(cluster, agent)) == 1 and found, "one link")
+            victim = cluster.leader() if fault == "the leader hangs" else used
+            if fault.endswith("hangs"):
+                victim.signal(signal.SIGSTOP)
+            else:
+                victim.stop() if fault.endswith("stops") else victim.kill()
+            agent.ok("PUT", f"/v1/session/renew/{session}")
+            assert agent.ok("PUT", f"/v1/kv/lock?acquire={session}", fault.encode()) is True, fault
+            assert woken(parked) == fault.encode()
+            if fault != "its server dies":
+                victim.signal(signal.SIGCONT) if victim.running else victim.start()
+                agent.ok("PUT", f"/v1/session/renew/{session}")
+                cluster.when_ready()
+
+
+def test_agents_and_servers_without_links_work_with_the_others(tmp_path: Path) -> None:
+    released = released_weft(tmp_path, SECOND_RELEASE)
+    with running_servers(tmp_path, 1, released) as cluster:
+        (server,) = cluster.servers
+        old, new = make_agent(cluster, "old"), make_agent(cluster, "new")
+        old.weft = released
+        with started(cluster, old), started(cluster, new):
+            for value in (b"released server", b"upgraded server"):
+                parked = [watch(agent, "a") for agent in (old, new, new)]
+                new.ok("PUT", "/v1/kv/a", value)
+                assert list(map(woken, parked)) == [value] * 3
+                for agent in (old, new):
+                    agent.ok("PUT", "/v1/kv/large", value * 30_000)
+                    assert agent.call("GET", "/v1/kv/large?raw")[2] == value * 30_000
+                if server.weft == released:
+                    server.stop()
+                    server.weft = new.weft
+                    server.start()
+                    cluster.when_ready()

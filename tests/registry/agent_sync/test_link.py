@@ -1,0 +1,403 @@
+"""An agent's link, between a real agent and a real server. Two relays to one server stand for two servers."""
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import pytest
+from msgspec import msgpack
+
+from registry.agent_sync import links
+from registry.agent_sync.exchange import ServerRequest
+from registry.api import link as server_end
+from registry.api import link_frames as frames
+from registry.audit.settings import AuditSettings
+from registry.errors import OutcomeUnknown
+from registry.limits.guard import Limits
+from registry.limits.settings import LimitSettings, Mode, RequestRates
+from registry.processes.agent import AgentProcess
+from registry.processes.settings import AclSettings
+from tests.registry.api.test_acl import bootstrap, make
+from tests.support.local_agent import joined_agent
+from tests.support.registry import Client, running_registry, until
+from weft.kernel.aio import Tasks
+
+LARGE = bytes(range(256)) * 2000  # two windows
+
+
+class Relay:
+    """Passes bytes on to the server. While `answers` is clear, it holds back what the server sends."""
+
+    def __init__(self, to: str, tasks: Tasks) -> None:
+        self.to = to
+        self.tasks = tasks
+        self.open: list[asyncio.StreamWriter] = []
+        self.accepted = self.answered_bytes = 0
+        self.answers = asyncio.Event()
+        self.answers.set()
+        self.address = ""
+
+    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self.accepted += 1
+        self.open.append(writer)
+        self.tasks.spawn(self._pass(reader, writer), "relay")
+
+    async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        try:
+            back, onward = await asyncio.open_connection(*self.to.split(":"))
+            self.tasks.spawn(self._copy(back, writer, is_answer=True), "relay")
+            await self._copy(reader, onward, is_answer=False)
+        finally:
+            self.open.remove(writer)
+            writer.close()
+
+    async def _copy(
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_answer: bool
+    ) -> None:
+        try:
+            with suppress(OSError):
+                while block := await reader.read(65536):
+                    if is_answer:
+                        await self.answers.wait()
+                        self.answered_bytes += len(block)
+                    writer.write(block)
+        finally:
+            writer.close()
+
+    def cut(self) -> None:
+        for writer in self.open:
+            writer.transport.abort()
+
+
+@dataclass
+class Site:
+    server: Client
+    process: AgentProcess
+    agent: Client
+    relays: list[Relay]
+    tasks: Tasks
+    management: str
+
+    @property
+    def limits(self) -> Limits:
+        return self.server.registry.limits
+
+    @property
+    def used(self) -> Relay:
+        return next(it for it in self.relays if it.address == self.process.servers.server_list.addresses[0])
+
+    def begun(self, work: Awaitable[Any]) -> asyncio.Task[Any]:
+        return self.tasks.spawn(work, "client")
+
+    async def parked(self, count: int) -> None:
+        await until(lambda: self.limits.watches.total == count)
+
+    async def watch(self, key: str) -> str:
+        """The path of a query that blocks."""
+        _, headers, _ = await self.server.call("GET", f"/v1/kv/{key}", X_Consul_Token=self.management)
+        return f"/v1/kv/{key}?raw&index={headers['X-Consul-Index']}"
+
+    async def waiting(self, count: int) -> None:
+        watches = self.process.servers._watches._watches
+        await until(lambda: sum(len(it._waiters) for it in watches.values()) == count)
+
+
+@asynccontextmanager
+async def site(folder: Path, relays: int = 1, **options: Any) -> AsyncIterator[Site]:
+    async with AsyncExitStack() as stack:
+        server = await stack.enter_async_context(running_registry(**options))
+        management = await bootstrap(server) if "acl" in options else ""
+        tasks = Tasks()
+        stack.push_async_callback(tasks.close)
+        made = [Relay(server.registry.http, tasks) for _ in range(relays)]
+        for relay in made:
+            listener = await asyncio.start_server(relay.accept, "127.0.0.1", 0)
+            stack.callback(listener.close)
+            relay.address = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
+        settings = {"servers": tuple(it.address for it in made), "tokens": {"agent": management}}
+        joined = joined_agent(server.registry, folder / "agent", "a1", has_lease=False, **settings)
+        agent = await stack.enter_async_context(joined)
+        await agent._sync.told()
+        clients = Tasks()
+        stack.push_async_callback(clients.close)
+        yield Site(server, agent, replace(server, registry=agent), made, clients, management)
+
+
+@pytest.fixture
+def hurried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Silence is counted in ticks. No link dies of it, however slow this machine is."""
+    monkeypatch.setattr(links, "TICK_S", 0.02)
+    monkeypatch.setattr("registry.agent_sync.link.DEAD_TICKS", 10_000)
+
+
+async def test_all_requests_share_one_connection_and_equal_watches_one_request(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        for key in "ab":
+            await it.agent.put(f"/v1/kv/{key}", b"old")
+        a, b = await it.watch("a"), await it.watch("b")
+        equal = [it.begun(it.agent.call("GET", f"{a}&wait={60 + n}s")) for n in range(30)]
+        other = it.begun(it.agent.call("GET", b))
+        await it.waiting(31)
+        await it.parked(2)
+        await it.agent.put("/v1/kv/a", b"new")
+        assert {body for _, _, body in await asyncio.gather(*equal)} == {b"new"}
+        assert not other.done()
+        assert it.used.accepted == 1
+
+
+async def test_a_shared_watch_lives_while_one_client_waits(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        await it.agent.put("/v1/kv/a", b"old")
+        path = await it.watch("a")
+        first = it.begun(it.agent.call("GET", path))
+        await it.parked(1)
+        second = it.begun(it.agent.call("GET", path))
+        await it.waiting(2)
+        first.cancel()
+        await it.waiting(1)
+        await it.agent.put("/v1/kv/a", b"new")
+        assert (await second)[2] == b"new"
+        last = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        last.cancel()
+        await it.parked(0)
+
+
+@pytest.mark.parametrize("waits", [("5m", "50ms"), ("200ms", "5m")])
+async def test_each_client_of_a_shared_watch_keeps_its_wait(tmp_path: Path, waits: tuple[str, str]) -> None:
+    async with site(tmp_path) as it:
+        await it.agent.put("/v1/kv/a", b"old")
+        path = await it.watch("a")
+        first = it.begun(it.agent.call("GET", f"{path}&wait={waits[0]}"))
+        await until(lambda: it.limits.watches.total == 1 or first.done())
+        second = it.begun(it.agent.call("GET", f"{path}&wait={waits[1]}"))
+        short, long = (second, first) if waits[0] == "5m" else (first, second)
+        assert (await short)[2] == b"old"
+        await it.agent.put("/v1/kv/a", b"new")
+        assert (await long)[2] == b"new"
+
+
+async def test_a_late_client_gets_no_answer_that_is_older_than_its_request(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        await it.agent.put("/v1/kv/a", b"old")
+        path = await it.watch("a") + "&consistent"
+        early = it.begun(it.agent.call("GET", path))
+        await it.parked(1)
+        it.used.answers.clear()
+        await it.server.put("/v1/kv/a", b"second")
+        await until(lambda: it.limits.connections.total == 2)  # the link and this test: the answer has left
+        await it.server.put("/v1/kv/a", b"third")
+        late = it.begun(it.agent.call("GET", path))
+        await it.waiting(2)
+        it.used.answers.set()
+        assert ((await early)[2], (await late)[2]) == (b"second", b"third")
+
+
+async def test_trap_11_26_watches_of_two_tokens_are_apart_and_end_with_their_token(tmp_path: Path) -> None:
+    async with site(tmp_path, acl=AclSettings()) as it:
+        rules = {"Name": "it", "Rules": 'key_prefix "" { policy = "read" }'}
+        policy = await make(it.server, it.management, "/v1/acl/policy", rules)
+        grants = {"Policies": [{"Name": "it"}]}
+        gone, kept = [await make(it.server, it.management, "/v1/acl/token", grants) for _ in range(2)]
+        path = await it.watch("a")
+
+        def watch(token: dict[str, Any]) -> asyncio.Task[Any]:
+            return it.begun(it.agent.call("GET", path, X_Consul_Token=token["SecretID"]))
+
+        ended, other = [watch(gone), watch(gone)], watch(kept)
+        await it.waiting(3)
+        await it.parked(2)
+        assert (await it.agent.call("GET", path))[0] == 403
+        await it.server.call("DELETE", f"/v1/acl/token/{gone['AccessorID']}", X_Consul_Token=it.management)
+        assert [status for status, _, _ in await asyncio.gather(*ended)] == [403, 403]
+        assert not other.done()
+        await it.server.call("DELETE", f"/v1/acl/policy/{policy['ID']}", X_Consul_Token=it.management)
+        assert (await watch(kept))[0] == 403, "who joins without the right is refused, and not parked"
+
+
+async def test_a_client_that_does_not_read_holds_one_window_and_blocks_nobody(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        await it.agent.put("/v1/kv/large", LARGE)
+        before = it.used.answered_bytes
+        stalled = await it.process.servers.begin(ServerRequest("GET", "/v1/kv/large?raw", {}))
+        await until(lambda: it.used.answered_bytes - before >= frames.WINDOW_BYTES)
+        assert await it.agent.put("/v1/kv/small", b"1") == b"true"
+        assert it.used.answered_bytes - before < frames.WINDOW_BYTES + frames.PART_BYTES
+        assert (await stalled.gathered(len(LARGE))).head == LARGE
+
+
+@pytest.mark.parametrize("shared_bytes", [1000, len(LARGE)])
+async def test_a_large_answer_reaches_all_clients_of_a_watch(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, shared_bytes: int
+) -> None:
+    monkeypatch.setattr("registry.agent_sync.shared_watches.SHARED_BYTES_MAX", shared_bytes)
+    async with site(tmp_path) as it:
+        await it.agent.put("/v1/kv/a", b"old")
+        path = await it.watch("a")
+        clients = [it.begun(it.agent.call("GET", path, Accept_Encoding="identity")) for _ in range(4)]
+        await it.waiting(4)
+        await it.agent.put("/v1/kv/a", LARGE)
+        assert [body == LARGE for _, _, body in await asyncio.gather(*clients)] == [True] * 4
+
+
+async def test_an_answer_that_breaks_off_does_not_pass_for_the_whole(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        await it.agent.put("/v1/kv/large", LARGE)
+        begun = await it.process.servers.begin(ServerRequest("GET", "/v1/kv/large?raw", {}))
+        it.used.cut()
+        with pytest.raises(OutcomeUnknown):
+            await begun.gathered(len(LARGE))
+
+
+async def test_a_lost_link_repeats_reads_and_renewals_but_no_write(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        session = json.loads(await it.agent.put("/v1/session/create", {"TTL": "60s", "Checks": []}))["ID"]
+        watch = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        it.used.answers.clear()
+        renewal = it.begun(it.agent.call("PUT", f"/v1/session/renew/{session}"))
+        write = it.begun(it.agent.call("PUT", "/v1/kv/a", b"once"))
+        await it.parked(0)
+        link = it.process.servers._links.ready(it.used.address)
+        await until(lambda: len(link._exchanges) == 3)
+        it.used.cut()
+        it.used.answers.set()
+        status, _, body = await write
+        assert (status, b"was lost before it answered" in body) == (500, True)
+        assert ((await watch)[2], (await renewal)[0]) == (b"once", 200)
+        (row,) = await it.agent.get("/v1/kv/a")
+        assert row["CreateIndex"] == row["ModifyIndex"]
+
+
+@pytest.mark.usefixtures("hurried")
+async def test_a_watch_leaves_a_silent_server(tmp_path: Path) -> None:
+    async with site(tmp_path, relays=2) as it:
+        watch = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        it.used.answers.clear()
+        await it.server.put("/v1/kv/a", b"new")
+        assert (await watch)[2] == b"new"
+
+
+@pytest.mark.usefixtures("hurried")
+async def test_a_watch_outlasts_a_stall_of_the_only_server(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        watch = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        it.used.answers.clear()
+        await until(lambda: it.process.servers._links.ready(it.used.address) is None)
+        it.used.answers.set()
+        await it.agent.put("/v1/kv/a", b"new")
+        assert (await watch)[2] == b"new"
+
+
+@pytest.mark.usefixtures("hurried")
+async def test_a_watch_leaves_a_server_that_hears_no_leader(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent_sync.link.SILENT_TICKS", 10_000)
+    async with site(tmp_path, relays=2) as it:
+        watch = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        left = it.used
+        (link,) = next(c for c in it.server.registry._closers if "Api" in repr(c)).__self__._links._open
+        cut_off = frames.encode(frames.Pong(60.0, it.server.registry.log.view().cluster.trust_domain))
+        link._pong = lambda: link._outbox.put(cut_off)
+        await until(lambda: not left.open)
+        await it.agent.put("/v1/kv/a", b"new")
+        assert (await watch)[2] == b"new"
+
+
+@pytest.mark.usefixtures("hurried")
+@pytest.mark.parametrize("change", ["address", "trust"])
+async def test_a_new_address_or_new_trust_takes_a_new_connection(tmp_path: Path, change: str) -> None:
+    async with site(tmp_path) as it:
+        watch = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        (old,) = it.used.open
+        if change == "address":
+            it.process.servers.reconnect()
+        else:
+            it.process.servers._guard.own = lambda: "another.consul"
+        await until(lambda: old not in it.used.open)
+        await it.agent.put("/v1/kv/a", b"new")
+        assert (await watch)[2] == b"new"
+
+
+async def test_a_carried_request_is_limited_and_audited_by_the_agents_address(tmp_path: Path) -> None:
+    audit, limits = AuditSettings(tmp_path / "audit.log"), LimitSettings(http_connections_per_source=4)
+    async with site(tmp_path, audit=audit, limits=limits) as it:
+        await it.agent.put("/v1/kv/a", b"1")
+        line = next(line for line in audit.path.read_text().splitlines() if "/v1/kv/a" in line)
+        assert "127.0.0.1:" in line
+        path = await it.watch("a")
+        for number in range(2):  # the link and this test hold the other two places
+            it.begun(it.agent.call("GET", f"{path}&other={number}"))
+        await it.parked(2)
+        assert (await it.agent.call("GET", "/v1/kv/a"))[0] == 429
+
+
+async def test_a_carried_request_counts_against_the_rate(tmp_path: Path) -> None:
+    limits = LimitSettings(RequestRates(Mode.ENFORCING, source_write=0.2))
+    async with site(tmp_path, limits=limits) as it:
+        assert 429 in [(await it.agent.call("PUT", "/v1/kv/a", b"1"))[0] for _ in range(10)]
+
+
+def opened(server: Client, **headers: str) -> Any:
+    return server.http.ws_connect(server.url(frames.PATH), protocols=(frames.PROTOCOL,), headers=headers)
+
+
+async def told(socket: Any, *sent: object) -> Any:
+    await socket.send_bytes(msgpack.encode(sent))
+    message = await socket.receive()
+    return frames.FROM_SERVER.decode(message.data)[0] if message.type is aiohttp.WSMsgType.BINARY else None
+
+
+@pytest.mark.parametrize("headers", [{"Origin": "http://page.test"}, {"X-Forwarded-For": "192.0.2.1"}])
+async def test_no_link_serves_a_web_page_or_passes_a_proxy(headers: dict[str, str]) -> None:
+    async with running_registry() as server:
+        with pytest.raises(aiohttp.WSServerHandshakeError):
+            await opened(server, **headers)
+
+
+async def test_a_carried_request_for_another_machine_is_no_local_caller(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    seen = []
+    monkeypatch.setattr("registry.api.origin.is_from_here", lambda *who: seen.append(who) or False)
+    async with running_registry() as server, opened(server) as socket:
+        await socket.receive()
+        await told(socket, frames.Ask(1, "PUT", "/v1/kv/a", [("X-Forwarded-For", "192.0.2.1")], b""))
+    assert [(peer, headers["X-Forwarded-For"]) for peer, headers in seen] == [("127.0.0.1", "192.0.2.1")]
+
+
+async def test_a_bad_request_fails_alone_and_a_bad_frame_ends_the_link() -> None:
+    async with running_registry() as server, opened(server) as socket:
+        await socket.receive()
+        for status, ask in (
+            (400, frames.Ask(1, "GET", "other.test/v1/kv/a", [], b"")),
+            (400, frames.Ask(2, "GET", "/v1/kv/" + "a" * server_end.TARGET_CHARS_MAX, [], b"")),
+            (400, frames.Ask(3, "GET", "/v1/kv/a", [("a", "b")] * (server_end.HEADERS_MAX + 1), b"")),
+            (413, frames.Ask(4, "PUT", "/v1/kv/a", [], LARGE * 2)),
+            (403, frames.Ask(5, "PUT", "/v1/kv/a", [("Origin", "http://page.test")], b"")),
+            (404, frames.Ask(6, "GET", frames.PATH, [], b"")),
+        ):
+            assert (await told(socket, ask)).status == status, ask
+        assert await told(socket, [99]) is None
+
+
+async def test_a_server_that_stops_declines_what_it_has_not_begun() -> None:
+    async with running_registry() as server, opened(server) as socket:
+        await socket.receive()
+        api = next(it for it in server.registry._closers if "Api" in repr(it)).__self__
+        tasks = Tasks()
+        closing = tasks.spawn(api._links.close(60.0), "closing")
+        assert frames.FROM_SERVER.decode((await socket.receive()).data) == [frames.Leaving()]
+        assert await told(socket, frames.Ask(1, "PUT", "/v1/kv/a", [], b"1")) == frames.Declined(1)
+        await socket.close()
+        await closing
