@@ -20,6 +20,7 @@ from .coordinate import coord_of
 from .errors import BadRequest
 from .handling import Call, CallHandler
 from .operator import own_member
+from .origin import is_plain
 from .respond import JSON_TYPE, Reply
 from .views import agent_service, check, rfc3339
 
@@ -91,7 +92,11 @@ async def register_service(call: Call) -> Reply:
     replace = call.query.boolean("replace-existing-checks")
     await call.parts.tokens.forget_gone()  # a critical check may have removed an instance
     key = await call.parts.agent.register(
-        call.body, call.caller, replace_checks=replace, is_from_here=call.is_from_here
+        call.body,
+        call.caller,
+        replace_checks=replace,
+        is_from_here=call.is_from_here,
+        is_plain=is_plain(call.headers),
     )
     _, _, service_id = split_instance_key(key)
     await call.parts.tokens.remember(service_id, token_of(call.query.text("token"), call.headers))
@@ -113,7 +118,9 @@ async def register_check(call: Call) -> Reply:
     spec = read_whole(decode_object(call.body), "", read_check)
     if spec is None:
         raise BadRequest("Missing check name")
-    await call.parts.agent.register_check(spec, call.caller, is_from_here=call.is_from_here)
+    await call.parts.agent.register_check(
+        spec, call.caller, is_from_here=call.is_from_here, is_plain=is_plain(call.headers)
+    )
     if spec.type == "alias":  # which looks by the rights of this token
         secret = token_of(call.query.text("token"), call.headers)
         await call.parts.tokens.remember(check_key(spec.id or spec.name), secret)

@@ -39,7 +39,7 @@ def check_page(headers: Mapping[str, str], scheme: str, origins: Container[str])
 
 def names_loopback(host: str) -> bool:
     """Whether a Host header (`name`, `name:port`, `[v6]:port`) means this machine's loopback."""
-    name, port = _split_port(host)
+    name, port = split_port(host)
     if port and not (port.isascii() and port.isdigit() and len(port) <= 5):
         return False
     if name.lower() == "localhost":
@@ -50,7 +50,7 @@ def names_loopback(host: str) -> bool:
         return False
 
 
-def _split_port(host: str) -> tuple[str, str]:
+def split_port(host: str) -> tuple[str, str]:
     if host.startswith("["):
         name, bracket, rest = host[1:].partition("]")
         return (name, rest[1:]) if bracket and rest[:1] in ("", ":") else ("", "")

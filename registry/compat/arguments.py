@@ -20,6 +20,7 @@ _PASSED_ON = {
 }
 _MODES = ("disabled", "permissive", "enforcing")
 _RATE_MAX = 1e9
+_UNIX = "unix://"
 _UNSPECIFIED = ("0.0.0.0", "::")
 
 
@@ -84,7 +85,8 @@ def launch(config: Mapping[str, Value], *, dev: bool) -> Launch:
             f"bootstrap_expect {expect}: this launcher runs one server; see weft server for more"
         )
     for key in ("addresses.http", "client_addr", "bind_addr"):
-        _check_loopback(key, _text(config, key))
+        for host in _hosts(config, key):
+            _check_loopback(key, host)
     http, dns = _number(config, "ports.http", 8500), _number(config, "ports.dns", 8600)
     if http < 0:
         raise UnsupportedSetting("ports.http -1: the HTTP API cannot be turned off")
@@ -106,7 +108,7 @@ def launch(config: Mapping[str, Value], *, dev: bool) -> Launch:
         arguments += ["--" + key.replace("_", "-")] if _flag(config, key) else []
     if "peering.enabled" in config and not _flag(config, "peering.enabled"):
         arguments.append("--no-peering")
-    arguments += [*_of_node(config), "--log-level", _level(config)]
+    arguments += [*_of_node(config), *_socket(config), "--log-level", _level(config)]
     return Launch(arguments + _limits(config) + _acl(config), _text(config, TOKEN), _text(config, "pid_file"))
 
 
@@ -120,9 +122,25 @@ def _level(config: Mapping[str, Value]) -> str:
 def _of_node(config: Mapping[str, Value]) -> list[str]:
     meta = (key for key in config if key.startswith(NODE_META))
     arguments = [f"--node-meta={key.removeprefix(NODE_META)}={_text(config, key)}" for key in meta]
-    host = _text(config, "addresses.http") or _text(config, "client_addr")
+    host = next(iter(_hosts(config, "addresses.http") or _hosts(config, "client_addr")), "")
     is_another = host.startswith("127.") and host != "127.0.0.1"
     return [*arguments, "--client-address", host] if is_another else arguments
+
+
+def _hosts(config: Mapping[str, Value], key: str) -> list[str]:
+    return [it for it in _text(config, key).split() if key != "addresses.http" or not it.startswith(_UNIX)]
+
+
+def _socket(config: Mapping[str, Value]) -> list[str]:
+    """Raises CannotDo."""
+    paths = [it.removeprefix(_UNIX) for it in _text(config, "addresses.http").split() if it.startswith(_UNIX)]
+    if paths[1:]:
+        raise UnsupportedSetting("addresses.http: give one Unix socket")
+    if not paths:
+        return []
+    user, group, mode = (_text(config, f"unix_sockets.{it}") for it in ("user", "group", "mode"))
+    arguments = [f"--http-socket={paths[0]}", f"--http-socket-owner={user}:{group}"]
+    return [*arguments, f"--http-socket-mode={mode}"] if mode else arguments
 
 
 def _grpc(config: Mapping[str, Value], dev: bool) -> int:
@@ -170,7 +188,10 @@ def _check_loopback(key: str, address: str) -> None:
             return
     except ValueError:
         pass
-    raise UnsupportedSetting(f"{key} {address[:100]!r}: this launcher listens on 127.0.0.1 only")
+    raise UnsupportedSetting(
+        f"{key} {address[:100]!r}: this launcher listens on 127.0.0.1 only; "
+        "run weft server with --bind and --plain-http-address"
+    )
 
 
 def _text(config: Mapping[str, Value], key: str) -> str:

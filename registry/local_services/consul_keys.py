@@ -21,6 +21,7 @@ TAKEN = frozenset(
         *("limits.request_limits.read_rate", "limits.request_limits.write_rate"),
         *("connect.ca_config.cluster_id", "log_level", "node_id", "node_name", "pid_file"),
         *("ports.dns", "ports.grpc", "ports.grpc_tls", "ports.http", "primary_datacenter", "server"),
+        *("unix_sockets.group", "unix_sockets.mode", "unix_sockets.user"),
     )
 )
 """Dotted paths that change how we run."""
@@ -32,6 +33,12 @@ ALIASES = {
     "acl_master_token": TOKEN,
 }
 """Older names."""
+
+_MENDS = {
+    "addresses": "plain_http_address with plain_http_host, or http_socket",
+    "client_addr": "client_address for HTTPS and DNS, and plain_http_address with plain_http_host for HTTP",
+    "unix_sockets": "http_socket_mode and http_socket_owner",
+}
 
 _OTHERS = """
 acl.disabled_ttl acl.down_policy acl.enable_token_persistence acl.enable_token_replication
@@ -88,6 +95,14 @@ def sorted_out(flat: Mapping[str, Value], file: str) -> tuple[dict[str, Value], 
     if unknown:
         raise UnknownKey(f"{file}: invalid config key{'s' if len(unknown) > 1 else ''} {', '.join(unknown)}")
     return taken, sorted(rest)
+
+
+def mend_for(path: str) -> str:
+    """Weft's settings that replace a key about listeners; "" for other keys."""
+    root, _, rest = path.partition(".")
+    if root == "addresses" and rest not in ("", "http"):
+        return "client_address" if rest in ("https", "dns") else ""
+    return _MENDS.get(root, "")
 
 
 def _is_known(path: str) -> bool:

@@ -18,7 +18,7 @@ from ..catalog.tables.checks import Check, validate_check
 from ..catalog.tables.services import validate_service
 from ..errors import InvalidCommand
 from .check_definition import CheckSpec, read_check
-from .consul_keys import flatten, sorted_out
+from .consul_keys import flatten, mend_for, sorted_out
 from .definition_shapes import FILE_BYTES_MAX, Body, bodies, field_of, place_of, split
 from .entrance import check_service
 from .errors import InvalidDefinition
@@ -77,7 +77,8 @@ class Definitions:
         self.services += services
         self.checks += checks
         if settings:
-            self.left_aside.append(f"{file}: without effect here: {', '.join(sorted(settings))}")
+            named = (f"{it} (set {mend_for(it)})" if mend_for(it) else it for it in sorted(settings))
+            self.left_aside.append(f"{file}: without effect here: {', '.join(named)}")
 
     def raise_faults(self) -> None:
         """Raises InvalidDefinition with the first, if there are any."""

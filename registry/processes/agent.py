@@ -76,6 +76,8 @@ from ..replica.peer_tls import server_name
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import agent_report
+from .listeners import Listeners
+from .settings import ListenerSettings
 
 log = structlog.get_logger(__name__)
 
@@ -121,6 +123,7 @@ class AgentSettings:
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by kind (`agent`, `default`)
     xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one
     ui: UiSettings = DEFAULT_UI
+    listeners: ListenerSettings = field(default_factory=ListenerSettings)
 
     def read_join_token(self) -> str:
         """Empty where there is none. Raises ConfigError."""
@@ -142,6 +145,7 @@ class AgentProcess:
         self.definitions: DefinitionFiles
         self._callers: RemoteCallers
         self._tokens: TokenStore
+        self.listeners = Listeners(settings.listeners, settings.ui)
         self.http = ""  # host:port
         self.https = ""
         self.dns = ""
@@ -393,8 +397,8 @@ class AgentProcess:
             return web.json_response(self.report())
 
         api = Api(parts, local_routes(self.servers), elsewhere, self.settings.ui)
-        self._closers.append(api.close)
-        self.http = join(LOOPBACK, await api.start(LOOPBACK, self.settings.http_port))
+        self._closers += (api.close, self.listeners.close)
+        self.http = await self.listeners.start(api, parts, LOOPBACK, self.settings.http_port)
         if https := self.settings.https:
             host = self.settings.client_address
             self.https = join(host, await api.start(host, https.port, https.context()))
@@ -442,6 +446,7 @@ class AgentProcess:
             "xds": self.xds.address,
             "node": self.node.name,
             "node_id": self.node.id,
+            **self.listeners.told(),
         }
 
     async def close(self) -> None:

@@ -82,6 +82,7 @@ from ..rpc.servers import Servers
 from ..ui.prometheus import Prometheus
 from .agents_port import AgentsPort, AgentsPortParts
 from .data_keys import Keys, keys_of
+from .listeners import Listeners
 from .log_engine import open_log
 from .own_node import check_datacenter, ensure_cluster, node_name, node_of
 from .readiness import Formation, check_operator_key
@@ -118,6 +119,7 @@ class Registry:
         self._port: AgentsPort
         self.definitions: DefinitionFiles
         self.limits = Limits(settings.limits, SystemClock().monotonic)
+        self.listeners = Listeners(settings.listeners, settings.ui)
         self.http = ""  # host:port
         self.https = ""
         self.grpc = ""
@@ -345,10 +347,8 @@ class Registry:
 
     async def _listen(self, parts: Parts, server: GrpcServer) -> None:
         api = Api(parts, ui=self.settings.ui)
-        self._closers.append(api.close)
-        self.http = join(
-            self.settings.loopback, await api.start(self.settings.loopback, self.settings.http_port)
-        )
+        self._closers += (api.close, self.listeners.close)
+        self.http = await self.listeners.start(api, parts, self.settings.loopback, self.settings.http_port)
         if cluster := self.settings.cluster:
             tls = cluster.files.https_context()
             port = await api.start(cluster.client_address, cluster.https_port, tls)
@@ -481,6 +481,7 @@ class Registry:
             "node": self.node,
             "registry_ca_pem": self.registry_ca_pem,
             "trust_domain": self.trust_domain,
+            **self.listeners.told(),
         }
 
     async def close(self) -> None:

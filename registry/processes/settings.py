@@ -29,6 +29,25 @@ class AclSettings:
 
 
 @dataclass(frozen=True, slots=True)
+class SocketSettings:
+    """A Unix socket. The id -1 leaves the owner as it is."""
+
+    path: Path
+    mode: int = 0o660
+    user: int = -1
+    group: int = -1
+
+
+@dataclass(frozen=True, slots=True)
+class ListenerSettings:
+    """Where the API is served without TLS, besides loopback."""
+
+    plain: tuple[tuple[str, int], ...] = ()  # IP addresses with their ports
+    plain_hosts: tuple[str, ...] = ()  # the names by which callers reach them, in lower case
+    socket: SocketSettings | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class ClusterSettings:
     """What a member of a cluster has besides; hosts are without port, ports may be 0 for free ones."""
 
@@ -72,4 +91,5 @@ class ServerSettings:
     snapshots: Schedule | None = None  # None: only when somebody asks for one
     peering: bool = True  # False: no tokens, no streams
     ui: UiSettings = DEFAULT_UI
+    listeners: ListenerSettings = field(default_factory=ListenerSettings)
     xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one

@@ -11,6 +11,7 @@ from ..kernel.files import read_token
 from ..kernel.text import token_text
 from .config_file import config_file, definition_paths
 from .dns_options import agent_dns_options, dns_settings
+from .listener_options import listener_options, listener_settings
 from .name_options import datacenter_name
 from .options import (
     host_option,
@@ -111,8 +112,9 @@ def _server(text: str) -> str:
     "server]",
 )
 @host_option("--client-address", "Listen address for DNS and HTTPS.  [default: 127.0.0.1]")
-@port_option("--http-port", 8500, "Consul's HTTP API, on 127.0.0.1 only")
+@port_option("--http-port", 8500, "Consul's HTTP API, on 127.0.0.1")
 @port_option("--https-port", 8501, "The same API over TLS, if --tls-cert is given")
+@listener_options
 @xds_port_option
 @agent_dns_options
 @agent_ui_options
@@ -226,6 +228,7 @@ def settings_of(given: dict[str, Any]) -> "AgentSettings":
         https=_https(given),
         dns=dns_settings(given),
         ui=ui_settings(given),
+        listeners=listener_settings(given),
         sync_interval_s=given["sync_interval"],
         scripts=script_policy(given),
         definitions=definition_paths(given),

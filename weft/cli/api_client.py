@@ -4,6 +4,7 @@ import copy
 import http.client
 import os
 import re
+import socket
 import ssl
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -30,6 +31,7 @@ TOKEN_VARIABLES = ("WEFT_HTTP_TOKEN", "CONSUL_HTTP_TOKEN")
 TOKEN_FILE_VARIABLES = ("WEFT_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
 ROOT_VARIABLES = ("WEFT_CACERT", "CONSUL_CACERT")
 DEFAULT_PORTS = {"http": 8500, "https": 8501}
+UNIX = "unix://"
 TIMEOUT_S = 30.0
 START_S, START_PAUSE_S = 15.0, 0.1  # for a registry of this machine that is starting
 TRANSFER_TIMEOUT_S = 600.0  # a large snapshot is answered once all of it is in force
@@ -70,14 +72,15 @@ class ApiClient:
         self._address = address = trimmed(address)
         self._ca_file = ca_file
         self._timeout_s = timeout_s
-        self._scheme, self._host, self._port = _split(address)
+        self._path = address.removeprefix(UNIX) if address.startswith(UNIX) else ""
+        self._scheme, self._host, self._port = _split("localhost" if self._path else address)
         shown = f"[{self._host}]" if ":" in self._host else self._host
-        self.registry = f"{self._scheme}://{shown}:{self._port}"
+        self.registry = address if self._path else f"{self._scheme}://{shown}:{self._port}"
         self.token = token_text(token, "token") or token_text(
             login_store.token_for(self.registry), f"login file {login_store.file()}"
         )
         self._headers = {"X-Consul-Token": self.token} if self.token else {}
-        self._awaits_start = is_loopback(self._host)
+        self._awaits_start = is_local(self.registry)
         self._is_sifted = False  # whether rows were left out of an answer
         self.denies = False  # whether nobody may read anything by default
         self.date = ""  # of the newest answer, as HTTP has it
@@ -176,6 +179,9 @@ class ApiClient:
                 f"the certificate of {self._address} cannot be verified ({error.verify_message}): give its "
                 "root certificate with --ca-file"
             ) from error
+        except PermissionError as error:
+            mend = "see its --http-socket-mode and --http-socket-owner" if self._path else "see the firewall"
+            raise Unavailable(f"this user may not connect to {self._address}: {mend}") from error
         except (OSError, http.client.HTTPException) as error:
             raise Unavailable(
                 f"no registry answers at {self._address} ({error}): start one with `weft dev` "
@@ -202,7 +208,7 @@ class ApiClient:
         while True:
             try:
                 return connection.connect()
-            except ConnectionRefusedError:
+            except (ConnectionRefusedError, FileNotFoundError):
                 if time.monotonic() >= ends:
                     raise
             if not is_told:
@@ -212,6 +218,8 @@ class ApiClient:
             time.sleep(START_PAUSE_S)
 
     def _connection(self, timeout_s: float) -> http.client.HTTPConnection:
+        if self._path:
+            return _UnixConnection(self._path, timeout_s)
         if self._scheme == "http":
             return http.client.HTTPConnection(self._host, self._port, timeout=timeout_s)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
@@ -220,6 +228,24 @@ class ApiClient:
         else:
             context.load_default_certs()
         return http.client.HTTPSConnection(self._host, self._port, timeout=timeout_s, context=context)
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    def __init__(self, path: str, timeout_s: float) -> None:
+        super().__init__("localhost", timeout=timeout_s)
+        self._path = path
+
+    def connect(self) -> None:
+        if self.sock:  # of an earlier try
+            self.sock.close()
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(self._path)
+
+
+def is_local(registry: str) -> bool:
+    """Whether `ApiClient.registry` is a process of this machine."""
+    return registry.startswith(UNIX) or is_loopback(urlsplit(registry).hostname or "")
 
 
 def _split(address: str) -> tuple[str, str, int]:
@@ -231,7 +257,7 @@ def _split(address: str) -> tuple[str, str, int]:
             return parts.scheme, host, parts.port or DEFAULT_PORTS[parts.scheme]
     raise ConfigError(
         f"--http-addr {address!r} (or {' or '.join(ADDRESS_VARIABLES)}): "
-        "write host:port, http://host:port or https://host:port"
+        "write host:port, http://host:port, https://host:port or unix:///path"
     )
 
 
@@ -282,7 +308,7 @@ def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiCl
             callback=found,
             allow_from_autoenv=False,  # that variable would be named after the argument, not the flag
             metavar="HOST:PORT",
-            help="The registry's HTTP API, or https://HOST:PORT.  "
+            help="The registry's HTTP API, or https://HOST:PORT, or unix://PATH.  "
             f"[env: {', '.join(ADDRESS_VARIABLES)}; default: {ADDRESS_DEFAULT}]",
         ),
     )

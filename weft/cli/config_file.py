@@ -76,6 +76,10 @@ def _values(context: click.Context, path: Path, secrets: frozenset[str]) -> dict
     found: dict[str, Any] = {}
     for key, value in values.items():
         if key not in known:
+            from registry.local_services.consul_keys import mend_for
+
+            if mend := mend_for(key):
+                raise ConfigError(f"{path}: {key} is a key of Consul; set {mend}")
             close = difflib.get_close_matches(key, known, 1)
             raise ConfigError(f"{path}: there is no setting {key!r}{f'; is it {close[0]}?' if close else ''}")
         option = known[key]

@@ -9,8 +9,7 @@ import click
 
 from ..kernel.errors import ConfigError
 from ..kernel.text import trimmed
-from .api_client import ApiClient, ApiError
-from .options import is_loopback
+from .api_client import ApiClient, ApiError, is_local
 
 if TYPE_CHECKING:
     from registry.ads.bootstrap import Address
@@ -108,7 +107,7 @@ def xds_address(api: ApiClient, sidecar: Sidecar, given: str) -> "Address":
     """Raises ConfigError."""
     if given:
         return parse_address(given, "--grpc-addr")
-    if not is_loopback(urlsplit(api.registry).hostname or ""):
+    if not is_local(api.registry):
         raise ConfigError(
             f"{api.registry} serves xDS only on its own loopback: run `weft agent` on this machine, and name "
             "it with --http-addr"

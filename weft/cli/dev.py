@@ -13,6 +13,7 @@ from .audit import audit_options, audit_settings
 from .config_file import config_file, definition_paths
 from .dns_options import dns_options, dns_settings
 from .limit_options import limit_options, limit_settings
+from .listener_options import listener_settings, socket_options
 from .name_options import datacenter_name
 from .options import (
     host_option,
@@ -78,6 +79,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     show_default=True,
     help="Port of the gRPC API; 0 picks a free port.",
 )
+@socket_options
 @dns_options
 @ui_options
 @audit_options
@@ -223,6 +225,7 @@ def command(
         operator_key_file=operator_key_file,
         dns=dns_settings(others),
         ui=ui_settings(others),
+        listeners=listener_settings(others),
         peering=not others["no_peering"],
         acl=AclSettings(acl_default_policy == "allow", management, key_list_policy) if acl else None,
         scripts=script_policy(others),

@@ -12,10 +12,9 @@ from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.limits import SIDECAR_PORTS
 from ..kernel.peers import split_qualified
 from ..kernel.transparent import TRANSPARENT
-from .api_client import ApiClient, ApiError
+from .api_client import ApiClient, ApiError, is_local
 from .drain import REASON, with_sidecars
 from .local_lock import lock
-from .options import is_loopback
 
 TTL_S = 15
 EXPIRED = "TTL expired"  # the output of a check that nobody has told for so long
@@ -97,7 +96,7 @@ class Registration:
     def __init__(self, api: ApiClient, instance: Instance) -> None:
         self._api = api.without_waiting()  # no signal could end that wait
         self.instance = instance
-        self.is_local = is_loopback(urlsplit(api.registry).hostname or "")
+        self.is_local = is_local(api.registry)
 
     @property
     def name(self) -> str:
@@ -204,10 +203,10 @@ class Registration:
 def own_address(registry: str) -> str:
     """The address by which this machine reaches the registry at `registry`, a URL; "" where that is on this
     machine and knows its node's address. Nothing is sent. Raises EnvironmentProblem."""
+    if is_local(registry):
+        return ""
     parts = urlsplit(registry)
     host = parts.hostname or ""
-    if is_loopback(host):
-        return ""
     try:
         kind, *_, target = socket.getaddrinfo(host, parts.port, type=socket.SOCK_DGRAM)[0]
         with socket.socket(kind, socket.SOCK_DGRAM) as probe:

@@ -16,6 +16,7 @@ from .cluster_init import founding_options, tend, with_own_keys
 from .config_file import config_file, definition_paths
 from .dns_options import dns_options, dns_settings
 from .limit_options import limit_options, limit_settings
+from .listener_options import listener_options, listener_settings
 from .name_options import datacenter_name
 from .options import HOST, host, is_v6, port_option, script_options, script_policy, xds_port, xds_port_option
 from .output import say
@@ -131,10 +132,11 @@ def _address(text: str) -> str:
     help="Listen address for sidecars (gRPC) and clients (HTTPS).  [default: --bind]",
 )
 @port_option("--server-port", SERVER_PORT, "For other servers (mTLS)")
-@port_option("--http-port", 8500, "Plaintext HTTP, on 127.0.0.1 only")
+@port_option("--http-port", 8500, "Plaintext HTTP, on 127.0.0.1")
 @port_option("--https-port", 8501, "The same API over TLS")
 @port_option("--grpc-port", 8502, "For sidecars and registration (TLS)")
 @port_option("--agent-port", 8301, "For agents: their leases and certificates (mTLS)")
+@listener_options
 @xds_port_option
 @dns_options
 @ui_options
@@ -248,6 +250,7 @@ def settings_of(given: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerS
         agent_timeouts=agent_timeouts(given),
         dns=dns_settings(given),
         ui=ui_settings(given),
+        listeners=listener_settings(given),
         acl=_acl(given),
         scripts=script_policy(given),
         consensus=given["consensus"],

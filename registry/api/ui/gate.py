@@ -14,10 +14,10 @@ from ...identity.errors import TokenUnknown
 from ...identity.management import token_of
 from ...ui.settings import UiSettings
 from ..current_caller import caller_by
-from ..errors import NotFound, SessionEnded
+from ..errors import Forbidden, NotFound, SessionEnded
 from ..handling import Parts
 from ..loopback_guard import check_caller, check_host, check_page
-from ..origin import PASSED_ON_FOR
+from ..origin import PASSED_ON_FOR, is_plain
 from . import files, sessions
 
 SESSION_HEADER = "X-Weft-Session"
@@ -35,7 +35,11 @@ class BrowserGate:
         self._prefixes = sorted({it.prefix for it in settings.addresses} - {""}, key=len, reverse=True)
 
     def check(self, request: web.BaseRequest) -> None:
-        """Raises Forbidden for another site's page. Over TLS, only its writes are a danger."""
+        """Raises Forbidden for another site's page. Over TLS, only its writes are a danger.
+
+        A server checks its policy again for an agent, whose knowledge of it may be old."""
+        if is_plain(request.headers) and self._parts.default_policy != "deny":
+            raise Forbidden("Plain HTTP is served only while ACLs deny by default: use HTTPS or 127.0.0.1")
         if not request.secure:
             check_caller(request.headers, self._hosts, self._origins)
         elif request.method not in _READS:
@@ -79,10 +83,7 @@ class BrowserGate:
         return files.serve(request)
 
     async def _api_headers(self, request: web.BaseRequest) -> CIMultiDict[str]:
-        # `clone` raises for bytes that are not UTF-8, such as a user name that a proxy adds in Latin-1.
-        headers = CIMultiDict(
-            (name, it.encode(errors="replace").decode()) for name, it in request.headers.items()
-        )
+        headers = copied_headers(request)
         key = headers.popall(SESSION_HEADER, [""])[0]
         cookies = _session_cookies(headers.popall("Cookie", []))
         is_proxied = self._is_proxied(request)
@@ -113,6 +114,11 @@ class BrowserGate:
 
     def _is_proxied(self, request: web.BaseRequest) -> bool:
         return request.headers.get("Host", "").lower() in self._hosts
+
+
+def copied_headers(request: web.BaseRequest) -> CIMultiDict[str]:
+    """`clone` raises for bytes that are not UTF-8, such as a user name that a proxy adds in Latin-1."""
+    return CIMultiDict((name, it.encode(errors="replace").decode()) for name, it in request.headers.items())
 
 
 def _follows_link(request: web.BaseRequest) -> bool:

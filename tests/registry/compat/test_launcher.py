@@ -80,6 +80,17 @@ def test_limits_are_taken_by_consuls_names() -> None:
     dev.command.make_context("dev", arguments[1:])
 
 
+def test_a_unix_socket_is_passed_on_with_its_mode_and_owner() -> None:
+    config = {
+        "addresses": {"http": "unix:///run/c.sock 127.0.0.2"},
+        "unix_sockets": {"mode": "666", "group": "7"},
+    }
+    arguments = launch(sorted_out(flatten(config), "f.json")[0], dev=True).arguments
+    given = dev.command.make_context("dev", arguments[1:]).params
+    keys = ("http_socket", "http_socket_mode", "http_socket_owner", "client_address")
+    assert [str(given[it]) for it in keys] == ["/run/c.sock", "666", ":7", "127.0.0.2"]
+
+
 def test_what_nobody_knows_is_refused_in_one_line() -> None:
     with pytest.raises(UnknownKey, match=r"^f.json: invalid config keys acl.colour, flavour$"):
         sorted_out(flatten({"acl": {"colour": 1}, "flavour": 2, "node_name": "x"}), "f.json")

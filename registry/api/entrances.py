@@ -1,0 +1,84 @@
+"""The first stop of a request on the plain HTTP listener for other machines, and on the Unix socket.
+
+Each entrance rewrites a request into one that the loopback listener could have got. What it adds travels
+with the request, so a server judges a forwarded one in the same way.
+"""
+
+import ipaddress
+from collections.abc import Iterable
+from contextlib import suppress
+
+from aiohttp import web
+from multidict import CIMultiDict
+
+from ..catalog.tables.acl_tokens import ANONYMOUS_SECRET
+from ..host import LOOPBACK
+from ..identity.errors import TokenUnknown
+from ..identity.management import token_of
+from ..ui.settings import UiSettings
+from . import origin
+from .current_caller import caller_by
+from .errors import Forbidden
+from .handling import Parts
+from .loopback_guard import check_page, split_port
+from .ui.gate import copied_headers
+
+
+class Entrances:
+    """`names` are the host names of the plain listener, in lower case."""
+
+    def __init__(self, parts: Parts, names: Iterable[str], ui: UiSettings) -> None:
+        self._parts = parts
+        self._names = frozenset(names)
+        self._proxied = {host for it in ui.addresses for host in it.hosts}
+
+    async def socket(self, request: web.BaseRequest) -> web.BaseRequest:
+        """Whoever may open the file is a program of this machine. Clients send any Host."""
+        headers = copied_headers(request)
+        if headers.get("Host", "").lower() not in self._proxied:
+            headers["Host"] = LOOPBACK
+        return request.clone(headers=headers, remote=LOOPBACK)
+
+    async def plain(self, request: web.BaseRequest) -> web.BaseRequest:
+        """The caller is remote, and has no token but its own. Raises Forbidden, and as `caller_by`."""
+        headers = copied_headers(request)
+        if headers.get("Host", "").lower() not in self._proxied:  # the gate judges a reverse proxy
+            self._check_host(headers)
+        headers.popall("Upgrade", None)
+        headers.add(origin.PASSED_ON_FOR, "unknown")
+        headers[origin.PLAIN] = "true"
+        headers["X-Consul-Token"] = token_of("", headers) or ANONYMOUS_SECRET
+        # An agent learns the default policy with the token's rights. The gate then checks it.
+        with suppress(TokenUnknown):
+            await caller_by(self._parts, token_of(request.query.get("token", ""), headers))
+        return request.clone(headers=headers)
+
+    async def shared(self, request: web.BaseRequest) -> web.BaseRequest:
+        """For a plain listener that has taken the loopback listener's port. Raises as `plain`."""
+        own = request.transport.get_extra_info("sockname") if request.transport else None
+        is_local = own and own[0] == LOOPBACK and origin.is_loopback(request.remote or "")
+        if is_local and _name(request.headers.get("Host", "")) not in self._names:
+            return request
+        return await self.plain(request)
+
+    def _check_host(self, headers: CIMultiDict[str]) -> None:
+        """A web page can make its own name resolve to us (DNS rebinding), but no address."""
+        name = _name(headers.get("Host", ""))
+        if name not in self._names and name != "localhost" and not _is_address(name):
+            raise Forbidden(f"Host {name[:100]!r} is not served: add it with --plain-http-host")
+        if "Origin" in headers:
+            check_page(headers, "http", ())
+            headers["Origin"] = f"http://{LOOPBACK}"
+        headers["Host"] = LOOPBACK
+
+
+def _name(host: str) -> str:
+    return split_port(host)[0].lower().removesuffix(".")
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name)
+    except ValueError:
+        return False
+    return True

@@ -1,0 +1,120 @@
+"""Where a server or an agent serves the API without TLS: on loopback, to containers, on a Unix socket."""
+
+import asyncio
+import errno
+import os
+import socket
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+
+from aiohttp import web
+
+from weft.kernel.errors import ConfigError, PortTaken
+
+from ..api.connection import Connections
+from ..api.entrances import Entrances
+from ..api.handling import Parts
+from ..api.server import BACKLOG, SHUTDOWN_S, Api
+from ..host import LOOPBACK, join
+from ..ui.settings import UiSettings
+from .settings import ListenerSettings, SocketSettings
+
+EVERY_ADDRESS = "0.0.0.0"
+
+
+class Listeners:
+    """`plain` has the `host:port` of each listener for other machines."""
+
+    def __init__(self, settings: ListenerSettings, ui: UiSettings) -> None:
+        self.plain: list[str] = []
+        self._settings = settings
+        self._ui = ui
+        self._servers: list[asyncio.Server] = []
+        self._connections: list[Connections] = []
+        self._file: tuple[Path, os.stat_result] | None = None
+
+    async def start(self, api: Api, parts: Parts, loopback: str, port: int) -> str:
+        """Answers the `host:port` of the API on loopback. Raises PortTaken, ConfigError."""
+        http = ""
+        entrances = Entrances(parts, self._settings.plain_hosts, self._ui)
+        for address in self._settings.plain:
+            # Linux gives no port to both one address and all addresses.
+            is_shared = address in ((LOOPBACK, port), (EVERY_ADDRESS, port)) and port != 0
+            entrance = entrances.shared if is_shared else entrances.plain
+            self.plain.append(await self._listen(self._behind(api, entrance), *address))
+            if is_shared:
+                http = join(LOOPBACK, port)
+        http = http or join(loopback, await api.start(loopback, port))
+        if wanted := self._settings.socket:
+            connections, bound = self._behind(api, entrances.socket), _bind(wanted)
+            self._file = wanted.path, wanted.path.lstat()
+            loop = asyncio.get_running_loop()
+            self._servers.append(await loop.create_unix_server(connections, sock=bound, backlog=BACKLOG))
+        return http
+
+    def _behind(
+        self, api: Api, entrance: Callable[[web.BaseRequest], Awaitable[web.BaseRequest]]
+    ) -> Connections:
+        connections = api.behind(entrance)
+        connections.begin()
+        self._connections.append(connections)
+        return connections
+
+    async def _listen(self, connections: Connections, host: str, port: int) -> str:
+        try:
+            server = await asyncio.get_running_loop().create_server(connections, host, port, backlog=BACKLOG)
+        except OSError as error:
+            raise PortTaken(
+                f"plain HTTP cannot listen on {join(host, port)} ({error.strerror}): "
+                "give --plain-http-address an address of this machine, and a free port"
+            ) from error
+        self._servers.append(server)
+        return join(host, server.sockets[0].getsockname()[1])
+
+    def told(self) -> dict[str, str]:
+        """For the ready file. It has a key only for a listener that was asked for."""
+        told = {"plain_http": " ".join(self.plain), "http_socket": str(self._file[0]) if self._file else ""}
+        return {key: text for key, text in told.items() if text}
+
+    async def close(self) -> None:
+        if self._file:
+            path, ours = self._file
+            with suppress(OSError):
+                if os.path.samestat(path.lstat(), ours):
+                    path.unlink()
+        for server in self._servers:
+            server.close()
+        for connections in self._connections:
+            await connections.end()
+            connections.pre_shutdown()
+            await connections.shutdown(SHUTDOWN_S)
+
+
+def _bind(wanted: SocketSettings) -> socket.socket:
+    """Nobody can connect before it listens, so mode and owner come in time. Raises PortTaken, ConfigError."""
+    path, bound = wanted.path, socket.socket(socket.AF_UNIX)
+    mend = "name a file of at most 107 bytes, in a directory that this process may write"
+    try:
+        _remove_stale(path)
+        bound.bind(str(path))
+        path.chmod(wanted.mode)
+        if (wanted.user, wanted.group) != (-1, -1):
+            mend = "only root can choose any --http-socket-owner; under systemd, set Group= instead"
+            os.chown(path, wanted.user, wanted.group, follow_symlinks=False)
+    except OSError as error:
+        bound.close()
+        if error.errno == errno.EADDRINUSE:
+            what = "another process listens there" if path.is_socket() else "another file has that name"
+            raise PortTaken(f"--http-socket {path}: {what}; choose another path") from error
+        raise ConfigError(f"--http-socket {path}: {error.strerror or error}; {mend}") from error
+    return bound
+
+
+def _remove_stale(path: Path) -> None:
+    """A process that was killed leaves its socket behind."""
+    if path.is_socket() and not path.is_symlink():
+        with socket.socket(socket.AF_UNIX) as probe:
+            probe.setblocking(False)
+            if probe.connect_ex(str(path)) == errno.ECONNREFUSED:
+                path.unlink()
