@@ -13,8 +13,9 @@ from multidict import CIMultiDict
 
 from weft.kernel.errors import UsageError
 
+from ..api.acl.context import DEFAULT_TOKEN_HEADER
 from ..api.body import read_body
-from ..api.errors import NotFound
+from ..api.errors import BodyTooLarge, NotFound, ValueTooLarge
 from ..api.origin import PASSED_ON_FOR, passed_on
 from ..api.query import Query
 from ..api.route import Requires
@@ -70,17 +71,21 @@ class Forwarder:
 
     async def _pass_on(self, request: web.BaseRequest) -> web.StreamResponse:
         streams = request.method == "PUT" and request.rel_url.path == RESTORE_PATH
-        whole = None if streams else await read_body(request) or None
+        whole = None if streams else await read_body(request, _too_large(request)) or None
         if self._own.is_ahead:
             await self._own.settle()
         sent = target(request.rel_url.raw_path_qs)
         sent, whole = self._own.claim(request.method, request.rel_url.path, sent, whole)
         query = Query(request.rel_url.query)
-        secret = token_of(query.text("token"), request.headers) or self._default_token()
+        given = token_of(query.text("token"), request.headers)
+        secret = given or self._default_token()
+        headers = _headers(request, secret)
+        if secret and not given and request.path.startswith("/v1/acl/"):
+            headers[DEFAULT_TOKEN_HEADER] = "1"  # the caller may use that token, but neither see nor end it
         asked = ServerRequest(
             request.method,
             sent,
-            _headers(request, secret),
+            headers,
             _blocks(request) if streams else whole,
             UPLOAD_S if streams else patience_s(query),
             repeatable=not streams,
@@ -94,6 +99,10 @@ class Forwarder:
             return await _streamed(request, found, found.rest)
         finally:
             found.close()
+
+
+def _too_large(request: web.BaseRequest) -> type[BodyTooLarge]:
+    return ValueTooLarge if request.path.startswith("/v1/kv/") else BodyTooLarge
 
 
 def _is_watch(request: web.BaseRequest, query: Query) -> bool:
