@@ -10,7 +10,7 @@ SEEDS  ?= 200
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest sim sim-mutants proving chains states ci-long bench check fmt proto clean
+.PHONY: help setup demo demo-clusters test lowest sim sim-mutants proving proving-agents chains states ci-long bench check fmt proto clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -57,6 +57,11 @@ sim-mutants: setup  ## plant each known bug of consensus: the simulator has to f
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 	  --scenes '$(SCENES)' --steps '$(STEPS)'
+
+SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-power,follower-is-cut-off,leader-is-cut-off
+proving-agents:  ## Patroni, Vault, consul lock and Traefik at their agents, while machines fail; needs root
+	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik \
+	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off
 
 chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
 	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \

@@ -14,6 +14,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
+from tests.support import guides
 from tests.support.examples import examples
 from tests.support.processes import Processes, free_port, sidecar_port_flag
 from tests.support.servers import eventually
@@ -24,6 +25,7 @@ ELSEWHERE = {
     "agent": "tests/e2e/test_short_way.py",
     "canary": "tests/e2e/test_canary.py",
     "connect": "tests/e2e/connect/test_envoy.py",
+    "consul": "tests/registry/ads/test_consul_command.py",
     "dev": "tests/cli/test_dev.py",
     "disable": "tests/e2e/test_enable.py",
     "enable": "tests/e2e/test_enable.py",
@@ -66,6 +68,8 @@ FILES = {
         f"{name}.json": json.dumps({"Name": name, "Port": port, "Connect": {"SidecarService": {}}})
         for name, port in (("store", 9002), ("cart", 9003), ("till", 9004), ("stock", 9005))
     },
+    **guides.policies(),
+    "storefront.json": guides.file("traefik", "storefront.json"),
     "corp.json": json.dumps({"JWTValidationPubKeys": [_KEY.decode()], "ClaimMappings": {"name": "name"}}),
 }
 EXAMPLES = [line for line in examples() if line.split()[1] not in ELSEWHERE]

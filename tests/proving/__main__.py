@@ -73,6 +73,8 @@ def report(record: Record) -> None:
     kinds = ("connection", "call", "refusal", "failure", "wrong")
     print(f"\n{'client':22}", *(f"{it:>11}" for it in kinds), " longest pause")
     for client, log in record.logs.items():
+        if client.witness:
+            continue
         counts = Counter(it.kind for it in log)
         pause_s = max((int(it.text) for it in log if it.kind == "pause"), default=0)
         print(

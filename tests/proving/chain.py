@@ -58,8 +58,9 @@ class Run:
         self.record.journals = {it.name: it.journal() for it in (*self._mesh.hosts, *self._mesh.others)}
         for host, journal in self.record.journals.items():
             (folder / f"{host}.journal").write_text(journal)
-        for log in self._mesh.front.path("/var/log").glob("*.jsonl"):
-            shutil.copy(log, folder)
+        for host in (it for it in self._mesh.vms if it.has_power):
+            for log in host.path("/var/log").glob("*.jsonl"):
+                shutil.copy(log, folder)
 
     def _start(self, mesh: Mesh) -> None:
         mesh.form()
@@ -82,7 +83,8 @@ class Run:
     def _start_client(self, client: Client) -> None:
         python = f"/opt/{client.scene}/bin/python" if load(client.scene).requirements else "python3"
         typed = f"env PYTHONPATH={CODE} {python} -m tests.proving.client {client.scene} {client.name}"
-        self._mesh.start(self._mesh.front, f"client-{client.name}", f"{typed} >> {gauges.log_path(client)}")
+        host = self._mesh.machine(client.machine)
+        self._mesh.start(host, f"client-{client.name}", f"{typed} >> {gauges.log_path(client)}")
 
     def _take(self, step: Step) -> Taken:
         taken = Taken(step.name, time.monotonic(), time.monotonic(), step.allowance)
@@ -143,11 +145,14 @@ class Run:
 
     def _observe(self) -> None:
         self.record.now = time.monotonic()
-        self.record.logs = {it: gauges.log(self._mesh, it) for it in self._clients}
+        self.record.logs |= {it: log for it in self._clients if (log := gauges.log(self._mesh, it))}
 
     def _end_clients(self, mesh: Mesh) -> None:
-        units = " ".join(f"client-{it.name}" for it in self._clients)
-        mesh.front.run(f"systemctl stop {units}", timeout_s=ENDING_S)
+        hosts = [mesh.machine(name) for name in {it.machine for it in self._clients}]
+        each(
+            lambda it: it.run("systemctl stop 'client-*'", timeout_s=ENDING_S),
+            [it for it in hosts if it.has_power],
+        )
         self.record.is_over = True
         self._observe()
         end = time.monotonic() + judges.HEALS_WITHIN_S

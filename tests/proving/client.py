@@ -44,6 +44,13 @@ class Log:
         else:
             self.write("wrong", f"got {got!r:.150}, not {right!r:.150}")
 
+    def holds(self, term: object) -> None:
+        """`term` changes when the program loses the lock, even if it gets it back."""
+        self.write("holds", str(term))
+
+    def waits(self) -> None:
+        self.write("waits")
+
     def follow(self, ticks: Iterator[int]) -> None:
         """A feed of numbers, of which none may be missing."""
         last = next(ticks)

@@ -19,8 +19,10 @@ def log_path(client: Client) -> str:
 
 
 def log(mesh: Mesh, client: Client) -> list[Event]:
-    path = mesh.front.path(log_path(client))
-    whole_lines = path.read_text().split("\n")[:-1] if path.exists() else []
+    """Empty while the client's machine has no power."""
+    host = mesh.machine(client.machine)
+    path = host.path(log_path(client))
+    whole_lines = path.read_text().split("\n")[:-1] if host.has_power and path.exists() else []
     return [Event(**json.loads(line)) for line in whole_lines]
 
 

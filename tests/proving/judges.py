@@ -1,7 +1,7 @@
-"""The six judges. Each reads a record and names what is wrong. None knows Weft's code."""
+"""The seven judges. Each reads a record and names what is wrong. None knows Weft's code."""
 
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import combinations, groupby, pairwise
 
 from tests.proving.record import Event, Record
 from tests.proving.scene import EVERY_SCENE, PAUSE_S, Client
@@ -11,6 +11,7 @@ HEALS_WITHIN_S = 90.0
 # Above what a sound process takes on: a stream's window, a pool of threads, the clients of a lost server.
 GROWTH_MAX = {"KiB of memory": 32 * 1024, "open files": 64, "threads": 16, "KiB of disk": 128 * 1024}
 SAMPLES_MIN = 6
+_TRIED = ("call", "failure", "holds", "waits")
 
 
 def clients_truth(record: Record) -> Iterator[str]:
@@ -72,6 +73,26 @@ def writes_stay(record: Record) -> Iterator[str]:
             return
 
 
+def one_holder(record: Record) -> Iterator[str]:
+    """No two machines ever hold one lock. A machine loses it only within an allowance for what is kept."""
+    terms = []
+    for client, log in record.logs.items():
+        seen = [it for it in log if it.kind in ("holds", "waits", "start")] if client.witness else []
+        runs = [list(run) for _, run in groupby(seen, lambda it: (it.kind, it.text))]
+        for run, after in pairwise([*runs, None]):
+            if run[0].kind != "holds":
+                continue
+            if after and not _allowed_s(record, client, run[-1].at, after[0].at, kept=True):
+                yield f"{client.machine} lost the lock of {client.scene} at {run[-1].at - record.began:.0f} s"
+            if run[1:]:  # the last look began after the line before it
+                terms.append((client, run[0].at, run[-2].at))
+    for (one, since, until), (other, other_since, other_until) in combinations(terms, 2):
+        since, until = max(since, other_since), min(until, other_until)
+        if one.scene == other.scene and since < until:
+            both = f"{one.machine} and {other.machine} both held the lock of {one.scene}"
+            yield f"{both}, from {since - record.began:.1f} s to {until - record.began:.1f} s"
+
+
 def nothing_grows(record: Record) -> Iterator[str]:
     """Growth is when all of the last third lies far above all of the first. A peak is none."""
     for (user, resource), samples in record.usage.items():
@@ -85,7 +106,7 @@ def nothing_grows(record: Record) -> Iterator[str]:
             yield f"the journal of {host} has {len(lines)} traceback(s): {lines[0]:.300}"
 
 
-JUDGES = (clients_truth, figures_agree, it_heals, no_stays_no, writes_stay, nothing_grows)
+JUDGES = (clients_truth, figures_agree, it_heals, no_stays_no, writes_stay, one_holder, nothing_grows)
 
 
 def findings(record: Record) -> list[str]:
@@ -111,7 +132,7 @@ def _mishaps(record: Record, client: Client, log: list[Event]) -> Iterator[tuple
             is_first_connection = False
     if record.is_over and not has_ended:
         yield record.now, "its last call never ended"
-    elif record.is_over and not client.barred and not any(it.kind in ("call", "failure") for it in log):
+    elif record.is_over and not client.barred and not any(it.kind in _TRIED for it in log):
         yield record.now, "it made no call"
 
 

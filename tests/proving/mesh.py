@@ -53,6 +53,7 @@ class Mesh:
         self.backup: tuple[float, dict[str, str], bool] | None = None  # the time and both of these, then
         self.restores: list[tuple[float, float]] = []
         self.after_restore: list[Callable[[], None]] = []  # what scenes add to that procedure
+        self.contests: list[Any] = []  # of scenes/holders.py
         self.has_restarted_services = False  # their sidecars then count from 0
         self._lan = lan
         self._under_weft_run: list[str] = []
@@ -130,6 +131,15 @@ class Mesh:
 
     def put(self, path: str, body: object, at: Host | None = None) -> str:
         return self.get(path, at, f"--request PUT --data {shlex.quote(json.dumps(body))}")
+
+    def resolve(self, name: str) -> list[str]:
+        """The addresses that the clients' resolver gives."""
+        said = self.front.run(f"getent ahostsv4 {name} || true")
+        return sorted({it.split()[0] for it in said.splitlines()})
+
+    def tell(self, text: str) -> None:
+        """A line of the run's output, under its step."""
+        print(f"          {text}\n", end="")  # whole, also from a thread
 
     def token(self, policy: str, rules: str) -> str:
         """The secret of a new token that has a new policy."""

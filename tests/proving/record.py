@@ -10,7 +10,7 @@ class Event:
     """A line of a client's log."""
 
     at: float
-    kind: str  # start, connection, call, pause, refusal, miss, failure, wrong, end
+    kind: str  # start, connection, call, pause, refusal, miss, failure, wrong, holds, waits, end
     text: str = ""
 
 

@@ -40,6 +40,8 @@ class Client:
     )
     pauses: bool = False  # for PAUSE_S, in the middle of an answer
     steady: bool = False  # the mesh is whole only when it gets its answers again
+    machine: str = "front"
+    witness: bool = False  # it logs whether its machine holds the scene's lock
 
 
 @dataclass(frozen=True)
@@ -92,6 +94,12 @@ class Scene:
             return function
 
         return add
+
+    def witness(self, function: Function) -> Function:
+        """`function(log)` runs on each of the scene's machines, and calls `log.holds` or `log.waits`."""
+        for it in self.machines:
+            self.clients[Client(self.name, f"witness-{it}", keeps=True, machine=it, witness=True)] = function
+        return function
 
     def step(self, *costs: str, **terms: Any) -> Callable[[Function], Function]:
         """`function(mesh)` is a procedure, or a fault and its end. It may cost calls of these scenes."""

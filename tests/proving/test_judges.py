@@ -33,6 +33,9 @@ def fault(began: float, until: float, *scenes: str, **terms) -> Taken:
     return Taken("fault", began, until, Allowance(scenes, **terms))
 
 
+MOVE = fault(0, 9, "patroni", kept=True)
+
+
 def test_a_cut_feed_is_a_finding() -> None:
     assert findings(ended(FEED, CUT_FEED)) == [
         "clients truth: feed at 45 s: ConnectionError: Connection closed by server. (and 1 more)"
@@ -162,6 +165,35 @@ def test_twenty_chains_have_each_kind_of_step_and_each_rotation_on_both_sides_of
         assert has(("back-up",), (rotation,), plans.RESTORES, plans.REPLACEMENTS)
 
 
+@pytest.mark.parametrize(
+    ("one", "other", "step", "finding"),
+    [
+        ("1 holds a; 2 holds a; 3 holds a", "1 waits; 2 waits; 3 waits", None, None),
+        ("1 holds a; 2 waits; 3 holds a", "1 waits", None, "db1 lost the lock of patroni at 1 s"),
+        ("1 holds a; 2 holds b", "1 waits", None, "db1 lost the lock"),
+        ("1 holds a; 2 waits", "1 waits", fault(0, 9, "patroni"), "db1 lost the lock"),
+        ("1 holds a; 2 holds a; 8 start", "3 holds b; 4 holds b; 5 holds b", MOVE, None),
+        (
+            "1 holds a; 2 holds a; 4 holds a; 5 waits",
+            "3 holds b; 4 holds b; 5 holds b",
+            MOVE,
+            None,
+        ),  # a slow look
+        (
+            "1 holds a; 4 holds a; 5 holds a; 6 waits",
+            "3 holds b; 5 holds b; 6 holds b",
+            MOVE,
+            "from 3.0 s to 4.0 s",
+        ),
+    ],
+)
+def test_a_lock_stays_with_one_holder(one: str, other: str, step: Taken | None, finding: str | None) -> None:
+    witnesses = (Client("patroni", it, keeps=True, machine=it, witness=True) for it in ("db1", "db2"))
+    logs = dict(zip(witnesses, (log(one), log(other)), strict=True))
+    found = findings(Record(now=9, logs=logs, steps=[step] if step else []))
+    assert [finding in it for it in found] == [True] if finding else not found
+
+
 def test_a_traceback_is_a_finding() -> None:
     line = '{"event":"background task failed","exception":"Traceback (most recent call last):\\n  File'
     (found,) = findings(Record(journals={"s1": "all is well", "s2": line}))
@@ -173,6 +205,10 @@ def test_a_seed_repeats_its_chain_and_the_chain_has_every_step() -> None:
     one, same, other = (list(islice(chain.draw(seed, steps), len(steps))) for seed in (1, 1, 2))
     assert one == same != other
     assert len({it.name for it in one}) == len(steps)
+
+
+def test_only_a_run_that_names_a_scene_installs_its_programs() -> None:
+    assert all(it.by_name for it in load_all() if it.programs or it.requirements or it.machines)
 
 
 def test_each_client_has_a_name_of_its_own() -> None:

@@ -207,7 +207,7 @@ def vm_clock_back(mesh):
 
 def wrong_clock(mesh, host, offsets_s):
     offset_s = mesh.chance.choice(offsets_s)
-    print(f"          {host.name} by {offset_s / HOUR_S:+g} h")
+    mesh.tell(f"{host.name} by {offset_s / HOUR_S:+g} h")
     host.set_clock(offset_s)
     time.sleep(mesh.chance.uniform(*WRONG_FOR_S))
     host.set_clock(0)
