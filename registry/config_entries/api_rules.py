@@ -20,6 +20,7 @@ _NUMBERS = {
     "TimeoutFilter": ("RequestTimeout", "IdleTimeout"),
 }
 """Durations that Consul's Go client decodes as nanoseconds, by the object that has them."""
+_ROUTE_METHODS = "Routes.Match.HTTP.Methods"  # Consul stores a router's in capitals
 
 
 def taken(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: None) -> Entry:
@@ -36,7 +37,7 @@ def taken(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: 
 
 
 def _prepare(kind: Any, raw: Any, path: str) -> None:
-    """Unwraps base64 and numbers in quotes, and refuses numbers that were meant as seconds."""
+    """Unwraps base64 and numbers in quotes, spells methods, and refuses numbers meant as seconds."""
     for item in raw if isinstance(raw, list) else [raw]:
         for key, value in item.items() if isinstance(item, dict) else ():
             if (known := fields_of(kind).get(canonical(key))) is None:
@@ -44,6 +45,8 @@ def _prepare(kind: Any, raw: Any, path: str) -> None:
             spec = known.spec
             if spec.inner:
                 _prepare(spec.inner, value, f"{path}{spec.name}.")
+            elif path + spec.name == _ROUTE_METHODS and isinstance(value, list):
+                item[key] = [it.upper() if isinstance(it, str) and it.isascii() else it for it in value]
             elif spec.name == "JWKS" and isinstance(value, str):
                 item[key] = "".join(value.split())
             elif type(known.default) in (int, float) and not spec.is_duration:

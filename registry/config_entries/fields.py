@@ -277,7 +277,8 @@ def text_map(
     """Strings by keys that are data. `check` takes key, value and path."""
 
     def take(value: object, path: str) -> dict[str, str]:
-        found = dict(sorted(_entries(value, path, most).items()))
+        given = sorted(_entries(value, path, most).items())
+        found = {key: "" if item is None else item for key, item in given}  # as Go reads null
         for key, item in found.items():
             if not isinstance(item, str):
                 raise UnreadableEntry(f"{path}.{key[:100]}", "must be a string")
