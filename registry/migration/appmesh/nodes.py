@@ -121,7 +121,9 @@ def discovery(plan: Plan, node: Field) -> dict[str, str]:
         ip_preference(plan, it)
     if found:
         plan.note(
-            Level.TODO, found, "Register each instance. A host without a sidecar needs an egress gateway."
+            Level.TODO,
+            found,
+            "Register each instance. An outside host needs an egress gateway, with CAFile for TLS.",
         )
     return traffic.meta({it["key"].required(): it["value"].text() for it in cloud_map["attributes"]})
 

@@ -32,7 +32,8 @@ _AUTOMATIC_ADDRESSES = ("lan_ipv4", "wan_ipv4", "lan_ipv6", "wan_ipv6", "consul-
 _CONFIG = {key for key, it in fields_of(UpstreamConfig).items() if it.spec.is_supported}
 BIND_KEYS = ("bind_address", "bind_port")  # Weft reads them only from a definition
 _CONFIG |= set(map(canonical, BIND_KEYS))
-_ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr")
+_ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr", "envoy_stats_tags")
+_NEEDS_ENVOY = "Run the sidecar with `weft connect envoy`. `weft sidecar` ignores this setting."
 
 
 class Agent(NamedTuple):
@@ -133,7 +134,10 @@ def _sidecar(plan: Plan, sidecar: Field, mode: str, defaults: Defaults) -> Json:
     proxy, upstreams = sidecar["Proxy"], []
     proxy.skip("DestinationServiceName", "DestinationServiceID")
     drop_extensions(plan, proxy["EnvoyExtensions"])
-    plan.drop(proxy["Expose"], "Weft exposes no path without mutual TLS. The agent checks on loopback.")
+    if proxy["Expose"]["Checks"].flag():
+        plan.drop(proxy["Expose"]["Checks"], "Weft exposes no path for checks. The agent checks on loopback.")
+    if exposed := _copied(proxy["Expose"], ["Paths"]):
+        plan.note(Level.TODO, proxy["Expose"]["Paths"], _NEEDS_ENVOY)
     plan.drop(proxy["AccessLogs"], "Only proxy-defaults sets access logs.")
     here, is_transparent = plan.target.datacenter, proxy["Mode"].text(mode) == "transparent"
     if not sidecar.file and any(it["Config"] for it in (proxy, *proxy["Upstreams"])):
@@ -154,6 +158,7 @@ def _sidecar(plan: Plan, sidecar: Field, mode: str, defaults: Defaults) -> Json:
     shared = {key: defaults.config[key] for key in BIND_KEYS if key in defaults.config}
     own = shared | known_config(plan, proxy["Config"])
     parts = {"Mode": mode, "Upstreams": upstreams, "TransparentProxy": redirect, "Config": own}
+    parts["Expose"] = exposed
     made = {key: it for key, it in parts.items() if it} | _copied(proxy, _PROXY)
     return _copied(sidecar, ("Address", "Tags", "Meta", "Weights")) | {"Proxy": made}
 
@@ -175,8 +180,7 @@ def known_config(plan: Plan, config: Field) -> Json:
             kept[key] = it.take()
         elif key in _ENVOY_KEYS:
             kept[key] = it.take()
-            text = "Run the sidecar with `weft connect envoy`. `weft sidecar` does not serve this address."
-            plan.note(Level.TODO, it, text)
+            plan.note(Level.TODO, it, _NEEDS_ENVOY)
         else:
             level = Level.WIDER if key.endswith("listener_json") else Level.DROPPED
             plan.drop(it, "This key has no effect in Weft. See service-defaults and proxy-defaults.", level)

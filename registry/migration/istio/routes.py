@@ -74,6 +74,9 @@ class Router:
             if self._gateway == MESH:
                 self._plan.note(Level.DROPPED, match, f"The service has only port {self._port} in Weft.")
             return None
+        if any(it != it.upper() for it in http["Methods"]):  # Weft would read `get` as GET
+            self._plan.note(Level.DROPPED, match, "Methods have capitals, so no usual request matches.")
+            return None
         if strange := next(match.unread(), None):
             text = f"Weft cannot match on {strange.path}. Later routes get these requests."
             is_guard = not route["route"] or route["fault"]["abort"]

@@ -113,7 +113,7 @@ def test_a_proxy_of_consul_becomes_part_of_its_service():
         {"DestinationType": "prepared_query", "LocalBindPort": 8},
         {"DestinationName": "*"},
     ]
-    proxy = {"DestinationServiceID": "../w", "Upstreams": upstreams, "Config": {"envoy_stats_tags": ["a"]}}
+    proxy = {"DestinationServiceID": "../w", "Upstreams": upstreams, "Config": {"envoy_statsd_url": ["a"]}}
     services = [
         {"ID": "../w", "Service": "web"},
         {"ID": "p", "Service": "p", "Kind": "connect-proxy", "Proxy": proxy},
@@ -122,7 +122,7 @@ def test_a_proxy_of_consul_becomes_part_of_its_service():
     ((file, definition),) = plan.definitions.items()
     assert file == "n/%2E.%2Fw.json"
     assert definition["Connect"] == {"SidecarService": {"Proxy": {"Upstreams": upstreams[:1]}}}
-    assert fields(plan, "dropped") == ["Sidecar.Proxy.Config.envoy_stats_tags", "Sidecar.Proxy.Upstreams[1]"]
+    assert fields(plan, "dropped") == ["Sidecar.Proxy.Config.envoy_statsd_url", "Sidecar.Proxy.Upstreams[1]"]
 
 
 def test_lanes_come_before_the_fail_over_of_the_user_and_leave_no_trace():
@@ -276,3 +276,11 @@ def test_settings_of_proxy_defaults_reach_the_place_where_they_work():
     assert plan.definitions["w.json"]["Connect"]["SidecarService"]["Proxy"] == {
         "Config": {"bind_address": "10.0.0.7"}
     }
+
+
+def test_an_exposed_path_carries_over_for_envoy():
+    paths = [{"Path": "/health", "LocalPathPort": 80, "ListenerPort": 81}]
+    sidecar = {"Proxy": {"Expose": {"Checks": True, "Paths": paths}}}
+    plan = planned(files=[("f", {"Name": "w", "Connect": {"SidecarService": sidecar}})])
+    assert plan.definitions["w.json"]["Connect"]["SidecarService"] == {"Proxy": {"Expose": {"Paths": paths}}}
+    assert fields(plan, "dropped") == ["Connect.SidecarService.Proxy.Expose.Checks"]

@@ -341,6 +341,12 @@ def test_a_workload_that_a_service_does_not_select_gets_none_of_its_calls():
     "lost",
     [
         service("db"),
+        resource(
+            "VirtualService",
+            "v",
+            hosts=["api"],
+            http=[{"match": [{"method": {"exact": "get"}}], "route": TO_API}, {"route": TO_API}],
+        ),
         service("db", selector={"app": "api"}, clusterIP="None"),
         resource("ServiceEntry", "e", hosts=["a.example"], location="MESH_INTERNAL", resolution="DNS"),
         resource("DestinationRule", "d", host="api.default"),
