@@ -131,6 +131,23 @@ def test_an_agent_joins_by_its_token(cluster: Booted) -> None:
     settled(lambda: "vm1" in weft(cluster, "catalog", "nodes"), "it tells of its node")
 
 
+def test_a_group_reaches_the_agent_on_its_socket(cluster: Booted) -> None:
+    path = "/run/weft-agent/http.sock"
+    cluster.run("groupadd", "--system", "weft-api")
+    cluster.run("mkdir", "-p", "/etc/systemd/system/weft-agent.service.d")
+    cluster.write("/etc/systemd/system/weft-agent.service.d/group.conf", "[Service]\nGroup=weft-api\n")
+    cluster.write("/etc/weft/agent.toml", f'{AGENT_TOML}http_socket = "{path}"\n')
+    cluster.run("sh", "-c", "systemctl daemon-reload && systemctl restart weft-agent")
+    ask = f"/opt/weft/bin/weft catalog services --http-addr unix://{path} 2>&1 && echo served"
+
+    def as_group(group: str) -> str:
+        who = ("setpriv", "--reuid=nobody", f"--regid={group}", "--clear-groups")
+        return cluster.run(*who, "env", "HOME=/nonexistent", "sh", "-c", ask, check=False)
+
+    assert "served" in as_group("weft-api")
+    assert "may not connect" in as_group("nogroup")
+
+
 def test_a_sidecar_serves_and_is_replaced_by_reload(sidecar: Booted) -> None:
     """The successor is the main process, a child of systemd's, and ends in order when it is stopped."""
     assert is_ready(sidecar)
