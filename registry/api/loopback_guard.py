@@ -23,7 +23,11 @@ def check_caller(
 
 
 def check_host(headers: Mapping[str, str], hosts: Container[str]) -> None:
-    """Raises Forbidden unless the Host is loopback or one of `hosts`."""
+    """Raises Forbidden unless the Host is loopback or one of `hosts`, or a program left it empty."""
+    if headers.get("Host") == "" and not any(
+        it.lower().startswith(("origin", "sec-fetch-")) for it in headers
+    ):
+        return  # Consul's Go client behind a relay from a Unix socket
     host = headers.get("Host", "")
     if not names_loopback(host) and host.lower() not in hosts:
         raise Forbidden(f"Host {host[:100]!r} is not served: use 127.0.0.1 or localhost. {_PROXY_HINT}")

@@ -18,7 +18,6 @@ def test_trap_1_loopback_hosts_are_served(host: str) -> None:
 @pytest.mark.parametrize(
     "host",
     [
-        "",
         "evil.example",
         "evil.example:8500",
         "127.0.0.1.evil.example",
@@ -32,6 +31,14 @@ def test_trap_1_loopback_hosts_are_served(host: str) -> None:
 def test_trap_1_a_rebound_name_is_refused(host: str) -> None:
     with pytest.raises(Forbidden):
         check_caller({"Host": host})
+
+
+@pytest.mark.parametrize(
+    "headers", [{}, {"Host": "", "Origin": "http://"}, {"Host": "", "sec-fetch-mode": "navigate"}]
+)
+def test_trap_1_a_missing_host_and_a_browsers_empty_one_are_refused(headers: dict[str, str]) -> None:
+    with pytest.raises(Forbidden):
+        check_caller(headers)
 
 
 @pytest.mark.parametrize(

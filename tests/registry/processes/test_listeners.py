@@ -133,6 +133,17 @@ async def test_plain_http_serves_its_names_and_addresses_and_no_other_page() -> 
         assert (await call(it.http, "/v1/status/leader", Host="consul"))[0] == 403
 
 
+async def test_a_relay_from_a_unix_socket_may_send_an_empty_host() -> None:
+    """Nomad gives a Connect-native task such a relay."""
+    async with server() as it:
+        reader, writer = await asyncio.open_connection(*it.http.split(":"))
+        writer.write(b"GET /v1/status/leader HTTP/1.1\r\nHost: \r\nConnection: close\r\n\r\n")
+        answer = await reader.read()
+        writer.close()
+        await writer.wait_closed()
+        assert answer.startswith(b"HTTP/1.1 200")
+
+
 async def test_a_shared_port_tells_local_programs_from_containers() -> None:
     port = free_port()
     async with server(port=port, listeners=ListenerSettings((("127.0.0.1", port),), ("consul",))) as it:
