@@ -6,7 +6,7 @@ from weft import __version__
 
 from ..catalog.state import State
 from ..catalog.tables.members import MEMBERS, Member
-from ..catalog.tables.nodes import NODES
+from ..catalog.tables.nodes import NODES, Node
 from ..operator.errors import EngineHasNoMembers
 from ..operator.servers import Members, Server, servers
 from ..raft.errors import ChangeRefused
@@ -96,6 +96,10 @@ async def members(call: Call) -> Reply:
             state[MEMBERS].values(), lambda may, row: read_rights.node_name(may, row.node)
         )
         shown += [_agent(call, state, row) for row in joined]
+        asking = state[NODES].get((call.node,))  # an agent without a lease is no member, but lists itself
+        is_missing = asking and all(it["Name"] != asking.name for it in shown)
+        if asking and is_missing and read_rights.node_name(call.caller.may, asking.name):
+            shown.append(_client(asking.name, asking, call.parts.datacenter, ALIVE))
     return call.json([row for row in shown if call.keeps(row)])
 
 
@@ -105,15 +109,18 @@ def own_member(call: Call) -> Json:
     for server in known_servers(call) if parts.is_server and parts.server.members else ():
         if server.member.id == node.id:
             return _server(call, server) | {"Name": node.name, "Status": ALIVE}
-    tags = {"role": "consul" if parts.is_server else "node", "dc": node.datacenter, "id": node.id}
+    tags = {"role": "consul" if parts.is_server else "node", "dc": node.datacenter, "id": node.id, "vsn": "2"}
     return _member(node.name, node.address, 0, tags | {"build": __version__}, ALIVE)
 
 
 def _agent(call: Call, state: State, row: Member) -> Json:
     node = state[NODES].get((row.node,))
-    tags = {"role": "node", "dc": call.parts.datacenter, "id": node.id if node else "", "vsn": "2"}
-    status = FAILED if row.silent_ms or node is None else ALIVE
-    return _member(row.node, node.address if node else "", 0, tags, status)
+    return _client(row.node, node, call.parts.datacenter, FAILED if row.silent_ms or node is None else ALIVE)
+
+
+def _client(name: str, node: Node | None, datacenter: str, status: int) -> Json:
+    tags = {"role": "node", "dc": datacenter, "id": node.id if node else "", "vsn": "2"}
+    return _member(name, node.address if node else "", 0, tags, status)
 
 
 def _server(call: Call, server: Server) -> Json:

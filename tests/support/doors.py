@@ -56,7 +56,7 @@ SERVER_ONLY = {
     "an agent takes tokens before its servers enable ACLs": (
         "test_agent_node.py::test_an_agents_token_needs_access_control",
     ),
-    "an agent has no Raft statistics, as in Consul": (
+    "only an agent itself knows its build, and it has no Raft statistics": (
         "test_consul_clients.py::test_what_py_consul_relies_on",
     ),
     "it closes the server under a parked query, and the agent then tries other servers": (

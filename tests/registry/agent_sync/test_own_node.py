@@ -101,6 +101,8 @@ async def test_an_agent_without_a_lease_has_sessions_without_serf_health(server,
         for body in (None, {"Checks": ["serfHealth"]}, {"NodeChecks": None}):
             row = await session(replace(server, registry=process), body)
             assert (row["Node"], row["NodeChecks"]) == ("vm1", [])
+        members = await replace(server, registry=process).get("/v1/agent/members")
+        assert [it["Name"] for it in members] == ["s1", "vm1"]
 
 
 @pytest.mark.parametrize(
