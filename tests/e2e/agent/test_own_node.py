@@ -1,0 +1,30 @@
+"""Sessions, tags and events at a new agent whose server is the last release."""
+
+import pytest
+
+from tests.support.agents import joining_agent
+from tests.support.released import SECOND_RELEASE, released_weft
+from tests.support.servers import eventually, running_servers
+
+pytestmark = pytest.mark.long
+
+
+def test_an_agent_keeps_its_node_with_a_released_server(tmp_path):
+    with running_servers(tmp_path, 1, released_weft(tmp_path, SECOND_RELEASE)) as cluster:
+        (server,), agent = cluster.servers, joining_agent(cluster, "vm1")
+        agent.start()
+        try:
+            eventually(lambda: server.ok("GET", "/v1/health/node/vm1"), "the agent's lease")
+            agent.ok("PUT", "/v1/agent/check/register", {"Name": "mine", "TTL": "5m", "Status": "passing"})
+            made = agent.ok("PUT", "/v1/session/create", {"Checks": ["serfHealth", "mine"]})
+            assert [it["ID"] for it in agent.ok("GET", "/v1/session/node/vm1")] == [made["ID"]]
+            for tag in ("replica", "primary"):
+                service = {"Name": "pg", "EnableTagOverride": True, "Tags": [tag]}
+                agent.ok("PUT", "/v1/agent/service/register", service)
+                assert agent.ok("GET", "/v1/catalog/service/pg")[0]["ServiceTags"] == [tag]
+            assert agent.ok("GET", "/v1/catalog/nodes?near=%5Fagent")[0]["Node"] == "vm1"
+            for event in ("all", f"theirs?node={server.name}"):
+                server.ok("PUT", f"/v1/event/fire/{event}")
+            assert [it["Name"] for it in agent.ok("GET", "/v1/event/list")] == ["all"]
+        finally:
+            agent.kill()
