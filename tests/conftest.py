@@ -65,7 +65,11 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
     if not getattr(request, "param", False):
         yield
         return
-    with patch("tests.support.registry.THROUGH_AGENT", True), patch("registry.operator.agents.TICK_S", 0.02):
+    with (
+        patch("tests.support.registry.THROUGH_AGENT", True),
+        patch("registry.operator.agents.TICK_S", 0.02),
+        patch("registry.agent_sync.callers.FRESH_S", 0.0),  # tests end a token, and use it at once
+    ):
         yield
 
 

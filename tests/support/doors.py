@@ -49,10 +49,6 @@ SERVER_ONLY = {
     "it restores into an unused cluster, and a cluster with an agent is in use": (
         "test_operator.py::test_a_snapshot_goes_to_a_new_registry",
     ),
-    "it expects a token to end at once, and an agent's own routes keep rights for 50 ms": (
-        "test_agent_node.py::test_trap_26_a_parked_hash",
-        "test_parked_rights.py::test_trap_26_a_parked_request_is_refused_once_its_token_has_ended[/v1/agent/",
-    ),
     "an agent takes tokens before its servers enable ACLs": (
         "test_agent_node.py::test_an_agents_token_needs_access_control",
     ),
@@ -63,10 +59,6 @@ SERVER_ONLY = {
         "test_blocking.py::test_a_parked_query_ends_when_the_registry_closes",
     ),
     "it takes as long as all other tests of the pass together": ("test_openapi_fuzz.py",),
-    "a known fault: an agent words this refusal differently": ("test_kv.py::test_a_value_that_is_too_large",),
-    "a known fault: an agent shows the secret of its default token, as Consul does": (
-        "test_acl_doors.py::test_the_servers_own_token_is_neither_told_nor_ended",
-    ),
 }
 """By reason: how the ids of tests begin, without their folder and their door."""
 
