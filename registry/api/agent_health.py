@@ -3,7 +3,15 @@
 from collections.abc import Iterable
 
 from ..acl.access import Access
-from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, checks_of, is_maintenance
+from ..catalog.tables.checks import (
+    CRITICAL,
+    NODE_ALIVE_ID,
+    PASSING,
+    WARNING,
+    Check,
+    checks_of,
+    is_maintenance,
+)
 from ..catalog.tables.services import Service
 from ..local_services.errors import UnknownService
 from .handling import Call
@@ -39,7 +47,7 @@ async def by_name(call: Call) -> Reply:
 
 
 def _shown(call: Call, row: Service) -> Json:
-    checks = checks_of(call.parts.log.view(), row)
+    checks = [it for it in checks_of(call.parts.log.view(), row) if it.id != NODE_ALIVE_ID]
     latest = call.parts.runner.latest
     return {
         "AggregatedStatus": _worst(map(_status, checks)),

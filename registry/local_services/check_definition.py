@@ -150,7 +150,7 @@ def _threshold(fields: Fields, name: str) -> int:
 
 def _headers(fields: Fields) -> bytes:
     """Canonical JSON of `{name: [value, ...]}`."""
-    pairs = fields.mapping("Header")
+    pairs = {name: values for name, values in fields.mapping("Header").items() if values is not None}
     if len(pairs) > HEADERS_MAX:
         raise InvalidDefinition(f"Invalid check: {fields.path('Header')} has more than {HEADERS_MAX} names")
     for name, values in pairs.items():

@@ -50,6 +50,14 @@ async def test_nomad_finds_the_xds_port(site):
     assert (config["DNSPort"], config["DNSAddrs"], own["Member"]["Tags"]["segment"]) == (-1, [], "")
 
 
+async def test_the_health_of_an_instance_has_only_the_agents_checks(site):
+    await site.told(
+        "PUT", "/v1/agent/service/register", {"Name": "db", "Check": {"TTL": "1h", "Status": "passing"}}
+    )
+    found = await site.told("GET", "/v1/agent/health/service/id/db")
+    assert [it["CheckID"] for it in found["Checks"]] == ["service:db"]
+
+
 async def test_the_installed_program_takes_nomads_line_without_an_environment(site, token, tmp_path):
     proxy = {
         "Config": {"bind_address": "0.0.0.0", "envoy_stats_tags": ["nomad.job=shop"]},

@@ -85,7 +85,7 @@ def test_only_the_host_changes(kind, given, tried):
 
 async def test_the_api_takes_a_target_without_a_host(client):
     async with listening() as (port, seen):
-        for given in ({"TCP": f":{port}"}, {"HTTP": f"http://:{port}/health"}):
+        for given in ({"TCP": f":{port}"}, {"HTTP": f"http://:{port}/health", "Header": {"X": None}}):
             await register(client, {"Name": "web", "Check": given | SOON})
             await becomes(client, "service:web", PASSING)
             await register(client, {"Name": "web", "Check": given | SOON}, **ELSEWHERE)
