@@ -7,6 +7,8 @@ import click
 from weft.kernel.errors import WeftError
 
 from . import (
+    agent,
+    agent_sides,
     envoy,
     features,
     gateways,
@@ -30,7 +32,8 @@ from .workloads import WORKLOADS
 
 _REGISTRY, _API, _IDLE, _MIRRORS = "registry", "registry-api", "W5", "mirrors"
 _GATEWAYS, _FEATURES, _START, _STREAMS = "gateways", "features", "start", "streams"
-_PARTS = (*WORKLOADS, _IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _STREAMS, _REGISTRY, _API)
+_AGENT = "agent"
+_PARTS = (*WORKLOADS, _IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _STREAMS, _REGISTRY, _API, _AGENT)
 _PART, _SIDE = click.Choice(_PARTS), click.Choice(list(run.PAIRS))
 _FEATURE_PAIRS_PER_ROUND = 3  # of short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
@@ -44,7 +47,7 @@ _MIRROR_PAIRS_PER_S = 42  # of windows: a p99 needs 200,000 requests of each kin
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1, 100))
 @click.option("--seconds", default=3.0, show_default=True, type=click.FloatRange(0.05, 600), help="Of a run.")
 def main(only: tuple[str, ...], wanted: tuple[str, ...], rounds: int, seconds: float) -> None:
-    """Sidecars side by side with Envoy and HAProxy, the registry side by side with etcd."""
+    """Sidecars side by side with Envoy and HAProxy, the registry with etcd, an agent with Consul's."""
     end_on_signals()
     workloads = [name for name in WORKLOADS if name in (only or WORKLOADS)]
     try:
@@ -66,6 +69,8 @@ def main(only: tuple[str, ...], wanted: tuple[str, ...], rounds: int, seconds: f
             _registry(rounds, seconds)
         if {_REGISTRY, _API} & set(only or [_API]) and not wanted:
             _api(rounds, seconds)
+        if _AGENT in (only or [_AGENT]) and not wanted:
+            _agent(rounds)
     except WeftError as error:
         click.echo(f"bench: {error}", err=True)
         sys.exit(error.exit_code)
@@ -136,6 +141,18 @@ def _api(rounds: int, seconds: float) -> None:
     registry_api_report.print_tables(found)
     about = results.about(_command(), "bench.registry_clients", rounds, "")
     _publish(_API, found, about, registry_api_report.markdown(found, about))
+
+
+def _agent(rounds: int) -> None:
+    program = agent_sides.consul_program()
+    version = agent_sides.consul_version(program) if program else ""
+    found = agent.measure(rounds, program if version else None, click.echo)
+    click.echo(table := agent.markdown(found))
+    if version:
+        about = results.about(_command(), "bench.agent", rounds, version)
+        _publish(_AGENT, found, about, f"{table}\n\n{report.measured(about)}")
+    else:
+        click.echo("Nothing is recorded without Consul: tests/interop/install-consul-peers consul")
 
 
 def _publish(part: str, found: results.Json, about: results.Json, text: str) -> None:

@@ -1,0 +1,206 @@
+"""What a request costs an agent and its server together, beside Consul where that is installed."""
+
+import asyncio
+import resource
+import socket
+import tempfile
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+import aiohttp
+import dns.message
+
+from . import agent_sides, report
+from .agent_sides import AGENT, HOST, Side
+from .errors import NotReady
+
+Json = dict[str, Any]
+Call = tuple[str, str, object]  # method, path below /v1/, body
+
+REQUESTS = 1000  # of a round
+REGISTRATIONS = 200
+SERVICES, INSTANCES = 500, 20
+CLIENTS = 8
+QUESTION_GAP_S = 0.0006  # Weft drops more than 2,000 questions a second from one source
+QUIET_S, QUIET_SHARE = 0.2, 0.08  # a side has finished when it takes less than this share of a core
+SETTLE_S = 60.0
+_DESCRIPTORS = 4096
+
+
+class Cases:
+    """Each case returns CPU seconds per operation. No key, name or service repeats between rounds."""
+
+    def __init__(self, side: Side, session: aiohttp.ClientSession) -> None:
+        self._side = side
+        self._session = session
+
+    async def fill(self) -> None:
+        """Each node has one instance each of 20 services."""
+
+        def node(number: int) -> Call:
+            name, address = f"node-{number}", f"10.1.{number // 250}.{number % 250 + 1}"
+            steps: list[Json] = [{"Node": {"Verb": "set", "Node": {"Node": name, "Address": address}}}]
+            for service in (f"app-{(number + step) % SERVICES}" for step in range(INSTANCES)):
+                instance = {"ID": service, "Service": service, "Port": 8000}
+                check = {"Node": name, "CheckID": service, "Name": "up", "ServiceID": service}
+                steps.append({"Service": {"Verb": "set", "Node": name, "Service": instance}})
+                steps.append({"Check": {"Verb": "set", "Check": check | {"Status": "passing"}}})
+            return "PUT", "txn", steps
+
+        await self._call(map(node, range(SERVICES)), self._side.server)
+        await self._quiet()
+
+    async def put(self, turn: int) -> float:
+        calls = [("PUT", f"kv/{turn}/{number}", f"{number:0100}") for number in range(REQUESTS)]
+        return await self._cost(self._call(calls)) / REQUESTS
+
+    async def get(self, turn: int) -> float:
+        calls = [("GET", f"kv/{turn}/{number}", None) for number in range(REQUESTS)]
+        return await self._cost(self._call(calls)) / REQUESTS
+
+    async def park(self, turn: int, *, keys: int) -> float:
+        """Each watch comes on a new connection."""
+        async with self._session.get(f"http://{HOST}:{self._side.server}/v1/kv/{turn}/?keys") as answer:
+            index = answer.headers["X-Consul-Index"]
+        with ExitStack() as clients:
+
+            async def watch() -> None:
+                for number in range(REQUESTS):
+                    client = clients.enter_context(socket.create_connection((HOST, self._side.http)))
+                    target = f"/v1/kv/{turn}/{number % keys}?index={index}&wait=5m"
+                    client.sendall(f"GET {target} HTTP/1.1\r\nHost: {HOST}\r\n\r\n".encode())
+                await self._quiet()
+
+            cost_s = await self._cost(watch())
+        await self._call(
+            [("PUT", f"kv/{turn}/{number}", "") for number in range(keys)]
+        )  # Consul's watches end
+        await self._quiet()
+        return cost_s / REQUESTS
+
+    async def resolve(self, _turn: int, *, kind: str) -> float:
+        names = [f"app-{number % SERVICES}.service.consul" for number in range(REQUESTS)]
+        questions = [dns.message.make_query(it, kind, payload=4096).to_wire() for it in names]
+
+        def ask() -> None:
+            with socket.socket(type=socket.SOCK_DGRAM) as client:
+                client.settimeout(SETTLE_S)
+                for question in questions:
+                    due = time.monotonic() + QUESTION_GAP_S
+                    client.sendto(question, (HOST, self._side.dns))
+                    if (count := int.from_bytes(client.recv(8192)[6:8])) != INSTANCES:
+                        raise NotReady(f"a DNS answer has {count} records, not {INSTANCES}")
+                    time.sleep(max(0.0, due - time.monotonic()))
+
+        return await self._cost(asyncio.to_thread(ask)) / REQUESTS
+
+    async def register(self, turn: int) -> float:
+        """Until the server has them all."""
+        names = [f"local-{turn}-{number}" for number in range(REGISTRATIONS)]
+
+        async def change(calls: list[Call], count: int) -> None:
+            await self._call(calls)
+            url = f"http://{HOST}:{self._side.server}/v1/catalog/node/{AGENT}"
+            async with asyncio.timeout(SETTLE_S):
+                while True:
+                    await self._quiet()
+                    async with self._session.get(url) as answer:
+                        if len((await answer.json())["Services"]) == count:
+                            return
+
+        bodies = [{"Name": it, "Port": 8000, "Check": {"TTL": "1h"}} for it in names]
+        cost_s = await self._cost(
+            change([("PUT", "agent/service/register", it) for it in bodies], len(names))
+        )
+        await change([("PUT", f"agent/service/deregister/{it}", None) for it in names], 0)
+        return cost_s / len(names)
+
+    async def _cost(self, work: Awaitable[None]) -> float:
+        before = self._side.cpu_s()
+        await work
+        return self._side.cpu_s() - before
+
+    async def _quiet(self) -> None:
+        async with asyncio.timeout(SETTLE_S):
+            while await self._cost(asyncio.sleep(QUIET_S)) > QUIET_S * QUIET_SHARE:
+                pass
+
+    async def _call(self, calls: Iterable[Call], port: int = 0) -> None:
+        """At the agent, unless `port` is given. Raises NotReady."""
+        left = iter(calls)
+
+        async def client() -> None:
+            for method, path, body in left:
+                url = f"http://{HOST}:{port or self._side.http}/v1/{path}"
+                async with self._session.request(method, url, json=body) as answer:
+                    said = await answer.text()
+                    if answer.status != 200:
+                        raise NotReady(f"{method} {path}: {answer.status} {said[:200]}")
+
+        await asyncio.gather(*(client() for _ in range(CLIENTS)))
+
+
+def _cases() -> dict[str, tuple[str, Callable[[Cases, int], Awaitable[float]]]]:
+    """In the order in which they run: the later ones read the keys of the first."""
+    return {
+        "kv_put": ("KV put", Cases.put),
+        "kv_get": ("KV get", Cases.get),
+        "park_equal": (f"park one of {REQUESTS:,} watches of one key", partial(Cases.park, keys=1)),
+        "park_distinct": ("the same, each of another key", partial(Cases.park, keys=REQUESTS)),
+        "dns_a": (f"DNS A, {INSTANCES} records", partial(Cases.resolve, kind="A")),
+        "dns_srv": (f"DNS SRV, {INSTANCES} records", partial(Cases.resolve, kind="SRV")),
+        "register": (f"register one of {REGISTRATIONS} services at the agent", Cases.register),
+    }
+
+
+def measure(rounds: int, consul: str | None, progress: Callable[[str], None]) -> Json:
+    """For each case and side, the CPU microseconds of each round. Raises NotReady."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(_DESCRIPTORS, hard)), hard))
+    with ExitStack() as stack:
+
+        def directory() -> Path:
+            return Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-bench-")))
+
+        sides = {"weft": agent_sides.weft(stack, directory())}
+        if consul:
+            sides["consul"] = agent_sides.consul(stack, directory(), consul)
+        try:
+            return asyncio.run(_rounds(sides, rounds, progress))
+        except (OSError, aiohttp.ClientError) as error:
+            raise NotReady(f"an agent or its server does not answer: {error!r}") from error
+
+
+async def _rounds(sides: dict[str, Side], rounds: int, progress: Callable[[str], None]) -> Json:
+    """The sides take turns in each case, so that a busy minute of the machine hits both."""
+    found: Json = {case: {name: [] for name in sides} for case in _cases()}
+    async with aiohttp.ClientSession() as session:
+        runs = {name: Cases(side, session) for name, side in sides.items()}
+        for run in runs.values():
+            await run.fill()
+        for turn in range(rounds):
+            for case, (title, work) in _cases().items():
+                for name, run in runs.items():
+                    found[case][name].append(round(await work(run, turn) * 1e6))
+                costs = ", ".join(f"{name} {each[-1]:,} µs" for name, each in found[case].items())
+                progress(f"{title}, round {turn + 1}/{rounds}: {costs}")
+    return found
+
+
+def markdown(found: Json) -> str:
+    """Without Consul, it has only Weft's column."""
+    rows = []
+    for case, (title, _) in _cases().items():
+        ours, theirs = found[case]["weft"], found[case].get("consul")
+        rows.append([title, f"{median(ours):,.0f}"])
+        if theirs:
+            ratios = [weft / consul for weft, consul in zip(ours, theirs, strict=True)]
+            spread = f"{median(ratios):.2f}× ({min(ratios):.2f}–{max(ratios):.2f})"
+            rows[-1] += [f"{median(theirs):,.0f}", spread]
+    columns = ("CPU of agent and server", "Weft, µs", "Consul, µs", "Weft to Consul (rounds)")
+    return report.table(columns[: len(rows[0])], rows)

@@ -1,0 +1,38 @@
+"""The bench of an agent, tiny."""
+
+import pytest
+
+from bench import agent, agent_sides
+from tests.bench.test_smoke import children
+
+
+@pytest.mark.long
+def test_weft_is_measured_alone_and_nothing_is_left_running(monkeypatch: pytest.MonkeyPatch) -> None:
+    tiny = {
+        "REQUESTS": 8,
+        "REGISTRATIONS": 2,
+        "SERVICES": 3,
+        "INSTANCES": 2,
+        "QUIET_S": 0.02,
+        "QUIET_SHARE": 1,
+    }
+    for name, value in tiny.items():
+        monkeypatch.setattr(agent, name, value)
+    before = children()
+    found = agent.measure(1, None, lambda _: None)
+    assert children() == before
+    assert all(sides["weft"][0] > 0 for sides in found.values())
+    assert "Consul" not in agent.markdown(found)
+
+
+def test_the_table_compares_round_by_round() -> None:
+    found = {case: {"weft": [100, 300, 1200], "consul": [100, 100, 600]} for case in agent._cases()}
+    assert "| KV get | 300 | 100 | 2.00× (1.00–3.00) |" in agent.markdown(found)
+
+
+def test_wefts_own_consul_command_is_no_peer(tmp_path) -> None:
+    program = tmp_path / "consul"
+    for said, version in (("Consul v1.7.3", "Consul 1.7.3"), ("Consul v1.20.0 (Weft 0.2.0)", "")):
+        program.write_text(f"#!/bin/sh\necho '{said}'\n")
+        program.chmod(0o700)
+        assert agent_sides.consul_version(str(program)) == version
