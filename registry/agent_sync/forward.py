@@ -151,7 +151,9 @@ def target(path_and_query: str) -> str:
     if not path_and_query.startswith("/"):  # as `OPTIONS *`; behind a host it would name another one
         raise NotFound(WITHOUT_V1)
     path, mark, query = path_and_query.partition("?")
-    kept = [part for part in query.split("&") if not _is_token(part)] if query else []
+    if not query:
+        return path
+    kept = [part for part in query.split("&") if not _is_token(part)]
     return path + (mark + "&".join(kept) if kept else "")
 
 

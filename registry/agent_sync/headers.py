@@ -14,6 +14,7 @@ _HOP_BY_HOP = frozenset(
 
 def end_to_end(headers: MultiMapping[str], without: Iterable[str] = ()) -> CIMultiDict[str]:
     """Headers without those of one connection, those that it names, and `without` (in lower case)."""
-    named = {it.strip().lower() for value in headers.getall("Connection", ()) for it in value.split(",")}
-    left_out = _HOP_BY_HOP | named | set(without)
-    return CIMultiDict((name, value) for name, value in headers.items() if name.lower() not in left_out)
+    left_out = _HOP_BY_HOP.union(without)
+    if "Connection" in headers:
+        left_out |= {it.strip().lower() for value in headers.getall("Connection") for it in value.split(",")}
+    return CIMultiDict([it for it in headers.items() if it[0].lower() not in left_out])

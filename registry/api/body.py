@@ -42,7 +42,10 @@ async def read_body(
         raise too_large(BODY_BYTES_MAX, size)
     if carried is not None:
         return carried
-    return await _in_time(_whole(request.content, too_large)) if request.can_read_body else b""
+    if not request.can_read_body:
+        return b""
+    whole = _whole(request.content, too_large)
+    return await (whole if request.content.is_eof() else _in_time(whole))
 
 
 async def _whole(content: StreamReader, too_large: type[BodyTooLarge]) -> bytes:

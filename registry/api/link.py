@@ -7,6 +7,7 @@ same peer, and it passes the same guards, limits and audit as one on a connectio
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, nullcontext, suppress
+from functools import partial
 from typing import cast
 
 import structlog
@@ -29,6 +30,8 @@ from .errors import BadRequest
 from .handling import Parts
 from .link_frames import PART_BYTES, WINDOW_BYTES, Answer, Ask, Cancel, Credit, Outbox, Part, encode
 from .origin import is_from_here
+from .reads import Turn
+from .repeated_reads import Replied
 from .respond import Reply, compressed, headers_of, refuse
 
 log = structlog.get_logger(__name__)
@@ -43,13 +46,17 @@ HEADERS_MAX = 160  # an agent takes 128 from its client, and adds a few
 Serve = Callable[[web.BaseRequest, bytes], Awaitable[Reply]]
 """Answers a request whose body has arrived."""
 
+ReadTogether = Callable[[web.BaseRequest, Replied], bool]
+"""Takes a request if it is a plain read, which needs no task of its own."""
+
 
 class Links:
     """All links of one server."""
 
-    def __init__(self, parts: Parts, serve: Serve) -> None:
-        self._parts = parts
-        self._serve = serve
+    def __init__(self, parts: Parts, serve: Serve, read_together: ReadTogether) -> None:
+        self.parts = parts
+        self.serve = serve
+        self.read_together = read_together
         self._open: set[_Link] = set()
         self._none_open = asyncio.Event()
         self._is_leaving = False
@@ -74,7 +81,7 @@ class Links:
         if self._is_leaving or not is_direct or not socket.can_prepare(request).protocol:
             return None
         await socket.prepare(request)
-        link = _Link(self._parts, self._serve, request, socket)
+        link = _Link(self, request, socket)
         self._open.add(link)
         self._none_open.clear()
         try:
@@ -100,11 +107,11 @@ class Links:
 
     async def _watch_tokens(self) -> None:
         """One parked query may stand for many clients, so a deleted token ends it at once."""
-        index = self._parts.log.view().index
+        index = self.parts.log.view().index
         with suppress(NotReady):  # the log closes
             while True:
-                await self._parts.log.wait((WATCH_ACL,), index, 3600.0)
-                state, known = self._parts.log.view(), dict[str, bool]()
+                await self.parts.log.wait((WATCH_ACL,), index, 3600.0)
+                state, known = self.parts.log.view(), dict[str, bool]()
                 for link in self._open:
                     for carried in link.parked():
                         if carried.secret not in known:
@@ -117,7 +124,7 @@ class Links:
 
     def _knows(self, state: State, secret: str) -> bool:
         try:
-            caller_of(self._parts.callers, state, secret)
+            caller_of(self.parts.callers, state, secret)
         except TokenUnknown:
             return False
         return True
@@ -126,22 +133,24 @@ class Links:
 class _Carried:
     """One request. `secret` is the token of a blocking query that has no answer yet."""
 
-    __slots__ = ("ask", "credit", "credited", "secret", "task")
+    __slots__ = ("body", "credit", "credited", "id", "request", "secret", "task")
 
-    def __init__(self, ask: Ask) -> None:
-        self.ask = ask
+    def __init__(self, number: int, request: web.BaseRequest, body: bytes, secret: str = "") -> None:
+        self.id = number
+        self.request = request
+        self.body = body
+        self.secret = secret
         self.credit = WINDOW_BYTES
         self.credited: asyncio.Event | None = None
-        self.secret = ""
-        self.task: asyncio.Task[None]
+        self.task: asyncio.Task[None] | None = None
 
 
 class _Link:
-    def __init__(
-        self, parts: Parts, serve: Serve, opening: web.BaseRequest, socket: web.WebSocketResponse
-    ) -> None:
-        self._parts = parts
-        self._serve = serve
+    """Each entry of `_running` takes the place of the connection that it would need without the link."""
+
+    def __init__(self, links: Links, opening: web.BaseRequest, socket: web.WebSocketResponse) -> None:
+        self._links = links
+        self._parts = links.parts
         self._opening = opening
         self._socket = socket
         self._host = opening.headers.get("Host", "")
@@ -156,6 +165,8 @@ class _Link:
         try:
             await first_of(self._read(), self._outbox.run(self._socket.send_bytes))
         finally:
+            for carried in list(self._running.values()):
+                self._finish(carried)
             await self._tasks.close()
 
     def leave(self) -> None:
@@ -171,8 +182,10 @@ class _Link:
 
     def judge_again(self, carried: _Carried) -> None:
         """Begins the request anew, which refuses and audits it as any other."""
-        carried.task.cancel()
-        self._begin(carried.ask, is_watched=False)
+        if carried.task:
+            carried.task.cancel()
+            again = self._running[carried.id] = _Carried(carried.id, carried.request, carried.body)
+            self._spawn(again)
 
     async def _read(self) -> None:
         with suppress(TimeoutError, DecodeError, UnicodeDecodeError):
@@ -189,10 +202,12 @@ class _Link:
             if self._is_leaving:
                 self._outbox.put(encode(frames.Declined(frame.id)))
             else:
-                self._begin(frame, is_watched=frame.method == "GET" and "index=" in frame.target)
+                self._begin(frame)
         elif isinstance(frame, Cancel):
-            if carried := self._running.pop(frame.id, None):
-                carried.task.cancel()
+            if carried := self._running.get(frame.id):
+                self._finish(carried)
+                if carried.task:
+                    carried.task.cancel()
         elif isinstance(frame, Credit):
             if (carried := self._running.get(frame.id)) and carried.credited:
                 carried.credit = min(carried.credit + frame.size, WINDOW_BYTES)
@@ -205,59 +220,74 @@ class _Link:
         pong = frames.Pong(self._parts.log.status().last_contact_s, cluster.trust_domain if cluster else "")
         self._outbox.put(encode(pong))
 
-    def _begin(self, ask: Ask, *, is_watched: bool) -> None:
-        carried = self._running[ask.id] = _Carried(ask)
-        carried.task = self._tasks.spawn(self._carry(carried, is_watched), "carried request")
-
-    async def _carry(self, carried: _Carried, is_watched: bool) -> None:
-        """A request takes the place of the connection that it would need without the link."""
-        limits, number = self._parts.limits, carried.ask.id
-        limit = limits.connections.enter(self._source)
-        try:
-            if limit:
-                limits.refused(limit, self._source)
-                self._outbox.put(encode(Answer(number, 429, {}, b"", True)))
-            else:
-                await self._answer(carried, is_watched)
-        except Exception as error:
-            if not isinstance(error, ConnectionResetError):
-                log.error("request failed", exc_info=error)
-            self._outbox.put(encode(frames.Broken(number)))
-        finally:
-            if not limit:
-                limits.connections.leave(self._source)
-            if self._running.get(number) is carried:
-                del self._running[number]
-
-    async def _answer(self, carried: _Carried, is_watched: bool) -> None:
-        ask = carried.ask
+    def _begin(self, ask: Ask) -> None:
         try:
             request = self._request(ask)
         except BadRequest as error:
-            reply, policy = refuse(error), ""
-        else:
-            carried.secret = request.headers.get("X-Consul-Token", "") if is_watched else ""
-            reply = await self._serve(request, ask.body)
+            reply = refuse(error)
+            self._outbox.put(encode(Answer(ask.id, reply.status, headers_of(reply, ""), reply.body, True)))
+            return
+        if limit := self._parts.limits.connections.enter(self._source):
+            self._parts.limits.refused(limit, self._source)
+            self._outbox.put(encode(Answer(ask.id, 429, {}, b"", True)))
+            return
+        blocks = ask.method == "GET" and "index=" in ask.target
+        secret = request.headers.get("X-Consul-Token", "") if blocks else ""
+        carried = self._running[ask.id] = _Carried(ask.id, request, ask.body, secret)
+        if blocks or not self._links.read_together(request, partial(self._replied, carried)):
+            self._spawn(carried)
+
+    def _finish(self, carried: _Carried) -> None:
+        if self._running.get(carried.id) is carried:
+            del self._running[carried.id]
+            self._parts.limits.connections.leave(self._source)
+
+    def _replied(self, carried: _Carried, reply: Reply | None, turn: Turn) -> None:
+        if self._running.get(carried.id) is not carried:
+            return
+        if reply is None or len(reply.body) > PART_BYTES or self._outbox.is_full:
+            self._spawn(carried, reply)
+            return
+        reply = compressed(reply, carried.request.headers.get("Accept-Encoding", ""))
+        headers = headers_of(reply, turn.default_policy)
+        self._outbox.put(encode(Answer(carried.id, reply.status, headers, reply.body, True)))
+        self._finish(carried)
+
+    def _spawn(self, carried: _Carried, reply: Reply | None = None) -> None:
+        carried.task = self._tasks.spawn(self._carry(carried, reply), "carried request")
+
+    async def _carry(self, carried: _Carried, reply: Reply | None) -> None:
+        try:
+            reply = reply or await self._links.serve(carried.request, carried.body)
             carried.secret = ""
-            reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
-            policy = self._parts.default_policy if ask.target.startswith("/v1/") else ""
-        headers = headers_of(reply, policy)
+            await self._answer(carried, reply)
+        except Exception as error:
+            if not isinstance(error, ConnectionResetError):
+                log.error("request failed", exc_info=error)
+            self._outbox.put(encode(frames.Broken(carried.id)))
+        finally:
+            self._finish(carried)
+
+    async def _answer(self, carried: _Carried, reply: Reply) -> None:
+        request = carried.request
+        reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
+        headers = headers_of(reply, self._parts.default_policy if request.path.startswith("/v1/") else "")
         if reply.stream:
             with reply.file or nullcontext():
                 async with aclosing(cast(AsyncGenerator[bytes, None], reply.stream)) as stream:
-                    self._outbox.put(encode(Answer(ask.id, reply.status, headers, b"", False)))
+                    self._outbox.put(encode(Answer(carried.id, reply.status, headers, b"", False)))
                     async for block in stream:
                         await self._send(carried, block)
         elif len(reply.body) > PART_BYTES:
             headers["Content-Length"] = str(len(reply.body))
-            self._outbox.put(encode(Answer(ask.id, reply.status, headers, b"", False)))
+            self._outbox.put(encode(Answer(carried.id, reply.status, headers, b"", False)))
             await self._send(carried, reply.body)
         else:
             if self._outbox.is_full:
                 await self._outbox.room()
-            self._outbox.put(encode(Answer(ask.id, reply.status, headers, reply.body, True)))
+            self._outbox.put(encode(Answer(carried.id, reply.status, headers, reply.body, True)))
             return
-        self._outbox.put(encode(Part(ask.id, b"")))
+        self._outbox.put(encode(Part(carried.id, b"")))
 
     def _request(self, ask: Ask) -> web.BaseRequest:
         """Splits the target as aiohttp's parser does. Raises BadRequest."""
@@ -286,4 +316,4 @@ class _Link:
                     raise ConnectionResetError("nobody takes the answer") from None
             await self._outbox.room()
             carried.credit -= len(part)
-            self._outbox.put(encode(Part(carried.ask.id, part)))
+            self._outbox.put(encode(Part(carried.id, part)))

@@ -83,8 +83,9 @@ class Query:
 
     def wait_s(self) -> float:
         """How long to block, in seconds, jitter not included. Raises BadRequest."""
+        text = self.text("wait")
         try:
-            wait_s = parse_duration_s(self.text("wait") or "0")
+            wait_s = parse_duration_s(text) if text else 0.0
         except InvalidDuration:
             raise BadRequest("Invalid wait time") from None
         return min(wait_s, WAIT_MAX_S) if wait_s > 0 else WAIT_DEFAULT_S
@@ -126,6 +127,8 @@ class Query:
 
         Raises NoSuchDatacenter or BadRequest.
         """
+        if not self._values:
+            return
         if self.text("dc") not in ("", datacenter):
             raise NoSuchDatacenter
         for name in _TENANCY:

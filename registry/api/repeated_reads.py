@@ -2,11 +2,12 @@
 
 Only the parsing and the checks of the request's text are remembered. Each repeat passes the consistency gate,
 resolves its token and reads the current state. A refusal goes the ordinary way, which also audits it.
+Plain reads that come on an agent's link join the same batches.
 """
 
 from collections.abc import Callable, Hashable
 from email.utils import formatdate
-from functools import lru_cache
+from functools import lru_cache, partial
 from http.client import responses
 
 from aiohttp import web
@@ -27,7 +28,10 @@ BATCH_MAX = 64  # reads behind one gate: they are answered in one turn of the lo
 Done = Callable[[bytes | None], None]
 """Takes the whole response. None: the request must go the ordinary way."""
 
-_Waiting = tuple[ParsedRead, RawRequestMessage, Done]
+Replied = Callable[[Reply | None, Turn], None]
+"""The same, before the reply is encoded."""
+
+_Waiting = tuple[ParsedRead, Replied]
 
 
 class RepeatedReads:
@@ -43,20 +47,24 @@ class RepeatedReads:
     async def close(self) -> None:
         await self._tasks.close()
 
-    def remember(self, request: web.BaseRequest, asked: ParsedRead) -> None:
-        """Takes a request that has passed every check of its text, if it needs no more than `answer` does."""
+    def takes(self, asked: ParsedRead) -> bool:
+        """Whether the read needs no more than `read` does."""
         parts, route, options = self._parts, asked.route, asked.options
         if options.after_index or options.max_stale_s is not None or asked.query.peer():
-            return
-        if route.method != "GET" or route.at_leader or route.is_audited or request.body_exists:
-            return
-        if not parts.is_server or parts.limits.has_rates:
+            return False
+        if route.method != "GET" or route.at_leader or route.is_audited:
+            return False
+        return parts.is_server and not parts.limits.has_rates
+
+    def remember(self, request: web.BaseRequest, asked: ParsedRead) -> None:
+        """Takes a request that has passed every check of its text."""
+        if not self.takes(asked) or request.body_exists:
             return
         target, headers = request.raw_path, request.raw_headers
         if len(target) + sum(len(name) + len(value) for name, value in headers) <= REQUEST_BYTES_MAX:
             if len(self._known) >= REQUESTS_MAX:
                 self._known.clear()
-            self._known[target, headers, request.secure, parts.tokens.of("default")] = asked
+            self._known[target, headers, request.secure, self._parts.tokens.of("default")] = asked
 
     def answer(self, message: RawRequestMessage, is_tls: bool, done: Done) -> None:
         """Calls `done` once, now or later."""
@@ -65,32 +73,39 @@ class RepeatedReads:
         if asked is None or message.version != HttpVersion11 or message.should_close or message.upgrade:
             done(None)
         else:
-            consistency = asked.options.consistency
-            batch = self._batches.get(consistency)
-            if batch is None or len(batch) >= BATCH_MAX:
-                batch = self._batches[consistency] = []
-                self._tasks.spawn(self._answer_batch(consistency, batch), "repeated reads")
-            batch.append((asked, message, done))
+            self.read(asked, partial(self._respond, message, done))
+
+    def read(self, asked: ParsedRead, replied: Replied) -> None:
+        """Calls `replied` once, later."""
+        consistency = asked.options.consistency
+        batch = self._batches.get(consistency)
+        if batch is None or len(batch) >= BATCH_MAX:
+            batch = self._batches[consistency] = []
+            self._tasks.spawn(self._answer_batch(consistency, batch), "repeated reads")
+        batch.append((asked, replied))
 
     async def _answer_batch(self, consistency: Consistency, batch: list[_Waiting]) -> None:
         self._batches.pop(consistency, None)  # a read index covers only the reads that came before it
         try:
             await blocking.gate(self._parts.log, consistency)
         except Exception as error:
-            refusal = self._encode(refuse(error), Turn(self._parts))
-            for _, _, done in batch:
-                done(refusal)
+            refusal, turn = refuse(error), Turn(self._parts)
+            for _, replied in batch:
+                replied(refusal, turn)
         else:
             turn = Turn(self._parts)
-            for asked, message, done in batch:
-                done(self._response(asked, message, turn))
+            for asked, replied in batch:
+                replied(self._reply(asked, turn), turn)
 
-    def _response(self, asked: ParsedRead, message: RawRequestMessage, turn: Turn) -> bytes | None:
+    def _reply(self, asked: ParsedRead, turn: Turn) -> Reply | None:
         try:
-            reply = self._reads.read_now(asked, turn)
+            return self._reads.read_now(asked, turn)
         except Exception:  # the ordinary way meets it again, and reports it
             return None
-        return self._encode(compressed(reply, message.headers.get("Accept-Encoding", "")), turn)
+
+    def _respond(self, message: RawRequestMessage, done: Done, reply: Reply | None, turn: Turn) -> None:
+        encoding = message.headers.get("Accept-Encoding", "")
+        done(None if reply is None else self._encode(compressed(reply, encoding), turn))
 
     def _encode(self, reply: Reply, turn: Turn) -> bytes | None:
         headers = headers_of(reply, turn.default_policy)

@@ -14,7 +14,7 @@ from typing import IO, cast
 import structlog
 from aiohttp import web
 
-from weft.kernel.errors import PortTaken
+from weft.kernel.errors import PortTaken, WeftError
 from weft.kernel.regex import READ_BYTES_MAX, pattern_budget
 
 from ..acl.caller import Caller, PermissionDenied, ReadFilter
@@ -42,7 +42,7 @@ from .link import Links
 from .query import Query
 from .reads import ParsedRead, Reads, query_meta, sifted
 from .redirects import redirect
-from .repeated_reads import RepeatedReads
+from .repeated_reads import RepeatedReads, Replied
 from .respond import Reply, compressed, headers_of, refuse
 from .route import Requires, Route
 from .routes import ROUTES, RouteTable
@@ -88,7 +88,7 @@ class Api:
         self._imports = ImportReads(parts)
         self._reads = Reads(parts, self._imports)
         self._repeated = RepeatedReads(parts, self._reads)
-        self._links = Links(parts, self._carried)
+        self._links = Links(parts, self._carried, self._read_together)
         self._connections: Connections | None = None
         self._listeners: list[asyncio.Server] = []
 
@@ -190,6 +190,26 @@ class Api:
             request = entered
         return await self._audited(request, body)
 
+    def _read_together(self, request: web.BaseRequest, replied: Replied) -> bool:
+        """Takes a plain read into a batch. False: it must go the ordinary way, which reports any fault."""
+        if request.method != "GET" or self._gate.concerns(request):
+            return False
+        try:
+            self._check(request)
+            route, name = self._table.route("GET", request.rel_url.path)
+            query = Query(request.rel_url.query)
+            if route.needs is not Requires.STATE or query.flag("filter"):
+                return False
+            query.check_scope(self._parts.datacenter)
+            secret = token_of(query.text("token"), request.headers) or self._parts.tokens.of("default")
+            asked = ParsedRead(route, name, query, _options(query, request), keeps_all, b"", secret)
+            if not self._repeated.takes(asked):
+                return False
+        except WeftError:
+            return False
+        self._repeated.read(asked, replied)
+        return True
+
     async def _respond(self, request: web.BaseRequest, reply: Reply) -> web.StreamResponse:
         reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
         headers = headers_of(reply, self._parts.default_policy if request.path.startswith("/v1/") else "")
@@ -279,10 +299,7 @@ class Api:
                 return told
         if route.needs is Requires.STATE:
             body = await read_body(request, carried=carried) if route.method == "POST" else b""
-            options = blocking.QueryOptions(
-                query.consistency(request.headers), query.max_stale_s(), query.index(), query.wait_s()
-            )
-            asked = ParsedRead(route, name, query, options, keeps, body, secret)
+            asked = ParsedRead(route, name, query, _options(query, request), keeps, body, secret)
             if carried is None and not self._gate.concerns(request):
                 self._repeated.remember(request, asked)
             return await self._reads.read(asked, source, noted)
@@ -322,6 +339,12 @@ class Api:
             meta = query_meta(self._parts.log.status(), self._parts.log.view().index)
             reply = replace(reply, headers={**meta, **reply.headers})
         return reply
+
+
+def _options(query: Query, request: web.BaseRequest) -> blocking.QueryOptions:
+    """Raises BadRequest."""
+    consistency = query.consistency(request.headers)
+    return blocking.QueryOptions(consistency, query.max_stale_s(), query.index(), query.wait_s())
 
 
 def _filter(route: Route, query: Query) -> Callable[[Row], bool]:

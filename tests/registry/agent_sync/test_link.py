@@ -213,6 +213,8 @@ async def test_trap_11_26_watches_of_two_tokens_are_apart_and_end_with_their_tok
         await it.waiting(3)
         await it.parked(2)
         assert (await it.agent.call("GET", path))[0] == 403
+        reads = [it.agent.call("GET", "/v1/kv/a", X_Consul_Token=by) for by in (it.management, "", "unknown")]
+        assert [status for status, _, _ in await asyncio.gather(*reads)] == [404, 403, 403]
         await it.server.call("DELETE", f"/v1/acl/token/{gone['AccessorID']}", X_Consul_Token=it.management)
         assert [status for status, _, _ in await asyncio.gather(*ended)] == [403, 403]
         assert not other.done()
@@ -342,10 +344,11 @@ async def test_a_carried_request_is_limited_and_audited_by_the_agents_address(tm
         assert (await it.agent.call("GET", "/v1/kv/a"))[0] == 429
 
 
-async def test_a_carried_request_counts_against_the_rate(tmp_path: Path) -> None:
-    limits = LimitSettings(RequestRates(Mode.ENFORCING, source_write=0.2))
+@pytest.mark.parametrize("method", ["GET", "PUT"])
+async def test_a_carried_request_counts_against_the_rate(tmp_path: Path, method: str) -> None:
+    limits = LimitSettings(RequestRates(Mode.ENFORCING, source_read=1, source_write=0.5))
     async with site(tmp_path, limits=limits) as it:
-        assert 429 in [(await it.agent.call("PUT", "/v1/kv/a", b"1"))[0] for _ in range(10)]
+        assert 429 in [(await it.agent.call(method, "/v1/kv/a"))[0] for _ in range(30)]
 
 
 def opened(server: Client, **headers: str) -> Any:
