@@ -157,6 +157,14 @@ class Connection(RequestHandler):
             self._sent, self._sent_at = sent, now
         return False
 
+    @property
+    def is_parked(self) -> bool:
+        """Whether it serves a blocking query."""
+        request = self._current_request
+        if request is None or request.method != "GET":
+            return False
+        return "index" in request.query or "hash" in request.query
+
     def abort(self) -> None:
         assert self._wire is not None
         self._wire.abort()
@@ -197,6 +205,10 @@ class Connections(web.Server):
         self._tasks.spawn(self._sweep(), "slow HTTP clients")
 
     async def end(self) -> None:
+        """Drops blocking queries, which would only hold up the shutdown. Their clients ask again."""
+        for connection in list(self._open):
+            if connection.is_parked:
+                connection.abort()
         await self._tasks.close()
 
     def __call__(self) -> RequestHandler:

@@ -16,6 +16,7 @@ from registry.agent_sync import links
 from registry.agent_sync.exchange import ServerRequest
 from registry.api import link as server_end
 from registry.api import link_frames as frames
+from registry.api.server import Api
 from registry.audit.settings import AuditSettings
 from registry.errors import OutcomeUnknown
 from registry.limits.guard import Limits
@@ -24,7 +25,7 @@ from registry.processes.agent import AgentProcess
 from registry.processes.settings import AclSettings
 from tests.registry.api.test_acl import bootstrap, make
 from tests.support.local_agent import joined_agent
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import TIMEOUT_S, Client, running_registry, until
 from weft.kernel.aio import Tasks
 
 LARGE = bytes(range(256)) * 2000  # two windows
@@ -126,6 +127,10 @@ async def site(folder: Path, relays: int = 1, **options: Any) -> AsyncIterator[S
         clients = Tasks()
         stack.push_async_callback(clients.close)
         yield Site(server, agent, replace(server, registry=agent), made, clients, management)
+
+
+def api_of(process: Any) -> Api:
+    return next(it.__self__ for it in process._closers if isinstance(getattr(it, "__self__", None), Api))
 
 
 @pytest.fixture
@@ -307,7 +312,7 @@ async def test_a_watch_leaves_a_server_that_hears_no_leader(
         watch = it.begun(it.agent.call("GET", await it.watch("a")))
         await it.parked(1)
         left = it.used
-        (link,) = next(c for c in it.server.registry._closers if "Api" in repr(c)).__self__._links._open
+        (link,) = api_of(it.server.registry)._links._open
         cut_off = frames.encode(frames.Pong(60.0, it.server.registry.log.view().cluster.trust_domain))
         link._pong = lambda: link._outbox.put(cut_off)
         await until(lambda: not left.open)
@@ -349,6 +354,20 @@ async def test_a_carried_request_counts_against_the_rate(tmp_path: Path, method:
     limits = LimitSettings(RequestRates(Mode.ENFORCING, source_read=1, source_write=0.5))
     async with site(tmp_path, limits=limits) as it:
         assert 429 in [(await it.agent.call(method, "/v1/kv/a"))[0] for _ in range(30)]
+
+
+async def test_an_agent_that_stops_does_not_wait_for_parked_queries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.api.server.SHUTDOWN_S", 3600.0)
+    async with site(tmp_path) as it:
+        _, client = await asyncio.open_connection(*it.process.http.split(":"))
+        client.write(f"GET {await it.watch('a')} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
+        await it.parked(1)
+        async with asyncio.timeout(TIMEOUT_S):
+            await api_of(it.process).close()
+        client.close()
+        await it.parked(0)
 
 
 def opened(server: Client, **headers: str) -> Any:
@@ -397,7 +416,7 @@ async def test_a_bad_request_fails_alone_and_a_bad_frame_ends_the_link() -> None
 async def test_a_server_that_stops_declines_what_it_has_not_begun() -> None:
     async with running_registry() as server, opened(server) as socket:
         await socket.receive()
-        api = next(it for it in server.registry._closers if "Api" in repr(it)).__self__
+        api = api_of(server.registry)
         tasks = Tasks()
         closing = tasks.spawn(api._links.close(60.0), "closing")
         assert frames.FROM_SERVER.decode((await socket.receive()).data) == [frames.Leaving()]
