@@ -11,6 +11,7 @@ from registry.api import enrolment, rejoining
 from registry.api.errors import NotFound, WrongMethod
 from registry.api.route import Route
 from registry.api.routes import ROUTES, RouteTable
+from tests.interop.consul_differential.known import REASONS as DIFFERENCES
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "reference" / "consul-api.md"
@@ -19,7 +20,8 @@ INTRO = """\
 # Compatibility with Consul's HTTP API
 
 Consul's clients work unchanged with the endpoints that Weft serves. `python -m tests.tidy.compat_page`
-generates this page from the route table. `GET /v1/openapi.json` describes the same routes.
+generates this page from the route table and the [known differences](#differences-from-consul).
+`GET /v1/openapi.json` describes the same routes.
 
 - The tenancy parameters `ns`, `partition` and `sameness-group` must be empty or `default`.
 - `peer` selects [imported services](imported-services.md) in catalog and health reads.
@@ -38,9 +40,56 @@ generates this page from the route table. `GET /v1/openapi.json` describes the s
 - `/v1/imported-services` is an object, as the Go client decodes it.
 - Config entries show `CookieConfig.TTL`, `Interval` and `BaseEjectionTime` of a `PassiveHealthCheck`, and the
   durations of a JWT provider as nanoseconds. Other durations are text.
-- Reads of ACLs have an index and do not block.
+- `proxy-defaults` needs `mesh:read`, or `service:write` on any service. Consul lets everybody read it.
+- A check of `:80`, `0.0.0.0` or `[::]` means loopback only if it was registered on that machine.
+- `Proxy.Expose.Paths` works with Envoy. Weft's sidecar ignores it.
+- The `consul` program works with Weft, and so does [`weft consul`](consul-command.md) in its place.
+  `consul snapshot` saves and restores Weft's archives, and version 1.7.3 inspects them. Neither product
+  restores the other's.
 - `python -m registry.compat` stands in for the program `consul` in test harnesses. Each process is a cluster
-  of its own: without gossip they cannot join each other.
+  of its own: without gossip they cannot join each other. It takes
+  [Consul's keys for listeners](../operating/containers.md#consuls-keys).
+
+## At an agent
+
+- A registration reaches the servers shortly after the response. Requests through that agent see it at once.
+- A session at an agent that has not joined has no `serfHealth` check. It ends by its TTL or its other checks.
+- SIGTERM does not make an agent leave, as with Consul's `leave_on_terminate = false`. Its sessions end about
+  15 s later, unless it returns. `/v1/agent/leave` ends them at once.
+- An agent applies an event's service and tag filters when it first lists the event, and a server at every
+  list. Consul applies them when the event arrives. An agent also lists events from before its start.
+
+## Blocking queries
+
+| Read | Its index | A waiting query returns when |
+|---|---|---|
+| a key, or a prefix with keys | that of those keys | one of them changes |
+| an absent key | that of all keys | the key appears, as in later versions of Consul |
+| an absent prefix | that of all keys | a key changes in the nearest directory that has keys |
+| policies, roles, tokens, auth methods, binding rules | that of all ACLs | its response changes |
+
+A query returns at once if its `index` is already below the read's. Spring Cloud relies on this and on the
+third row, because it watches its prefixes in turn.
+"""
+
+DIFFERENCES_INTRO = """
+## Differences from Consul
+
+`tests/interop/test_consul_differential.py` sends the same HTTP requests, DNS questions and commands to Consul
+1.7.3 and to Weft, at a server and through an agent. It fails on a difference that these tables lack, and on
+one that is gone. Weft also shows the fields of later versions.
+
+The test runs with ACLs, and it leaves out what depends on timing. So these differences are not in the tables:
+
+- Without ACLs, Consul 1.7.3 answers 200 to deregistering an unknown service or check. Weft answers 404, as
+  later versions do.
+- The output of a check is in Weft's own words, and so is the body of a redirect. An alias check also follows
+  the node's own checks, which count for the service anyway.
+- A check that is registered again keeps its output with its status. Consul empties the output.
+- `agent/members?wan=1` lists this cluster's servers, because there is no WAN pool.
+- Each service in a discovery chain takes its protocol from `proxy-defaults` unless it has its own. Consul
+  1.7.3 refuses some such chains.
+- Large DNS answers are [cut differently](dns.md#differences-from-consul).
 """
 
 
@@ -249,8 +298,9 @@ NOTES: dict[str, str] = {
     "/v1/agent/reload": "definition files; other settings are read at the start",
     "/v1/agent/token/:type": "servers keep `default` in memory; agents keep `agent`, `default`, `dns`, "
     "`config_file_service_registration` on disk",
+    "/v1/agent/self": "`DebugConfig` has only the node's names and listeners; `GRPCPort` is the xDS port",
     "/v1/catalog/datacenters": "this datacenter only",
-    "/v1/coordinate/nodes": "as clients report them: Weft measures nothing itself",
+    "/v1/coordinate/nodes": "only those that clients report: Weft measures nothing itself",
     "/v1/query": "`Failover` reaches peers, but no other datacenter",
     "/v1/internal/ui/service-topology/:service": "as proxies register it; calls: `/v1/mesh/graph`",
     "/v1/internal/ui/nodes": "without imported nodes",
@@ -329,6 +379,10 @@ def page() -> str:
     for group in GROUPS:
         parts.append(f"\n## {group.title}\n{group.about}\n| Endpoint | Served | Notes |\n|---|---|---|\n")
         parts.extend(f"| {row.method} `{row.path}` | {row.served} | {row.note} |\n" for row in rows(group))
+    parts.append(DIFFERENCES_INTRO)
+    for title, why, known in DIFFERENCES:
+        parts.append(f"\n### {title}\n\n{why}\n\n| What | Consul 1.7.3 | Weft |\n|---|---|---|\n")
+        parts.extend(f"| {it.subject} | {it.consul} | {it.weft} |\n" for it in known)
     return "".join(parts)
 
 

@@ -1,5 +1,6 @@
 """Answers that were compared with those of a real Consul, and on which clients rely."""
 
+import asyncio
 import gzip
 import io
 import tarfile
@@ -8,11 +9,13 @@ import pytest
 from yarl import URL
 
 from registry.api.redirects import redirect
+from registry.catalog.acl_rules import WATCH_ACL
 from registry.catalog.tables.kv import read_key, read_keys_under, set_kv
 from registry.catalog.tables.prepared_queries import PreparedQuery, find_query, set_query
 from tests.registry.api.test_blocking import parked
 from tests.support.catalog import World, stamp
 from tests.support.guarded import MANAGEMENT, guarded_registry
+from tests.support.registry import until
 
 NODE_ID = "aaaaaaaa-0000-0000-0000-000000000001"
 
@@ -142,11 +145,21 @@ async def test_an_archive_ends_with_its_two_closing_blocks(client):
     assert len(raw) == last.offset_data + last.size + -last.size % 512 + 1024
 
 
+async def _parked_on_acls(client, path):
+    """The server waits on this key itself, so the number of watched keys does not tell."""
+    waiting = client.registry.log._machine.watchers._waiting
+    before = len(waiting.get(WATCH_ACL, ()))
+    task = asyncio.ensure_future(client.call("GET", path))
+    await until(lambda: len(waiting.get(WATCH_ACL, ())) > before or task.done())
+    assert not task.done()
+    return task
+
+
 @pytest.mark.parametrize("path", ["policies", "policy/name/late"])
 async def test_reads_of_acls_block_until_their_answer_changes(path):
     async with guarded_registry() as it:
         index = await it.client.index(f"/v1/acl/policies?token={MANAGEMENT}")
-        watch = await parked(it.client, f"/v1/acl/{path}?index={index}&token={MANAGEMENT}")
+        watch = await _parked_on_acls(it.client, f"/v1/acl/{path}?index={index}&token={MANAGEMENT}")
         await it.told("PUT", "/v1/acl/token", {})
         await it.told("PUT", "/v1/acl/policy", {"Name": "late"})
         status, headers, body = await watch
@@ -158,7 +171,7 @@ async def test_trap_26_a_parked_read_of_tokens_answers_by_the_rights_at_its_end(
     async with guarded_registry() as it:
         secret = await it.secret('acl = "write"')
         path = f"/v1/acl/tokens?token={secret}"
-        watch = await parked(it.client, f"{path}&index={await it.client.index(path)}")
+        watch = await _parked_on_acls(it.client, f"{path}&index={await it.client.index(path)}")
         policy = await it.told("GET", "/v1/acl/policy/name/policy-0")
         await it.told("PUT", f"/v1/acl/policy/{policy['ID']}", {"Rules": 'acl = "read"'})
         status, _, body = await watch
