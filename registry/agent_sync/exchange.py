@@ -27,6 +27,7 @@ class ServerRequest(Struct, frozen=True):
     within_s: float = CALL_S
     repeatable: bool = True
     wait_s: float = 0.0
+    needs_leader: bool = False  # a read of the catalog that may not be stale
 
     def __repr__(self) -> str:
         return f"ServerRequest({self.method})"  # never the token

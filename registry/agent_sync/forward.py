@@ -34,12 +34,12 @@ log = structlog.get_logger(__name__)
 
 FORWARDS_MAX = 3500  # at once, parked ones included; below what a server takes from one address
 UPLOAD_S = 600.0  # a restored snapshot is answered once all of it is in force
-_OURS = frozenset(
+OURS = frozenset(
     ("host", "content-length", "expect", "origin", "x-consul-token", "authorization", FORWARDED.lower())
 )
 """Request headers that the agent itself decides about. Who may ask from a web page was decided here."""
 
-_WATCHABLE = RouteTable(tuple(it for it in ROUTES if it.method == "GET" and it.needs is Requires.STATE))
+CATALOG_READS = RouteTable(tuple(it for it in ROUTES if it.method == "GET" and it.needs is Requires.STATE))
 """Reads of the catalog. Only the request and the state decide their answers, so clients share them."""
 
 
@@ -82,6 +82,7 @@ class Forwarder:
         headers = _headers(request, secret)
         if secret and not given and request.path.startswith("/v1/acl/"):
             headers[DEFAULT_TOKEN_HEADER] = "1"  # the caller may use that token, but neither see nor end it
+        is_read = request.method == "GET" and whole is None and CATALOG_READS.knows(request.path)
         asked = ServerRequest(
             request.method,
             sent,
@@ -89,7 +90,8 @@ class Forwarder:
             _blocks(request) if streams else whole,
             UPLOAD_S if streams else patience_s(query),
             repeatable=not streams,
-            wait_s=query.wait_s() if _is_watch(request, query) else 0.0,
+            wait_s=query.wait_s() if is_read and query.index() else 0.0,
+            needs_leader=is_read and not (query.flag("stale") or query.flag("max_stale")),
         )
         wish = wish_of(request.method, request.rel_url.path, query, request.headers)
         found = await (self._reads.answer(asked, wish, secret) if wish else self._servers.begin(asked))
@@ -105,13 +107,8 @@ def _too_large(request: web.BaseRequest) -> type[BodyTooLarge]:
     return ValueTooLarge if request.path.startswith("/v1/kv/") else BodyTooLarge
 
 
-def _is_watch(request: web.BaseRequest, query: Query) -> bool:
-    is_parked = request.method == "GET" and query.index() > 0 and not request.body_exists
-    return is_parked and _WATCHABLE.knows(request.rel_url.path)
-
-
 def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
-    sent = end_to_end(request.headers, without=_OURS)
+    sent = end_to_end(request.headers, without=OURS)
     if secret:
         sent["X-Consul-Token"] = secret
     if request.method != "GET":  # a server on this machine is not to take others for programs here

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 
 from aiohttp import ClientWebSocketResponse, WSMsgType
@@ -18,9 +19,12 @@ from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerReque
 TICK_S = 0.5  # silence is counted in ticks, so that a stall of the agent does not count against the server
 PING_TICKS = 2
 SILENT_TICKS = 6  # then the agent looks for another server; a renewal with a TTL of 10 s can spare 5 s
-DEAD_TICKS = 20  # then all requests fail, although no other server answers
+DEAD_TICKS = (
+    12  # then all requests fail: a lock moves after 18 s, and Vault needs 10 s of errors to give it up
+)
 IDLE_TICKS = 60  # an agent that asks nothing holds no connection
 CUT_OFF_S = 2.5  # without a leader; an election takes up to 2 s
+LEADERLESS_S = 5.0  # then reads that need a leader fail, for the same reason; two elections fit
 CLOSE_S = 0.5  # for the server's answer to the end of the WebSocket
 
 
@@ -29,7 +33,8 @@ class Link:
 
     def __init__(self, socket: ClientWebSocketResponse, greeting: Pong) -> None:
         self.is_retired = False  # it takes no new request, and ends with its last one
-        self.has_failed = False  # the server ended it, or fell silent for good
+        self.has_failed = False  # the server ended it, or fell silent
+        self.has_died = False  # at the last tick, of silence, with requests under way
         self.heard = asyncio.Event()  # clear while the server is silent
         self.heard.set()
         self._socket = socket
@@ -41,6 +46,7 @@ class Link:
         self._last_id = 0
         self._ticks = self._heard_at = self._used_at = 0
         self._ended = asyncio.Event()
+        self._ponged = asyncio.Event()
 
     @property
     def is_silent(self) -> bool:
@@ -52,11 +58,32 @@ class Link:
         return not self.is_retired and not self.is_silent and self._last_contact_s < CUT_OFF_S
 
     @property
+    def is_leaderless(self) -> bool:
+        return not self.is_retired and not self.is_silent and self._last_contact_s >= LEADERLESS_S
+
+    async def refresh(self) -> None:
+        """Asks the server now whether it hears a leader."""
+        self._ponged.clear()
+        self.send(frames.Ping())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(TICK_S):
+                await self._ponged.wait()
+
+    @property
     def is_busy(self) -> bool:
         return bool(self._exchanges)
 
     async def ask(self, asked: ServerRequest) -> OpenResponse | None:
         """None if no frame can hold the request. Raises NotTaken, Lost, Moved."""
+        coming, number = self.begin(asked), self._last_id
+        try:
+            return await coming if coming else None
+        except asyncio.CancelledError:
+            self.cancel(number)
+            raise
+
+    def begin(self, asked: ServerRequest) -> asyncio.Future[OpenResponse] | None:
+        """As `ask`, for a caller that never gives up."""
         self._last_id = number = self._last_id + 1
         headers = list(asked.headers.items())
         try:
@@ -69,11 +96,7 @@ class Link:
         exchange = self._exchanges[number] = _Exchange(self, number, asked, deadline, self._loop)
         self._used_at = self._ticks
         self._outbox.put(frame)
-        try:
-            return await exchange.answer
-        except BaseException:
-            self.cancel(number)
-            raise
+        return exchange.answer
 
     def send(self, frame: frames.Frame) -> None:
         self._outbox.put(encode(frame))
@@ -86,11 +109,16 @@ class Link:
         """Harmless requests go to another link. Writes and streams stay until they end."""
         self.is_retired = True
         self.heard.set()
-        for exchange in self._exchanges.values():
-            if exchange.asked.is_harmless and not exchange.answer.done():
-                exchange.answer.set_exception(Moved())
+        self.take_back(lambda asked: asked.is_harmless)
         if not self._exchanges:
             self.end()
+
+    def take_back(self, is_meant: Callable[[ServerRequest], bool]) -> None:
+        """Cancels such requests if they have no answer yet. Their callers get Moved."""
+        for exchange in list(self._exchanges.values()):
+            if is_meant(exchange.asked) and not exchange.answer.done():
+                exchange.fail(Moved())
+                exchange.close()
 
     def end(self) -> None:
         """Fails all requests, and hangs up."""
@@ -103,20 +131,22 @@ class Link:
 
     def tick(self) -> None:
         self._ticks += 1
+        self.has_died = False
         quiet = self._ticks - self._heard_at
         if quiet >= (DEAD_TICKS if self._exchanges else SILENT_TICKS):
             self.has_failed = not self.is_retired
+            self.has_died = self.has_failed and self.is_busy
             self.end()
             return
         if quiet >= SILENT_TICKS and not self.is_retired:
             self.heard.clear()
-        if self._ticks % PING_TICKS == 0:
+        if self._ticks % PING_TICKS == 0 or self._last_contact_s > TICK_S:
             self.send(frames.Ping())
         if self._exchanges:
             self._used_at, now = self._ticks, self._loop.time()
-            for exchange in self._exchanges.values():
-                if exchange.deadline < now and not exchange.answer.done():
-                    exchange.fail(Lost("no answer in time"))
+            for late in [it for it in self._exchanges.values() if it.deadline < now and not it.answer.done()]:
+                late.fail(Lost("no answer in time"))
+                late.close()
         elif self._ticks - self._used_at >= IDLE_TICKS:
             self.end()
 
@@ -153,6 +183,7 @@ class Link:
                 exchange.add(frame.data)
         elif isinstance(frame, Pong):
             self._last_contact_s = frame.last_contact_s
+            self._ponged.set()
             if frame.trust_domain != self._trust_domain:  # a restore: the cluster guard must judge anew
                 self.retire()
         elif isinstance(frame, frames.Broken | frames.Declined):

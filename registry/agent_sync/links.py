@@ -1,7 +1,8 @@
 """An agent's links: opens them on demand, keeps one, and leaves a server that is silent or cut off.
 
-The agent takes its parked queries from such a server only when another one is well. So an election, or a
-stall of the only server, fails none of them.
+The agent moves its parked queries only when another server is well. So an election, or a short stall, fails
+none of them. If no server is well for longer, they must fail soon, and so must each retry: only by such
+errors does the holder of a lock learn that its machine is cut off.
 """
 
 import asyncio
@@ -24,7 +25,8 @@ log = structlog.get_logger(__name__)
 
 CONNECT_S = 3.0  # a handshake across a continent takes a tenth; a dead machine never answers
 WITHOUT_LINK_S = 30.0  # a server that refused a link is asked again after this time: it may be upgraded
-SEARCH_EVERY_S = 1.0
+SEARCH_EVERY_S = 0.5
+SILENT_S = 0.5  # a refused connection takes a thousandth
 
 Connect = Callable[[str], Awaitable[aiohttp.ClientWebSocketResponse]]
 
@@ -35,6 +37,8 @@ class Links:
     def __init__(
         self, servers: ServerList, connect: Connect, terms: Callable[[], Hashable], now: Callable[[], float]
     ) -> None:
+        self._are_away = False
+        self._excused_until = 0.0
         self._servers = servers
         self._connect = connect
         self._terms = terms
@@ -46,6 +50,8 @@ class Links:
         self._shunned: set[Link] = set()
         self._keeper: asyncio.Task[None] | None = None
         self._search: asyncio.Task[None] | None = None
+        self._probe: asyncio.Task[None] | None = None
+        self._has_searched = False  # since the last link that was well
         self._tasks = Tasks()
 
     async def close(self) -> None:
@@ -54,6 +60,48 @@ class Links:
     def cut(self) -> None:
         for link in self._all:
             link.end()
+
+    @property
+    def are_away(self) -> bool:
+        """Whether all servers are silent, so that requests fail at once."""
+        return self._are_away and self._now() >= self._excused_until
+
+    def ask_again(self) -> None:
+        """For a moment, requests try a server although the probe has found none yet."""
+        self._excused_until = self._now() + SILENT_S
+
+    def give_up(self) -> None:
+        """Unless a link is ready, a task finds out when a server answers, and not a client's request."""
+        if any(map(self.ready, self._current)):
+            return
+        self._are_away = True
+        if self._probe is None or self._probe.done():
+            self._probe = self._tasks.spawn(self._await_return(), "probe of servers")
+
+    async def _await_return(self) -> None:
+        while self._are_away:
+            began_at = self._now()
+            self._without_link_until.clear()
+            await asyncio.gather(*map(self._try, self._servers.addresses))
+            if self._now() - began_at < SILENT_S:  # servers that refuse at once cost a request no time
+                self._are_away = False
+            elif self._are_away:
+                await asyncio.sleep(SEARCH_EVERY_S)
+
+    @property
+    def leaderless(self) -> list[Link]:
+        """The links to servers that have long had no leader, if no other server can be found."""
+        links = self._current.values()
+        if not self._has_searched or any(it.is_well for it in links):
+            return []
+        may_be_well = any(map(self._has_no_links, self._servers.addresses))
+        return [] if may_be_well else [it for it in links if it.is_leaderless]
+
+    async def lack_leader(self) -> bool:
+        """As `leaderless`, by what a server says now."""
+        for link in self.leaderless[:1]:
+            await link.refresh()
+        return bool(self.leaderless)
 
     def ready(self, address: str) -> Link | None:
         """The link to a server, if it can take a request now."""
@@ -76,6 +124,7 @@ class Links:
             if opening.done() and not opening.cancelled():
                 reason = opening.result()
         if (link := self.ready(address)) or self._has_no_links(address):
+            self._are_away = False
             return link
         raise NotTaken(reason)
 
@@ -130,14 +179,23 @@ class Links:
                 if opened_under != terms:
                     link.retire()
             self.note_failures()
+            if any(it.has_died for it in self._all):
+                self.give_up()  # the search has had its time
+            self._fail_leaderless()
             first = self._current.get(next(iter(self._servers.addresses), ""))
             if first and first.is_well:
                 self._keep_only(first)
-            elif self._ailing() and (self._search is None or self._search.done()):
+            if not self._ailing():
+                self._has_searched = False
+            elif self._search is None or self._search.done():
                 self._search = self._tasks.spawn(self._find_another(), "search for a server")
 
+    def _fail_leaderless(self) -> None:
+        for link in self.leaderless:
+            link.take_back(lambda asked: asked.needs_leader)
+
     def _ailing(self) -> list[Link]:
-        return [it for it in self._current.values() if it.is_busy and not it.is_well and not it.is_retired]
+        return [it for it in self._current.values() if not it.is_well and not it.is_retired]
 
     def _keep_only(self, kept: Link) -> None:
         for address, link in self._current.items():
@@ -148,25 +206,32 @@ class Links:
                 link.retire()
 
     async def _find_another(self) -> None:
-        for address in self._servers.to_try(self._now()):
-            if not self._ailing():
-                return
-            if (link := self._current.get(address)) and link.is_silent:
-                continue
-            try:
-                link = await self.open(address, CONNECT_S)
-            except NotTaken:
-                self._servers.failed(address, self._now())
-                continue
-            if link and link.is_well:
+        """Asks all servers side by side, because each silent one takes seconds."""
+        await asyncio.gather(*map(self._try, self._servers.to_try(self._now())))
+        self._has_searched = bool(self._ailing())
+        self._fail_leaderless()
+        await asyncio.sleep(SEARCH_EVERY_S)
+
+    async def _try(self, address: str) -> None:
+        """Moves to this server if it is well."""
+        if (link := self._current.get(address)) and link.is_silent:
+            return
+        try:
+            link = await self.open(address, CONNECT_S)
+        except NotTaken:
+            self._servers.failed(address, self._now())
+            return
+        first = self._current.get(next(iter(self._servers.addresses), ""))
+        if link and link.is_well:
+            if first and first.is_well:
+                self._keep_only(first)
+            else:
                 self._servers.prefer(address)
                 self._keep_only(link)
-                return
-            if link is None:  # an older server does not say whether it is well, but it beats a silent one
-                for ailing in self._ailing():
-                    if ailing.is_silent:
-                        ailing.retire()
-        await asyncio.sleep(SEARCH_EVERY_S)
+        elif link is None:  # an older server does not say whether it is well, but it beats a silent one
+            for ailing in self._ailing():
+                if ailing.is_silent:
+                    ailing.retire()
 
 
 async def _greeted(socket: aiohttp.ClientWebSocketResponse) -> Link:

@@ -16,6 +16,7 @@ from typing import Any
 import aiohttp
 import orjson
 import structlog
+from multidict import CIMultiDict
 from yarl import URL
 
 from weft.kernel.bodies import read_up_to
@@ -24,6 +25,7 @@ from weft.kernel.tls import trust_file
 
 from ..agent_join.lookup import Door
 from ..api import link_frames
+from ..api.respond import TEXT_TYPE
 from ..errors import NoServers, OutcomeUnknown
 from ..host import join
 from .cluster_guard import CheckedConnector, ClusterGuard
@@ -32,14 +34,12 @@ from .exchange import LinkLost, Lost, Moved, NotTaken, OpenResponse, ServerReque
 from .exchange import ServerResponse as ServerResponse
 from .headers import end_to_end
 from .link import CLOSE_S
-from .links import CONNECT_S, Links
+from .links import CONNECT_S, SILENT_S, Links
 from .server_list import ServerList
 from .shared_watches import SharedWatches
 
 log = structlog.get_logger(__name__)
 
-AWAY_S = 2.0  # after all servers were silent, one request in this time finds out whether they still are
-SILENT_S = 0.5  # a refused connection takes a thousandth
 ANSWER_BYTES_MAX = (
     256 * 1024 * 1024
 )  # of answers that the agent itself reads: a node's checks repeat all tags
@@ -89,7 +89,6 @@ class ServerClient:
         self.server_list = server_list
         self._now = now
         self._trust = trust
-        self._away_until = 0.0  # 0: a server answered last, or said at once that it does not
         self._roots_pem = trust.roots_pem
         self._made = trust.context() if trust.ca_file or self._roots_pem else None
         # Without a limit, because callers are bounded.
@@ -114,7 +113,7 @@ class ServerClient:
 
     def ask_again(self) -> None:
         """Servers that were silent may answer now."""
-        self._away_until = 0.0
+        self._links.ask_again()
 
     def reconnect(self) -> None:
         """This machine has another address. Connections from the old one would only time out."""
@@ -162,31 +161,24 @@ class ServerClient:
         """
         return await (self._watches.begin(asked) if asked.wait_s else self._begin(asked))
 
-    async def _begin(self, asked: ServerRequest) -> OpenResponse:
-        began_at = self._now()
-        if began_at < self._away_until:
-            raise NoServers("No known Consul servers")
-        if self._away_until:
-            self._away_until = began_at + AWAY_S  # this one finds out; the others need not wait for it
-        try:
-            found = await self._first(asked)
-        except NoServers:
-            # Servers that are silent, and do not refuse at once, cost each who asks seconds.
-            is_silent = self._now() - began_at >= SILENT_S
-            self._away_until = self._now() + AWAY_S if is_silent else 0.0
-            raise
-        self._away_until = 0.0
-        return found
+    def begin_now(self, asked: ServerRequest) -> asyncio.Future[OpenResponse] | None:
+        """One attempt at the best server, if it is well. The future fails as `Link.ask` does."""
+        link = self._links.ready(next(iter(self.server_list.to_try(self._now())), ""))
+        return link.begin(asked) if link and link.is_well else None
 
-    async def _first(self, asked: ServerRequest) -> OpenResponse:
+    async def _begin(self, asked: ServerRequest) -> OpenResponse:
         refused: OpenResponse | None = None
         left, lost_links = self.server_list.to_try(self._now()), 0
-        while left:
-            address, left = left[0], left[1:]
+        is_silent = False
+        while left and not (self._links.are_away and asked.repeatable):  # a restore may be the remedy
+            if asked.needs_leader and self._links.leaderless and await self._links.lack_leader():
+                return refused or OpenResponse(500, CIMultiDict({"Content-Type": TEXT_TYPE}), NO_LEADER)
+            address, left, began_at = left[0], left[1:], self._now()
             try:
                 found = await self._ask(address, asked)
             except NotTaken as error:
                 self._failed(address, error)
+                is_silent |= self._now() - began_at >= SILENT_S
                 continue
             except Moved:
                 self._links.note_failures()
@@ -198,6 +190,7 @@ class ServerClient:
                     raise OutcomeUnknown(f"the server {address} was lost before it answered") from error
                 if isinstance(error, LinkLost) and (lost_links := lost_links + 1) <= LOST_LINKS_MAX:
                     left = self.server_list.to_try(self._now())
+                is_silent |= not isinstance(error, LinkLost) and self._now() - began_at >= SILENT_S
                 continue
             if refused:
                 refused.close()
@@ -206,6 +199,8 @@ class ServerClient:
                 return found
             self.server_list.failed(address, self._now())
             refused = found
+        if is_silent and not refused:
+            self._links.give_up()
         return refused or await self._restore_elsewhere(asked)
 
     async def _restore_elsewhere(self, asked: ServerRequest) -> OpenResponse:

@@ -2,7 +2,7 @@
 
 aiohttp bounds what a head and a body may hold, and how long an idle connection stays. This adds how many
 there may be, and how long a head may take to arrive and an answer to be taken: a sweep over all connections,
-every other second, costs a request nothing. It also offers each parsed request to `RepeatedReads`, before
+every other second, costs a request nothing. It also offers each parsed request to a `Shortcut`, before
 aiohttp's task sees it.
 """
 
@@ -10,7 +10,7 @@ import asyncio
 import socket
 import sys
 from collections.abc import Callable
-from typing import Any, cast
+from typing import Any, Protocol, cast
 
 from aiohttp import web
 from aiohttp.http import RawRequestMessage
@@ -22,11 +22,17 @@ from ..limits import settings as bounds
 from ..limits.guard import Limits
 from ..limits.refusals import Limit
 from ..limits.source import source_of
-from .repeated_reads import RepeatedReads
+from .repeated_reads import Done
 
 SWEEP_S = 2.0
 _ACKED_AT, _NOT_SENT_AT = 120, 144  # of tcpi_bytes_acked (64 bits) and tcpi_notsent_bytes (32)
 FULL = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+
+
+class Shortcut(Protocol):
+    """Answers some requests that have no body."""
+
+    def answer(self, message: RawRequestMessage, is_tls: bool, done: Done) -> None: ...
 
 
 class Connection(RequestHandler):
@@ -106,11 +112,11 @@ class Connection(RequestHandler):
     def _offer(self) -> None:
         """aiohttp keeps the first request, which starts its idle timer, and clients that read slowly."""
         message, payload = self._messages[0]
-        repeated = self._connections.repeated
+        shortcut = self._connections.shortcut
         is_plain = payload.is_eof() and len(self._messages) == 1 and self._request_count > 1
-        if repeated and isinstance(message, RawRequestMessage) and is_plain and not self._paused:
+        if shortcut and isinstance(message, RawRequestMessage) and is_plain and not self._paused:
             self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
-            repeated.answer(message, self._is_tls, self._answered)
+            shortcut.answer(message, self._is_tls, self._answered)
         else:
             self._answered(None)
 
@@ -192,11 +198,11 @@ class Connections(web.Server):
         self,
         handler: Callable[..., Any],
         limits: Limits,
-        repeated: RepeatedReads | None = None,
+        shortcut: Shortcut | None = None,
         **options: Any,
     ) -> None:
         super().__init__(handler, **options)
-        self.repeated = repeated
+        self.shortcut = shortcut
         self._limits = limits
         self._open: set[Connection] = set()
         self._tasks = Tasks()

@@ -5,7 +5,7 @@ resolves its token and reads the current state. A refusal goes the ordinary way,
 Plain reads that come on an agent's link join the same batches.
 """
 
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
 from email.utils import formatdate
 from functools import lru_cache, partial
 from http.client import responses
@@ -108,15 +108,19 @@ class RepeatedReads:
         done(None if reply is None else self._encode(compressed(reply, encoding), turn))
 
     def _encode(self, reply: Reply, turn: Turn) -> bytes | None:
-        headers = headers_of(reply, turn.default_policy)
-        if not "".join(headers.values()).isprintable():
-            return None
-        lines = "\r\n".join(map(": ".join, headers.items()))
-        opening = _opening(reply.status, turn.now_s)
-        return f"{opening}{lines}\r\nContent-Length: {len(reply.body)}\r\n\r\n".encode() + reply.body
+        return http_response(reply.status, headers_of(reply, turn.default_policy), reply.body, turn.now_s)
+
+
+def http_response(status: int, headers: Mapping[str, str], body: bytes, now_s: int) -> bytes | None:
+    """None if a header needs aiohttp's checks."""
+    lines = [f"{name}: {value}" for name, value in headers.items()]
+    if not "".join(lines).isprintable():
+        return None
+    lines.append(f"Content-Length: {len(body)}\r\n\r\n")
+    return (_opening(status, now_s) + "\r\n".join(lines)).encode() + body
 
 
 @lru_cache(4)
 def _opening(status: int, now_s: int) -> str:
     date = formatdate(now_s, usegmt=True)
-    return f"HTTP/1.1 {status} {responses[status]}\r\nDate: {date}\r\nServer: {SERVER_SOFTWARE}\r\n"
+    return f"HTTP/1.1 {status} {responses.get(status, '')}\r\nDate: {date}\r\nServer: {SERVER_SOFTWARE}\r\n"

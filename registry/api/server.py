@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import IO, cast
+from typing import IO, Protocol, cast
 
 import structlog
 from aiohttp import web
@@ -35,7 +35,7 @@ from .audit import AuditContext
 from .body import blocks_of, read_body
 from .catalog_imports import ImportReads, takes_peer
 from .catching_up import catch_up
-from .connection import Connections
+from .connection import Connections, Shortcut
 from .errors import BadRequest, BodyTooLarge, Forbidden
 from .handling import Call, CallHandler, Parts, keeps_all
 from .link import Links
@@ -67,6 +67,12 @@ Elsewhere = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 """Who answers for what this process does not know: an agent asks a server."""
 
 
+class Ahead(Shortcut, Protocol):
+    """A shortcut to `Elsewhere`, for requests with the headers of one that the gate has let pass."""
+
+    def remember(self, request: web.BaseRequest) -> None: ...
+
+
 Admit = Callable[[], Awaitable[Caller]]
 """Looks up who asks, as of the moment; raises what a refusal is."""
 
@@ -80,10 +86,12 @@ class Api:
         routes: tuple[Route, ...] = ROUTES,
         elsewhere: Elsewhere | None = None,
         ui: UiSettings = DEFAULT_UI,
+        ahead: Ahead | None = None,
     ) -> None:
         self._parts = parts
         self._table = RouteTable(routes)
         self._elsewhere = elsewhere
+        self._ahead = ahead
         self._gate = BrowserGate(parts, ui)
         self._imports = ImportReads(parts)
         self._reads = Reads(parts, self._imports)
@@ -95,7 +103,7 @@ class Api:
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Listens, also more than once; answers the port (0 takes a free one). Raises PortTaken."""
         if self._connections is None:
-            self._connections = self._accepting(self.handle, self._repeated)
+            self._connections = self._accepting(self.handle, self._ahead or self._repeated)
             self._connections.begin()
             if self._parts.is_server:
                 self._links.begin()
@@ -130,11 +138,11 @@ class Api:
 
         return self._accepting(handle, None)
 
-    def _accepting(self, handle: Elsewhere, repeated: RepeatedReads | None) -> Connections:
+    def _accepting(self, handle: Elsewhere, shortcut: Shortcut | None) -> Connections:
         return Connections(
             handle,
             self._parts.limits,
-            repeated,
+            shortcut,
             handler_cancellation=True,  # a parked query ends when its client has gone
             access_log=None,
             keepalive_timeout=KEEPALIVE_S,
@@ -261,6 +269,8 @@ class Api:
         """Raises ConnectionResetError where an answer that had begun broke off."""
         try:
             self._check(request)
+            if self._ahead and not self._gate.concerns(request):
+                self._ahead.remember(request)
             return await to(request)
         except ConnectionResetError:
             raise

@@ -321,6 +321,48 @@ async def test_a_watch_leaves_a_server_that_hears_no_leader(
 
 
 @pytest.mark.usefixtures("hurried")
+async def test_a_cut_off_agent_fails_watches_and_then_refuses_at_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """No attempt to connect ends here, so a request that made one would never be answered."""
+    monkeypatch.setattr(links, "CONNECT_S", 3600.0)
+    async with site(tmp_path, relays=2) as it:
+        watch = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        monkeypatch.setattr("registry.agent_sync.link.DEAD_TICKS", 12)
+        for relay in it.relays:
+            relay.answers.clear()
+        refusal = (500, b"No known Consul servers")
+        assert (await watch)[::2] == refusal
+        assert (await it.agent.call("GET", "/v1/kv/a"))[::2] == refusal
+        monkeypatch.setattr("registry.agent_sync.link.DEAD_TICKS", 10_000)
+        for relay in it.relays:
+            relay.answers.set()
+        await until(lambda: not it.process.servers._links.are_away)
+        assert (await it.agent.call("GET", "/v1/kv/a"))[0] == 404
+
+
+@pytest.mark.usefixtures("hurried")
+async def test_without_any_leader_only_stale_reads_go_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("registry.agent_sync.link.SILENT_TICKS", 10_000)
+    async with site(tmp_path, relays=2) as it:
+        path = await it.watch("a")
+        watch, stale = (it.begun(it.agent.call("GET", path + more)) for more in ("", "&stale"))
+        await it.parked(2)
+        cut_off = frames.encode(frames.Pong(60.0, it.server.registry.log.view().cluster.trust_domain))
+        with monkeypatch.context() as patch:
+            patch.setattr(server_end._Link, "_pong", lambda link: link._outbox.put(cut_off))
+            assert (await watch)[::2] == (500, b"No cluster leader")
+            assert (await it.agent.call("GET", "/v1/kv/a"))[::2] == (500, b"No cluster leader")
+            assert (await it.agent.call("GET", "/v1/kv/a?stale"))[0] == 404
+        await until(lambda: not it.process.servers._links.leaderless)
+        await it.agent.put("/v1/kv/a", b"new")
+        assert (await stale)[2] == (await it.agent.call("GET", "/v1/kv/a?raw"))[2] == b"new"
+
+
+@pytest.mark.usefixtures("hurried")
 @pytest.mark.parametrize("change", ["address", "trust"])
 async def test_a_new_address_or_new_trust_takes_a_new_connection(tmp_path: Path, change: str) -> None:
     async with site(tmp_path) as it:
@@ -368,6 +410,18 @@ async def test_an_agent_that_stops_does_not_wait_for_parked_queries(
             await api_of(it.process).close()
         client.close()
         await it.parked(0)
+
+
+async def test_a_plain_read_whose_link_ends_is_asked_again(tmp_path: Path) -> None:
+    async with site(tmp_path) as it:
+        await it.server.put("/v1/kv/a", b"1")
+        await it.agent.get("/v1/kv/a")
+        it.used.answers.clear()
+        read = it.begun(it.agent.call("GET", "/v1/kv/a?raw"))
+        await until(lambda: it.process.servers._links.ready(it.used.address).is_busy)
+        it.used.cut()
+        it.used.answers.set()
+        assert (await read)[2] == b"1"
 
 
 def opened(server: Client, **headers: str) -> Any:
