@@ -61,7 +61,7 @@ proving: setup   ## real programs on booted hosts under faults; needs root (SEED
 SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-power,follower-is-cut-off,leader-is-cut-off
 proving-agents:  ## Patroni, Vault, consul lock and Traefik at their agents, while machines fail; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik \
-	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off
+	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
 
 chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
 	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \
@@ -79,7 +79,7 @@ ci-long: $(BENCH)  ## the long tests, and those that need other programs
 long-%: $(BENCH)
 	@$(PY) -m pytest -m 'long and $*' $(ARGS)
 
-bench: $(BENCH)  ## side by side with Envoy and etcd (ONLY=W1, ONLY=registry: one part)
+bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=W1, ONLY=registry, ONLY=agent: one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)
 
 check: setup     ## lint and types only

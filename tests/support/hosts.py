@@ -147,9 +147,11 @@ class Host:
         """What started commands printed."""
         return self._output.read_text() if self._output.exists() else ""
 
-    def cut(self) -> None:
-        """No packet passes between it and all others."""
-        self._lan.run("ip", "link", "set", self._port, "nomaster")
+    def cut(self, *with_it: "Host") -> None:
+        """No packet passes between it and all others, but those that are cut off with it. Heal each."""
+        island = ["master", "island"] if with_it else ["nomaster"]
+        for host in (self, *with_it):
+            self._lan.run("ip", "link", "set", host._port, *island)
 
     def heal(self) -> None:
         self._lan.run("ip", "link", "set", self._port, "master", "lan")
@@ -327,7 +329,9 @@ class Lan:
         self._holder.stdout.close()
 
 
-_SWITCH = "ip link add lan type bridge && ip link set lan up && echo booted && exec sleep infinity"
+_SWITCH = """
+ip link add lan up type bridge && ip link add island up type bridge && echo booted && exec sleep infinity
+"""
 _TIMEDATECTL = """#!/bin/sh
 [ "$*" = "set-ntp true" ] && dd if=/dev/zero of=/etc/wall-clock bs=8 count=1 conv=notrunc status=none
 """

@@ -4,6 +4,7 @@ import contextlib
 import json
 import time
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from tests.proving.scene import Function, Scene
@@ -45,6 +46,11 @@ class Contest:
             lambda: [it for it in self.seen(mesh, host) if it.at > since and it.kind == kind], what
         )
         return found[0].at - since
+
+
+def side_by_side(function, contests):
+    with ThreadPoolExecutor() as threads:
+        list(threads.map(function, contests))
 
 
 @scene.starts
@@ -98,12 +104,13 @@ def lose_power(server):
 
 
 @contextlib.contextmanager
-def cut_off(host):
-    host.cut()
+def cut_off(*hosts):
+    hosts[0].cut(*hosts[1:])
     try:
         yield
     finally:
-        host.heal()
+        for host in hosts:
+            host.heal()
 
 
 @scene.step()
@@ -152,8 +159,6 @@ def dead_server_is_removed(mesh):
 
 @moves_locks
 def holders_lose_power(mesh):
-    from tests.proving.mesh import each
-
     def take(contest):
         old, new = contest.holder_and_other(mesh)
         old.power_off()
@@ -166,21 +171,30 @@ def holders_lose_power(mesh):
             old.power_on()
         contest.booted(mesh, old)
 
-    each(take, mesh.contests)
+    side_by_side(take, mesh.contests)
 
 
 @moves_locks
 def holders_are_cut_off(mesh):
-    from tests.proving.mesh import each
+    cut_holders_off(mesh)
 
-    def take(contest):
-        old, new = contest.holder_and_other(mesh)
-        with cut_off(old):
-            since = time.monotonic()
-            taken_s = contest.first(mesh, new, "holds", since)
-            lost_s = contest.first(mesh, old, "waits", since)
-            gives_up = f"{old.name} gives up after {lost_s:.1f} s"
-            mesh.tell(f"{contest.scene.name}: {gives_up}, and {new.name} takes over after {taken_s:.1f} s")
-            contest.moved(mesh, new, since)
 
-    each(take, mesh.contests)
+@moves_locks
+def holders_are_cut_off_with_a_server(mesh):
+    """Their agents still reach that server, which has no leader."""
+    cut_holders_off(mesh, busiest(mesh))
+
+
+def cut_holders_off(mesh, *servers):
+    def watch(contest):
+        old, new = machines[contest.scene.name]
+        taken_s = contest.first(mesh, new, "holds", since)
+        lost_s = contest.first(mesh, old, "waits", since)
+        gives_up = f"{old.name} gives up after {lost_s:.1f} s"
+        mesh.tell(f"{contest.scene.name}: {gives_up}, and {new.name} takes over after {taken_s:.1f} s")
+        contest.moved(mesh, new, since)
+
+    machines = {it.scene.name: it.holder_and_other(mesh) for it in mesh.contests}
+    with cut_off(*servers, *(old for old, _ in machines.values())):
+        since = time.monotonic()
+        side_by_side(watch, mesh.contests)
