@@ -189,8 +189,9 @@ def cut_holders_off(mesh, *servers):
     def watch(contest):
         old, new = machines[contest.scene.name]
         taken_s = contest.first(mesh, new, "holds", since)
-        lost_s = contest.first(mesh, old, "waits", since)
-        gives_up = f"{old.name} gives up after {lost_s:.1f} s"
+        contest.first(mesh, old, "waits", since)
+        held_s = max(it.at for it in contest.seen(mesh, old) if it.kind == "holds") - since
+        gives_up = f"{old.name} stops after {held_s:.1f} s"
         mesh.tell(f"{contest.scene.name}: {gives_up}, and {new.name} takes over after {taken_s:.1f} s")
         contest.moved(mesh, new, since)
 

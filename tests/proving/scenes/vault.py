@@ -63,7 +63,7 @@ def call(host, path, body=None, token=""):
 
 @scene.witness
 def vault_is_active(log):
-    """An active Vault answers this from memory. A standby asks its storage, and a sealed one refuses."""
+    """An active Vault answers this from memory. While it steps down, it answers nothing."""
     while log.goes_on(0.2):
         try:
             is_active = call("127.0.0.1", "sys/leader")["is_self"]
