@@ -59,8 +59,8 @@ proving: setup   ## real programs on booted hosts under faults; needs root (SEED
 	  --scenes '$(SCENES)' --steps '$(STEPS)'
 
 SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-power,follower-is-cut-off,leader-is-cut-off
-proving-agents:  ## Patroni, Vault, consul lock and Traefik at their agents, while machines fail; needs root
-	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik \
+proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agents, while machines fail; needs root
+	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik,nomad \
 	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
 
 chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)

@@ -74,6 +74,9 @@ class Run:
         mesh.until(lambda: all(gauges.log(mesh, it) for it in self._clients), "all clients run")
 
     def _start_scene(self, scene: Scene) -> None:
+        foreign = {name for it in self._scenes for name in it.programs} - {*scene.programs}
+        for machine in scene.machines if foreign else ():  # Nomad's machine gets Weft's `consul`
+            self._mesh.machine(machine).run(f"cd /usr/local/bin && rm {' '.join(foreign)}")
         if scene.start:
             scene.start(self._mesh)
         if scene in self._called:

@@ -60,7 +60,7 @@ class Scene:
     packages: tuple[str, ...] = ()  # of Debian
     programs: tuple[str, ...] = ()  # of tests/interop/install-consul-peers; hosts have them on their PATH
     requirements: tuple[str, ...] = ()  # of PyPI, each pinned; hosts have them in the venv /opt/<name>
-    machines: tuple[str, ...] = ()  # its own, each with an agent
+    machines: tuple[str, ...] = ()  # its own, each with an agent, and without the programs of other scenes
     needs: tuple[str, ...] = ()  # scenes that a run then has too, and starts first
     by_name: bool = False  # only a run whose SCENES names it has it, and installs what it brings
     always: bool = False  # SCENES cannot leave it out
