@@ -44,6 +44,7 @@ class _Running:
     renewed: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
     silent_s: float = 0.0  # for how long nobody can have reported when it starts
+    is_changed: bool = False  # it has the status that another definition left
 
 
 class CheckRunner:
@@ -88,6 +89,7 @@ class CheckRunner:
     def sync(self) -> None:
         """Starts, restarts and ends checks so that they are those in the catalog."""
         rows = {row.id: row for row in self._agent.checks() if not is_maintenance(row)}
+        known = set(self._running)
         for check_id, running in list(self._running.items()):
             row = rows.get(check_id)
             if row is None or _identity(row) != _identity(running.check):
@@ -96,11 +98,12 @@ class CheckRunner:
                     running.task.cancel()
         for check_id, row in rows.items():
             if check_id not in self._running:
-                self._start(row)
+                self._start(row, is_changed=check_id in known)
         self._away_s = 0.0
 
-    def _start(self, row: Check) -> None:
+    def _start(self, row: Check, *, is_changed: bool) -> None:
         running = _Running(row, Tracker.of(row, self._clock.monotonic()), silent_s=self._away_s)
+        running.is_changed = is_changed
         work = {"ttl": self._expire, "alias": self._follow}.get(row.type, self._poll)
         self._running[row.id] = running
         running.task = self._tasks.spawn(work(running), f"check {row.id}")
@@ -156,7 +159,7 @@ class CheckRunner:
     async def _poll(self, running: _Running) -> None:
         """Interval checks. The phase is random: checks that start together do not probe together."""
         interval_s = running.check.definition.interval_ms / 1000
-        pause_s = self._draw() * min(interval_s, FIRST_PROBE_WITHIN_S)
+        pause_s = 0.0 if running.is_changed else self._draw() * min(interval_s, FIRST_PROBE_WITHIN_S)
         spread_s = self._draw() * interval_s
         while True:
             await asyncio.sleep(pause_s)

@@ -24,6 +24,7 @@ SERVER_ONLY = {
     "it drives the server's own checks, or reads their definitions, which an agent keeps to itself": (
         "test_alias_rights.py::test_a_server_looks_by_the_token",
         "test_reach.py::test_the_sidecar_of_others_is_looked_for",
+        "test_runner.py::test_a_changed_check_is_probed",
         "test_runner.py::test_a_service_that_stays_critical_is_removed",
         "test_runner.py::test_a_status_that_a_registration_has_overwritten",
         "test_runner.py::test_case_heartbeat_older_than_ttl",

@@ -8,6 +8,8 @@ from registry.local_services.alias_rights import by_accessor
 from registry.local_services.last_run import NAME
 from registry.local_services.probes import Prober
 from registry.local_services.runner import CheckRunner
+from registry.local_services.status import Outcome
+from tests.support.processes import free_port
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.clock import SystemClock
@@ -79,3 +81,30 @@ async def test_case_heartbeat_older_than_ttl_is_critical_at_the_start(tmp_path: 
         assert await status("long") == PASSING
         await client.put("/v1/agent/check/pass/service:short")
         assert await status("short") == PASSING
+
+
+async def test_a_changed_check_is_probed_at_once(client: Client) -> None:
+    """Patroni changes its check from /replica to /primary, and DNS waits for the verdict."""
+    probed = []
+
+    class Listing(Prober):
+        async def probe(self, check, hosts):
+            probed.append(check.definition.interval_ms)
+            return Outcome(PASSING, "")
+
+    log, agent = client.registry.log, client.registry.agent
+    rights = by_accessor(log.view, client.registry._owner)
+    runner = CheckRunner(log, agent, Listing(), SystemClock(), lambda: 3600.0, rights)  # an hour's pause
+    target = f"127.0.0.1:{free_port()}"
+
+    async def is_probed() -> bool:
+        return bool(probed)
+
+    try:
+        for interval in ("5s", "6s"):
+            await client.register({"Name": "db", "Check": {"TCP": target, "Interval": interval}})
+            runner.sync()
+        await until(is_probed, "the changed check is probed")
+        assert probed == [6000]
+    finally:
+        await runner.close()
