@@ -6,17 +6,19 @@ import shutil
 import subprocess
 import sys
 import urllib.request
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from . import procfs
+from .errors import NotReady
 from .processes import Child, free_port
 
 HOST = "127.0.0.1"
 AGENT = "bench-agent"
 _SERVER = "bench-server"
 _READY_S = 90.0
+_STARTS_MAX = 4  # the agent of Consul 1.7.3 sometimes panics as it starts with ACLs
 
 
 @dataclass(frozen=True)
@@ -85,8 +87,11 @@ def consul(stack: ExitStack, directory: Path, program: str) -> Side:
         _SERVER, {"http": server, "dns": -1, "serf_lan": gossip}, {"server": True, "bootstrap": True}
     )
     joining: dict[str, object] = {"retry_join": [f"{HOST}:{gossip}"], "retry_interval": "1s"}
-    second = start(AGENT, {"http": http, "dns": dns, "serf_lan": free_port()}, joining)
-    return Side((first, second), server, http, dns)
+    ports = {"http": http, "dns": dns, "serf_lan": free_port()}
+    for _ in range(_STARTS_MAX - 1):
+        with suppress(NotReady):
+            return Side((first, start(AGENT, ports, joining)), server, http, dns)
+    return Side((first, start(AGENT, ports, joining)), server, http, dns)
 
 
 def _joined(child: Child, port: int) -> Child:
