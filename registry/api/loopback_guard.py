@@ -7,6 +7,7 @@ says it comes from a page must come from this origin. `--ui-origin` adds a rever
 
 import ipaddress
 from collections.abc import Container, Mapping
+from functools import lru_cache
 
 from .errors import Forbidden
 
@@ -41,6 +42,7 @@ def check_page(headers: Mapping[str, str], scheme: str, origins: Container[str])
         raise Forbidden(f"Requests of web pages from another origin are not served. {_PROXY_HINT}")
 
 
+@lru_cache(256)  # each request asks, and parsing an address is slow
 def names_loopback(host: str) -> bool:
     """Whether a Host header (`name`, `name:port`, `[v6]:port`) means this machine's loopback."""
     name, port = split_port(host)

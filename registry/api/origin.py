@@ -2,6 +2,7 @@
 
 import ipaddress
 from collections.abc import Mapping
+from functools import lru_cache
 
 from multidict import MultiMapping
 
@@ -30,6 +31,7 @@ def passed_on(peer: str, headers: MultiMapping[str]) -> str:
     return ", ".join([*headers.getall(PASSED_ON_FOR, ()), peer or "unknown"])
 
 
+@lru_cache(256)  # each request asks, and parsing an address is slow
 def is_loopback(text: str) -> bool:
     try:
         address = ipaddress.ip_address(text.partition("%")[0])

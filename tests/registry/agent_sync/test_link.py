@@ -14,6 +14,7 @@ from msgspec import msgpack
 
 from registry.agent_sync import links
 from registry.agent_sync.exchange import ServerRequest
+from registry.agent_sync.forward import Forwarder
 from registry.api import link as server_end
 from registry.api import link_frames as frames
 from registry.api.server import Api
@@ -410,6 +411,33 @@ async def test_an_agent_that_stops_does_not_wait_for_parked_queries(
             await api_of(it.process).close()
         client.close()
         await it.parked(0)
+
+
+async def test_plain_reads_skip_the_handler_and_get_the_same_answers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    handled, handle = [], Forwarder.handle
+    monkeypatch.setattr(Forwarder, "handle", lambda *given: handled.append(given[1].path) or handle(*given))
+    async with site(tmp_path, acl=AclSettings()) as it:
+        for key, value in (("first", b"1"), ("small", b"2"), ("large", LARGE)):
+            await it.server.call("PUT", f"/v1/kv/{key}", value, X_Consul_Token=it.management)
+
+        async def both(path: str, **headers: str) -> None:
+            ours, theirs = [await at.call("GET", path, **headers) for at in (it.agent, it.server)]
+            assert ours[::2] == theirs[::2]
+            assert {**ours[1], "Date": ""} == {**theirs[1], "Date": ""}
+
+        for key in ("first", "small", "missing", "large", "large"):
+            await both(f"/v1/kv/{key}?raw", X_Consul_Token=it.management, Accept_Encoding="identity")
+        assert handled == ["/v1/kv/first", "/v1/kv/large", "/v1/kv/large"]
+        for _ in range(3):
+            await both("/v1/kv/small")
+            await both("/v1/kv/small", X_Consul_Token=it.management, Host="page.test")
+            await both(f"/v1/kv/small?token={it.management}")
+        for token, status in ((it.management, 200), ("", 403)):
+            default = {"Token": token}
+            await it.agent.call("PUT", "/v1/agent/token/default", default, X_Consul_Token=it.management)
+            assert (await it.agent.call("GET", "/v1/kv/small"))[0] == status
 
 
 async def test_a_plain_read_whose_link_ends_is_asked_again(tmp_path: Path) -> None:
