@@ -257,6 +257,9 @@ class Api:
 
     async def _served(self, request: web.BaseRequest, noted: AuditContext, carried: bytes | None) -> Reply:
         try:
+            if request.path.startswith(_HEARTBEATS):
+                with self._parts.runner.report_under_way(request.path.split("/", 5)[5]):
+                    return await self._serve(request, noted, carried)
             return await self._serve(request, noted, carried)
         except Exception as error:
             noted.error = error

@@ -1,7 +1,8 @@
 """Keeps the checks of this node going: probes on their interval, TTLs, aliases, removal of the dead."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 
 import structlog
@@ -30,6 +31,8 @@ REAP_INTERVAL_S = 10.0
 """How often DeregisterCriticalServiceAfter is looked at; its least value is a minute."""
 RETRY_S = 1.0  # after a write that the log could not take
 FIRST_PROBE_WITHIN_S = 1.0  # a new instance need not wait for a long interval to become healthy
+JUDGED_WITHIN_S = 6.0  # a report's token, by the servers; the agent leaves a silent one after 3 s
+JUDGED_POLL_S = 0.05
 ALIAS_RECHECK_S = 300.0
 ELSEWHERE_S = 5.0  # between two looks at another node: each is a question to a server
 Elsewhere = Callable[[Check], Awaitable[Outcome | None]]
@@ -44,6 +47,7 @@ class _Running:
     renewed: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
     silent_s: float = 0.0  # for how long nobody can have reported when it starts
+    reports_under_way: int = 0
     is_changed: bool = False  # it has the status that another definition left
 
 
@@ -119,6 +123,18 @@ class CheckRunner:
         passed_at = running.tracker.passed_at if running else None
         return None if passed_at is None else self._clock.monotonic() - passed_at
 
+    @contextmanager
+    def report_under_way(self, check_id: str) -> Iterator[None]:
+        """Around a request that may be a report. The TTL waits for it: Vault reports with 0.1 s to spare."""
+        running = self._running.get(check_id)
+        if running:
+            running.reports_under_way += 1
+        try:
+            yield
+        finally:
+            if running:
+                running.reports_under_way -= 1
+
     async def report(self, check_id: str, status: str, output: str) -> None:
         """A caller's verdict on a TTL check. Raises UnknownCheck, NotTtl, and what Log.propose raises."""
         row = self._agent.ttl_check(check_id)
@@ -176,7 +192,12 @@ class CheckRunner:
                 async with asyncio.timeout(left_s):
                     await running.renewed.wait()
             except TimeoutError:
-                await self._insist(running, Outcome(CRITICAL, "TTL expired"))
+                for _ in range(round(JUDGED_WITHIN_S / JUDGED_POLL_S)):
+                    if running.renewed.is_set() or not running.reports_under_way:
+                        break
+                    await asyncio.sleep(JUDGED_POLL_S)
+                if not running.renewed.is_set():
+                    await self._insist(running, Outcome(CRITICAL, "TTL expired"))
                 await running.renewed.wait()
             running.renewed.clear()
             left_s = ttl_s
