@@ -10,25 +10,28 @@ from dataclasses import dataclass, field
 from ..catalog.state import State
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import SERVICES_BY_CONNECT, SERVICES_BY_NAME, Service
-from ..catalog.tables.virtual_addresses import ADDRESSES
+from ..catalog.tables.virtual_addresses import ADDRESSES, VirtualAddress
 from ..catalog.tree import Tree
 from .limits import REINDEX_S
 from .names import fold
 
 _NO_NODES: Tree[Node] = Tree()
 _NO_SERVICES: Tree[Service] = Tree()
+_NO_ADDRESSES: Tree[VirtualAddress] = Tree()
 
 
 @dataclass(slots=True)
 class Directory:
-    """`nodes` and `services` are the tables that were gathered from, at `at_s`."""
+    """`nodes`, `services` and `addresses` are the tables that were gathered from, at `at_s`."""
 
     nodes: Tree[Node] = _NO_NODES
     services: Tree[Service] = _NO_SERVICES
+    addresses: Tree[VirtualAddress] = _NO_ADDRESSES
     at_s: float = 0.0
     _folded_nodes: dict[bytes, str] = field(default_factory=dict)
     _folded_services: dict[bytes, str] = field(default_factory=dict)
     _folded_connects: dict[bytes, str] = field(default_factory=dict)
+    _folded_addressed: dict[bytes, str] = field(default_factory=dict)
     _nodes_at: dict[str, list[str]] = field(default_factory=dict)
     _services_at: dict[str, dict[str, set[str]]] = field(default_factory=dict)
 
@@ -58,9 +61,12 @@ class Directory:
         return self._folded_connects.get(label, text)
 
     def addressed(self, state: State, label: bytes, now_s: float) -> str:
-        """As `connect`; a name that only config entries speak of is found in lower case."""
+        """As `connect`; a name that only config entries speak of has a virtual address too."""
         text = label.decode(errors="replace")
-        return text if (text,) in state[ADDRESSES] else self.connect(state, label, now_s)
+        if (text,) in state[ADDRESSES]:
+            return text
+        self._gather(state, now_s)
+        return self._folded_connects.get(label) or self._folded_addressed.get(label, text)
 
     def nodes_at(self, state: State, address: str, now_s: float) -> Iterable[str]:
         """Names of the nodes that have this address."""
@@ -74,9 +80,13 @@ class Directory:
 
     def _gather(self, state: State, now_s: float) -> None:
         same = self.nodes is state[NODES] and self.services is state[SERVICES_BY_NAME]
-        if same or 0 <= now_s - self.at_s < REINDEX_S:
+        if (same and self.addresses is state[ADDRESSES]) or 0 <= now_s - self.at_s < REINDEX_S:
             return
         self.nodes, self.services, self.at_s = state[NODES], state[SERVICES_BY_NAME], now_s
+        if self.addresses is not state[ADDRESSES]:
+            self.addresses, self._folded_addressed = state[ADDRESSES], {}
+            for it in self.addresses.values():
+                self._folded_addressed.setdefault(fold(it.service), it.service)
         self._folded_nodes, self._nodes_at = {}, {}
         for node in state[NODES].values():
             self._folded_nodes.setdefault(fold(node.name), node.name)

@@ -107,6 +107,9 @@ def test_a_service_of_the_mesh_has_one_virtual_address(world: World) -> None:
     old = entry_of({"Kind": "service-resolver", "Name": "old"})
     world.do(set_config_entry(stamp(), encoded(old)))
     assert texts(asked.ask("Old.virtual.consul")) == ["240.0.0.2"]
+    mixed = entry_of({"Kind": "service-resolver", "Name": "Mixed.Local"})
+    world.do(set_config_entry(stamp(), encoded(mixed)))
+    assert texts(resolver(world).ask("mixed.LOCAL.virtual.consul")) == ["240.0.0.3"]
 
 
 def test_a_node_is_its_address_and_its_meta(world: World) -> None:
