@@ -3,7 +3,7 @@
 Only the API calls this. Stored entries still load, and fail alone in the proxy.
 """
 
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from typing import Any
 
@@ -16,7 +16,7 @@ from weft.proxy_rules.report import trouble
 
 from ..catalog.listen_address import listens_at
 from ..catalog.proxy_config import NOTHING, read_upstream
-from ..catalog.state import State
+from ..catalog.state import Cluster, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, routing_entries
 from ..catalog.tables.services import Service, bind_address
 from ..config_entries.entry import Entry
@@ -28,6 +28,7 @@ from ..config_entries.mesh_wide import JwtProvider
 from ..config_entries.routing import RouteDestination, ServiceSplit
 from ..config_entries.schema import parts_of
 from ..config_entries.service_defaults import ActiveHealthCheck, ProxyDefaults
+from ..discovery_chain.chain import Chain
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.validate import affected_services
 from ..errors import ImpossibleChain
@@ -69,11 +70,15 @@ def check_parts(said: object, path: str = "") -> None:
             raise InvalidEntry(at, why)
 
 
+def vouched_headers(entries: Iterable[Entry]) -> frozenset[bytes]:
+    """What no router or splitter may edit, given the JWT providers among `entries`."""
+    forwarding = (it.forwarding for it in entries if isinstance(it, JwtProvider))
+    return vouched_for(it.header.lower() for it in forwarding if it)
+
+
 def check_vouched(state: State, entry: Entry) -> None:
     """A service's routes run behind the ingress gateway's own checks. Raises InvalidEntry."""
-    providers = (row.entry for row in state[CONFIG_ENTRIES].prefix((JwtProvider.KIND,)))
-    forwarding = (it.forwarding for it in providers if isinstance(it, JwtProvider))
-    ours = vouched_for(it.header.lower() for it in forwarding if it)
+    ours = vouched_headers(row.entry for row in state[CONFIG_ENTRIES].prefix((JwtProvider.KIND,)))
     for at, part in parts_of(entry):
         if isinstance(part, RouteDestination | ServiceSplit) and (edits := part.request_headers):
             for name in (*edits.set, *edits.add, *edits.remove):
@@ -95,9 +100,14 @@ def check_routes(before: State, after: State, entry: Entry) -> Generator[None, N
 
 
 def _troubles(state: State, service: str) -> Iterator[str]:
-    if state.cluster is None:
-        return
-    chain = compile_chain(service, state.cluster.datacenter, partial(get_config, state))
+    if cluster := state.cluster:
+        yield from chain_troubles(
+            cluster, compile_chain(service, cluster.datacenter, partial(get_config, state))
+        )
+
+
+def chain_troubles(cluster: Cluster, chain: Chain) -> Iterator[str]:
+    """Why no proxy could obey a chain."""
     try:
         made = routes_of(chain, UPSTREAM_BUDGET)
         check_cost(cost_of(made).plus(Cost(targets=len(chain.targets))), UPSTREAM_BUDGET)
@@ -107,7 +117,7 @@ def _troubles(state: State, service: str) -> Iterator[str]:
     for route in made:
         if why := trouble(routes.check_route, route):
             yield f"route {route.name}: {why}"
-    reached = {name: target_of(state.cluster, it, chain, NOTHING, None) for name, it in chain.targets.items()}
+    reached = {name: target_of(cluster, it, chain, NOTHING, None) for name, it in chain.targets.items()}
     for name, target in reached.items():
         if why := trouble(targets.check_settings, target):
             yield f"target {name}: {why}"

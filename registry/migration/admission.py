@@ -1,22 +1,28 @@
 """Applies the registry's own rules to a plan, so that the report shows a refusal before any write."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 import orjson
 
 from weft.kernel.errors import WeftError
 
+from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.state import Cluster
 from ..config_entries.api_rules import taken
 from ..config_entries.checks import NAME
 from ..config_entries.errors import InvalidEntry
+from ..config_entries.ingress_routes import HttpRoute, TcpRoute
 from ..config_entries.kinds import KINDS, entry_of
 from ..config_entries.schema import Spec, canonical, fields_of, show
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.validate import ROUTING
-from ..mesh.entrance import check_parts
+from ..errors import ImpossibleChain
+from ..mesh.entrance import chain_troubles, check_parts, vouched_headers
+from ..mesh.gateways.ingress_bindings import check_load
 from .external import KIND as EXTERNAL
+from .like_envoy import adapt
 from .plan import Json, Key, Level, Plan, compact
 from .redirect_ports import assign_ports
 from .source import Field
@@ -29,6 +35,8 @@ _ESSENTIAL = re.compile(
     r"|Namespace|Partition)\b"
 )
 """Fields that select requests or targets. Without one, the rest of its entry would mean something else."""
+_ADAPTED = ("service-router", "service-splitter", "service-defaults", "exported-services")
+"""Kinds that may lose their one spelling after the first check."""
 _HOST = re.compile(r"[\w.-]+", re.ASCII)
 _ENVOY_VARIABLE = re.compile(r"%[A-Z_]{3,}[%(]")
 _GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization)\b")
@@ -62,6 +70,15 @@ def finish(plan: Plan) -> Plan:
             level = Level.WIDER if _GUARD.search(f"{key.kind}/{path}") else Level.DROPPED
             place = path if resource == str(key) else f"(as {key} {path})"
             plan.note(level, Field(None, resource, path=place), reason)
+    _drop_reserved(plan)
+    adapt(plan)
+    for key in [it for it in plan.items if it.kind in _ADAPTED]:
+        try:
+            plan.items[key] = normal(plan.items[key])
+        except InvalidEntry as error:
+            _refuse(plan, key, error)
+    _limit_gateways(plan)
+    _require_providers(plan)
     while broken := list(_broken_chains(plan)):
         first = min(broken, key=lambda it: -ROUTING.index(it[0].kind))[0].kind  # resolvers break routers
         for key, fault in broken:
@@ -81,6 +98,12 @@ def pruned(plan: Plan, kind: type, part: Json, origin: Field) -> Json:
     for path, reason in list(_prune(kind, part, "")):
         plan.note(Level.DROPPED, Field(None, origin.resource, path=f"(as {path})"), reason)
     return part
+
+
+def remove_edits(edits: Json, verb: str, names: Collection[str]) -> None:
+    """`verb` is Set, Add or Remove."""
+    left = [it for it in edits[verb] if it not in names]
+    edits[verb] = left if verb == "Remove" else {it: edits[verb][it] for it in left}
 
 
 def file_name(folder: str, name: str) -> str:
@@ -159,6 +182,56 @@ def _fault(spec: Spec, value: Any) -> str:
     return ""
 
 
+def _drop_reserved(plan: Plan) -> None:
+    """Removes the edits of headers that Weft vouches for, and the export of the servers."""
+    ours = vouched_headers(entry_of(it) for key, it in plan.items.items() if key.kind == "jwt-provider")
+    for key, entry in plan.items.items():
+        if key.kind == "exported-services":
+            kept = [it for it in entry.get("Services", ()) if it["Name"] != SERVER_SERVICE]
+            if kept != entry.get("Services", []):
+                entry["Services"] = kept
+                plan.note_sources(Level.DROPPED, key, f"Weft never exports its servers, `{SERVER_SERVICE}`.")
+        if key.kind not in ROUTING:
+            continue
+        parts = (*(it.get("Destination", {}) for it in entry.get("Routes", ())), *entry.get("Splits", ()))
+        for edits in (it.get("RequestHeaders", {}) for it in parts):
+            for verb in list(edits):
+                names = [it for it in edits[verb] if it.lower().encode() in ours]
+                remove_edits(edits, verb, names)
+                for it in names:
+                    text = (
+                        f"Weft vouches for the header {it.lower()}, so the plan omits this edit. "
+                        "Only the Filters of a gateway's http-route may edit it."
+                    )
+                    plan.note_sources(Level.DROPPED if verb == "Add" else Level.WIDER, key, text)
+
+
+def _limit_gateways(plan: Plan) -> None:
+    """Removes the routes that would give a gateway more than it can load."""
+    loads: dict[str, list[HttpRoute | TcpRoute]] = {}
+    for key in sorted(it for it in plan.items if it.kind in (HttpRoute.KIND, TcpRoute.KIND)):
+        route = entry_of(plan.items[key])
+        assert isinstance(route, HttpRoute | TcpRoute)
+        grown = {it.name: [*loads.get(it.name, ()), route] for it in route.parents}
+        plan.spend(LOOKUP_STEPS * sum(map(len, grown.values())), plan.origins[key])
+        try:
+            for gateway, routes in grown.items():
+                check_load(gateway, routes)
+        except InvalidEntry as error:
+            _refuse(plan, key, error)
+        else:
+            loads |= grown
+
+
+def _require_providers(plan: Plan) -> None:
+    """A registry refuses intentions that name a missing JWT provider. The service would then have none."""
+    for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
+        holders = (entry, *(it for source in entry["Sources"] for it in source.get("Permissions", ())))
+        names = {it["Name"] for each in holders for it in each.get("JWT", {}).get("Providers", ())}
+        if missing := sorted(it for it in names if Key("jwt-provider", it) not in plan.items):
+            _refuse(plan, key, InvalidEntry("JWT", f"the plan lacks the provider {missing[0]!r}"))
+
+
 def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
     body, origin, text = plan.items.pop(key), plan.origins[key], f"Weft refuses {key}: {error}."
     if key.kind == INTENTIONS and (key.name == "*" or NAME.fullmatch(key.name)):
@@ -171,13 +244,13 @@ def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
     if origin.resource == str(key):
         plan.drop(origin, text, level)
     else:
-        for source in plan.sources.get(key, {"": origin}).values():
-            plan.note(level, source, text)
+        plan.note_sources(level, key, text)
 
 
 def _broken_chains(plan: Plan) -> Iterator[tuple[Key, WeftError]]:
     entries = {key: entry_of(it) for key, it in plan.items.items() if key.kind in KINDS}
     looked: list[Key] = []
+    cluster = Cluster("", plan.target.datacenter, "plan.consul")
     for key in entries:
         plan.spend(ENTRY_STEPS + LOOKUP_STEPS * len(looked), plan.origins[key])
         looked.clear()
@@ -190,6 +263,8 @@ def _broken_chains(plan: Plan) -> Iterator[tuple[Key, WeftError]]:
             return None if (kind, name) in above else entries.get(Key(kind, name))
 
         try:
-            compile_chain(key.name, plan.target.datacenter, lookup)
+            chain = compile_chain(key.name, cluster.datacenter, lookup)
+            if why := next(chain_troubles(cluster, chain), ""):
+                raise ImpossibleChain(why)
         except WeftError as error:
             yield key, error

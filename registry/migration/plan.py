@@ -88,6 +88,11 @@ class Plan:
         if level != Level.TODO:
             self._partial.add(about if isinstance(about, str) else about.resource)
 
+    def note_sources(self, level: Level, key: Key, text: str) -> None:
+        """A note for each resource that has a part in an item."""
+        for it in (self.sources.get(key) or {"": self.origins[key]}).values():
+            self.note(level, it, text)
+
     def remark(self, about: Field, text: str) -> None:
         """Reports a change that alters no answer, if the field is present."""
         if about:

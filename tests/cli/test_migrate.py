@@ -71,6 +71,7 @@ def test_app_mesh_moves_once(sides, migrate, stored, tmp_path):
     ]
     to = {"Service": "stock.local.r1", "RequestTimeout": "15s", "NumRetries": 2, "RetryOnStatusCodes": [503]}
     to["RetryOn"] = ["connect-failure", "refused-stream", "reset", "unavailable"]
+    to["RetryBodyBytes"] = 2**20
     assert stored("service-router/stock.local")["Routes"] == [
         {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": to}
     ]

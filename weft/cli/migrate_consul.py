@@ -73,6 +73,10 @@ def read_dump(
     kinds, has_services = {kind for it in parts for kind in of_part.get(it, ())}, "services" in parts
     settings, policies = consul.settings, (consul.token or {}).get("Policies") or ()
     parts_of_files = [_definitions(it) for it in files if has_services]
+    instances = consul.instances() if has_services else []
+    nodes = consul.get("/v1/catalog/nodes") if {"config", "queries", "services"} & set(parts) else []
+    bridged = {it["Node"]["Node"] for it in instances if mark_of(it["Service"])}
+    occupied = {it["Node"]["Node"] for it in instances if not mark_of(it["Service"])}
     return Dump(
         settings=settings,
         now=utc_now(),
@@ -81,7 +85,9 @@ def read_dump(
         is_whole=not settings.has_acls or any(it["ID"] == GLOBAL_MANAGEMENT_ID for it in policies),
         needs_list_right=bool(consul.agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy")),
         others=list(_others(consul)),
-        instances=[it for it in consul.instances() if not mark_of(it["Service"])] if has_services else (),
+        instances=[it for it in instances if not mark_of(it["Service"])],
+        nodes=[it for it in nodes if it["Node"] in occupied or it["Node"] not in bridged],
+        empty_nodes={it["Node"] for it in nodes if has_services} - occupied,
         agents=[_agent(it) for it in (consul, *agents) if has_services],
         files=[it for services, _ in parts_of_files for it in services],
         file_checks=[it for _, checks in parts_of_files for it in checks],

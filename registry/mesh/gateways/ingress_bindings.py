@@ -1,6 +1,6 @@
 """Which routes attach to which listeners of an ingress gateway, and which services they lead to."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -82,17 +82,19 @@ def check_capacity(state: State, entry: Entry) -> None:
         others = (
             it for it in routes_naming(state, gateway) if (it.kind, it.name) != (entry.kind, entry.name)
         )
-        routes = [entry, *others]
-        http = [it for it in routes if isinstance(it, HttpRoute)]
-        for what, count, most in (
-            ("matches", sum(len(rule.matches) or 1 for it in http for rule in it.rules), MATCHES_MAX),
-            ("services", len({to.upstream for it in routes for to in it.services}), SERVICES_MAX),
-            ("JWT providers", len({name for it in http for name in it.providers}), PROVIDERS_MAX),
-        ):
-            reason = (
-                f"gateway {gateway!r} would have {count} {what}, the most is {most}; use a second gateway"
-            )
-            refuse_unless(count <= most, "", "Parents", reason)
+        check_load(gateway, [entry, *others])
+
+
+def check_load(gateway: str, routes: Sequence[Route]) -> None:
+    """Of all routes of one gateway. Raises InvalidEntry."""
+    http = [it for it in routes if isinstance(it, HttpRoute)]
+    for what, count, most in (
+        ("matches", sum(len(rule.matches) or 1 for it in http for rule in it.rules), MATCHES_MAX),
+        ("services", len({to.upstream for it in routes for to in it.services}), SERVICES_MAX),
+        ("JWT providers", len({name for it in http for name in it.providers}), PROVIDERS_MAX),
+    ):
+        reason = f"gateway {gateway!r} would have {count} {what}, the most is {most}; use a second gateway"
+        refuse_unless(count <= most, "", "Parents", reason)
 
 
 def listed_services(

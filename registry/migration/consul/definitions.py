@@ -5,7 +5,8 @@ Weft would take the Envoys for its sidecars.
 """
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
+from posixpath import dirname
 from typing import Any, NamedTuple
 
 from ...catalog.tables.checks import NODE_ALIVE_ID
@@ -27,6 +28,7 @@ _UPSTREAM = (
 _SCRIPT = ("Args", "ScriptArgs")
 _CHECK_HEAD = ("id", "checkid", "serviceid", "token")
 _NO_TOKEN = "The file has no token. Give it when you register the service."
+_USUAL_CHECKS = "The sidecar gets Weft's usual checks instead."
 _DERIVED = ("Datacenter", "ContentHash", "CreateIndex", "ModifyIndex")
 _AUTOMATIC_ADDRESSES = ("lan_ipv4", "wan_ipv4", "lan_ipv6", "wan_ipv6", "consul-virtual")
 _CONFIG = {key for key, it in fields_of(UpstreamConfig).items() if it.spec.is_supported}
@@ -50,23 +52,31 @@ def define_all(
     defaults: Defaults,
 ) -> set[str]:
     """Returns the names of the services. `file_checks` stand beside the services in their files."""
-    names, ids, beside = set[str](), set[str](), defaultdict(list)
+    names, beside = set[str](), defaultdict(list)
     for file, body in file_checks:
         beside[Field(body, "check", file)["ServiceID"].text()].append(Field(body, "check", file))
+    read: dict[str, Field] = {}
     for number, (file, body) in enumerate(files, 1):
-        head = Field(body, "service", file)
-        name = (head["ID"] or head["Name"]).required()
-        name += f"-{number}" if name in ids else ""
-        ids.add(name)
-        service = plan.read(Field(body, f"service/{name}", file))
+        name = _id_of(Field(body, "service", file))
+        name += f"-{number}" if name in read else ""
+        read[name] = plan.read(Field(body, f"service/{name}", file))
+    separate, meshed = _separate_proxies(read.values()), set[str]()
+    merged = set(separate.values())
+    for name, service in read.items():
+        if service in merged:
+            for key in ("Check", "Checks"):
+                plan.drop(service[key], _USUAL_CHECKS)
+            plan.drop(service["Token"], _NO_TOKEN, Level.TODO)
+            continue
         checks = {it: service[it].take() for it in ("Check", "Checks") if service[it]}
         if more := [_as_part(plan, service, it) for it in beside.pop(name, ())]:
             checks["Checks"] = [*(it.value for it in service["Checks"]), *more]
         if any(it[key] for it in (service["Check"], *Field(checks, "")["Checks"]) for key in _SCRIPT):
             plan.note(Level.TODO, service, "It has a script check. The agent must allow script checks.")
-        sidecar = service["Connect"]["SidecarService"]
+        sidecar = separate.get(service, service["Connect"]["SidecarService"])
         if made := _definition(plan, service, sidecar, defaults):
             define(plan, name, made | checks, service)
+        meshed.update([name] if sidecar else ())
         names.add(service["Name"].text())
     for it in (it for group in beside.values() for it in group):
         _node_check(plan, (it["ID"] or it["CheckID"] or it["Name"]).text())
@@ -77,9 +87,12 @@ def define_all(
         for check in (it for it in by_service[""] if it["CheckID"] != NODE_ALIVE_ID):
             _node_check(plan, f"{agent.node}/{check['CheckID']}")
         own = [it for it in agent.services if BRIDGE not in (it.get("Meta") or ())]
-        proxies = {it["Proxy"].get("DestinationServiceID"): it for it in own if it.get("Proxy")}
+        proxies = {_served_by(Field(it, "")): it for it in own if it.get("Proxy")}
+        for name in (read.keys() & proxies.keys()) - meshed:
+            text = "The files lack the proxy that the agent has for it. Add a sidecar_service to its file."
+            plan.note(Level.DROPPED, read[name], text)
         attached = {proxies[it["ID"]]["ID"] for it in own if it["ID"] in proxies}
-        for row in (it for it in own if it["ID"] not in ids and it["ID"] not in attached):
+        for row in (it for it in own if it["ID"] not in read and it["ID"] not in attached):
             body = compact(row | {"Sidecar": proxies.get(row["ID"])}) | {"Meta": row.get("Meta") or None}
             body["Weights"] = row.get("Weights")
             service = plan.read(Field(body, f"service/{agent.node}/{row['ID']}"))
@@ -89,9 +102,29 @@ def define_all(
             for check in by_service[body["Sidecar"]["ID"]] if "Sidecar" in body else ():
                 if check.get("Type", "tcp") not in ("tcp", "alias"):
                     place = Field(None, service.resource, path=f"check {check['CheckID']}")
-                    plan.note(Level.DROPPED, place, "The sidecar gets Weft's usual checks instead.")
+                    plan.note(Level.DROPPED, place, _USUAL_CHECKS)
             names.add(row["Service"])
     return names
+
+
+def _id_of(service: Field) -> str:
+    return (service["ID"] or service["Name"]).required()
+
+
+def _served_by(proxy: Field) -> str:
+    return (proxy["Proxy"]["DestinationServiceID"] or proxy["Proxy"]["DestinationServiceName"]).text()
+
+
+def _separate_proxies(services: Collection[Field]) -> dict[Field, Field]:
+    """For each service without a sidecar_service, the connect-proxy that its folder defines for it."""
+    proxies = {
+        (dirname(it.file), _served_by(it)): it for it in services if it["Kind"].text() == "connect-proxy"
+    }
+    found = {}
+    for it in (it for it in services if not (it["Kind"] or it["Connect"]["SidecarService"])):
+        if proxy := proxies.pop((dirname(it.file), _id_of(it)), None):
+            found[it] = proxy
+    return found
 
 
 def _as_part(plan: Plan, service: Field, check: Field) -> Json:

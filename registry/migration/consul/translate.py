@@ -1,6 +1,7 @@
 """Sorts what a Consul datacenter holds into what Weft takes and what it does not."""
 
 import base64
+import re
 from collections.abc import Collection, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
@@ -39,6 +40,8 @@ _BOOKKEEPING = (
     "Namespace",
     "Partition",
 )
+_OWN_META = ("consul-", "weft-")  # agents set these keys themselves
+_NODE_META = re.compile(r"\bNode\W+Meta\b")
 _LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)  # leaves time between the plan and the write
 
 
@@ -57,6 +60,8 @@ class Dump:
     files: Sequence[tuple[str, Json]] = ()  # service definitions, each with its file
     file_checks: Sequence[tuple[str, Json]] = ()  # that stand beside them
     instances: Sequence[Json] = ()  # of the catalog, as `health/service` shows them
+    nodes: Sequence[Json] = ()  # as `catalog/nodes` shows them
+    empty_nodes: Collection[str] = ()  # that have no service
 
 
 def translate(dump: Dump, target: Target) -> Plan:
@@ -70,6 +75,7 @@ def translate(dump: Dump, target: Target) -> Plan:
         elif not is_built_in(row) and not _row(plan, key, row, refused, dump.now):
             refused.add(key)
     _services(plan, dump, defaults)
+    _nodes(plan, dump)
     if not plan.tally():
         raise UsageError("Consul has nothing to move; check --consul-addr and the token")
     for name in dump.others:
@@ -98,6 +104,31 @@ def _services(plan: Plan, dump: Dump, defaults: Defaults) -> None:
             text = "No definition was read. Give --agent or --definitions, or register the service with Weft."
             resource = f"service/{name if service in defined else service}"
             plan.drop(plan.read(Field(name, resource)), text, Level.TODO)
+
+
+def _nodes(plan: Plan, dump: Dump) -> None:
+    """Only a node without an agent keeps its metadata."""
+    written = {it["Node"] for key, it in plan.items.items() if key.kind == external.KIND}
+    lost = set[str]()
+    for node in (it for it in dump.nodes if it["Node"] not in written):
+        resource = Field(node["Node"], f"node/{node['Node']}")
+        resource.take()
+        if keys := sorted(it for it in node.get("Meta") or () if not it.startswith(_OWN_META)):
+            lost.update(keys)
+            text = f"Weft's agents have no node metadata. Add {', '.join(keys)} to the Meta of the services."
+            plan.note(Level.DROPPED, plan.read(resource), text)
+        if node["Node"] in dump.empty_nodes:
+            text = "It has no service. Start Weft's agent there, or write the node with catalog/register."
+            plan.drop(plan.read(resource), text, Level.TODO)
+    for key, body in plan.items.items() if lost else ():
+        if key.kind == "query" and body.get("Service", {}).get("NodeMeta"):
+            text = "NodeMeta finds no instance on a node with an agent. Select by ServiceMeta."
+            plan.note_sources(Level.DROPPED, key, text)
+        subsets = Field(body, str(key))["Subsets"].pairs() if key.kind == RESOLVER else ()
+        for it in (it["Filter"] for _, it in subsets if _NODE_META.search(it["Filter"].text())):
+            plan.note(
+                Level.DROPPED, it, "Node.Meta is empty on a node with an agent. Select by Service.Meta."
+            )
 
 
 def _external(plan: Plan, key: Key, instance: Json) -> None:

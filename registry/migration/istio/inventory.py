@@ -16,7 +16,24 @@ from .labels import LabelIndex
 _POD_OWNERS = ("Deployment", "StatefulSet", "DaemonSet", "Rollout")
 _PROTOCOLS = {"http": "http", "http2": "http2", "kubernetes.io/h2c": "http2", "grpc": "grpc"}
 _OPAQUE = ("tcp", "tls", "https", "mongo", "mysql", "redis")
+_INJECT = "sidecar.istio.io/inject"
 _DOMAIN = ".svc.cluster.local"
+NO_SIDECAR = (
+    "It has no sidecar in Istio. It gets one, so routes and policies now apply to it. "
+    "The plan treats it as a caller without a principal, unless --identity names its service."
+)
+_ENTER = "Only sidecars reach the service. Publish it with an ingress gateway."
+_SERVICE_LOSSES = {
+    "type": _ENTER,
+    "externalIPs": _ENTER,
+    "externalName": "The name leads nowhere. Register the host as an external service of an egress gateway.",
+    "sessionAffinity": "Calls go to any instance. Hash on SourceIP in the resolver's LoadBalancer.",
+    "internalTrafficPolicy": "Calls go to instances on all machines. See PrioritizeByLocality.",
+}
+_ENTRY_LOSSES = {
+    "addresses": "Calls to these addresses bypass the mesh. Call the host name, which has a virtual address.",
+    "exportTo": "Callers of all namespaces find the service. Limit them with intentions.",
+}
 ONE_PORT = "A Weft service has one TCP port, so calls to this one fail. Define a service for each port."
 UNKNOWN_HOST = "No Service or ServiceEntry in the input has this host. Calls fail until you register it."
 HALF_NAME = "Istio takes a host with a dot as it is, so this names no Service. Write the full name."
@@ -40,6 +57,7 @@ class Workload(NamedTuple):
     address: str
     resource: Field
     is_machine: bool = False  # its ports have the names of the service's ports
+    has_principal: bool = True  # Istio has a proxy for it
 
 
 @dataclass
@@ -69,6 +87,7 @@ class Inventory:
         self.services: dict[str, Service] = {}
         self.hosts: dict[str, str] = {}  # a full host name -> its service
         self.used_routes: set[Field] = set()
+        self.gateways: dict[str, str] = {}  # a Gateway -> the api-gateway that has its servers
         self._kinds: dict[str, dict[str, Field]] = defaultdict(dict)
         self._asked: set[str] = set()
         tops = [it for file, value, _ in documents for it in self._unlisted(Field(value, "", file))]
@@ -168,6 +187,9 @@ class Inventory:
         add_once(self._kinds[kind], self.name(top), resource)
 
     def _workloads(self) -> Iterator[Workload]:
+        spaces = {it["metadata"]["name"].text(): it for it in self.all("Namespace")}
+        for it in spaces.values():
+            it.take()  # its labels say whether pods get sidecars
         for resource in (it for kind in (*_POD_OWNERS, "Pod") for it in self.all(kind)):
             pod = resource["spec"]["template"] or resource
             ports = {
@@ -178,7 +200,11 @@ class Inventory:
             account = pod["spec"]["serviceAccountName"] or pod["spec"]["serviceAccount"]
             text = "Weft takes labels, ports and the service account. Run the program, and add its checks."
             self.plan.drop(resource["spec"], text, Level.TODO)
-            yield self._workload(resource, pod["metadata"]["labels"].text_map(), account, ports)
+            made = self._workload(resource, pod["metadata"]["labels"].text_map(), account, ports)
+            if not _has_proxy(pod, spaces.get(made.namespace)):
+                self.plan.note(Level.CHANGED, resource, NO_SIDECAR)
+                made = made._replace(has_principal=False)
+            yield made
         for resource in (*self.all("WorkloadEntry"), *self.all("WorkloadGroup")):
             yield self.machine(resource, resource["spec"]["template"] or resource["spec"])
             self.plan.drop(resource["spec"]["probe"], "Add a Check to the service definition.")
@@ -210,10 +236,16 @@ class Inventory:
             ):
                 if spec[key].value == usual:
                     spec.skip(key)
+            for key, text in _SERVICE_LOSSES.items():
+                for unread in spec[key].unread():
+                    self.plan.drop(unread, _SERVICE_LOSSES["externalName"] if spec["externalName"] else text)
             self._fill(self.service(resource["metadata"]["name"].text(), resource), spec, spec["selector"])
         for resource in filter(is_inside, self.all("ServiceEntry")):
             spec = resource["spec"]
             spec.skip("resolution")
+            if spec["exportTo"].texts() != ["*"]:
+                self.plan.drop(spec["exportTo"], _ENTRY_LOSSES["exportTo"])
+            self.plan.drop(spec["addresses"], _ENTRY_LOSSES["addresses"])
             inline = [self.machine(resource, it) for it in spec["endpoints"]]
             for host in spec["hosts"].texts():
                 service = self.service(host, resource)
@@ -245,6 +277,7 @@ class Inventory:
             if service.port or port["protocol"].text().upper() in ("UDP", "SCTP"):
                 self.plan.drop(port, ONE_PORT)
                 continue
+            self.plan.drop(port["nodePort"], _ENTER)
             service.port = (port["number"] or port["port"]).integer()
             name = service.port_name = port["name"].text()
             self.plan.entry("service-defaults", service.name, port)["VirtualPort"] = service.port
@@ -261,6 +294,26 @@ class Inventory:
         service.workloads = [it for it in before if it.is_machine or service.target_port in it.ports]
         if before and not service.workloads:
             self.plan.note(Level.DROPPED, target_port, "No workload in the input has this port. Calls fail.")
+
+
+def _has_proxy(pod: Field, namespace: Field | None) -> bool:
+    """By Istio's rules of injection. A namespace that the input lacks counts as one with injection."""
+    spec, own = pod["spec"], pod["metadata"]["labels"].text_map()
+    if any(
+        it["name"].text() == "istio-proxy" for key in ("containers", "initContainers") for it in spec[key]
+    ):
+        return True
+    shared = (
+        {"istio-injection": "enabled"} if namespace is None else namespace["metadata"]["labels"].text_map()
+    )
+    if spec["hostNetwork"].flag():
+        return False
+    if (shared | own).get("istio.io/dataplane-mode") == "ambient":
+        return True
+    wish = own.get(_INJECT, pod["metadata"]["annotations"][_INJECT].text())
+    if wish.lower() not in ("", "true", "y", "yes", "on") or shared.get("istio-injection") == "disabled":
+        return False
+    return shared.get("istio-injection") == "enabled" or "istio.io/rev" in shared | own or _INJECT in own
 
 
 def protocol_named(word: str) -> str:

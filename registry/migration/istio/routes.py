@@ -1,8 +1,10 @@
 """A VirtualService becomes a router for each host, with splitters and faults."""
 
 import re
+from urllib.parse import unquote_plus
 
 from .. import traffic
+from ..like_envoy import reads_path
 from ..plan import Json, Key, Level, compact
 from ..source import Field
 from ..traffic import NO_ROUTE
@@ -41,6 +43,9 @@ class Router:
             self._mesh.used_routes.add(route)
             routes = plan.entry("service-router", self._name, self._resource).setdefault("Routes", [])
             to = self._destination(route, f"{self._name}.r{len(routes) + 1}")
+            if self._gateway == MESH and route["directResponse"] and any(map(reads_path, matches)):
+                text = "A path with `..` gets past this route. Deny the path with an intention."
+                plan.note(Level.WIDER, route, text)
             for match in matches or [{}]:
                 own = to | self._rewrite(route["rewrite"]["uri"], match)
                 routes.append({"Match": {"HTTP": match} if match else None, "Destination": own})
@@ -173,7 +178,15 @@ class Router:
             (abort, {"Abort": {"HTTPStatus": abort["httpStatus"].integer(503)}}),
             (delay, {"Delay": {"Fixed": delay["fixedDelay"].text()}}),
         ]
-        scope = compact({"HTTP": match, "Sources": [] if self._gateway == MESH else [self._gateway]}) or None
+        scope = (
+            compact(
+                {
+                    "HTTP": match,
+                    "Sources": [] if self._gateway == MESH else [self._mesh.gateways[self._gateway]],
+                }
+            )
+            or None
+        )
         for service in sorted({self._target(it["destination"])["Service"] for it in route["route"]}):
             for origin, effect in effects:
                 if percent := (origin["percentage"]["value"] or origin["percent"]).number():
@@ -221,7 +234,7 @@ def _condition(name: str, test: Field) -> Json:
 
 def _query(condition: Json) -> Json:
     if "Prefix" in condition:
-        condition["Regex"] = re.escape(condition.pop("Prefix")) + ".*"
+        condition["Regex"] = re.escape(unquote_plus(condition.pop("Prefix"))) + ".*"
     return condition
 
 

@@ -25,6 +25,10 @@ class Identity(NamedTuple):
     account: str
 
 
+NOBODY = Identity("", "")
+"""A workload without a proxy. It has no principal, so no pattern fits it."""
+
+
 class Callee(NamedTuple):
     ports: frozenset[int]  # of its workloads
     issuers: Mapping[str, str]  # of its JWT providers, by the provider's name
@@ -36,7 +40,7 @@ class Rule:
     ) -> None:
         """`known` are the identities of the callers that the input names."""
         self._mesh, self._rule, self._callee, self._known = mesh, rule, callee, known
-        self.action = action
+        self.action, self.origin = action, rule
         self.accounts: set[str] = set()
         """The service accounts that it may treat unlike an unknown caller; `*` stands for all."""
         self._headers: list[Json] = []
@@ -101,8 +105,8 @@ class Rule:
         return not is_negated if True in verdicts else None if None in verdicts else is_negated
 
     def _is(self, kind: str, pattern: str, caller: Identity | None) -> Verdict:
-        if pattern == "*":
-            return True
+        if caller == NOBODY or pattern == "*":
+            return caller != NOBODY
         domain = self._mesh.options.trust_domain
         if kind == "serviceAccounts":
             if "/" not in pattern:

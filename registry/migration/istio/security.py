@@ -9,7 +9,7 @@ from ..admission import INTENTIONS
 from ..plan import Json, Level, compact
 from ..source import Field
 from .inventory import Inventory, Service
-from .rules import Callee, Identity, Rule
+from .rules import NOBODY, Callee, Identity, Rule
 
 _NEEDS_TOKEN = {"from": [{"source": {"notRequestPrincipals": ["*"]}}]}
 _ALL_REQUESTS = {"PathPrefix": "/"}
@@ -45,10 +45,15 @@ def translate_security(mesh: Inventory) -> None:
         for it in resource.unread():
             plan.drop(it, "Weft does not know this part of a policy.", Level.WIDER)
     for name in mesh.services.keys() - bound.keys() if not plan.target.allows_calls else ():
-        text = "No policy covers it, so Istio allows all callers. Weft denies them until you add intentions."
+        text = "No policy covers it, so Istio allows all callers. If Weft's default is deny, add intentions."
         plan.note(Level.TODO, f"service {name}", text)
-    modes = [_peer_mode(mesh, it) for it in mesh.all("PeerAuthentication")]
-    if bound or "STRICT" in modes:
+    strict = [it for it in mesh.all("PeerAuthentication") if _peer_mode(mesh, it) == "STRICT"]
+    for resource in strict if callers.nameless else ():
+        _deny_nameless(mesh, resource, callers.nameless)
+    if bound:
+        text = "A caller that may call nothing of a service can get a connection reset, where Istio sent 403."
+        plan.note(Level.CHANGED, "", text)
+    if bound or strict:
         text = "Callers can bypass a sidecar, unless its application listens only on loopback."
         plan.note(Level.WIDER, "", text)
 
@@ -73,7 +78,25 @@ def _peer_mode(mesh: Inventory, resource: Field) -> str:
     for it in (spec["mtls"], *dict(spec["portLevelMtls"].pairs()).values()):
         if it["mode"].choice("UNSET", "STRICT", "PERMISSIVE", "DISABLE") in ("PERMISSIVE", "DISABLE"):
             mesh.plan.drop(it["mode"], "The sidecar refuses plaintext. Use an ingress gateway for it.")
-    return spec["mtls"]["mode"].text()
+    return spec["mtls"]["mode"].text().upper()
+
+
+def _deny_nameless(mesh: Inventory, strict: Field, names: Collection[str]) -> None:
+    """STRICT kept out the workloads without a proxy, and in Weft they have one."""
+    namespace, labels = mesh.namespace(strict), _labels(strict)
+    for service in mesh.services.values():
+        mesh.plan.spend(1, strict)
+        if service.is_outside or namespace not in (service.namespace, mesh.options.root_namespace):
+            continue
+        fits = zip(mesh.fits(labels, service.workloads, strict), service.workloads, strict=True)
+        if service.workloads and not any(is_selected and it.has_principal for is_selected, it in fits):
+            continue
+        entry = mesh.plan.entry(INTENTIONS, service.name, strict)
+        others = [it for it in entry.get("Sources", ()) if it["Name"] not in names]
+        entry["Sources"] = [*({"Name": it, "Action": "deny"} for it in sorted(names)), *others]
+        mesh.plan.spend_on(entry, strict)
+        text = "The plan denies the services that have a workload without a sidecar in Istio; see --identity."
+        mesh.plan.note(Level.CHANGED, strict, text)
 
 
 def _labels(resource: Field) -> dict[str, str]:
@@ -132,15 +155,18 @@ class _Callers:
     """The identities of each service, from its workloads and from the options."""
 
     def __init__(self, mesh: Inventory) -> None:
+        workloads = [(name, it) for name, service in mesh.services.items() for it in service.workloads]
+        told = {name for _, name in mesh.options.identities}
         pairs = [
-            (name, Identity(it.namespace, it.account))
-            for name, service in mesh.services.items()
-            for it in service.workloads
+            (name, Identity(it.namespace, it.account) if it.has_principal else NOBODY)
+            for name, it in workloads
+            if it.has_principal or name not in told
         ]
+        self.nameless = {name for name, identity in pairs if identity == NOBODY}
         for text, name in mesh.options.identities:
             namespace, _, account = text.rpartition("/")
             pairs.append((name, Identity(namespace or mesh.options.namespace, account)))
-        self.known = {identity for _, identity in pairs}
+        self.known = {it for _, it in pairs} | {Identity(it.namespace, it.account) for _, it in workloads}
         self._identities: dict[str, set[Identity]] = defaultdict(set)
         self._by_account: dict[str, set[str]] = defaultdict(set, {"*": {name for name, _ in pairs}})
         for name, identity in pairs:
@@ -149,7 +175,7 @@ class _Callers:
 
     def named_by(self, rules: list[Rule]) -> dict[str, set[Identity]]:
         accounts = {it for rule in rules for it in rule.accounts}
-        names = sorted(name for it in accounts for name in self._by_account[it])
+        names = sorted(self.nameless.union(*(self._by_account[it] for it in accounts)))
         return {name: self._identities[name] for name in names}
 
 
@@ -175,9 +201,30 @@ def _intentions(
             else:
                 rules.append(Rule(mesh, rule, action, callee, callers.known))
     others = _decision(rules, [None], is_open=not allowing)
-    named = {name: _decision(rules, it, is_open=not allowing) for name, it in callers.named_by(rules).items()}
+    named = {
+        name: _for_service(mesh, rules, name, it, is_open=not allowing)
+        for name, it in callers.named_by(rules).items()
+    }
     entry["Sources"] = [{"Name": name, **it} for name, it in named.items() if it != others]
     entry["Sources"].append({"Name": "*", **others})
+
+
+def _for_service(
+    mesh: Inventory, rules: list[Rule], name: str, identities: Collection[Identity], *, is_open: bool
+) -> Json:
+    """An intention names a service, so its workloads get only the access that all of them had."""
+    first, *others = (_decision(rules, [it], is_open=is_open) for it in identities)
+    if all(it == first for it in others):
+        return first
+    text = (
+        f"It tells the workloads of {name} apart, and intentions name services. They all get the access that "
+        "they share. Define a service for each account."
+    )
+    for rule in rules:
+        one, *rest = (rule.permissions([it]) for it in identities)
+        if any(it != one for it in rest):
+            mesh.plan.note(Level.DROPPED, rule.origin, text)
+    return _decision(rules, identities, is_open=is_open)
 
 
 def _decision(rules: list[Rule], caller: Collection[Identity | None], *, is_open: bool) -> Json:

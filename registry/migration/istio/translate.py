@@ -10,7 +10,7 @@ from ..documents import Document
 from ..plan import Json, Level, Plan, Target, compact
 from ..source import Field
 from .destinations import Destinations
-from .gateways import attach, covers, gateway, report_unmatched
+from .gateways import attach, covers, gateways, move_forwarded, report_unmatched
 from .inventory import HALF_NAME, Inventory, Options, Service
 from .outside import Outside
 from .routes import MESH, Router, close_router, gateway_names
@@ -104,12 +104,12 @@ def _oldest_first(mesh: Inventory, kind: str) -> list[Field]:
 
 def _virtual_services(mesh: Inventory, outside: Outside) -> None:
     plan, routed = mesh.plan, set[str]()
-    listeners = {mesh.name(it): gateway(mesh, it) for it in mesh.all("Gateway")}
+    listeners = gateways(mesh, _oldest_first(mesh, "Gateway"))
     for resource in _oldest_first(mesh, "VirtualService"):
-        spec, is_used = resource["spec"], False
+        spec, is_used, added = resource["spec"], False, set[tuple[str, str]]()
         names = gateway_names(mesh, spec["gateways"], resource) or [MESH]
         for name in (it for it in names if it != MESH):
-            if attach(mesh, outside, resource, listeners.get(name, [])):
+            if attach(mesh, outside, resource, listeners.get(name, []), added):
                 is_used = True
             else:
                 plan.drop(spec["gateways"], f"The plan has no listener of {name} for these routes.")
@@ -141,6 +141,7 @@ def _virtual_services(mesh: Inventory, outside: Outside) -> None:
         for route in {*spec["http"], *spec["tcp"]} - mesh.used_routes:
             plan.drop(route, "No call takes this route in Weft.")
     report_unmatched(mesh)
+    move_forwarded(mesh)
 
 
 def _called(mesh: Inventory, outside: Outside, host: str, resource: Field) -> Service:

@@ -80,6 +80,7 @@ def test_a_route_keeps_its_match_and_its_policies():
         "NumRetries": 3,
         "RetryOn": ["5xx", "internal"],
         "PerTryTimeout": "250ms",
+        "RetryBodyBytes": 2**20,
         "RetryBudget": {"Percent": 100, "Min": 10_000},
     }
 
@@ -112,6 +113,18 @@ def test_tcp_goes_to_the_heaviest_target():
 def test_a_gateway_that_checked_client_certificates_stays_closed():
     plan = planned(listening("virtualGateway", "g", tls={"mode": "STRICT", "validation": {"trust": {}}}))
     assert (plan.items, dropped(plan)) == ({}, ["virtualGateway/g spec.listeners[0]"])
+
+
+@pytest.mark.parametrize(("prefix", "keeps"), [("/a", True), ("/", None)])
+def test_a_gateway_that_reads_paths_keeps_their_slashes(prefix, keeps):
+    to = {"target": {"virtualService": {"virtualServiceName": "s"}}}
+    spec = {"match": {"prefix": prefix}, "action": to}
+    plan = routed(
+        listening("virtualGateway", "g"),
+        described("gatewayRoute", "x", {"virtualGatewayName": "g"}, httpRoute=spec),
+    )
+    assert plan.items.get(("service-defaults", "g"), {}).get("KeepSlashes") is keeps
+    assert [it.resource for it in plan.notes if "TrustedProxies" in it.text] == [""]
 
 
 def test_terraform_state_gives_the_same_plan():

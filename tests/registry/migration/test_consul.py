@@ -65,11 +65,72 @@ def test_a_token_never_moves_without_one_of_its_policies():
     assert not plan.items
 
 
+def test_the_plan_has_nothing_that_a_registry_would_refuse():
+    exports = [{"Name": it, "Consumers": [{"Peer": "west"}]} for it in ("consul", "api")]
+    source = {"Name": "web", "Action": "allow"}
+    plan = planned(
+        ("exported-services", {"Kind": "exported-services", "Name": "default", "Services": exports}),
+        entry("splitter", Splits=[{"Weight": 100, "RequestHeaders": {"Remove": ["X_Real_IP", "a"]}}]),
+        entry("intentions", Sources=[source], JWT={"Providers": [{"Name": "absent"}]}),
+    )
+    assert plan.items["exported-services", "default"]["Services"] == exports[1:]
+    assert plan.items["service-splitter", "api"]["Splits"][0]["RequestHeaders"] == {"Remove": ["a"]}
+    assert plan.items["service-intentions", "api"]["Sources"] == [{"Name": "*", "Action": "deny"}]
+    assert not any(it["whole"] for it in plan.tally().values())
+
+
+def test_a_gateway_gets_no_more_routes_than_it_can_load(monkeypatch):
+    monkeypatch.setattr("registry.mesh.gateways.ingress_bindings.MATCHES_MAX", 1)
+    route = {"Kind": "http-route", "Parents": [{"Name": "g"}], "Rules": [{"Services": [{"Name": "api"}]}]}
+    plan = planned(*(("http-route", route | {"Name": it}) for it in "ab"))
+    assert plan.tally() == {"http-route": {"whole": 1, "left out": 1}}
+
+
+@pytest.mark.parametrize("merges", [False, True])
+def test_keep_slashes_never_overrides_the_mesh_entry(merges):
+    http = {"Incoming": {"RequestNormalization": {"MergeSlashes": merges}}}
+    source = {"Name": "web", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/a"}}]}
+    plan = planned(
+        ("mesh", {"Kind": "mesh", "Name": "mesh", "HTTP": http}), entry("intentions", Sources=[source])
+    )
+    assert (("service-defaults", "api") in plan.items) is not merges
+
+
+def test_what_selects_by_the_metadata_of_agents_is_partial():
+    plan = planned(
+        ("query", {"ID": "1", "Name": "q", "Service": {"Service": "db", "NodeMeta": {"rack": "a"}}}),
+        entry("resolver", Subsets={"r": {"Filter": "Node.Meta.rack == a"}}),
+        nodes=[
+            {"Node": "c1", "Meta": {"rack": "a"}},
+            {"Node": "c2", "Meta": {"consul-network-segment": ""}},
+            {"Node": "lonely"},
+        ],
+        empty_nodes={"lonely"},
+    )
+    assert plan.tally() == {
+        "node": {"partial": 1, "left out": 1},
+        "query": {"partial": 1},
+        "service-resolver": {"partial": 1},
+    }
+
+
+def test_a_separate_proxy_becomes_the_sidecar_of_its_service():
+    upstreams = [{"destination_name": "api", "local_bind_port": 9110}]
+    proxy = {"destination_service_name": "solo", "upstreams": upstreams}
+    solo = "d/a.json", {"name": "solo", "port": 1}
+    plan = planned(files=[("d/b.json", {"name": "p", "kind": "connect-proxy", "proxy": proxy}), solo])
+    (made,) = plan.definitions.values()
+    assert made["Connect"]["SidecarService"]["Proxy"]["Upstreams"][0]["LocalBindPort"] == 9110
+    assert plan.tally() == {"service": {"whole": 2}}
+    rows = [{"ID": "solo"}, {"ID": "p", "Proxy": {"DestinationServiceID": "solo"}}]
+    assert planned(files=[solo], agents=[Agent("n", rows, [])]).tally() == {"service": {"partial": 1}}
+
+
 def test_an_entry_loses_single_values():
     to = {"NumRetries": 1, "RetryOn": ["reset", "envoy-ratelimited"], "Novel": 1}
     plan = planned(entry("router", Routes=[{"Destination": to}]))
     assert plan.items["service-router", "api"]["Routes"] == [
-        {"Destination": {"NumRetries": 1, "RetryOn": ["reset"]}}
+        {"Destination": {"NumRetries": 1, "RetryOn": ["reset"], "RetryBodyBytes": 2**20}}
     ]
     assert fields(plan, "dropped") == ["Routes[0].Destination.Novel", "Routes[0].Destination.RetryOn[1]"]
 

@@ -57,6 +57,7 @@ def test_each_match_is_a_route_with_the_default_retries():
         "PrefixRewrite": "/",
         "NumRetries": 2,
         "RetryOn": ["connect-failure", "refused-stream", "unavailable", "cancelled"],
+        "RetryBodyBytes": 2**20,
         "Mirrors": [{"Service": "shadow"}],
     }
     assert list(plan.items["service-resolver", "api"]["Subsets"]) == ["v-1", "v2"]
@@ -70,7 +71,7 @@ def test_a_request_that_istio_answered_itself_does_not_reach_the_service():
     unclear = blocked | {"match": [{"sourceLabels": {"app": "x"}}]}
     plan = planned(resource("VirtualService", "v", hosts=["api"], http=[blocked, unclear, {"route": TO_API}]))
     assert plan.items["service-router", "api"]["Routes"][0]["Destination"] == {"Service": "no-route"}
-    assert places(plan, "wider") == ["VirtualService/v spec.http[1].match[0]"]
+    assert places(plan, "wider") == [f"VirtualService/v spec.http{it}" for it in ("[0]", "[1].match[0]")]
 
 
 def test_a_subset_selects_the_definition_of_its_workload():

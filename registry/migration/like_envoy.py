@@ -1,0 +1,123 @@
+"""All three sources run Envoy. Sets what makes Weft's proxies act as it did, and reports the rest."""
+
+from collections import Counter
+from collections.abc import Iterator
+from urllib.parse import unquote_plus
+
+from .plan import Json, Key, Level, Plan
+
+RETRY_BODY_BYTES = 2**20  # Envoy's default buffer
+PATHS = (
+    "Where an intention, a fault or a gateway reads the path, `\\`, escaped dots and broken escapes get 400. "
+    "A deny also covers the path with `%2F` and `//` read as `/`."
+)
+SLASHES = "Because the mesh entry normalises paths, the plan sets no KeepSlashes. `%2F` or `//` can get 400."
+ROUTES = (
+    "A sidecar routes by the path as it came, with its `..`. It compares decoded query values, and accepts "
+    "any value of a repeated parameter."
+)
+FORWARDED = (
+    "An ingress gateway replaces X-Forwarded-For and X-Forwarded-Proto, and drops X-Real-IP, Forwarded and "
+    "the other X-Forwarded headers. Behind a load balancer, list its addresses in TrustedProxies."
+)
+
+
+def adapt(plan: Plan) -> None:
+    """Of entries in their one spelling. What it adds may have another."""
+    for key, entry in list(plan.items.items()):
+        if key.kind == "service-router":
+            _router(plan, key, entry.get("Routes", ()))
+        elif key.kind == "http-route":
+            _gateway_route(plan, key, entry)
+        elif key.kind == "service-faults":
+            matches = [it.get("Match", {}).get("HTTP", {}) for it in entry.get("Faults", ())]
+            for it in matches:
+                _queries(plan, key, it)
+            if any(map(reads_path, matches)):
+                _keep_slashes(plan, key, key.name)
+        elif key.kind == "service-intentions":
+            permissions = (it for each in entry["Sources"] for it in each.get("Permissions", ()))
+            if any(reads_path(it.get("HTTP", {})) for it in permissions):
+                _keep_slashes(plan, key, key.name)
+    _gateways(plan)
+
+
+def reads_path(http: Json) -> bool:
+    return bool(http.get("PathExact") or http.get("PathRegex") or http.get("PathPrefix", "/") != "/")
+
+
+def _router(plan: Plan, key: Key, routes: list[Json]) -> None:
+    earlier = set[str]()
+    for route in routes:
+        http, to = route.get("Match", {}).get("HTTP", {}), route.get("Destination", {})
+        if any(to.get(it) for it in ("NumRetries", "RetryOn", "RetryOnStatusCodes")):
+            to.setdefault("RetryBodyBytes", RETRY_BODY_BYTES)
+        if reads_path(http) or http.get("QueryParam"):
+            plan.note(Level.CHANGED, "", ROUTES)
+        _queries(plan, key, http)
+        prefix, put = http.get("PathPrefix", "/"), to.get("PrefixRewrite", "")
+        if put.endswith("/") and not prefix.endswith("/") and f"{prefix}/" not in earlier:
+            text = f"Weft rewrites {prefix}/a to {put}a, and Envoy to {put}/a. No setting keeps both slashes."
+            plan.note_sources(Level.CHANGED, key, text)
+        earlier.add(prefix)
+
+
+def _queries(plan: Plan, key: Key, http: Json) -> None:
+    for it in http.get("QueryParam", ()):
+        _decode(plan, key, it, "Exact", it.get("Regex", ""))
+
+
+def _decode(plan: Plan, key: Key, condition: Json, exact: str, pattern: str) -> None:
+    """Envoy compares a query as it came, and Weft after decoding."""
+    decoded = {it: unquote_plus(condition[it]) for it in ("Name", exact) if it in condition}
+    is_plain = all(it.isprintable() for it in decoded.values())
+    if is_plain:
+        condition.update(decoded)
+    if not is_plain or "%" in pattern or r"\+" in pattern or "[+]" in pattern:
+        text = "Weft decodes a query before it compares. Write the condition for the decoded text."
+        plan.note_sources(Level.CHANGED, key, text)
+
+
+def _gateway_route(plan: Plan, key: Key, entry: Json) -> None:
+    for rule in entry.get("Rules", ()):
+        matches, filters = rule.get("Matches", ()), rule.get("Filters", {})
+        for it in (it for match in matches for it in match.get("Query", ())):
+            is_pattern = it["Match"] == "regex"
+            _decode(plan, key, it, "" if is_pattern else "Value", it.get("Value", "") if is_pattern else "")
+        if filters.get("RetryFilter"):
+            text = "A gateway's rule retries bodies of up to 64 KiB. Set RetryBodyBytes in a service-router."
+            plan.note_sources(Level.CHANGED, key, text)
+        paths = (it["Path"] for it in matches if it.get("Path"))
+        if filters.get("URLRewrite") or any((it["Match"], it["Value"]) != ("prefix", "/") for it in paths):
+            for parent in entry.get("Parents", ()):
+                _keep_slashes(plan, key, parent["Name"])
+
+
+def _keep_slashes(plan: Plan, key: Key, service: str) -> None:
+    """Envoy forwards `%2F` and `//`. KeepSlashes would override a mesh entry that says otherwise."""
+    plan.note(Level.CHANGED, "", PATHS)
+    incoming = plan.items.get(Key("mesh", "mesh"), {}).get("HTTP", {}).get("Incoming", {})
+    said = incoming.get("RequestNormalization", {})
+    action = said.get("PathWithEscapedSlashesAction")
+    if said.get("MergeSlashes") or action in ("REJECT_REQUEST", "UNESCAPE_AND_FORWARD"):
+        plan.note(Level.CHANGED, "", SLASHES)
+    elif service != "*":
+        plan.entry("service-defaults", service, plan.origins[key])["KeepSlashes"] = True
+
+
+def _gateways(plan: Plan) -> None:
+    ports = list(_ports(plan))
+    if ports:
+        plan.note(Level.CHANGED, "", FORWARDED)
+    counts = Counter(port for _, port in ports)
+    for key, port in (it for it in ports if counts[it[1]] > 1):
+        text = (
+            f"Several gateways have port {port}. Give each its own machine, or its own address with --bind."
+        )
+        plan.note_sources(Level.TODO, key, text)
+
+
+def _ports(plan: Plan) -> Iterator[tuple[Key, int]]:
+    for key, entry in plan.items.items():
+        if key.kind in ("api-gateway", "ingress-gateway"):
+            yield from ((key, port) for port in {it["Port"] for it in entry.get("Listeners", ())})
