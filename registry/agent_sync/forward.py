@@ -4,6 +4,7 @@ A large answer is passed on in blocks, so neither a large snapshot nor a parked 
 is about one connection only (RFC 9110, 7.6.1) is not passed on, in either direction.
 """
 
+import socket
 from collections.abc import AsyncIterator, Callable
 from urllib.parse import unquote_plus
 
@@ -16,6 +17,7 @@ from weft.kernel.errors import UsageError
 from ..api.acl.context import DEFAULT_TOKEN_HEADER
 from ..api.body import read_body
 from ..api.errors import BodyTooLarge, NotFound, ValueTooLarge
+from ..api.link_frames import PART_BYTES
 from ..api.origin import PASSED_ON_FOR, passed_on
 from ..api.query import Query
 from ..api.route import Requires
@@ -117,7 +119,8 @@ def _headers(request: web.BaseRequest, secret: str) -> CIMultiDict[str]:
 
 
 async def _streamed(request: web.BaseRequest, found: OpenResponse, rest: Rest) -> web.StreamResponse:
-    """To the end. What breaks off ends the client's connection: it must not pass for the whole."""
+    """To the end. Raises ConnectionResetError if the answer breaks off."""
+    _buffer_little(request)
     response = web.StreamResponse(status=found.status, headers=found.headers)
     await response.prepare(request)
     if found.head:
@@ -127,10 +130,17 @@ async def _streamed(request: web.BaseRequest, found: OpenResponse, rest: Rest) -
             await response.write(block)
     except OutcomeUnknown as error:
         log.warning("a server's answer broke off", reason=str(error))
-        response.force_close()
         raise ConnectionResetError("the server was lost") from error
     await response.write_eof()
     return response
+
+
+def _buffer_little(request: web.BaseRequest) -> None:
+    """The kernel would take megabytes at once, and then nothing for minutes while a slow client reads them.
+    The server would take that pause for a client that has stopped."""
+    held = request.transport.get_extra_info("socket") if request.transport else None
+    if held is not None and held.family != socket.AF_UNIX:
+        held.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, PART_BYTES)
 
 
 async def _blocks(request: web.BaseRequest) -> AsyncIterator[bytes]:

@@ -37,7 +37,7 @@ from .respond import Reply, compressed, headers_of, refuse
 log = structlog.get_logger(__name__)
 
 SILENT_S = 30.0  # an agent pings every second
-CREDIT_S = 60.0  # an agent cuts off a slow client long before
+CREDIT_S = 120.0  # for one part; the slowest client that an agent serves takes 16 s
 CLOSE_S = 0.5  # for the agent's answer to the end of the WebSocket
 TOKENS_EVERY_S = 0.5  # between two searches for parked queries whose token is deleted
 TARGET_CHARS_MAX = 32 * 1024  # twice what an agent takes from its client
@@ -245,10 +245,10 @@ class _Link:
     def _replied(self, carried: _Carried, reply: Reply | None, turn: Turn) -> None:
         if self._running.get(carried.id) is not carried:
             return
-        if reply is None or len(reply.body) > PART_BYTES or self._outbox.is_full:
+        reply = reply and compressed(reply, carried.request.headers.get("Accept-Encoding", ""))
+        if reply is None or reply.stream or len(reply.body) > PART_BYTES or self._outbox.is_full:
             self._spawn(carried, reply)
             return
-        reply = compressed(reply, carried.request.headers.get("Accept-Encoding", ""))
         headers = headers_of(reply, turn.default_policy)
         self._outbox.put(encode(Answer(carried.id, reply.status, headers, reply.body, True)))
         self._finish(carried)
@@ -306,11 +306,12 @@ class _Link:
         credited = carried.credited = carried.credited or asyncio.Event()
         for begin in range(0, len(block), PART_BYTES):
             part = block[begin : begin + PART_BYTES]
-            while carried.credit < len(part):
-                credited.clear()
+            if carried.credit < len(part):
                 try:
                     async with asyncio.timeout(CREDIT_S):
-                        await credited.wait()
+                        while carried.credit < len(part):
+                            credited.clear()
+                            await credited.wait()
                 except TimeoutError:
                     self._parts.limits.refused(Limit.SLOW_READER, self._source)
                     raise ConnectionResetError("nobody takes the answer") from None

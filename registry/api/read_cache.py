@@ -12,9 +12,10 @@ from msgspec import Struct
 
 from ..acl.authorizer import Authorizer
 from ..catalog.state import State
+from .compression import Encoded
 from .handling import Answer
 from .query import Query
-from .respond import Encoded, json_bytes
+from .respond import json_bytes
 
 BYTES_MAX = 32 * 1024 * 1024
 """Of all bodies, not counting their compressed forms; then those asked for least lately go."""

@@ -12,11 +12,12 @@ from ..replica.port import Status
 from . import blocking
 from .audit import AuditContext
 from .catalog_imports import ImportReads
+from .compression import Encoded
 from .handling import Answer, Parts, ReadHandler, ReadRequest
 from .permission import GuardKind
 from .query import Consistency, Query
 from .read_cache import ReadCache, key_of
-from .respond import JSON_TYPE, Encoded, Reply, json_reply
+from .respond import JSON_TYPE, Reply, json_reply
 from .route import Route
 
 

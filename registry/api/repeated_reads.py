@@ -104,8 +104,8 @@ class RepeatedReads:
             return None
 
     def _respond(self, message: RawRequestMessage, done: Done, reply: Reply | None, turn: Turn) -> None:
-        encoding = message.headers.get("Accept-Encoding", "")
-        done(None if reply is None else self._encode(compressed(reply, encoding), turn))
+        reply = reply and compressed(reply, message.headers.get("Accept-Encoding", ""))
+        done(None if reply is None or reply.stream else self._encode(reply, turn))
 
     def _encode(self, reply: Reply, turn: Turn) -> bytes | None:
         return http_response(reply.status, headers_of(reply, turn.default_policy), reply.body, turn.now_s)

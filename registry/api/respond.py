@@ -1,6 +1,5 @@
 """Answers: JSON bytes, and the one mapping from errors to status and body."""
 
-import gzip
 import json
 from collections.abc import AsyncIterator, Mapping
 from dataclasses import dataclass, field
@@ -42,6 +41,7 @@ from ..operator.errors import ArchiveInvalid, EngineHasNoMembers
 from ..operator.taps import TooManyTaps
 from ..raft.errors import ChangeRefused
 from ..ui.prometheus import PrometheusUnavailable
+from .compression import Encoded
 from .errors import (
     AclDisabled,
     BadRequest,
@@ -64,23 +64,6 @@ log = structlog.get_logger(__name__)
 JSON_TYPE = "application/json"
 TEXT_TYPE = "text/plain; charset=utf-8"
 GZIP_BYTES_MIN = 1400  # as Consul: below one packet compression gains nothing
-GZIP_LEVEL = 1  # the event loop does it: speed counts more than the last tenth of size
-
-
-class Encoded:
-    """A body that is sent to many: compressed once, when the first of them takes it so."""
-
-    __slots__ = ("_gzipped", "plain")
-
-    def __init__(self, plain: bytes) -> None:
-        self.plain = plain
-        self._gzipped: bytes | None = None
-
-    @property
-    def gzipped(self) -> bytes:
-        if self._gzipped is None:
-            self._gzipped = gzip.compress(self.plain, GZIP_LEVEL, mtime=0)
-        return self._gzipped
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,11 +172,13 @@ def headers_of(reply: Reply, default_policy: str) -> dict[str, str]:
 
 
 def compressed(reply: Reply, accept_encoding: str) -> Reply:
-    """The reply as gzip where the client takes it and it pays."""
+    """The reply as gzip where the client takes it and it pays. A large body may become a stream."""
     if reply.file or len(reply.body) < GZIP_BYTES_MIN or "gzip" not in accept_encoding.lower():
         return reply
     if "Content-Encoding" in reply.headers:
         return reply
     headers = {**reply.headers, "Content-Encoding": "gzip"}
-    body = (reply.encoded or Encoded(reply.body)).gzipped
+    encoded = reply.encoded or Encoded(reply.body)
+    if (body := encoded.gzipped()) is None:
+        return Reply(reply.status, b"", reply.content_type, headers, stream=encoded.gzip_blocks())
     return Reply(reply.status, body, reply.content_type, headers)

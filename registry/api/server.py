@@ -161,6 +161,15 @@ class Api:
         await self._repeated.close()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        """An answer that breaks off ends the connection, so that it cannot pass for the whole."""
+        try:
+            return await self._handle(request)
+        except ConnectionResetError:
+            if request.transport:
+                request.transport.abort()
+            return web.Response()  # aiohttp would log a traceback for an exception
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         if self._gate.concerns(request):
             try:
                 entered = await self._gate.enter(request)
@@ -223,7 +232,7 @@ class Api:
         headers = headers_of(reply, self._parts.default_policy if request.path.startswith("/v1/") else "")
         if reply.stream:
             with reply.file or nullcontext():
-                return await _send_stream(request, reply.stream, headers)
+                return await _send_stream(request, reply.status, reply.stream, headers)
         return web.Response(status=reply.status, body=reply.body, headers=headers)
 
     async def _audited(self, request: web.BaseRequest, carried: bytes | None = None) -> Reply:
@@ -372,10 +381,10 @@ def _filter(route: Route, query: Query) -> Callable[[Row], bool]:
 
 
 async def _send_stream(
-    request: web.BaseRequest, stream: AsyncIterator[bytes], headers: Mapping[str, str]
+    request: web.BaseRequest, status: int, stream: AsyncIterator[bytes], headers: Mapping[str, str]
 ) -> web.StreamResponse:
     """As it comes; a client that goes away ends it, one that is slow is waited for."""
-    response = web.StreamResponse(status=200, headers=headers)
+    response = web.StreamResponse(status=status, headers=headers)
     try:
         await response.prepare(request)
         async for part in stream:

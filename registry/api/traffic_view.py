@@ -23,10 +23,11 @@ from ..measurements.verdict import Health, Judge, Rule, why
 from ..measurements.window import SPAN_S
 from ..operator.traffic import Reading, sliced
 from . import read_rights
+from .compression import Encoded
 from .errors import BadRequest
 from .handling import Call
 from .read_cache import key_of
-from .respond import JSON_TYPE, Encoded, Reply, json_bytes
+from .respond import JSON_TYPE, Reply, json_bytes
 from .views import Json, rfc3339
 
 WINDOW_S = 30.0  # where the query says nothing

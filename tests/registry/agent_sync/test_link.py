@@ -17,6 +17,7 @@ from registry.agent_sync.exchange import ServerRequest
 from registry.agent_sync.forward import Forwarder
 from registry.api import link as server_end
 from registry.api import link_frames as frames
+from registry.api.connection import progress
 from registry.api.server import Api
 from registry.audit.settings import AuditSettings
 from registry.errors import OutcomeUnknown
@@ -251,6 +252,35 @@ async def test_a_large_answer_reaches_all_clients_of_a_watch(
         await it.waiting(4)
         await it.agent.put("/v1/kv/a", LARGE)
         assert [body == LARGE for _, _, body in await asyncio.gather(*clients)] == [True] * 4
+
+
+async def test_a_slow_client_holds_little_in_the_kernel(tmp_path: Path) -> None:
+    """Otherwise the server gets no credit for minutes, and gives up on a client that reads steadily."""
+    async with site(tmp_path) as it:
+        for number in range(12):
+            await it.agent.put(f"/v1/kv/large/{number}", LARGE)
+        _, client = await asyncio.open_connection(*it.process.http.split(":"))
+        try:
+            client.write(b"GET /v1/kv/large/?recurse HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            served = api_of(it.process)._connections._open
+            await until(lambda: any(one._paused and progress(one._wire)[1] for one in served))
+            assert max(progress(one._wire)[1] for one in served) < frames.WINDOW_BYTES
+        finally:
+            client.close()
+
+
+async def test_a_client_sees_an_answer_break_off_and_no_log_has_a_traceback(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with site(tmp_path) as it:
+        for number in range(30):
+            await it.agent.put(f"/v1/kv/large/{number}", LARGE)
+        asked = it.agent.url("/v1/kv/large/?recurse")
+        async with it.agent.http.get(asked, headers={"Accept-Encoding": "identity"}) as answer:
+            it.used.cut()
+            with pytest.raises(aiohttp.ClientPayloadError):
+                await answer.read()
+    assert [record for record in caplog.records if record.exc_info] == []
 
 
 async def test_an_answer_that_breaks_off_does_not_pass_for_the_whole(tmp_path: Path) -> None:

@@ -1,7 +1,12 @@
 """Headers, bodies and errors that all endpoints share: reference sections 1, 2 and 5."""
 
+import asyncio
+import base64
 import gzip
 import json
+import random
+import threading
+import zlib
 
 import aiohttp
 import pytest
@@ -32,6 +37,29 @@ async def test_pretty_indents_by_four_and_ends_the_line(client: Client) -> None:
     _, _, compact = await client.call("GET", "/v1/catalog/datacenters")
     _, _, pretty = await client.call("GET", "/v1/catalog/datacenters?pretty")
     assert (compact, pretty) == (b'["dc1"]', b'[\n    "dc1"\n]\n')
+
+
+async def test_trap_24_threads_compress_a_large_answer(client: Client, monkeypatch) -> None:
+    threads, compressobj = set(), zlib.compressobj
+
+    def noted(*arguments, **options):
+        threads.add(threading.current_thread())
+        return compressobj(*arguments, **options)
+
+    value = random.Random(1).randbytes(500_000)
+    await client.put("/v1/kv/large", value)
+    monkeypatch.setattr(zlib, "compressobj", noted)
+    async with aiohttp.ClientSession(auto_decompress=False, headers={"Accept-Encoding": "gzip"}) as raw:
+
+        async def read(query: str) -> bytes:
+            async with raw.get(client.url(f"/v1/kv/large{query}")) as answer:
+                return gzip.decompress(await answer.read())
+
+        for _ in range(3):  # a repeated read takes a shorter way
+            plain, *shown = await asyncio.gather(read("?raw"), read(""), read(""))
+            assert [plain, *(base64.b64decode(json.loads(it)[0]["Value"]) for it in shown)] == [value] * 3
+    assert threads
+    assert threading.current_thread() not in threads
 
 
 async def test_large_answers_are_compressed_and_small_ones_are_not(client: Client) -> None:

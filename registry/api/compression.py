@@ -1,0 +1,55 @@
+"""gzip for answers. A megabyte takes up to 50 ms, and the event loop is the election timer (trap 24)."""
+
+import asyncio
+import gzip
+import struct
+import zlib
+from collections.abc import AsyncIterator
+
+LEVEL = 1  # speed counts more than the last tenth of size
+INLINE_BYTES_MAX = 64 * 1024  # threads compress a larger body
+SLICE_BYTES = 256 * 1024
+_HEADER = gzip.compress(b"", LEVEL, mtime=0)[:10]
+_LAST_BLOCK = zlib.compress(b"", wbits=-zlib.MAX_WBITS)
+
+
+class Encoded:
+    """A body that many clients may get. They share the work of compressing it."""
+
+    __slots__ = ("_slices", "_turn", "_whole", "plain")
+
+    def __init__(self, plain: bytes) -> None:
+        self.plain = plain
+        self._whole: bytes | None = None
+        self._slices: dict[int, bytes] = {}
+        self._turn: asyncio.Lock | None = None
+
+    def gzipped(self) -> bytes | None:
+        """None for a large body until `gzip_blocks` has ended once."""
+        if self._whole is None and len(self.plain) <= INLINE_BYTES_MAX:
+            self._whole = gzip.compress(self.plain, LEVEL, mtime=0)
+        return self._whole
+
+    async def gzip_blocks(self) -> AsyncIterator[bytes]:
+        """Compresses only as fast as the fastest client reads."""
+        turn = self._turn = self._turn or asyncio.Lock()
+        slices, blocks, checksum = self._slices, [_HEADER], 0
+        yield _HEADER
+        for begin in range(0, len(self.plain), SLICE_BYTES):
+            plain = memoryview(self.plain)[begin : begin + SLICE_BYTES]
+            async with turn:
+                if begin not in slices:
+                    slices[begin] = await asyncio.to_thread(_deflated, plain)
+            checksum = zlib.crc32(plain, checksum)
+            blocks.append(slices[begin])
+            yield blocks[-1]
+        blocks.append(_LAST_BLOCK + struct.pack("<II", checksum, len(self.plain) % 2**32))
+        if self._whole is None:
+            self._whole, self._slices = b"".join(blocks), {}
+        yield blocks[-1]
+
+
+def _deflated(plain: memoryview) -> bytes:
+    """Deflate blocks that refer to no earlier slice and end on a byte, so slices can follow each other."""
+    compressor = zlib.compressobj(LEVEL, wbits=-zlib.MAX_WBITS)
+    return compressor.compress(plain) + compressor.flush(zlib.Z_SYNC_FLUSH)
