@@ -1,15 +1,18 @@
 """`weft consul`: runs a command that is spelled as Consul's, and installs a `consul` that does so."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 import click
 
+from ..kernel.errors import WeftError
 from . import consul_program, root
 from .api_client import ADDRESS_VARIABLES, ApiClient
 from .consul_commands import OWN
 from .consul_spelling import COMMANDS, find, respelled
+from .output import say
 
 EPILOG = f"""
 \b
@@ -42,12 +45,29 @@ def command(context: click.Context, folder: Path | None, words: tuple[str, ...])
     if folder:
         consul_program.install(folder)
     elif not words or words[0] in ("-h", "-help", "--help"):
-        click.echo(context.get_help())
+        say(*context.get_help().splitlines())
     else:
-        try:
+        with _exit_codes_of_consul(is_check=words[:2] == ("intention", "check")):
             _run(context, words)
-        except click.UsageError as error:  # exits with 1, because 2 is the denial of `intention check`
-            raise click.ClickException(f"{error.format_message()} (add -h for the flags)") from None
+
+
+class _CheckFailed(click.ClickException):
+    exit_code = 2
+
+
+@contextmanager
+def _exit_codes_of_consul(*, is_check: bool) -> Iterator[None]:
+    """An error exits with 1. Only `intention check` exits with 1 for a denial, and with 2 for an error."""
+    try:
+        yield
+    except click.exceptions.Exit as end:
+        if is_check and end.exit_code:
+            raise click.exceptions.Exit(1) from None
+        raise
+    except (click.UsageError, WeftError) as error:
+        hint = " (add -h for the flags)"
+        message = error.format_message() + hint if isinstance(error, click.UsageError) else str(error)
+        raise (_CheckFailed if is_check else click.ClickException)(message) from None
 
 
 def _run(context: click.Context, words: Sequence[str]) -> None:

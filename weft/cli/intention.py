@@ -9,7 +9,7 @@ from .api_client import ApiClient, ApiError, takes_address
 from .output import show, show_result, takes_format
 
 EXACT = "/v1/connect/intentions/exact"
-DENIED_EXIT_CODE = 2  # as `consul intention check` ends for a denied call
+DENIED_EXIT_CODE = 2
 
 
 @click.group()

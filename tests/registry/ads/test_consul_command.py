@@ -128,7 +128,9 @@ async def test_what_scripts_read_is_as_in_consul(consul, tmp_path):
     await consul("services deregister db.hcl")
     assert (await consul("catalog services")).split()[:2] == ["consul", "orders"]
     await consul("intention create -deny web orders")
-    await consul("intention check web orders", code=2)
+    await consul("intention check web orders", code=1)
+    await consul("intention check -token=unknown web orders", code=2)
+    await consul("intention check web", code=2)
 
 
 async def test_access_control_by_consuls_flags(consul, tmp_path):
@@ -155,7 +157,7 @@ async def test_what_weft_lacks_fails_in_one_line(consul):
         "kv delete -recurse=maybe a": "true or false",
         "kv put -datacenter=west a b": "this cluster is dc1",
         "kv put -namespace=team a b": "only the default",
-        "intention check web": "Missing argument",
+        "intention delete": "Missing argument",
         "connect envoy -gateway ingress -proxy-id web -bootstrap": "weft gateway",
     }.items():
         assert re.fullmatch(f"weft: .*{expected}.*\n", await consul(line, code=1)), line
