@@ -26,7 +26,8 @@ generates this page from the route table and the [known differences](#difference
 - The tenancy parameters `ns`, `partition` and `sameness-group` must be empty or `default`.
 - `peer` selects [imported services](imported-services.md) in catalog and health reads.
 - `?filter=` takes Consul's expressions. Regular expressions use RE2.
-- `?near` sorts by the coordinates that clients report to `/v1/coordinate/update`. It does not support `_ip`.
+- `?near` sorts by the coordinates that clients report to `/v1/coordinate/update`. Neither it nor a prepared
+  query's `Near` supports `_ip`.
 - Servers treat `?cached` as a plain read.
 - An unknown `dc` returns 500 `No path to datacenter`.
 - `PUT /v1/catalog/register?credential` also creates the instance's credential.
@@ -45,7 +46,7 @@ generates this page from the route table and the [known differences](#difference
 - `Proxy.Expose.Paths` works with Envoy. Weft's sidecar ignores it.
 - The `consul` program works with Weft, and so does [`weft consul`](consul-command.md) in its place.
   `consul snapshot` saves and restores Weft's archives, and version 1.7.3 inspects them. Neither product
-  restores the other's.
+  restores the other's. Never give Weft's archive to a Consul server: version 1.7.3 crashes on it.
 - `python -m registry.compat` stands in for the program `consul` in test harnesses. Each process is a cluster
   of its own: without gossip they cannot join each other. It takes
   [Consul's keys for listeners](../operating/containers.md#consuls-keys).
@@ -90,6 +91,10 @@ The test runs with ACLs, and it leaves out what depends on timing. So these diff
 - Each service in a discovery chain takes its protocol from `proxy-defaults` unless it has its own. Consul
   1.7.3 refuses some such chains.
 - Large DNS answers are [cut differently](dns.md#differences-from-consul).
+- DNS gives the owner of a CNAME in lower case.
+- A session with `"Checks": null` has `serfHealth`. Consul 1.7.3 gives it no checks.
+- `consul info` at an agent shows neither the leader nor the cluster's index.
+- A client that reads less than 4 KiB/s of an answer for 10 s [loses its connection](limits.md).
 """
 
 
@@ -111,6 +116,8 @@ A token in `--management-token-file` disables the ACL bootstrap, like Consul's `
 operator can [reset the bootstrap](../operating/backup-and-recovery.md#recover-a-lost-management-token).
 
 The API does not accept placeholders such as `<hidden>` as secrets.
+
+The legacy endpoints, such as `/v1/acl/create`, are absent, as in Consul 1.11 and later.
 """
 
 

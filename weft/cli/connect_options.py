@@ -68,7 +68,7 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
         if error.status == 404:
             raise ConfigError(
                 f"this node has no sidecar {proxy_id or 'for ' + service_id}: register the service with "
-                "Connect.SidecarService"
+                "Connect.SidecarService, or find out why its registration was refused"
             ) from None
         if error.status == 403:
             raise ApiError(403, f"{error.text}; {DENIAL_REMEDY}") from None

@@ -96,6 +96,8 @@ class Migration:
         if given["apply"] or given["check"]:
             show_check(found, with_read=given["check"])
             verdict = f"Items that differ: {count}." if count else "Weft matches the plan."
+            if any(it["Level"] == "dropped" for it in found["Notes"]):
+                verdict += ' The plan lacks what "Not carried over" lists.'
             say("", f"Items written: {found['Written']}. {verdict}" if given["apply"] else verdict)
         else:
             say("", f"Items to write: {count}. Write them with --apply." if count else "Nothing to write.")
