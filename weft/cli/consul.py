@@ -46,6 +46,8 @@ def command(context: click.Context, folder: Path | None, words: tuple[str, ...])
         consul_program.install(folder)
     elif not words or words[0] in ("-h", "-help", "--help"):
         say(*context.get_help().splitlines())
+    elif words[0].startswith("--") and words[0] != "--version":
+        raise click.NoSuchOption(words[0], ctx=context)
     else:
         with _exit_codes_of_consul(is_check=words[:2] == ("intention", "check")):
             _run(context, words)
