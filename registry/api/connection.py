@@ -40,12 +40,12 @@ class Connection(RequestHandler):
 
     __slots__ = (
         "_connections",
+        "_due_at",
         "_early",
         "_head_since",
         "_is_tls",
         "_place",
         "_sent",
-        "_sent_at",
         "_wire",
         "source",
     )
@@ -57,8 +57,8 @@ class Connection(RequestHandler):
         self._early = b""  # came between a response and the moment that aiohttp's task waits again
         self._place = self._is_tls = False
         self._head_since: float | None = None  # when the first byte of a head came that is not whole
-        self._sent = 0  # bytes that the client had taken at `_sent_at`
-        self._sent_at: float | None = None
+        self._sent = 0  # bytes that the client had taken at the last sweep
+        self._due_at: float | None = None  # when the client must have taken more
         self.source = ""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -147,20 +147,19 @@ class Connection(RequestHandler):
             return False
         may_owe = self._paused or self._wire.is_closing() or self._wire.get_write_buffer_size()
         if not may_owe and not self._is_tls:  # a TLS transport hides what waits beneath it
-            self._sent_at = None
+            self._due_at = None
             return False
         sent, waits = progress(self._wire)
         if not may_owe and not waits:
-            self._sent_at = None
+            self._due_at = None
             return False
-        if self._sent_at is None:
-            self._sent, self._sent_at = sent, now
-        elif now - self._sent_at >= bounds.STALL_S:
-            if sent - self._sent < bounds.READ_BYTES_PER_S_MIN * bounds.STALL_S:
-                if waits or self._wire.get_write_buffer_size():
-                    return True
-                self.abort()  # it has all, and does not hang up
-            self._sent, self._sent_at = sent, now
+        if self._due_at is None:
+            self._sent, self._due_at = 0, now + bounds.STALL_S
+        self._sent, self._due_at = sent, extended(self._due_at, sent - self._sent, now)
+        if now >= self._due_at:
+            if waits or self._wire.get_write_buffer_size():
+                return True
+            self.abort()  # it has all, and does not hang up
         return False
 
     @property
@@ -174,6 +173,11 @@ class Connection(RequestHandler):
     def abort(self) -> None:
         assert self._wire is not None
         self._wire.abort()
+
+
+def extended(due_at: float, taken_bytes: int, now: float) -> float:
+    """Gives a client time to read what its kernel has taken. TCP reports that in steps of 100 KiB or more."""
+    return min(due_at + taken_bytes / bounds.READ_BYTES_PER_S_MIN, now + bounds.STALLS_SAVED * bounds.STALL_S)
 
 
 def progress(wire: asyncio.Transport) -> tuple[int, int]:

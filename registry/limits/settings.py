@@ -41,7 +41,8 @@ BODY_TIMEOUT_S = 30.0
 
 STALL_S = 10.0
 READ_BYTES_PER_S_MIN = 4 * 1024
-"""What a client has to take of an answer, on average over STALL_S: it holds memory meanwhile."""
+"""What a client has to take of an answer, because it holds memory meanwhile. It may lag by STALL_S."""
+STALLS_SAVED = 6  # a client that was ahead may pause for this many times STALL_S
 
 
 class Mode(StrEnum):

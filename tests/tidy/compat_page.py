@@ -94,7 +94,7 @@ The test runs with ACLs, and it leaves out what depends on timing. So these diff
 - DNS gives the owner of a CNAME in lower case.
 - A session with `"Checks": null` has `serfHealth`. Consul 1.7.3 gives it no checks.
 - `consul info` at an agent shows neither the leader nor the cluster's index.
-- A client that reads less than 4 KiB/s of an answer for 10 s [loses its connection](limits.md).
+- A client that reads less than 4 KiB/s, or pauses for a minute, [loses its connection](limits.md).
 """
 
 

@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from registry.api.connection import extended
+from registry.limits import settings as bounds
 from registry.limits.refusals import Limit
 from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.processes.settings import AclSettings
@@ -188,6 +190,17 @@ async def test_a_client_that_does_not_read_its_answer_is_let_go(client: Client, 
         await slow.send(head(path))
         await until(lambda: count(client, Limit.SLOW_READER) == 1)
         await until(lambda: client.registry.limits.connections.total <= 32)
+
+
+@pytest.mark.parametrize(("step_s", "is_served"), [(25, True), (35, False)])
+def test_a_steady_reader_is_judged_by_its_rate_and_not_by_the_steps_of_tcp(
+    step_s: int, is_served: bool
+) -> None:
+    due_at, spare_s = bounds.STALL_S, []
+    for now in range(600):
+        due_at = extended(due_at, 0 if now % step_s else 110_000, now)
+        spare_s.append(due_at - now)
+    assert (min(spare_s) > 0) == is_served
 
 
 async def test_a_client_that_reads_steadily_gets_all_of_it(client: Client, shorten) -> None:
