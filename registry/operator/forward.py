@@ -137,11 +137,20 @@ class LeaderClient:
     async def report_agents(
         self, request: ReportAgentsRequest, metadata: Sequence[tuple[str, str]]
     ) -> ReportAgentsResponse:
-        """Tells the leader's gRPC listener which agents are heard here. Raises as `sign`."""
+        """Tells the leader's gRPC listener which agents are heard here. Raises as `sign`.
+
+        A report without an answer gives up the connection. After a cut, TCP would resend on it only when as
+        much time again has passed, and the leader would declare this server's agents dead meanwhile.
+        """
         stub: Any = ServersStub(self._connected(self._address(GRPC_META)))
-        answer: ReportAgentsResponse = await stub.ReportAgents(
-            request, metadata=metadata, timeout=REPORT_TIMEOUT_S
-        )
+        try:
+            answer: ReportAgentsResponse = await stub.ReportAgents(
+                request, metadata=metadata, timeout=REPORT_TIMEOUT_S
+            )
+        except grpc.aio.AioRpcError as error:
+            if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
+                self._hang_up()
+            raise
         return answer
 
     async def tap(
@@ -175,14 +184,18 @@ class LeaderClient:
         return grpc.aio.secure_channel(
             address,
             grpc.ssl_channel_credentials(self._material().roots_pem),
-            options=(("grpc.ssl_target_name_override", self._name), ("grpc.max_reconnect_backoff_ms", 1000)),
+            options=(
+                ("grpc.ssl_target_name_override", self._name),
+                ("grpc.max_reconnect_backoff_ms", 1000),
+                ("grpc.use_local_subchannel_pool", 1),  # a new channel inherits no dead connection
+            ),
         )
 
     def _hang_up(self) -> None:
-        """What is under way with a former leader may end by itself; nobody else waits for it."""
+        """Calls that are under way may still end by themselves."""
         if self._channel:
             channel, self._channel = self._channel[2], None
-            self._ending.spawn(channel.close(TIMEOUT_S), "hanging up on a former leader")
+            self._ending.spawn(channel.close(TIMEOUT_S), "hanging up on a leader")
 
     async def close(self) -> None:
         if self._channel:

@@ -6,9 +6,11 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any, cast
 
+import grpc
 import pytest
 
 from registry.operator.forward import LeaderClient
+from weft.pb.server.v1.server_pb2 import ReportAgentsRequest
 
 FILTERED = {"X-Consul-Results-Filtered-By-ACLs": "true"}
 
@@ -31,3 +33,23 @@ async def test_that_rows_were_hidden_is_passed_on(monkeypatch: pytest.MonkeyPatc
     to_leader._session = cast(Any, Session())
     found = await to_leader.http("GET", "/v1/mesh/canaries", {}, b"")
     assert (found.status, found.body, found.headers) == (200, b"[]", FILTERED)
+
+
+async def test_a_report_without_an_answer_makes_the_next_one_connect_anew(monkeypatch) -> None:
+    accepted = []
+    silent = await asyncio.start_server(lambda _, writer: accepted.append(writer), "127.0.0.1", 0)
+    monkeypatch.setattr(
+        LeaderClient, "_address", lambda *_: f"127.0.0.1:{silent.sockets[0].getsockname()[1]}"
+    )
+    monkeypatch.setattr("registry.operator.forward.REPORT_TIMEOUT_S", 0.1)
+    to_leader = LeaderClient(None, lambda: SimpleNamespace(roots_pem=None), "server.dc1")
+    try:
+        async with asyncio.timeout(10):  # gRPC itself gives up on a handshake after 20 s
+            while len(accepted) < 2:
+                with pytest.raises(grpc.aio.AioRpcError, match="DEADLINE_EXCEEDED"):
+                    await to_leader.report_agents(ReportAgentsRequest(), ())
+    finally:
+        await to_leader.close()
+        silent.close()
+        for writer in accepted:
+            writer.close()
