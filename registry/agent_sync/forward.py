@@ -12,6 +12,7 @@ import structlog
 from aiohttp import web
 from multidict import CIMultiDict
 
+from weft.kernel import linux
 from weft.kernel.errors import UsageError
 
 from ..api.acl.context import DEFAULT_TOKEN_HEADER
@@ -140,7 +141,7 @@ def _buffer_little(request: web.BaseRequest) -> None:
     The server would take that pause for a client that has stopped."""
     held = request.transport.get_extra_info("socket") if request.transport else None
     if held is not None and held.family != socket.AF_UNIX:
-        held.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, PART_BYTES)
+        held.setsockopt(socket.IPPROTO_TCP, linux.TCP_NOTSENT_LOWAT, PART_BYTES)
 
 
 async def _blocks(request: web.BaseRequest) -> AsyncIterator[bytes]:
