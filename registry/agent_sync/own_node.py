@@ -15,6 +15,7 @@ from ..catalog.tables.checks import NODE_ALIVE_ID
 from ..local_services.errors import Undecodable
 from ..local_services.fields import canonical, decode_object
 from .anti_entropy import AntiEntropy
+from .server_client import ServerClient
 
 SETTLE_S = 3.0  # telling a server takes milliseconds; a request does not wait for one that hangs
 _CHECK_LISTS = ("checks", "nodechecks")
@@ -23,14 +24,18 @@ _CHECK_LISTS = ("checks", "nodechecks")
 class OwnNode:
     """`has_lease` says whether the servers keep a `serfHealth` check for the node."""
 
-    def __init__(self, sync: AntiEntropy, *, has_lease: bool) -> None:
+    def __init__(self, sync: AntiEntropy, servers: ServerClient, *, has_lease: bool) -> None:
         self._sync = sync
+        self._servers = servers
         self._has_lease = has_lease
 
     @property
     def is_ahead(self) -> bool:
-        """Whether a local change is on its way to the servers."""
-        return self._sync.is_ahead
+        """Whether a local change is on its way to the servers.
+
+        A cut-off agent waits for none, because the holder of a lock must get its errors at once.
+        """
+        return self._sync.is_ahead and not self._servers.is_cut_off
 
     async def settle(self) -> None:
         """Waits for that change. Consul's clients register a check, and name it in their next request."""

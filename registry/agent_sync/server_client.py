@@ -111,6 +111,11 @@ class ServerClient:
         """The servers of other clusters, each with the reason."""
         return self._guard.foreign if self._guard else {}
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether all servers have long been silent or without a leader."""
+        return self._links.are_away or bool(self._links.leaderless)
+
     def ask_again(self) -> None:
         """Servers that were silent may answer now."""
         self._links.ask_again()

@@ -387,7 +387,7 @@ class AgentProcess:
 
     async def _listen(self, parts: Parts, tokens: TokenStore) -> None:
         reads = CachedReads(self.servers, self._callers, Cache(), self._clock.monotonic)
-        own = OwnNode(self._sync, has_lease=self.member is not None)
+        own = OwnNode(self._sync, self.servers, has_lease=self.member is not None)
         forwarder = Forwarder(self.servers, reads, lambda: tokens.of("default"), own)
         plain = PlainReads(self.servers, lambda: tokens.of("default"), own)
 

@@ -394,6 +394,35 @@ async def test_without_any_leader_only_stale_reads_go_on(
 
 
 @pytest.mark.usefixtures("hurried")
+async def test_without_any_leader_a_local_change_delays_no_refusal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The change never reaches the catalog here, so a read that waited for it would never be answered."""
+    monkeypatch.setattr("registry.agent_sync.link.SILENT_TICKS", 10_000)
+    monkeypatch.setattr("registry.agent_sync.own_node.SETTLE_S", 3600.0)
+    async with site(tmp_path) as it:
+        watch = it.begun(it.agent.call("GET", await it.watch("a")))
+        await it.parked(1)
+        cut_off = frames.encode(frames.Pong(60.0, it.server.registry.log.view().cluster.trust_domain))
+        with monkeypatch.context() as patch:
+            patch.setattr(server_end._Link, "_pong", lambda link: link._outbox.put(cut_off))
+            assert (await watch)[0] == 500
+            leader_is_back, ask = asyncio.Event(), it.process.servers.ask
+
+            async def held(method: str, target: str, *more: Any) -> Any:
+                if target.startswith("/v1/catalog/"):
+                    await leader_is_back.wait()
+                return await ask(method, target, *more)
+
+            patch.setattr(it.process.servers, "ask", held)
+            it.begun(it.agent.put("/v1/agent/check/register", {"Name": "sealed", "TTL": "1h"}))
+            await until(lambda: it.process._sync.is_ahead)
+            async with asyncio.timeout(TIMEOUT_S):
+                assert (await it.agent.call("GET", "/v1/kv/a"))[::2] == (500, b"No cluster leader")
+            leader_is_back.set()
+
+
+@pytest.mark.usefixtures("hurried")
 @pytest.mark.parametrize("change", ["address", "trust"])
 async def test_a_new_address_or_new_trust_takes_a_new_connection(tmp_path: Path, change: str) -> None:
     async with site(tmp_path) as it:
