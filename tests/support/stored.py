@@ -87,6 +87,8 @@ READ = (
 def store(server: Process) -> dict[str, Any]:
     """Writes it all. Answers the token that may read `kept` and a join token for the node `newcomer`."""
     server.ok("PUT", "/v1/catalog/register", NODE)
+    coordinate = {"Vec": [0.25] * 8, "Error": 0.5, "Adjustment": 0.125, "Height": 0.001}
+    server.ok("PUT", "/v1/coordinate/update", {"Node": "printer", "Coord": coordinate})
     session = server.ok("PUT", "/v1/session/create", {"Node": "printer", "Name": "lock", "NodeChecks": []})[
         "ID"
     ]
@@ -118,9 +120,11 @@ def stored(server: Process) -> dict[str, Any]:
 
 def corrected(before: dict[str, Any], release: str) -> dict[str, Any]:
     """The answers of a release, changed where they were unlike Consul's (docs/operating/upgrading.md)."""
-    if release != FIRST_RELEASE:
-        return before
     said = copy.deepcopy(before)
+    (reported,) = (it for it in said["/v1/coordinate/nodes"] if it["Node"] == "printer")
+    said["/v1/coordinate/nodes"] = [reported]  # the release made up the others
+    if release != FIRST_RELEASE:
+        return said
     (query,) = said["/v1/query"]
     chain = said["/v1/discovery-chain/shop"]["Chain"]
     for rows, names in (

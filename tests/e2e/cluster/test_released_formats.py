@@ -37,7 +37,6 @@ def test_a_released_snapshot_restores_into_a_new_cluster(tmp_path, release):
         old.stop()
         new = start(cluster.add("--bootstrap-expect=1"), WEFT)
         new.ok("PUT", "/v1/snapshot", archive)
-        del before["/v1/coordinate/nodes"]  # lists the servers, which are others now
         del before["/v1/config/service-intentions/shop"]["ModifyIndex"]  # a restore moves every watch index
         assert lost(before, new, release) == []
         assert may_read(new, secrets["token"])
