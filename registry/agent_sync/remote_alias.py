@@ -50,5 +50,7 @@ def outcome(check: Check, node: Json | None, checks: list[Json]) -> Outcome:
         )
         for row in checks
     ]
+    if node and node["Node"]["Node"].lower() != check.definition.alias_node.lower():
+        node = None  # catalog/node also reads a name such as `db` as the start of another node's id
     services = node["Services"] if node else ()
     return alias.judged(check, node is not None, check.definition.alias_service in services, rows)

@@ -70,4 +70,4 @@ def running_agents(
 
 def when_known(cluster: Cluster, node: str) -> None:
     server = cluster.running[0]
-    eventually(lambda: server.ok("GET", f"/v1/catalog/node/{node}"), f"node {node}\n{cluster.said()}")
+    eventually(lambda: server.node(node), f"node {node}\n{cluster.said()}")

@@ -128,6 +128,11 @@ class Process:
         assert status == 200, f"{self.name}: {method} {path}: {status} {answer.decode(errors='replace')}"
         return json.loads(answer) if answer else None
 
+    def node(self, name: str) -> Any:
+        """The node with its services, or None. The API also reads `a2` as the start of another node's id."""
+        found = self.ok("GET", f"/v1/catalog/node/{name}")
+        return found if found and found["Node"]["Node"] == name else None
+
     def knows(self, service: str) -> bool:
         """Whether the catalog has the service, read through the leader."""
         return bool(self.ok("GET", f"/v1/catalog/service/{service}"))

@@ -93,7 +93,9 @@ class Departure:
 def _elsewhere(api: ApiClient, node: str) -> str:
     """The node's address in the catalog, unless this machine has it."""
     found = api.get(f"/v1/catalog/node/{node}")
-    return "" if not found or local_ip(found["Node"]["Address"]) else str(found["Node"]["Address"])
+    if not found or found["Node"]["Node"].lower() != node.lower():
+        return ""  # catalog/node also reads a name such as `db` as the start of another node's id
+    return "" if local_ip(found["Node"]["Address"]) else str(found["Node"]["Address"])
 
 
 def _read(name: str, *needed: str) -> dict[str, Any]:

@@ -40,7 +40,7 @@ def agent(agents: list[Agent]) -> Agent:
 
 def on_node(server: Server, node: str) -> set[str]:
     """Ids of the services that the catalog has for a node."""
-    found = server.ok("GET", f"/v1/catalog/node/{node}")
+    found = server.node(node)
     return set(found["Services"]) if found else set()
 
 
@@ -149,7 +149,7 @@ def test_an_agent_that_leaves_takes_its_node_along_and_brings_it_back(
     agent.ok("PUT", "/v1/agent/leave")
     assert agent.process is not None
     assert agent.process.wait(20) == 0, agent.said()
-    assert server.ok("GET", f"/v1/catalog/node/{agent.name}") is None
+    assert server.node(agent.name) is None
     assert server.running, "it is the agent that left"
     agent.start()
     eventually(lambda: server.knows("leaver"), "it is back with what it had")

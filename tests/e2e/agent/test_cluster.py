@@ -57,7 +57,7 @@ def test_one_server_leads_to_all_and_any_may_go(cluster: Cluster) -> None:
     agent = make_agent(cluster, "seeded", seeds=[seed])
     agent.start()
     try:
-        eventually(lambda: cluster.servers[0].ok("GET", "/v1/catalog/node/seeded"), "it is known")
+        eventually(lambda: cluster.servers[0].node("seeded"), "it is known")
         agent.ok("PUT", "/v1/kv/a", b"1")
         https = seed.told["https"]
         eventually(lambda: learnt(agent, cluster), "it has learnt of the others")

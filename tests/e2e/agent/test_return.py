@@ -50,7 +50,7 @@ def token(server: Server, **wish: object) -> str:
 
 
 def listed(server: Server, node: str) -> tuple[str, set[str]]:
-    found = server.ok("GET", f"/v1/catalog/node/{node}")
+    found = server.node(node)
     return (found["Node"]["Address"], set(found["Services"])) if found else ("", set())
 
 

@@ -91,10 +91,10 @@ def registrations(both: Differential) -> None:
         *({"ID": "nope"}, {"NodeMeta": {"consul-x": "1"}}, {"NodeMeta": {"a.b": "1"}}, {"Unknown": 1}),
     ):
         both.put("catalog/register", {"Node": "odd", "Address": "10.0.0.11", **odd})
-    for node in ("e12", "e13"):
+    for node in ("old-name", "new-name"):
         _register(both, node, "10.0.0.12", ID=NODE_ID)
-    both.get("catalog/node/e12", shape=bool)
-    for body in ({"Node": "odd"}, {"Node": "node with space"}, {"Node": "e12"}, {"Node": "none"}, {}):
+    both.get("catalog/node/old-name", shape=bool)
+    for body in ({"Node": "odd"}, {"Node": "node with space"}, {"Node": "old-name"}, {"Node": "none"}, {}):
         both.put("catalog/deregister", body)
 
 

@@ -234,7 +234,7 @@ SAFER = Reason(
             "a known node id under a new name",
             "replaces the old node",
             "adds a node; a read by id finds the newer one",
-            (r"^GET catalog/node/e12 -> : false \| true",),
+            (r"^GET catalog/node/old-name -> : false \| true",),
         ),
     ),
 )

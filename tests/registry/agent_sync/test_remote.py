@@ -36,7 +36,8 @@ def row(check_id: str, status: str, service_id: str = "") -> dict[str, Any]:
     return {**shown, "Output": "told", "ServiceID": service_id}
 
 
-NODE: dict[str, Any] = {"Node": {}, "Services": {"web": {}, "api": {}}}
+NODE: dict[str, Any] = {"Node": {"Node": "Other"}, "Services": {"web": {}, "api": {}}}
+FOUND_BY_ID = NODE | {"Node": {"Node": "third"}}
 
 
 @pytest.mark.parametrize(
@@ -50,6 +51,8 @@ NODE: dict[str, Any] = {"Node": {}, "Services": {"web": {}, "api": {}}}
         ("web", NODE, [row("w", "critical", "api")], "passing"),
         ("web", NODE, [row("serfHealth", "critical")], "critical"),
         ("gone", NODE, [], "critical"),
+        ("", FOUND_BY_ID, [], "critical"),
+        ("web", FOUND_BY_ID, [], "critical"),
     ],
 )
 def test_an_alias_of_another_node(

@@ -16,9 +16,9 @@ REMOVAL = "DELETE /v1/operator/agent/vm1"
 def depart(fake, tmp_path, monkeypatch):
     """The fake registry is both the agent and the server."""
 
-    def departed(state, address="127.0.0.1"):
+    def departed(state, address="127.0.0.1", found="vm1"):
         fake.answers({"State": state}, "/v1/agent/membership")
-        fake.answers({"Node": {"Address": address}}, "/v1/catalog/node/vm1")
+        fake.answers({"Node": {"Node": found, "Address": address}}, "/v1/catalog/node/vm1")
         monkeypatch.setattr(systemd_units, "show", lambda *_: "active" if state else "failed")
         return Departure(ApiClient(fake.address)).tell_servers()
 
@@ -35,6 +35,11 @@ def depart(fake, tmp_path, monkeypatch):
 )
 def test_a_machine_removes_its_own_node(depart, fake, state, address):
     assert depart(state, address) == ""
+    assert fake.asked[-1] == REMOVAL
+
+
+def test_a_node_whose_id_begins_with_our_name_is_not_the_original(depart, fake):
+    assert depart("", "192.0.2.1", found="another") == ""
     assert fake.asked[-1] == REMOVAL
 
 
