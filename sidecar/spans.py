@@ -51,10 +51,11 @@ class SpanMaker:
         outbound = _is_outbound(ended)
         begin = int(ended.started_s * NANO)
         error = error_type(ended)
+        state = getattr(ended, "trace_state", "")  # the calls of an older sidecar have none
         return ReadableSpan(
             name=_name(ended),
-            context=_context(ended.trace_id, ended.span_id),
-            parent=_context(ended.trace_id, ended.parent_id) if ended.parent_id else None,
+            context=_context(ended.trace_id, ended.span_id, state),
+            parent=_context(ended.trace_id, ended.parent_id, state) if ended.parent_id else None,
             resource=self._resource,
             attributes=attributes(ended, error),
             kind=SpanKind.CLIENT if outbound else SpanKind.SERVER,
@@ -69,18 +70,19 @@ def _is_outbound(ended: EndedCall) -> bool:
     return ended.call.direction.value == "outbound"
 
 
-def _context(trace_id: str, span_id: str) -> Any:
-    from opentelemetry.trace import SpanContext, TraceFlags
+def _context(trace_id: str, span_id: str, state: str) -> Any:
+    from opentelemetry.trace import SpanContext, TraceFlags, TraceState
 
-    return SpanContext(int(trace_id, 16), int(span_id, 16), True, TraceFlags(TraceFlags.SAMPLED))
+    flags, members = TraceFlags(TraceFlags.SAMPLED), TraceState.from_header([state]) if state else None
+    return SpanContext(int(trace_id, 16), int(span_id, 16), True, flags, members)
 
 
 def _name(ended: EndedCall) -> str:
-    """Of few values: a gRPC method, or the method of HTTP with the route's name where it has one."""
+    """Of few values: a gRPC method, or the method of HTTP. A client's span adds the called service."""
     if ended.grpc:
         return _rpc_method(ended) or "grpc"
     method = ended.method if ended.method in _HTTP_METHODS else "HTTP"
-    return f"{method} {ended.call.route}".rstrip()
+    return f"{method} {ended.call.destination}" if _is_outbound(ended) else method
 
 
 def _rpc_method(ended: EndedCall) -> str:

@@ -1,12 +1,11 @@
-"""Where a request stands in a trace: W3C Trace Context (traceparent) and Zipkin's B3, read and written.
+"""Where a request stands in a trace: W3C Trace Context level 2 and Zipkin's B3, read and written.
 
-A request that comes with a context keeps its form: what came as B3 goes on as B3. The vendor's part
-(`tracestate`) and `baggage` are passed on as they are; only a context that cannot be read takes its
-`tracestate` with it (W3C Trace Context section 4.3).
+A request keeps the formats that it came with. Its `baggage` passes unchanged, and so does a `tracestate`
+beside a valid `traceparent`.
 """
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import Enum
 from typing import NamedTuple
 
@@ -26,6 +25,10 @@ _B3_TRACE = re.compile(rb"[0-9a-f]{16}|[0-9a-f]{32}")
 _B3_SPAN = re.compile(rb"[0-9a-f]{16}")
 _SAMPLED = {b"1": True, b"d": True, b"0": False, b"true": True, b"false": False}
 _NO_TRACE, _NO_SPAN = b"0" * 32, b"0" * 16
+_SAMPLED_FLAG, _RANDOM_FLAG = 0x01, 0x02
+_DEBUG = b"d"
+_INVALID = b"?"  # stands for a field that came twice
+STATE_BYTES_MAX = 512  # in a span; W3C asks vendors to carry at least so much
 
 
 class PropagationFormat(Enum):
@@ -46,21 +49,22 @@ class Context(NamedTuple):
     trace_id: str
     span_id: str
     sampled: bool | None
+    is_random: bool = False  # W3C's flag: samplers may take the trace id for a random number
+    is_debug: bool = False  # B3's mark that forces sampling
 
 
 def read(literals: Iterable[Literal]) -> Context | None:
-    """The context that the fields give; None if there is none, or none that can be read."""
+    """The context that decides; None if no format is valid."""
+    return next(_contexts(literals), None)
+
+
+def _contexts(literals: Iterable[Literal]) -> Iterator[Context]:
+    """Those of each valid format, W3C's first."""
     found: dict[bytes, bytes] = {}
     for literal in literals:
-        if literal.name in NAMES and literal.name != TRACESTATE:
-            if literal.name in found:
-                return None  # two contexts are none (W3C Trace Context section 3.2.2.5)
-            found[literal.name] = literal.value()
-    if TRACEPARENT in found:
-        return _w3c(found[TRACEPARENT])
-    if B3 in found:
-        return _b3(found[B3])
-    return _b3_multi(found) if found else None
+        if literal.name in NAMES:
+            found[literal.name] = _INVALID if literal.name in found else literal.value()
+    return filter(None, (_w3c(found.get(TRACEPARENT, b"")), _b3(found.get(B3, b"")), _b3_multi(found)))
 
 
 def _w3c(value: bytes) -> Context | None:
@@ -69,31 +73,34 @@ def _w3c(value: bytes) -> Context | None:
         return None
     if parts[1] == b"00" and parts[5]:
         return None  # version 00 has four parts; later ones may have more
-    return Context(PropagationFormat.W3C, parts[2].decode(), parts[3].decode(), bool(int(parts[4], 16) & 1))
+    flags = int(parts[4], 16)
+    sampled, is_random = bool(flags & _SAMPLED_FLAG), bool(flags & _RANDOM_FLAG)
+    return Context(PropagationFormat.W3C, parts[2].decode(), parts[3].decode(), sampled, is_random)
 
 
 def _b3(value: bytes) -> Context | None:
     if value in _SAMPLED:
-        return Context(PropagationFormat.B3, "", "", _SAMPLED[value])
+        return _of_b3(PropagationFormat.B3, b"", b"", value)
     parts = _B3.fullmatch(value)
-    return _of_b3(PropagationFormat.B3, parts[1], parts[2], _SAMPLED.get(parts[3] or b"")) if parts else None
+    return _of_b3(PropagationFormat.B3, parts[1], parts[2], parts[3] or b"") if parts else None
 
 
 def _b3_multi(found: dict[bytes, bytes]) -> Context | None:
-    sampled = True if found.get(B3_FLAGS) == b"1" else _SAMPLED.get(found.get(B3_SAMPLED, b""))
+    decision = _DEBUG if found.get(B3_FLAGS) == b"1" else found.get(B3_SAMPLED, b"")
     trace_id, span_id = found.get(B3_TRACE, b""), found.get(B3_SPAN, b"")
-    if not trace_id and not span_id:
-        return None if sampled is None else Context(PropagationFormat.B3_MULTI, "", "", sampled)
-    if not _B3_TRACE.fullmatch(trace_id) or not _B3_SPAN.fullmatch(span_id):
-        return None
-    return _of_b3(PropagationFormat.B3_MULTI, trace_id, span_id, sampled)
+    is_decision_alone = not trace_id and not span_id and decision in _SAMPLED
+    if is_decision_alone or (_B3_TRACE.fullmatch(trace_id) and _B3_SPAN.fullmatch(span_id)):
+        return _of_b3(PropagationFormat.B3_MULTI, trace_id, span_id, decision)
+    return None
 
 
-def _of_b3(form: PropagationFormat, trace_id: bytes, span_id: bytes, sampled: bool | None) -> Context | None:
-    whole = trace_id.rjust(32, b"0")  # the short form means leading zeroes
+def _of_b3(form: PropagationFormat, trace_id: bytes, span_id: bytes, decision: bytes) -> Context | None:
+    whole = trace_id and trace_id.rjust(32, b"0")  # the short form means leading zeroes
     if whole == _NO_TRACE or span_id == _NO_SPAN:
         return None
-    return Context(form, whole.decode(), span_id.decode(), sampled)
+    return Context(
+        form, whole.decode(), span_id.decode(), _SAMPLED.get(decision), is_debug=decision == _DEBUG
+    )
 
 
 def without(literals: Iterable[Literal]) -> list[Literal]:
@@ -101,40 +108,37 @@ def without(literals: Iterable[Literal]) -> list[Literal]:
     return [literal for literal in literals if literal.name not in NAMES]
 
 
+def passed_on(literals: Iterable[Literal], came: Context) -> list[Literal]:
+    """The fields for the next hop. Only a valid `traceparent` and its `tracestate` may go on."""
+    dropped = () if came.form is PropagationFormat.W3C else (TRACEPARENT, TRACESTATE)
+    return [literal for literal in literals if literal.name not in dropped]
+
+
 def rewritten(literals: Sequence[Literal], came: Context, trace_id: str, span_id: str) -> list[Literal]:
-    """The fields for the next hop of a sampled request: our span is its parent now. The order stays, and
-    so does a `tracestate`."""
-    made = dict(_written(came, trace_id, span_id))
-    if form := _debug_form(literals):  # also beside a traceparent, which has no such mark
-        made.update(_written(came._replace(form=form), trace_id, span_id, debug=True))
-    kept = [_replaced(literal, made.pop(literal.name, None)) for literal in literals if _stays(literal, made)]
+    """The fields for the next hop of a sampled request. Our span is its parent in each format of this trace.
+
+    The order stays. A format that names another trace passes unchanged.
+    """
+    made: dict[bytes, bytes] = {}
+    for context in _contexts(literals):
+        if context == came or context.trace_id == trace_id:
+            made.update(_written(context, trace_id, span_id))
+    kept = [_replaced(literal, made.pop(literal.name, None)) for literal in passed_on(literals, came)]
     return kept + [Literal(name, encode_raw(value), False) for name, value in made.items()]
-
-
-def _debug_form(literals: Iterable[Literal]) -> PropagationFormat | None:
-    """The form in which the request carries B3's debug mark, if it does."""
-    for literal in literals:
-        if literal.name == B3 and b"d" in literal.value().split(b"-"):
-            return PropagationFormat.B3
-        if literal.name == B3_FLAGS and literal.value() == b"1":
-            return PropagationFormat.B3_MULTI
-    return None
-
-
-def _stays(literal: Literal, made: dict[bytes, bytes]) -> bool:
-    return literal.name in made or literal.name not in NAMES or literal.name in (TRACESTATE, B3_FLAGS)
 
 
 def _replaced(literal: Literal, value: bytes | None) -> Literal:
     return literal if value is None else literal._replace(raw=encode_raw(value))
 
 
-def _written(came: Context, trace_id: str, span_id: str, *, debug: bool = False) -> Iterable[Field]:
+def _written(came: Context, trace_id: str, span_id: str) -> Iterable[Field]:
     if came.form is PropagationFormat.W3C:
-        yield TRACEPARENT, f"00-{trace_id}-{span_id}-01".encode()
-    elif came.form is PropagationFormat.B3:
+        yield TRACEPARENT, f"00-{trace_id}-{span_id}-{'03' if came.is_random else '01'}".encode()
+        return
+    trace_id = trace_id.removeprefix("0" * 16)  # a B3 id of 64 bits stays short
+    if came.form is PropagationFormat.B3:
         parent = f"-{came.span_id}" if came.span_id else ""
-        yield B3, f"{trace_id}-{span_id}-{'d' if debug else '1'}{parent}".encode()
+        yield B3, f"{trace_id}-{span_id}-{'d' if came.is_debug else '1'}{parent}".encode()
     else:
         yield B3_TRACE, trace_id.encode()
         yield B3_SPAN, span_id.encode()
@@ -143,20 +147,37 @@ def _written(came: Context, trace_id: str, span_id: str, *, debug: bool = False)
         yield B3_SAMPLED, b"1"
 
 
+def state_of(literals: Iterable[Literal]) -> str:
+    """The `tracestate` for a span. Of a long one, the first members that fit."""
+    state = b",".join(literal.value() for literal in literals if literal.name == TRACESTATE)
+    if len(state) > STATE_BYTES_MAX:
+        state = state[: STATE_BYTES_MAX + 1].rpartition(b",")[0]
+    return state.decode("ascii", "replace")
+
+
 NAME_ON_WIRE = encode_raw(TRACEPARENT)
 """The name of a traceparent as it stands in a literal, unless it is Huffman coded."""
 
 LENGTH_ON_WIRE = bytes((55,))
 """What follows it in version 00, unless the value is Huffman coded."""
 
-_B3_HINTS = (b"\x02b3", b"x-b3-")
-# Huffman coded; of "x-b3-" these are the first three octets.
-_CODED_HINTS = (b"\x88\x4d\x83\x21\x6b\x1d\x85\xa9\x3f", b"\x82\x8d\x9f", b"\xf2\xb4\x6c")
+is_unsampled = re.compile(
+    b"%b%b00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f][02468ace](?!.*%b)"
+    % (NAME_ON_WIRE, LENGTH_ON_WIRE, NAME_ON_WIRE),
+    re.S,
+).match
+"""Whether an Extra has its only traceparent at this position, valid and not sampled. No may be wrong."""
+
+_PLAIN_HINTS = (b"\x02b3", b"x-b3-", TRACESTATE)
+# Huffman coded: traceparent, tracestate, b3, and the first three octets of "x-b3-".
+_CODED_HINTS = (
+    *(b"\x88\x4d\x83\x21\x6b\x1d\x85\xa9\x3f", b"\x87\x4d\x83\x21\x50\x91\xa4\xbf"),
+    *(b"\x82\x8d\x9f", b"\xf2\xb4\x6c"),
+)
 
 
 def may_hold_another(wire: bytes) -> bool:
-    """Whether an Extra without NAME_ON_WIRE may name a trace all the same. Yes may be wrong: the octets
-    may be there by chance, in a value."""
-    if b"b3" in wire and any(hint in wire for hint in _B3_HINTS):
-        return True
-    return not wire.isascii() and any(hint in wire for hint in _CODED_HINTS)
+    """Whether an Extra without NAME_ON_WIRE may have a field of a trace all the same. Yes may be wrong: the
+    octets may be there by chance, in a value."""
+    hints = _PLAIN_HINTS if wire.isascii() else _PLAIN_HINTS + _CODED_HINTS
+    return max(map(wire.find, hints)) >= 0

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from weft.kernel.clock import Clock
 
 from ..config.snapshot import TelemetryPolicy
-from ..policy.trace_context import read
+from ..policy.trace_context import read, state_of
 from ..telemetry.calls import EndedCall, path_of, shown_headers, text
 from ..telemetry.sinks import Sinks
 from ..telemetry.tap import Tap
@@ -93,6 +93,7 @@ class RequestObserver:
             span_id=ids.span_id if exchange.span else "",
             parent_id=ids.parent if exchange.span else "",
             headers=shown_headers(exchange.block),
+            trace_state=state_of(exchange.block.extra) if exchange.span else "",
         )
 
 

@@ -1,7 +1,7 @@
 # Hot path: bench/telemetry.py
 """Joins each request to its trace, or begins one.
 
-An unsampled request that has a context passes with it; one that has none gets one, from a stock of
+An unsampled request that has a valid context passes with it; one that has none gets one, from a stock of
 literals that are ready to be appended. Only sampled requests are looked at further: their context is written
 anew with a span of ours as the next hop's parent.
 """
@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ..h2.block import NO_TRACE, Block, Extra, Literal
 from ..policy import trace_context
-from ..policy.trace_context import LENGTH_ON_WIRE, NAME_ON_WIRE, Context, may_hold_another
+from ..policy.trace_context import (
+    LENGTH_ON_WIRE,
+    NAME_ON_WIRE,
+    TRACESTATE,
+    Context,
+    is_unsampled,
+    may_hold_another,
+)
 from .exchange import Exchange
 
 if TYPE_CHECKING:
@@ -20,9 +27,7 @@ if TYPE_CHECKING:
 
 STOCK = 256  # contexts made at once: 30 kB
 SAMPLED_DIGIT = 0x31
-_UNSAMPLED_DIGITS = b"02468ace"  # the last digit of the flags; bit 0 says sampled
-_LENGTH_AT = len(NAME_ON_WIRE)
-_FLAGS_AT = _LENGTH_AT + LENGTH_ON_WIRE[0]
+_FLAGS_AT = len(NAME_ON_WIRE) + LENGTH_ON_WIRE[0]
 PPM = 1_000_000
 
 _BEFORE_IDS = b"\0" + NAME_ON_WIRE + LENGTH_ON_WIRE + b"00-"
@@ -62,21 +67,15 @@ class Tracer:
         came = block.extra
         wire = came.wire
         trace_at = came.trace_at
-        if trace_at > 0 and wire[trace_at] in _UNSAMPLED_DIGITS:
-            return
         if wire and trace_at != NO_TRACE:
-            at = wire.find(NAME_ON_WIRE)
+            at = trace_at - _FLAGS_AT if trace_at else wire.find(NAME_ON_WIRE)
             if at >= 0:
-                # Slices, as the name may be there by chance, at the end of a Huffman coded value.
-                length_at, flags_at = at + _LENGTH_AT, at + _FLAGS_AT
-                if (
-                    wire[length_at : length_at + 1] != LENGTH_ON_WIRE
-                    or wire[flags_at : flags_at + 1] not in _UNSAMPLED_DIGITS
-                ):
+                if not is_unsampled(wire, at):
                     self._read(exchange)
                 return
-            # `may_hold_another`, but for its call in the usual case.
-            if (b"b3" in wire or not wire.isascii()) and may_hold_another(wire):
+            # The usual request needs no call. `find` takes half the time of `in`.
+            is_unusual = wire.find(b"b3") >= 0 or wire.find(TRACESTATE) >= 0 or not wire.isascii()
+            if is_unusual and may_hold_another(wire):
                 self._read(exchange)
                 return
         if not self._fresh:
@@ -122,6 +121,8 @@ class Tracer:
             span = self._span(came)
             self._sample(exchange, span)
             self._rewrite(exchange, trace_context.rewritten(literals, came, span.trace_id, span.span_id))
+        elif (kept := trace_context.passed_on(literals, came)) != literals:
+            self._rewrite(exchange, kept)
 
     def _sample(self, exchange: Exchange, span: SpanIds) -> None:
         exchange.span = span

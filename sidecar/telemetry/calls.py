@@ -47,6 +47,7 @@ class EndedCall:
     span_id: str  # of a sampled request; "" otherwise
     parent_id: str
     headers: tuple[tuple[str, str], ...]
+    trace_state: str = ""
 
     @property
     def failed(self) -> bool:

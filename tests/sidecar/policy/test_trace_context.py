@@ -15,9 +15,11 @@ from sidecar.policy.trace_context import (
     NAMES,
     Context,
     PropagationFormat,
+    is_unsampled,
     may_hold_another,
     read,
     rewritten,
+    state_of,
     without,
 )
 
@@ -47,7 +49,10 @@ def pairs(found: list[Literal]) -> list[tuple[str, str]]:
     ],
 )
 def test_a_traceparent_is_read(value: str, sampled: bool) -> None:
-    assert read(literals(traceparent=value)) == Context(PropagationFormat.W3C, TRACE, SPAN, sampled)
+    is_random = value[54] in "23"
+    assert read(literals(traceparent=value)) == Context(
+        PropagationFormat.W3C, TRACE, SPAN, sampled, is_random
+    )
 
 
 @pytest.mark.parametrize(
@@ -82,12 +87,12 @@ def test_w3c_comes_before_b3() -> None:
     ("value", "context"),
     [
         (f"{TRACE}-{SPAN}-1", Context(PropagationFormat.B3, TRACE, SPAN, True)),
-        (f"{TRACE}-{SPAN}-d", Context(PropagationFormat.B3, TRACE, SPAN, True)),
+        (f"{TRACE}-{SPAN}-d", Context(PropagationFormat.B3, TRACE, SPAN, True, is_debug=True)),
         (f"{TRACE}-{SPAN}-0-{OURS}", Context(PropagationFormat.B3, TRACE, SPAN, False)),
         (f"{TRACE}-{SPAN}", Context(PropagationFormat.B3, TRACE, SPAN, None)),
         (f"{TRACE[16:]}-{SPAN}-1", Context(PropagationFormat.B3, TRACE[16:].rjust(32, "0"), SPAN, True)),
         ("0", Context(PropagationFormat.B3, "", "", False)),
-        ("d", Context(PropagationFormat.B3, "", "", True)),
+        ("d", Context(PropagationFormat.B3, "", "", True, is_debug=True)),
         (f"{TRACE}-{SPAN}-x", None),
         (f"{'0' * 32}-{SPAN}-1", None),
         ("", None),
@@ -102,14 +107,14 @@ def test_b3_in_one_field(value: str, context: Context | None) -> None:
     [
         ({"x_b3_traceid": TRACE, "x_b3_spanid": SPAN, "x_b3_sampled": "1"}, (TRACE, SPAN, True)),
         ({"x_b3_traceid": TRACE, "x_b3_spanid": SPAN, "x_b3_sampled": "0"}, (TRACE, SPAN, False)),
-        ({"x_b3_traceid": TRACE, "x_b3_spanid": SPAN, "x_b3_flags": "1"}, (TRACE, SPAN, True)),
+        ({"x_b3_traceid": TRACE, "x_b3_spanid": SPAN, "x_b3_flags": "1"}, (TRACE, SPAN, True, False, True)),
         ({"x_b3_traceid": TRACE, "x_b3_spanid": SPAN}, (TRACE, SPAN, None)),
         ({"x_b3_sampled": "0"}, ("", "", False)),
         ({"x_b3_traceid": TRACE}, None),
         ({"x_b3_traceid": "short", "x_b3_spanid": SPAN}, None),
     ],
 )
-def test_b3_in_many_fields(fields: dict[str, str], context: tuple[str, str, bool | None] | None) -> None:
+def test_b3_in_many_fields(fields: dict[str, str], context: tuple | None) -> None:
     assert read(literals(**fields)) == (Context(PropagationFormat.B3_MULTI, *context) if context else None)
 
 
@@ -140,6 +145,61 @@ def test_b3_goes_on_as_b3() -> None:
     ]
 
 
+def next_hop(**fields: str) -> dict[str, str]:
+    came = literals(**fields)
+    return dict(pairs(rewritten(came, read(came), read(came).trace_id, OURS)))
+
+
+@pytest.mark.parametrize(("came", "sent"), [("01", "01"), ("03", "03"), ("ff", "03"), ("fd", "01")])
+def test_the_random_flag_stays_and_unknown_flags_go(came, sent):
+    assert next_hop(traceparent=f"00-{TRACE}-{SPAN}-{came}") == {"traceparent": f"00-{TRACE}-{OURS}-{sent}"}
+
+
+def test_each_format_of_the_trace_gets_our_span():
+    many = {"x_b3_traceid": TRACE, "x_b3_spanid": SPAN, "x_b3_sampled": "1"}
+    assert next_hop(traceparent=f"00-{TRACE}-{SPAN}-01", b3=f"{TRACE}-{SPAN}-1", **many) == {
+        "traceparent": f"00-{TRACE}-{OURS}-01",
+        "b3": f"{TRACE}-{OURS}-1-{SPAN}",
+        "x-b3-traceid": TRACE,
+        "x-b3-spanid": OURS,
+        "x-b3-parentspanid": SPAN,
+        "x-b3-sampled": "1",
+    }
+
+
+@pytest.mark.parametrize("b3", [f"{'1' * 32}-{SPAN}-1", "d", "junk"])
+def test_b3_that_does_not_name_the_trace_passes_unchanged(b3):
+    assert next_hop(traceparent=f"00-{TRACE}-{SPAN}-01", b3=b3)["b3"] == b3
+
+
+def test_a_short_b3_id_stays_short():
+    assert next_hop(b3=f"{TRACE[16:]}-{SPAN}-1") == {"b3": f"{TRACE[16:]}-{OURS}-1-{SPAN}"}
+
+
+def test_b3_outlives_an_invalid_traceparent():
+    sent = next_hop(traceparent="junk", tracestate="a=1", b3=f"{TRACE}-{SPAN}-1")
+    assert sent == {"b3": f"{TRACE}-{OURS}-1-{SPAN}"}
+
+
+def test_the_state_of_a_span_has_whole_members():
+    assert state_of(literals(tracestate="a=1", baggage="k=v") + literals(tracestate="b=2")) == "a=1,b=2"
+    members = [f"{key}={'v' * 253}" for key in "abc"]
+    assert state_of(literals(tracestate=",".join(members))) == ",".join(members[:2])
+
+
+@given(
+    at=st.integers(0, 54),
+    octet=st.sampled_from("0123aefgA- "),
+    ids=st.sampled_from([(TRACE, SPAN), (f"{1:032}", f"{1:016}")]),
+)
+def test_the_quick_check_passes_only_what_is_valid_and_unsampled(at, octet, ids):
+    value = "00-{}-{}-00".format(*ids)
+    came = literals(traceparent=value[:at] + octet + value[at + 1 :])
+    context = read(came)
+    is_usual = context is not None and not context.sampled and came[0].value().startswith(b"00")
+    assert bool(is_unsampled(came[0].wire(), 1)) == is_usual
+
+
 def test_what_is_no_context_survives_a_new_start() -> None:
     came = literals(tracestate="a=1", traceparent="junk", baggage="k=v")
     assert pairs(without(came)) == [("baggage", "k=v")]
@@ -159,7 +219,7 @@ VALUES = st.text(st.characters(min_codepoint=0x21, max_codepoint=0x7E), max_size
 
 
 @given(
-    name=st.sampled_from(sorted(NAMES - {b"tracestate", b"x-b3-spanid", b"x-b3-parentspanid"})),
+    name=st.sampled_from(sorted(NAMES)),
     value=VALUES,
     huffman=st.booleans(),
     around=st.lists(st.tuples(st.sampled_from((b"grpc-timeout", b"x-request-id")), VALUES, st.booleans())),

@@ -128,7 +128,7 @@ async def test_a_sampled_one_goes_on_with_our_span(traced: Traced, indexed: bool
     came = {"traceparent": f"00-{TRACE}-{SPAN}-01", "tracestate": "a=1", "baggage": "k=v"}
     sent = await traced.forwarded(*came.items(), indexed=indexed)
     (span,) = traced.sinks.spans.take(9)
-    assert (span.trace_id, span.parent_id) == (TRACE, SPAN)
+    assert (span.trace_id, span.parent_id, span.trace_state) == (TRACE, SPAN, "a=1")
     assert sent == came | {"traceparent": f"00-{TRACE}-{span.span_id}-01"}
     assert (span.path, span.grpc_status, span.http_status, span.attempts) == ("/s/m", 0, 200, 1)
     assert 0 < span.seconds < 10 and span.call.source == "test"
@@ -182,12 +182,42 @@ async def test_b3_that_says_no_passes_alone(traced: Traced) -> None:
     assert not traced.sinks.spans.take(9)
 
 
-async def test_a_context_that_cannot_be_read_is_begun_anew(traced: Traced) -> None:
+@pytest.mark.parametrize("indexed", [False, True])
+@pytest.mark.parametrize(
+    "parents",
+    [
+        [],
+        [f"ff-{TRACE}-{SPAN}-01"],
+        [f"ff-{TRACE}-{SPAN}-00"],
+        [f"00-{TRACE}-{'0' * 16}-00"],
+        [f"00-{TRACE}-{SPAN.upper()}-00"],
+        [f"00-{TRACE}-{SPAN}-00"] * 2,
+    ],
+)
+async def test_a_context_that_cannot_be_read_is_begun_anew(traced: Traced, parents, indexed) -> None:
     traced.use(EXPORTED)
-    sent = await traced.forwarded(
-        ("traceparent", f"ff-{TRACE}-{SPAN}-01"), ("tracestate", "a=1"), ("baggage", "k=v")
-    )
+    came = [*(("traceparent", it) for it in parents), ("tracestate", "a=1"), ("baggage", "k=v")]
+    sent = await traced.forwarded(*came, indexed=indexed)
     assert sent.keys() == {"traceparent", "baggage"} and TRACE not in sent["traceparent"]
+
+
+async def test_an_invalid_one_among_many_that_are_valid(traced: Traced) -> None:
+    """The decoder knows the shape of such blocks, and says where the context is."""
+    traced.use(EXPORTED)
+    caller = await traced.plain.caller()
+    caller.headers(1, end=True)
+    contexts = [f"00-{number:032x}-{SPAN}-00" for number in (1, 2, 3, 0, 4)]
+    for number, context in enumerate(contexts, 1):
+        block = caller.block(GRPC) + literals([("traceparent", context)])
+        caller.send(frame(HEADERS, END_HEADERS | END_STREAM, 2 * number + 1, block))
+    app = await traced.plain.app.wire()
+    sent = [app.heard(sid).blocks[0]["traceparent"] for sid in (await app.asked(6))[1:]]
+    assert [it in contexts for it in sent] == [True, True, True, False, True]
+
+
+async def test_unsampled_b3_goes_on_without_an_invalid_traceparent(traced: Traced) -> None:
+    traced.use(EXPORTED)
+    assert await traced.forwarded(("traceparent", "junk"), ("tracestate", "a=1"), ("b3", "0")) == {"b3": "0"}
 
 
 async def test_a_share_of_new_traces_is_sampled(traced: Traced) -> None:

@@ -53,12 +53,13 @@ async def test_a_collector_gets_the_span(
 ) -> None:
     with collector() as received:
         async with exporting(received.endpoint) as running:
-            running.spans.offer(ended())
+            running.spans.offer(replace(ended(), trace_state="a=1, b@c=2"))
             await until(lambda: running.counted("exported") == 1, "the span is out")
         (span,) = received.spans()
         resource = values(received.requests[0].resource_spans[0].resource.attributes)
     assert resource == {"service.name": "web", "service.instance.id": "dc1/n/web-1"}
     assert (span.trace_id.hex(), span.span_id.hex(), span.parent_span_id.hex()) == (TRACE, SPAN, PARENT)
+    assert span.trace_state == "a=1,b@c=2"
     assert (span.name, span.kind) == ("shop.Orders/Get", span.SPAN_KIND_CLIENT)
     assert abs(span.start_time_unix_nano - 1_700_000_000_250_000_000) < 1000
     assert span.end_time_unix_nano - span.start_time_unix_nano == 500_000_000
@@ -100,14 +101,15 @@ async def test_each_side_judges_failures_by_the_conventions(
         (replace(ended(), path="/x"), "grpc", {"rpc.method": "_OTHER", "rpc.method_original": "x"}),
         (
             replace(ended(grpc=False), method="BREW"),
-            "HTTP cheap",
+            "HTTP orders",
             {"http.request.method": "_OTHER", "http.request.method_original": "BREW"},
         ),
         (
             replace(ended(grpc=False), authority="me:pw@[::1]"),
-            "GET cheap",
+            "GET orders",
             {"url.full": "http://[::1]/orders/7", "server.address": "::1", "server.port": 80},
         ),
+        (ended(Direction.INBOUND, grpc=False), "GET", {"weft.route": "cheap"}),
         (replace(ended(), authority="a:²"), "shop.Orders/Get", {"server.address": "a:²"}),
     ],
 )
