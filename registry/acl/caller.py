@@ -19,11 +19,12 @@ class PermissionDenied(UsageError):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """`accessor_id` names the token in messages and in the audit log."""
+    """`accessor_id` names the token in messages and in the audit log, which also shows its `holder`."""
 
     may: Authorizer
     accessor_id: str = ""
     is_anonymous: bool = False
+    holder: str = ""
 
     def require(self, resource: str, label: str, access: Access) -> None:
         """Raises PermissionDenied."""

@@ -1,4 +1,4 @@
-"""What the audit log says of an HTTP request: every write, and every refusal."""
+"""What the audit log says of an HTTP request: every write but heartbeats, and every refusal."""
 
 from dataclasses import dataclass, field
 
@@ -8,7 +8,6 @@ from ..audit.event import Event, Outcome
 from ..audit.trail import Trail
 from ..errors import OutcomeUnknown
 from ..operator.forward import FORWARDED
-from .respond import Reply
 from .route import Route
 
 FORBIDDEN = 403
@@ -26,8 +25,11 @@ class AuditContext:
     def is_write(self) -> bool:
         return self.route is not None and self.route.is_audited
 
-    def has_line(self, reply: Reply) -> bool:
-        return self.is_write or reply.status == FORBIDDEN
+    def has_line(self, status: int | None) -> bool:
+        """`status` is None where the client has gone. A heartbeat needs an error or a change for its line."""
+        if self.route and self.route.is_heartbeat and self.trail.command is None:
+            return status is not None and status >= 400
+        return self.is_write or status == FORBIDDEN
 
     def event(self, request: web.BaseRequest, status: int | None) -> Event:
         """`status` is None where nobody was left to be answered. Paths hold no secret; queries may."""
@@ -38,6 +40,7 @@ class AuditContext:
             outcome=self._outcome(status),
             resource=path,
             accessor_id=self.trail.accessor_id,
+            actor=self.trail.actor,
             source=_address(peer) or request.remote or "",
             index=self.trail.index,
             request_id=self.trail.request_id,

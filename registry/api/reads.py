@@ -129,7 +129,7 @@ def admit(parts: Parts, route: Route, name: str, secret: str, state: State, note
     if route.guard.how is GuardKind.OPEN:
         return EVERYBODY
     caller = caller_of(parts.callers, state, secret)
-    noted.trail.accessor_id = caller.accessor_id
+    noted.trail.is_of(caller)
     route.guard.check(caller, name, parts.agent.node.name)
     return caller
 

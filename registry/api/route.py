@@ -42,6 +42,7 @@ class Route:
     is_kept: bool = False  # answers of the read depend on the catalog only, and are kept as bytes (`memo`)
     gives_secrets: bool = False  # a read that hands out keys or everything there is: audited as writes are
     rescues: bool = False  # a backup needs it, so a full disk does not stop it (`rescue`)
+    is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
 
     @property
     def changes(self) -> bool:
@@ -89,6 +90,10 @@ def of_process(route: Route) -> Route:
 def diagnostic(route: Route) -> Route:
     """It shows no secret and changes nothing, and people need it most in an outage."""
     return replace(route, outage=Outage.EVERYBODY)
+
+
+def heartbeat(route: Route) -> Route:
+    return replace(route, is_heartbeat=True)
 
 
 def kept(route: Route) -> Route:

@@ -53,6 +53,7 @@ from .route import ask as _ask
 from .route import at_leader as _at_leader
 from .route import by as _by
 from .route import diagnostic as _diagnostic
+from .route import heartbeat as _heartbeat
 from .route import kept as _kept
 from .route import read as _read
 from .route import secret as _secret
@@ -75,11 +76,11 @@ ROUTES: tuple[Route, ...] = (
     *ui.ROUTES,
     _diagnostic(_by(rows.CHECK, _ask("/v1/agent/checks", agent.checks, SIEVED))),
     _write("PUT", "/v1/agent/check/deregister/:id", agent.deregister_check, INSIDE),
-    _write("PUT", "/v1/agent/check/fail/:id", agent.mark("fail"), INSIDE),
-    _write("PUT", "/v1/agent/check/pass/:id", agent.mark("pass"), INSIDE),
+    _heartbeat(_write("PUT", "/v1/agent/check/fail/:id", agent.mark("fail"), INSIDE)),
+    _heartbeat(_write("PUT", "/v1/agent/check/pass/:id", agent.mark("pass"), INSIDE)),
     _write("PUT", "/v1/agent/check/register", agent.register_check, INSIDE),
-    _write("PUT", "/v1/agent/check/update/:id", agent.update_check, INSIDE),
-    _write("PUT", "/v1/agent/check/warn/:id", agent.mark("warn"), INSIDE),
+    _heartbeat(_write("PUT", "/v1/agent/check/update/:id", agent.update_check, INSIDE)),
+    _heartbeat(_write("PUT", "/v1/agent/check/warn/:id", agent.mark("warn"), INSIDE)),
     _secret(_at_leader(_ask("/v1/agent/connect/ca/leaf/:service", connect_ca.leaf, SERVICE_WRITE))),
     _read("/v1/agent/connect/ca/roots", connect_ca.roots, OPEN),
     _diagnostic(_by(rows.MEMBER, _ask("/v1/agent/members", operator.members, SIEVED))),
@@ -143,7 +144,7 @@ ROUTES: tuple[Route, ...] = (
     _read("/v1/session/info/:session", session.info, SIEVED),
     _read("/v1/session/list", session.list_all, SIEVED),
     _read("/v1/session/node/:node", session.on_node, SIEVED),
-    _at_leader(_write("PUT", "/v1/session/renew/:session", session.renew, INSIDE)),
+    _heartbeat(_at_leader(_write("PUT", "/v1/session/renew/:session", session.renew, INSIDE))),
     _ask("/v1/status/leader", status.leader, OPEN),
     _ask("/v1/status/peers", status.peers, OPEN),
     Route("PUT", "/v1/txn", txn.put, Requires.BODY, INSIDE, Outage.STALE),

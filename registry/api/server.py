@@ -241,15 +241,13 @@ class Api:
         try:
             reply = await self._served(request, noted, carried)
         except asyncio.CancelledError:  # the client has gone; what it asked for may be done
-            if noted.is_write:
+            if noted.has_line(None):
                 audit.record(noted.event(request, None))
             raise
         if not self._parts.is_server and noted.is_write and not request.path.startswith(_HEARTBEATS):
-            who = noted.trail.accessor_id
-            log.info(
-                "write", path=request.path[:256], accessor=who, status=reply.status
-            )  # an agent has no audit log
-        if not noted.has_line(reply):
+            who = noted.trail.accessor_id  # an agent has no audit log
+            log.info("write", path=request.path[:256], accessor=who, status=reply.status)
+        if not noted.has_line(reply.status):
             return reply
         audit.record(noted.event(request, reply.status))
         if noted.is_write and reply.status < 400:

@@ -47,6 +47,7 @@ def line_of(event: Event, at_s: float, suppressed: int, head: Head) -> tuple[byt
         "resource": _cut(event.resource),
         "outcome": event.outcome.value,
         "accessor_id": _cut(event.accessor_id),
+        **({"actor": _cut(event.actor)} if event.actor else {}),
         "source": _cut(event.source),
         "index": event.index,
         "request_id": _cut(event.request_id),

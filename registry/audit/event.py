@@ -40,3 +40,4 @@ class Event:
     reason: str = ""  # why it was not done
     detail: Mapping[str, Detail] = field(default_factory=dict)
     command: Command | None = None  # what it led to: the line says its kind and whom it is about
+    actor: str = ""  # the holder of the token, by name

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ..acl.caller import Caller
+
 TRAIL: "ContextVar[Trail | None]" = ContextVar("audit trail", default=None)
 
 
@@ -21,6 +23,10 @@ class Trail:
     command: Command | None = None
     index: int = 0
     accessor_id: str = ""  # of the caller's token, where it has one that is known
+    actor: str = ""  # the holder of that token
+
+    def is_of(self, caller: Caller) -> None:
+        self.accessor_id, self.actor = caller.accessor_id, caller.holder
 
     def proposes(self, command: Command) -> None:
         if self.command is None:

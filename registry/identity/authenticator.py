@@ -24,6 +24,7 @@ from ..catalog.tables.ui_sessions import SignOut, is_signed_out
 from .errors import TokenUnknown
 from .management import ManagementToken, accessor_of
 
+_MANAGEMENT_HOLDER = "Initial Management Token"
 _MANAGEMENT = Authorizer([parse_rules(BUILT_IN[0].rules)], default_allow=False)
 
 
@@ -96,7 +97,7 @@ class Authenticator:
 
     def _by_secret(self, state: State, secret: str) -> Caller:
         if (management := self.management) and management.is_it(secret):
-            return Caller(_MANAGEMENT, management.accessor_id)
+            return Caller(_MANAGEMENT, management.accessor_id, holder=_MANAGEMENT_HOLDER)
         if secret and state.cluster is None:
             raise TokenUnknown("ACL not found")  # nothing can have been written yet
         box = self.box(state) if secret else None
@@ -107,7 +108,7 @@ class Authenticator:
         )
         if found is None or found.token.accessor_id in self._secrets.revoked():
             raise TokenUnknown("ACL not found")
-        return Caller(found.may, found.token.accessor_id, found.is_anonymous)
+        return Caller(found.may, found.token.accessor_id, found.is_anonymous, found.token.holder)
 
     def session(self, token: str) -> BrowserSession | None:
         """Returns the browser's session that this token stands for, unless that has expired."""
@@ -118,7 +119,7 @@ class Authenticator:
         """What a token allows that is known by its accessor; None where it is gone or has expired."""
         token = self.token(state, accessor_id)
         found = self._resolver.of(state, token, self._now_ms()) if token else None
-        return Caller(found.may, accessor_id, found.is_anonymous) if found else None
+        return Caller(found.may, accessor_id, found.is_anonymous, found.token.holder) if found else None
 
     def token(self, state: State, accessor_id: str) -> Token | None:
         """The row of a token; of the operator's also before a server has written it."""
@@ -179,7 +180,7 @@ class Authenticator:
 
 def _management_token(accessor_id: str) -> Token:
     grants = Grants((GLOBAL_MANAGEMENT_ID,))
-    return Token(accessor_id, description="Initial Management Token", grants=grants)
+    return Token(accessor_id, description=_MANAGEMENT_HOLDER, grants=grants)
 
 
 def _is_of_file(row: Token, box: SecretBox) -> bool:

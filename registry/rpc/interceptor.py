@@ -145,6 +145,7 @@ class _Told:
             outcome=outcome,
             resource=_instance(context),
             accessor_id=trail.accessor_id,
+            actor=trail.actor,
             source=address_of(context.peer()),
             index=trail.index,
             request_id=trail.request_id,

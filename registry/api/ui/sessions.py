@@ -79,12 +79,12 @@ def _proof(fields: Fields) -> tuple[str, str]:
 async def _identify(call: Call, secret: str) -> str | None:
     """Returns the token's accessor id, and gives it to the audit log: an open route has no caller."""
     try:
-        accessor_id = (await caller_by(call.parts, secret)).accessor_id
+        caller = await caller_by(call.parts, secret)
     except TokenUnknown:
         return None
     if trail := TRAIL.get():
-        trail.accessor_id = accessor_id
-    return accessor_id
+        trail.is_of(caller)
+    return caller.accessor_id
 
 
 def _set_cookie(call: Call, key: str, value: str, age_s: int) -> dict[str, str]:

@@ -48,6 +48,15 @@ class Token:
     created_ms: int = 0
     indexes: Indexes = NO_INDEXES
 
+    @property
+    def holder(self) -> str:
+        """A name for people: the description, or else the first identity. Empty if it has neither."""
+        if self.description:
+            return self.description
+        if services := self.grants.service_identities:
+            return f"service {services[0].service_name}"
+        return f"node {nodes[0].node_name}" if (nodes := self.grants.node_identities) else ""
+
 
 class AclHead(NamedTuple):
     """The index of the last bootstrap; 0 before the first."""

@@ -116,6 +116,42 @@ async def test_reads_leave_no_line_but_those_that_hand_out_keys(tmp_path: Path) 
         ]
 
 
+async def test_a_heartbeat_has_a_line_only_if_it_changes_something_or_fails(tmp_path: Path) -> None:
+    path = tmp_path / "audit.log"
+    async with audited(path, acl=False) as client:
+        await client.register({"Name": "web", "Check": {"TTL": "60s"}})
+        made = await client.call("PUT", "/v1/session/create", {"TTL": "60s"})
+        session, before = json.loads(made[2])["ID"], len(lines_of(path))
+        for verb in ("pass", "pass", "pass", "fail", "fail"):
+            assert (await client.call("PUT", f"/v1/agent/check/{verb}/service:web"))[0] == 200
+            assert (await client.call("PUT", f"/v1/session/renew/{session}"))[0] == 200
+        await client.call("PUT", "/v1/agent/check/pass/absent")
+        assert [(it["resource"], it["outcome"]) for it in lines_of(path)[before:]] == [
+            ("/v1/agent/check/pass/service:web", "done"),
+            ("/v1/agent/check/fail/service:web", "done"),
+            ("/v1/agent/check/pass/absent", "refused"),
+        ]
+
+
+@pytest.mark.parametrize(
+    ("token", "actor"),
+    [
+        ({"Description": "deploy", "ServiceIdentities": [{"ServiceName": "web"}]}, "deploy"),
+        ({"ServiceIdentities": [{"ServiceName": "web"}]}, "service web"),
+        ({"NodeIdentities": [{"NodeName": "vm1", "Datacenter": "dc1"}]}, "node vm1"),
+        ({}, None),
+    ],
+)
+async def test_a_line_names_the_holder_of_the_token(tmp_path: Path, token, actor) -> None:
+    path = tmp_path / "audit.log"
+    async with audited(path) as client:
+        secret, _ = await bootstrapped(client)
+        made = json.loads((await client.call("PUT", "/v1/acl/token", token, X_Consul_Token=secret))[2])
+        await client.call("PUT", "/v1/kv/a", b"", X_Consul_Token=made["SecretID"])
+        line = lines_of(path)[-1]
+    assert (line["accessor_id"], line.get("actor")) == (made["AccessorID"], actor)
+
+
 def test_every_route_that_changes_something_is_audited() -> None:
     for route in ROUTES:
         if route.method != "GET" and route.needs is not Requires.STATE:
