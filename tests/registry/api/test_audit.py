@@ -126,11 +126,11 @@ async def test_a_heartbeat_has_a_line_only_if_it_changes_something_or_fails(tmp_
             assert (await client.call("PUT", f"/v1/agent/check/{verb}/service:web"))[0] == 200
             assert (await client.call("PUT", f"/v1/session/renew/{session}"))[0] == 200
         await client.call("PUT", "/v1/agent/check/pass/absent")
-        assert [(it["resource"], it["outcome"]) for it in lines_of(path)[before:]] == [
-            ("/v1/agent/check/pass/service:web", "done"),
-            ("/v1/agent/check/fail/service:web", "done"),
-            ("/v1/agent/check/pass/absent", "refused"),
-        ]
+    assert [(it["resource"], it["outcome"]) for it in lines_of(path)[before:]] == [
+        ("/v1/agent/check/pass/service:web", "done"),
+        ("/v1/agent/check/fail/service:web", "done"),
+        ("/v1/agent/check/pass/absent", "refused"),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -148,7 +148,7 @@ async def test_a_line_names_the_holder_of_the_token(tmp_path: Path, token, actor
         secret, _ = await bootstrapped(client)
         made = json.loads((await client.call("PUT", "/v1/acl/token", token, X_Consul_Token=secret))[2])
         await client.call("PUT", "/v1/kv/a", b"", X_Consul_Token=made["SecretID"])
-        line = lines_of(path)[-1]
+    line = lines_of(path)[-1]  # after the close: a refusal does not wait for its line
     assert (line["accessor_id"], line.get("actor")) == (made["AccessorID"], actor)
 
 
