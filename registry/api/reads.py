@@ -129,7 +129,7 @@ def admit(parts: Parts, route: Route, name: str, secret: str, state: State, note
     if route.guard.how is GuardKind.OPEN:
         return EVERYBODY
     caller = caller_of(parts.callers, state, secret)
-    noted.trail.is_of(caller)
+    noted.trail.note_caller(caller)
     route.guard.check(caller, name, parts.agent.node.name)
     return caller
 

@@ -25,7 +25,7 @@ class Trail:
     accessor_id: str = ""  # of the caller's token, where it has one that is known
     actor: str = ""  # the holder of that token
 
-    def is_of(self, caller: Caller) -> None:
+    def note_caller(self, caller: Caller) -> None:
         self.accessor_id, self.actor = caller.accessor_id, caller.holder
 
     def proposes(self, command: Command) -> None:

@@ -48,7 +48,7 @@ class Registration(registration_pb2_grpc.RegistrationServicer):
         await self._log.read_index()
         caller = caller_of(self._authenticator, self._log.view(), token if isinstance(token, str) else "")
         if trail := TRAIL.get():
-            trail.is_of(caller)
+            trail.note_caller(caller)
         return caller
 
     async def Register(self, request: pb.RegisterRequest, context: Context) -> pb.RegisterResponse:

@@ -104,7 +104,7 @@ def _timeout_in(constants: tuple[Constant, ...], run: int) -> slice | None:
 
 
 def _trace_in(constants: tuple[Constant, ...], run: int) -> int:
-    """`Extra.trace_at`. The first of several is the one that counts for `Tracer.join`, too."""
+    """`Extra.trace_at`. Of several it names the first, from which `Tracer.join` finds the others."""
     for _, end, octets in constants:
         if octets[1:] == TRACE_ON_WIRE:
             return end - run + TRACE_BYTES - 1

@@ -2,8 +2,8 @@
 """Joins each request to its trace, or begins one.
 
 An unsampled request that has a valid context passes with it; one that has none gets one, from a stock of
-literals that are ready to be appended. Only sampled requests are looked at further: their context is written
-anew with a span of ours as the next hop's parent.
+literals that are ready to be appended. The tracer writes the context of a sampled request anew, with a
+span of ours as the next hop's parent.
 """
 
 import random

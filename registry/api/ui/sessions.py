@@ -83,7 +83,7 @@ async def _identify(call: Call, secret: str) -> str | None:
     except TokenUnknown:
         return None
     if trail := TRAIL.get():
-        trail.is_of(caller)
+        trail.note_caller(caller)
     return caller.accessor_id
 
 
