@@ -20,7 +20,14 @@ from ..kernel.clock import Clock
 from ..kernel.spiffe import SpiffeId
 from ..kernel.svid import UntrustedPeer, issued_unix_s, spiffe_id
 from .errors import RegistryUnreachable
-from .renewal import backoff_s, is_valid_at, patience_s, renewal_after_rotation, renewal_at, renewal_for_peers
+from .renewal import (
+    is_valid_at,
+    patience_s,
+    renewal_after_rotation,
+    renewal_at,
+    renewal_backoff_s,
+    renewal_for_peers,
+)
 from .schedule import Alarm
 
 log = structlog.get_logger(__name__)
@@ -153,7 +160,9 @@ class Identity:
             except RegistryUnreachable as error:
                 failures += 1
                 log.warning("certificate not renewed", error=str(error), failures=failures)
-                await asyncio.sleep(backoff_s(failures, self._rng.random()))
+                await asyncio.sleep(
+                    renewal_backoff_s(failures, self._clock.wall(), not_after, self._rng.random())
+                )
 
 
 def _best(newest_first: Sequence[Svid], now: float) -> Svid:

@@ -9,6 +9,8 @@ ROTATION_SPREAD_SHARE = 1 / 4  # of what is left of a short-lived certificate, i
 
 BACKOFF_BASE_S = 0.2  # a restarted registry is back within a second or two
 BACKOFF_MAX_S = 10.0  # and after a longer outage all sidecars are back within this
+URGENT_BACKOFF_S = 0.5
+URGENT_BACKOFF_SHARE = 1 / 5  # of the time until a certificate's end, or since it
 
 PATIENCE_SHARE = 1 / 5  # of what is left of a certificate: each of five servers gets its turn
 PATIENCE_MIN_S = 1.0  # a handshake and a signature
@@ -52,10 +54,16 @@ def patience_s(now: float, not_after: float) -> float | None:
     return max(PATIENCE_MIN_S, (not_after - now) * PATIENCE_SHARE) if now < not_after else None
 
 
-def backoff_s(failures: int, draw: float) -> float:
+def backoff_s(failures: int, draw: float, longest_s: float = BACKOFF_MAX_S) -> float:
     """How long to wait after `failures` in a row (1, 2, ...): doubling, and between half and all of it."""
-    whole = min(BACKOFF_MAX_S, BACKOFF_BASE_S * 2.0 ** min(failures - 1, 16))
+    whole = min(longest_s, BACKOFF_BASE_S * 2.0 ** min(failures - 1, 16))
     return whole * (0.5 + 0.5 * draw)
+
+
+def renewal_backoff_s(failures: int, now: float, not_after: float, draw: float) -> float:
+    """The wait after a failed renewal. It is short near the certificate's end, where a delay fails calls."""
+    longest_s = max(URGENT_BACKOFF_S, abs(not_after - now) * URGENT_BACKOFF_SHARE)
+    return backoff_s(failures, draw, min(BACKOFF_MAX_S, longest_s))
 
 
 def is_valid_at(not_before: float, not_after: float, now: float) -> bool:

@@ -32,7 +32,7 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     ("grpc.keepalive_timeout_ms", 10_000),
     ("grpc.http2.ping_timeout_ms", 10_000),  # what newer gRPC goes by, else 60 s
     ("grpc.http2.max_pings_without_data", 0),
-    # The waiting between attempts is ours (policy.renewal.backoff_s): gRPC's own must not add to it.
+    # The waiting between attempts is ours (renewal.backoff_s): gRPC's own must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 2_000),  # no pause: the time for a handshake
     ("grpc.max_reconnect_backoff_ms", 1_000),

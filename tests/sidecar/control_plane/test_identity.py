@@ -94,6 +94,33 @@ async def test_it_is_renewed_when_due_and_again_after_failures(registry: FakeReg
     assert taken[0].renew_at < taken[0].not_after - 4  # before half of its ten seconds
 
 
+async def test_a_renewal_does_not_sleep_through_the_end_of_its_certificate(
+    registry: FakeRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first = replace(await obtain(registry), renew_at=0.0, not_after=SystemClock().wall() + 5)
+    waits: list[float] = []
+
+    async def sign(_: bytes):
+        raise RegistryUnreachable("it is down") if len(waits) < 10 else CredentialRejected("enough")
+
+    async def sleep(seconds: float) -> None:
+        waits.append(seconds)
+
+    identity = Identity(sign, _StoppedClock(first.not_after - 5), random.Random(1), Telemetry())
+    with monkeypatch.context() as patch, pytest.raises(CredentialRejected):
+        patch.setattr(asyncio, "sleep", sleep)
+        await identity.keep_fresh(first, lambda _: None)
+    assert 0.5 <= max(waits) <= 1.0
+
+
+class _StoppedClock(SystemClock):
+    def __init__(self, unix_s: float) -> None:
+        self._unix_s = unix_s
+
+    def wall(self) -> float:
+        return self._unix_s
+
+
 async def test_a_withdrawn_credential_ends_renewal(registry: FakeRegistry) -> None:
     async with Signer(registry) as signer:
         svid = replace(await signer.identity.obtain(), renew_at=0.0)

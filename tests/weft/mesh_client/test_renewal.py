@@ -8,6 +8,7 @@ from weft.mesh_client.renewal import (
     backoff_s,
     renewal_after_rotation,
     renewal_at,
+    renewal_backoff_s,
 )
 
 TTL_72H = 72 * 3600.0
@@ -33,6 +34,21 @@ def test_waits_double_up_to_the_most_and_differ() -> None:
     assert [backoff_s(failures, 1.0) for failures in (1, 2, 3, 4)] == [0.2, 0.4, 0.8, 1.6]
     assert backoff_s(1, 0.0) == 0.1
     assert backoff_s(10_000, 1.0) == BACKOFF_MAX_S
+
+
+@pytest.mark.parametrize("left_s", [5.0, 15.0, 30.0, TTL_72H / 2])
+@pytest.mark.parametrize("draw", [0.0, 0.5, 0.999999])
+def test_a_renewal_is_tried_in_the_last_half_second_of_a_certificate(left_s: float, draw: float) -> None:
+    now, failures = 0.0, 1
+    while (then := now + renewal_backoff_s(failures, now, left_s, draw)) < left_s:
+        now, failures = then, failures + 1
+    assert left_s - 0.5 <= now < then <= left_s + 0.5
+
+
+@pytest.mark.parametrize("left_s", [60.0, -60.0])
+def test_far_from_the_end_of_a_certificate_the_usual_waits_apply(left_s: float) -> None:
+    waits = [renewal_backoff_s(failures, 0.0, left_s, 1.0) for failures in (1, 4, 100)]
+    assert waits == [0.2, 1.6, BACKOFF_MAX_S]
 
 
 @pytest.mark.parametrize("left_s", [10.0, 40.0, TTL_72H])
