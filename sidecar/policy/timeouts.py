@@ -8,6 +8,8 @@ TIMEOUT = b"grpc-timeout"
 DIGITS_MAX = 8
 _LITERAL = b"\0" + bytes((len(TIMEOUT),)) + TIMEOUT  # without indexing, a new name (RFC 7541, 6.2.2)
 _UNIT_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
+# Clients round their timeout up, gRPC's C core by some per cent. A busy sidecar also reads the request late.
+_ROUNDED_SHARE, _READ_LATE_S = 0.05, 0.05
 
 
 def read(value: bytes) -> float:
@@ -17,6 +19,19 @@ def read(value: bytes) -> float:
     if unit is None or not digits.isdigit() or len(digits) > DIGITS_MAX:
         return 0.0
     return int(digits) * unit
+
+
+def of_request(block: Block) -> float:
+    """The caller's timeout in seconds; 0.0 for none."""
+    return read(block.extra.timeout or block.head.value(TIMEOUT) or b"")
+
+
+def has_run_out(timeout_s: float, waited_s: float) -> bool:
+    """Whether a caller that cancels after `waited_s` does so at its deadline.
+
+    The caller's timer starts before ours, so its reset usually comes first.
+    """
+    return timeout_s > 0 and waited_s >= max(timeout_s / 2, timeout_s * (1 - _ROUNDED_SHARE) - _READ_LATE_S)
 
 
 def write(seconds: float) -> bytes:

@@ -16,7 +16,7 @@ from ..policy.failover import BUDGET_LOOK_S, BUDGET_WAIT_S, says_gone
 from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
-from ..policy.timeouts import TIMEOUT, read
+from ..policy.timeouts import of_request
 from .cuts import report_cut
 from .exchange import Exchange, answer, needs_half, waiting_half
 from .failover import has_refuge
@@ -218,8 +218,7 @@ def _was_tunnel(exchange: Exchange) -> bool:
 
 def _caller_caused_timeout(exchange: Exchange) -> bool:
     """Whether the caller chose the deadline, as one of gRPC-Web does, or stalled its upload."""
-    block = exchange.block
-    if not exchange.plan.grpc and (told_s := read(block.extra.timeout or block.head.value(TIMEOUT) or b"")):
+    if not exchange.plan.grpc and (told_s := of_request(exchange.block)):
         state = exchange.request_state
         if state is not None and state.deadline == exchange.started + told_s:
             return True

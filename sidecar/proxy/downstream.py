@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, cast
 
 from weft.kernel.histogram import FINE_BOUNDS_S
 
+from ..errors import DeadlineExceeded
 from ..h2 import abuse, control, frames, probes
 from ..h2.abuse import FAULT_COST, SPENT_COST
 from ..h2.block import Block
@@ -18,8 +19,9 @@ from ..h2.flow import discard, park, pump
 from ..h2.frames import HEADERS
 from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
+from ..policy import timeouts
+from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.normalize import without_fields
-from ..policy.timeouts import TIMEOUT
 from ..policy.timeouts import read as read_timeout
 from ..telemetry.stats import OUTCOME
 from . import attempts
@@ -57,7 +59,7 @@ GROWN_FIRST, GROWTH_PER_TURN = 128, 4
 # A caller that went away leaves so many streams at a time to end: each is a reset at all hops behind.
 LOST_PER_TURN = 16
 SLOW_S = 0.002
-_CANCELLED = 1
+_CANCELLED, _LATE = 1, LOCAL_REPLIES[DeadlineExceeded]
 _new, _init_exchange = object.__new__, Exchange.__init__
 
 
@@ -428,8 +430,7 @@ class Downstream(Connection, asyncio.Protocol):
         waited_s = self.outbox.now - exchange.started
         if exchange.answered or waited_s >= abuse.HELD_S:
             return True
-        block = exchange.block
-        timeout_s = read_timeout(block.extra.timeout or block.head.value(TIMEOUT) or b"")
+        timeout_s = timeouts.of_request(exchange.block)
         return timeout_s >= abuse.DEADLINE_MIN_S and waited_s >= timeout_s * abuse.DEADLINE_SHARE
 
     def _cancelled(self, exchange: Exchange, code: int) -> None:
@@ -437,7 +438,12 @@ class Downstream(Connection, asyncio.Protocol):
         discard(exchange, self.outbox)
         exchange.state = CLOSED
         if exchange.grpc_status < 0:
-            exchange.grpc_status = _CANCELLED
+            timeout_s = timeouts.of_request(exchange.block) if exchange.plan.grpc else 0.0
+            if timeouts.has_run_out(timeout_s, self.outbox.now - exchange.started):
+                exchange.plan.series.refuse(_LATE.reason)
+                exchange.grpc_status, exchange.reason = _LATE.grpc_status, _LATE.reason
+            else:
+                exchange.grpc_status = _CANCELLED
         end_upstream(exchange, ErrorCode(code) if code in _PASSED_ON else ErrorCode.CANCEL)
         self.closed(exchange)
 

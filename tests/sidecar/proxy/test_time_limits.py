@@ -2,8 +2,10 @@
 
 import asyncio
 
+import pytest
+
 from sidecar.config.traffic import RetryOn
-from sidecar.policy.timeouts import read, write
+from sidecar.policy.timeouts import has_run_out, read, write
 from sidecar.proxy.deadlines import expired
 from tests.sidecar.proxy.test_retries import World, on, world
 from tests.support.scripted import get, grpc, serves, silent, status_of
@@ -37,6 +39,35 @@ async def test_grpc_timeout_is_honoured(world: World) -> None:
     behind = world.peers[0].wires[0]
     await until(lambda: all(behind.heard(sid).reset == CANCEL for sid in behind.requests()), "the resets")
     world.check_nothing_left()
+
+
+@pytest.mark.parametrize(
+    ("fields", "waited_s", "status"),
+    [
+        (grpc(grpc_timeout="1000S"), 990, 4),
+        (grpc(grpc_timeout="1000S"), 100, 1),  # a hedged call
+        (grpc(), 990, 1),
+        (get(grpc_timeout="1000S"), 990, 1),
+    ],
+)
+async def test_trap_47_a_cancellation_at_the_deadline_is_a_deadline_exceeded(world, fields, waited_s, status):
+    calls = await world.calls(silent)
+    sid = calls.begin(fields)
+    await until(lambda: world.peers[0].seen, "the instance has the call")
+    (exchange,) = (it for conn in world.engine.outbound["orders"].connections for it in conn.streams.values())
+    exchange.started -= waited_s
+    calls.wire.reset(sid)
+    (outcome,) = await until(lambda: list(exchange.plan.series.outcomes()), "the call is counted")
+    assert outcome.grpc_status == status
+    assert exchange.plan.series.reasons == ({"deadline_exceeded": 1} if status == 4 else {})
+    world.check_nothing_left()
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "early_s", "late_s"), [(0.02, 0.005, 0.015), (1.03, 0.5, 0.95), (3600, 3000, 3500)]
+)
+def test_a_deadline_has_room_for_rounding_and_for_a_late_read(timeout_s, early_s, late_s):
+    assert (has_run_out(timeout_s, early_s), has_run_out(timeout_s, late_s)) == (False, True)
 
 
 async def test_a_deadline_that_is_far_costs_no_answer(world: World) -> None:
