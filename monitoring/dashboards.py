@@ -114,7 +114,8 @@ def service() -> Dashboard:
         f"rate({it}_cpu_seconds_total{{{own}}}[$__rate_interval])" for it in ("process", "weft_worker")
     )
     memory = " or ".join(f"{it}_resident_memory_bytes{{{own}}}" for it in ("process", "weft_worker"))
-    statuses = {"HTTP {{status_class}}, gRPC {{grpc_status}}": requests(calls, "status_class, grpc_status")}
+    seen = f"{requests(calls, 'status_class, grpc_status')} > 0"  # failures are there as 0 before they occur
+    statuses = {"HTTP {{status_class}}, gRPC {{grpc_status}}": seen}
     return board(
         "Service",
         headline(calls, own),

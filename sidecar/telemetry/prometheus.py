@@ -7,14 +7,21 @@ from itertools import chain, islice
 
 from weft import __version__
 from weft.kernel.exposition import Family, Format, Histogram, Kind, single, write
+from weft.kernel.grpc_status import FAILED
 from weft.kernel.histogram import BOUNDS_S
 from weft.kernel.process_metrics import process_families, usage_of
 
 from .counters import EVENTS
-from .stats import CallLabels, Telemetry
+from .stats import CallLabels, Series, Telemetry
 
 SLICE_SERIES = 32  # written between two turns of the event loop: about a millisecond of histograms
 _GZIP = 16 + zlib.MAX_WBITS
+_NO_GRPC, _CANCELLED = -1, 1  # a caller can cancel a request of any protocol
+_HTTP_FAILURES = dict.fromkeys((("5xx", _NO_GRPC), ("none", _NO_GRPC)), 0)
+# Without an answer, a call ends at its deadline (4) or by the instance's reset (13).
+_GRPC_FAILURES = dict.fromkeys(
+    (*(("2xx", status) for status in sorted(FAILED)), ("none", 4), ("none", 13)), 0
+)
 _POOL_FIELDS: tuple[tuple[str, str, Kind, str], ...] = (
     ("ejections", "weft_ejections_total", "counter", "Instances ejected."),
     ("retries", "weft_retries_total", "counter", "Requests sent once more."),
@@ -74,7 +81,7 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
         (
             ((*call, status_class, "none" if grpc_status < 0 else str(grpc_status)), count)
             for call, it in rows
-            for status_class, grpc_status, count in it.outcomes()
+            for (status_class, grpc_status), count in _outcomes(it).items()
         ),
     )
     yield Family(
@@ -96,6 +103,13 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
             for call, it in rows
         ),
     )
+
+
+def _outcomes(series: Series) -> dict[tuple[str, int], int]:
+    """Failures start at 0, because Prometheus sees no increase in the first sample of a series."""
+    counted = {(it.status_class, it.grpc_status): it.requests for it in series.outcomes()}
+    is_grpc = any(status not in (_NO_GRPC, _CANCELLED) for _, status in counted)
+    return _HTTP_FAILURES | (_GRPC_FAILURES if is_grpc else {}) | counted
 
 
 def _connections(telemetry: Telemetry) -> Iterator[Family]:

@@ -19,7 +19,7 @@ GRPC_STATUS_MAX = 16
 _PER_CLASS = GRPC_STATUS_MAX + 2
 OUTCOME = tuple(min(http_status // 100, 6) * _PER_CLASS + 1 for http_status in range(1000))
 CLASSES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx", "other")
-# Series at most: each is 3 KiB here and some 25 lines of text. What is beyond it is counted as one.
+# Series at most: each is 3 KiB here and some 30 lines of text. What is beyond it is counted as one.
 SERIES_MAX = 4096
 COUNTS_MAX = 4096  # of one `CounterSpec`, for the same reason
 OTHER = "other"

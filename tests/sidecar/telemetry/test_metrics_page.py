@@ -66,6 +66,29 @@ def test_the_page_lists_what_is_exposed(request: pytest.FixtureRequest) -> None:
     assert page == PAGE.read_text(), "pytest --rewrite tests/sidecar/telemetry/test_metrics_page.py"
 
 
+@pytest.mark.parametrize(
+    ("good", "failures"),
+    [
+        ((200, -1), [(500, -1), (504, -1), (0, -1)]),
+        ((200, 0), [(0, 4), (0, 13), (502, -1), *((200, it) for it in (2, 4, 12, 13, 14, 15))]),
+    ],
+)
+def test_the_first_failure_of_an_edge_adds_no_series(good, failures):
+    telemetry = Telemetry()
+    series = telemetry.series(Direction.OUTBOUND, "web", "orders")
+
+    def after(*outcomes):
+        for http_status, grpc_status in outcomes:
+            series.ended[OUTCOME[http_status] + grpc_status] += 1
+        page = b"".join(Exposition(telemetry).slices()).decode().splitlines()
+        return dict(it.rsplit(" ", 1) for it in page if it.startswith("weft_requests_total"))
+
+    before, later = after(good), after(*failures)
+    assert before.keys() == later.keys()
+    assert [sum(map(float, it.values())) for it in (before, later)] == [1, 1 + len(failures)]
+    assert all('grpc_status="none"' in it for it in before) == (good[1] < 0)
+
+
 @pytest.mark.peer("promtool")
 def test_promtool_has_nothing_to_say() -> None:
     promtool = peers.find("promtool")
