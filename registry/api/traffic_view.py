@@ -88,9 +88,10 @@ class TrafficView:
         rule = self.judge.rule(flow, health)
         if rule is not None and not self._may_know(rule):
             rule = None
+        missing = [f"{it} is not in the mesh" for it in self.judge.dead_ends(flow) if self._may_read(it)]
         return {
             "State": health.word,
-            "Why": why(flow.figures, health, rule),
+            "Why": "; ".join((why(flow.figures, health, rule), *missing)),
             "Rule": _rule(rule) if rule else None,
         }
 

@@ -5,13 +5,14 @@ from collections.abc import Mapping
 from .packed import Packing
 
 DENIED, EGRESS_DENIED, RATE_LIMITED, FAULT = "denied", "egress_denied", "rate_limited", "fault"
+NO_INSTANCE = "no_instance"
 REFUSALS = (
     *(DENIED, EGRESS_DENIED, RATE_LIMITED, "unauthenticated", "not_parsed"),
     *("no_route", "ambiguous", "malformed", "headers_too_large"),
 )
 REASONS = (
     *REFUSALS,
-    *(FAULT, "no_instance", "connect_failed", "deadline_exceeded", "upstream_lost"),
+    *(FAULT, NO_INSTANCE, "connect_failed", "deadline_exceeded", "upstream_lost"),
     *("connections_full", "requests_full", "pending_full", "app_unreachable", "app_unhealthy"),
     *("malformed_response", "max_forwards"),
     "other",  # a word of a newer sidecar

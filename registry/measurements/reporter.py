@@ -18,7 +18,13 @@ from ..catalog.tables.experiments import EXPERIMENTS
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.intentions import INTENTIONS, Intention
 from ..catalog.tables.nodes import watch_node
-from ..catalog.tables.services import Service, instance_key, sidecars_of, split_instance_key
+from ..catalog.tables.services import (
+    SERVICES_BY_CONNECT,
+    Service,
+    instance_key,
+    sidecars_of,
+    split_instance_key,
+)
 from ..intentions.match import check
 from ..mesh.rows import row_of
 from .graph import arrives_at
@@ -100,7 +106,8 @@ class Reporter:
             self._credits, self._credits_of = {}, inputs
         if len(self._allowed_in) > CALLS_MAX:
             self._allowed_in.clear()
-        return of_sidecar(message, self.service, partial(self._cached_credit, state), self._was_allowed)
+        credit, leads_nowhere = partial(self._cached_credit, state), partial(self._leads_nowhere, state)
+        return of_sidecar(message, self.service, credit, self._was_allowed, leads_nowhere)
 
     def _cached_credit(self, state: State, edge: Edge) -> Edge | None:
         try:
@@ -113,6 +120,13 @@ class Reporter:
 
     def _was_allowed(self, edge: Edge) -> bool:
         return edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS
+
+    def _leads_nowhere(self, state: State, edge: Edge) -> bool:
+        """As after a typo. The caller gains no say about a canary, or about a service that denies it."""
+        named, reached = edge.destination, arrives_at(edge)
+        if edge.inbound or is_in_mesh(state, reached) or reached in self._rules.judged(state).versions:
+            return False
+        return not is_in_mesh(state, named) or self._rules.may_call(state, edge.source, named)
 
     def period_s(self, state: State) -> int:
         """How often the sidecar is to report: each second if a canary or an experiment depends on it."""
@@ -168,6 +182,14 @@ class Reporter:
             self._target = version.target if entry and version.keeps(row_of(entry)) else ""
             self._stamp = stamp
         return self._target
+
+
+def is_in_mesh(state: State, service: str) -> bool:
+    """Whether it has a sidecar or a native instance here, or a peer exports it."""
+    name, peer = split_qualified(service)
+    if peer:
+        return (peer, name) in state[IMPORTED_SERVICES]
+    return any(True for _ in state[SERVICES_BY_CONNECT].prefix((name,)))
 
 
 def _application(row: Service) -> str:

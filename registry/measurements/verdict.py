@@ -13,8 +13,8 @@ from ..catalog.tables.experiments import EXPERIMENTS_BY_SERVICE
 from ..catalog.tables.intentions import Intention
 from ..config_entries.inbound import ServiceFaults, ServiceRateLimits
 from .flows import Figures, Flow
-from .reasons import DENIED, EGRESS_DENIED, FAULT, RATE_LIMITED, REFUSALS
-from .reporter import NO_SERVICES, Rules
+from .reasons import DENIED, EGRESS_DENIED, FAULT, NO_INSTANCE, RATE_LIMITED, REFUSALS
+from .reporter import NO_SERVICES, Rules, is_in_mesh
 
 NOTABLE, FAILING = 0.01, 0.05  # shares of the calls
 
@@ -79,11 +79,15 @@ class Judge:
     def _action(self, flow: Flow) -> str:
         """Empty where this cluster's intentions do not decide."""
         service = flow.arrivals[0][0]
-        return (
-            self._rules.ruling(self._state, flow.source, service).action
-            if is_ruled(flow.source, service)
-            else ""
-        )
+        if not is_ruled(flow.source, service) or service in self.dead_ends(flow):
+            return ""
+        return self._rules.ruling(self._state, flow.source, service).action
+
+    def dead_ends(self, flow: Flow) -> list[str]:
+        """The services outside the mesh at which calls of a live flow failed."""
+        if self._past_ms or NO_INSTANCE not in flow.figures.reasons:
+            return []
+        return sorted({it for it, _, _ in flow.arrivals if not is_in_mesh(self._state, it)})
 
     def rule(self, flow: Flow, health: Health) -> Rule | None:
         """None where no rule is known to cause this state."""

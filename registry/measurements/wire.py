@@ -42,17 +42,21 @@ def of_sidecar(
     service: str,
     credit: Credit = lambda edge: edge,
     was_allowed: Callable[[Edge], bool] = lambda _: False,
+    leads_nowhere: Callable[[Edge], bool] = lambda _: False,
 ) -> Counted:
     """What a sidecar of `service` has measured. Raises InvalidMeasurement.
 
     `credit` gives each edge as it counts, and None for calls that are not allowed. Of those only the denied
-    ones count, unless the edge `was_allowed` a moment ago.
+    ones count, unless the edge `was_allowed` a moment ago. Failed calls count if the edge `leads_nowhere`,
+    because no sidecar exists that could deny them.
     """
     _refuse_unless(len(message.calls) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
     for call in message.calls:
         tally, edge = _tally(call), _sidecar_edge(service, call.side, call.peer, call.route, call.target)
         if (credited := credit(edge)) is not None:
             yield credited, tally
+        elif tally.failed + tally.unanswered == tally.ended and leads_nowhere(edge):
+            yield edge, tally
         else:
             yield from _of_denied(call, edge, tally, was_allowed(edge))
 

@@ -197,6 +197,23 @@ async def test_calls_from_just_before_a_denial_count(mesh):
     assert (found["Edges"][0]["Refused"], found["LeftOut"]) == (9, 7)
 
 
+async def test_an_edge_stays_and_fails_after_a_typo_in_its_route(mesh):
+    web = await mesh.client.credential(WEB)
+    await mesh.intend("*", "*", "deny")
+    told = message({503: 12}, no_instance=12)
+    told.calls[0].target = "ordres.default.default.dc1"
+
+    async def edges():
+        return (await mesh.get("graph"))["Edges"]
+
+    async with mesh.client.channel() as channel:
+        stream = await begun(channel, web.metadata())
+        await stream.write(Observation(measurements=told))
+        (found,) = await until(edges, "the report")
+    assert (found["Destination"], found["State"], found["Errors"]) == ("orders", "failing", 12)
+    assert found["Why"] == "12 of 12 calls failed (12 no_instance); ordres is not in the mesh"
+
+
 async def test_a_large_mesh_reports_less_often_but_for_watched_services(mesh, monkeypatch):
     orders = await mesh.client.credential(ORDERS)
     async with mesh.client.channel() as channel:

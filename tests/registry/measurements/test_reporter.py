@@ -15,6 +15,7 @@ from registry.config_entries.schema import canonical_json
 from registry.measurements import reporter as module
 from registry.measurements.reporter import Reporter, Rules
 from registry.measurements.tally import Edge
+from tests.registry.measurements.test_figures import message
 from tests.support.catalog import World, intention, proxy, service, stamp
 from tests.support.imports import put_import
 
@@ -58,6 +59,13 @@ class Sidecar:
         edge = Edge(False, self._reporter.service, destination, "default", target)
         return self._reporter.credit(self._world.state, edge)
 
+    def is_heard(self, destination: str, target: str, statuses: dict[int, int]) -> bool:
+        told = message(statuses)
+        told.calls[0].peer, told.calls[0].target = destination, target
+        return any(
+            edge.destination == destination for edge, _ in self._reporter.count(self._world.state, told)
+        )
+
     def called_by(self, source: str) -> Edge | None:
         return self._reporter.credit(self._world.state, Edge(True, source, self._reporter.service))
 
@@ -97,6 +105,31 @@ def test_what_counts_is_the_service_that_a_route_ends_at(world: World) -> None:
     web = Sidecar(world, "web-1")
     assert web.calls("shop", V2) is not None
     assert web.calls("orders", "stock.default.default.dc1") is None
+
+
+@pytest.mark.parametrize(
+    ("caller", "destination", "target", "statuses", "is_heard"),
+    [
+        ("web-1", "orders", "ordres.default.default.dc1", {503: 5}, True),
+        ("web-1", "ordres", "ordres.default.default.dc1", {503: 5}, True),
+        ("web-1", "orders", "orders.default.default.external.wset", {503: 5}, True),
+        ("web-1", "orders", "ordres.default.default.dc1", {503: 5, 200: 1}, False),
+        ("web-1", "orders", "stranger.default.default.dc1", {503: 5}, False),
+        ("stranger-1", "orders", "ordres.default.default.dc1", {503: 5}, False),
+        ("stranger-1", "shop", V2, {503: 5}, False),
+    ],
+)
+def test_failed_calls_that_lead_nowhere_count(world, caller, destination, target, statuses, is_heard):
+    registered(world, "stranger", "stranger-1")
+    assert Sidecar(world, caller).is_heard(destination, target, statuses) == is_heard
+
+
+def test_a_stranger_has_no_say_about_a_canary_without_instances(world):
+    registered(world, "stranger", "stranger-1")
+    for instance in ("orders-1", "orders-2"):
+        registered(world, "stock", instance)
+    assert not Sidecar(world, "stranger-1").is_heard("orders", V2, {503: 5})
+    assert Sidecar(world, "stranger-1").is_heard("ordres", "", {503: 5})
 
 
 def test_permissions_allow_calls_where_one_of_them_does(world: World) -> None:
