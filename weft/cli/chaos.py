@@ -9,6 +9,7 @@ import orjson
 
 from ..kernel.grpc_status import STATUSES
 from .api_client import ApiClient, takes_address
+from .near_names import warn_of_unknown
 from .options import pair
 from .output import say, show, show_json, show_result, takes_format, tell_hidden
 
@@ -92,6 +93,7 @@ def start(
         "Fault": _fault(**asked),
     }
     made: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
+    warn_of_unknown(api, service, *asked["sources"])
     text = f"Started: {made['Name']} on {service}, ends at {made['EndsAt']} by itself"
     show_result(form, made, text, f"Stop it with: weft chaos stop {made['Name']}")
 

@@ -6,7 +6,11 @@ from typing import Any
 
 import click
 
+from ..kernel.clock import utc_now
+from ..kernel.durations import InvalidDuration
 from .api_client import ApiClient, takes_address
+from .moments import as_rfc3339
+from .near_names import warn_of_unknown
 from .output import say, show_json, show_text, tell_hidden
 
 LOOK_S = 2.0  # between two pictures of --watch
@@ -24,9 +28,17 @@ def span_options(function: Callable[..., None]) -> Callable[..., None]:
         "--at",
         default="",
         metavar="TIME",
-        help="Show ten seconds of the last hour, as in 2026-03-01T10:00:00Z.",
+        callback=_moment,
+        help="Show ten seconds of the last hour: -5m, 18:25 (local time), 17:25Z or 2026-03-01T17:25:00Z.",
     )
     return window(at(function))
+
+
+def _moment(_context: click.Context, _option: click.Parameter, text: str) -> str:
+    try:
+        return as_rfc3339(text, utc_now().astimezone())
+    except (InvalidDuration, ValueError):
+        raise click.ClickException(f"--at {text[:40]!r}: write -5m, 18:25 or 2026-03-01T17:25:00Z") from None
 
 
 @click.command()
@@ -70,10 +82,13 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
         raise click.UsageError("--watch works only with the graph format; leave out --format")
     if watch and at:
         raise click.UsageError("the past does not change; leave out --watch or --at")
+    found = look()
+    if not found["Edges"]:
+        warn_of_unknown(api, service)
     if watch:
-        _watch(look)
+        _watch(found, look)
     else:
-        _show(look() | ({"At": at} if at and form == "graph" else {}), form)
+        _show(found | ({"At": at} if at and form == "graph" else {}), form)
 
 
 def _show(found: dict[str, Any], form: str) -> None:
@@ -104,14 +119,14 @@ def _draw(found: dict[str, Any]) -> None:
     Console().print(annotated(found))
 
 
-def _watch(look: Callable[[], dict[str, Any]]) -> None:
+def _watch(first: dict[str, Any], look: Callable[[], dict[str, Any]]) -> None:
     """Until it is interrupted."""
     from rich.console import Console
     from rich.live import Live
 
     from .graph_view import annotated
 
-    with Live(annotated(look()), console=Console(), auto_refresh=False) as live:
+    with Live(annotated(first), console=Console(), auto_refresh=False) as live:
         while True:
             time.sleep(LOOK_S)
             live.update(annotated(look()), refresh=True)

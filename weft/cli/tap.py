@@ -10,6 +10,7 @@ import orjson
 
 from ..kernel.escape import printable_json
 from .api_client import ApiClient, takes_address
+from .near_names import warn_of_unknown
 from .options import seconds
 from .output import say
 
@@ -84,6 +85,7 @@ def command(
     }
     said = {name: value for name, value in query.items() if value is not None}
     parse_tap(urlencode(said))
+    warn_of_unknown(api, service, source, destination)
     show = _Shown(service, form)
     for line in api.lines(f"/v1/mesh/tap/{service}", {**said, "limit": str(limit)}):
         if line.strip():

@@ -10,6 +10,7 @@ import click
 from ..kernel.errors import WeftError
 from .api_client import ApiClient, takes_address
 from .graph import LOOK_S, span_options
+from .near_names import warn_of_unknown
 from .output import show_json, takes_format, tell_hidden
 
 ORDERS = ("state", "requests", "errors", "refused", "p99", "name")
@@ -51,23 +52,25 @@ def command(
             )
         return found
 
+    graph = look()
+    if not any(it["Requests"] for it in graph["Services"]):
+        warn_of_unknown(api, service)
     if form == "json":
-        show_json(look())
+        show_json(graph)
     elif once or at or not sys.stdout.isatty():
-        graph = look()
         print_once(graph, sort, by_service)
         tell_hidden(is_empty=not graph["Services"])
     else:
-        _watch(look, sort, by_service)
+        _watch(graph, look, sort, by_service)
 
 
-def _watch(look: Callable[[], dict[str, Any]], sort: str, by_service: bool) -> None:
+def _watch(graph: dict[str, Any], look: Callable[[], dict[str, Any]], sort: str, by_service: bool) -> None:
     """Until it is interrupted. It outlives an election, which is when people watch."""
     from rich.live import Live
 
     from .top_view import screen
 
-    graph, trouble = look(), ""
+    trouble = ""
     tell_hidden(is_empty=not graph["Services"])
     with Live(auto_refresh=False, vertical_overflow="crop") as live:
         while True:

@@ -1,0 +1,35 @@
+"""Warns of a service name that the catalog lacks, and suggests a near one that the token may read."""
+
+from collections.abc import Iterable
+from difflib import get_close_matches
+
+from ..kernel.errors import WeftError
+from ..kernel.peers import split_qualified
+from .api_client import ApiClient
+from .output import say
+
+PATIENCE_S = 2.0
+SIDECAR = "-sidecar-proxy"
+
+
+def warn_of_unknown(api: ApiClient, *names: str | None) -> None:
+    """Never fails: a service may be registered later, or exist only as a route."""
+    own = [it for it in dict.fromkeys(names) if it and it != "*" and not split_qualified(it)[1]]
+    if not own:
+        return
+    asked = api.anew(PATIENCE_S)
+    try:
+        known: Iterable[str] = asked.get("/v1/catalog/services")
+    except WeftError:
+        return
+    hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
+    for name in own:
+        if name not in known:
+            near = _nearest(name, known)
+            hint = f"; did you mean {near}?" if near else ""
+            say(f"warning: no service {name} is registered{hides}{hint}", err=True)
+
+
+def _nearest(name: str, known: Iterable[str]) -> str:
+    by_folded = {it.casefold(): it for it in known if not it.endswith(SIDECAR)}
+    return next((by_folded[it] for it in get_close_matches(name.casefold(), by_folded, 1)), "")
