@@ -13,7 +13,7 @@ from weft.pb.mesh.v1.observe_pb2 import Measurements
 
 from ..catalog.health import read_service
 from ..catalog.state import WATCH_EVERYTHING, State
-from ..catalog.tables.config_entries import CONFIG_ENTRIES
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.experiments import EXPERIMENTS
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.intentions import INTENTIONS, Intention
@@ -25,6 +25,8 @@ from ..catalog.tables.services import (
     sidecars_of,
     split_instance_key,
 )
+from ..discovery_chain.compile import compile_chain
+from ..errors import ImpossibleChain
 from ..intentions.match import check
 from ..mesh.rows import row_of
 from .graph import arrives_at
@@ -56,6 +58,8 @@ class Rules:
         self.watched: dict[Reporter, str] = {}  # connected sidecars of services that an experiment watches
         self._pairs: dict[tuple[str, str], Ruling] = {}
         self._pairs_of: object = None
+        self._targets: dict[str, frozenset[str]] = {}
+        self._targets_of: object = None
         self._judged: tuple[object, object, Monitored] | None = None
 
     def ruling(self, state: State, source: str, destination: str) -> Ruling:
@@ -74,6 +78,19 @@ class Rules:
 
     def may_call(self, state: State, source: str, destination: str) -> bool:
         return self.ruling(state, source, destination).lets_any_in
+
+    def targets(self, state: State, service: str) -> frozenset[str]:
+        """The ids of the targets that the service's routes end at."""
+        if self._targets_of is not state[CONFIG_ENTRIES] or len(self._targets) >= PAIRS_MAX:
+            self._targets, self._targets_of = {}, state[CONFIG_ENTRIES]
+        if service not in self._targets:
+            datacenter = state.cluster.datacenter if state.cluster else ""
+            try:
+                found = frozenset(compile_chain(service, datacenter, partial(get_config, state)).targets)
+            except ImpossibleChain:
+                found = frozenset()
+            self._targets[service] = found
+        return self._targets[service]
 
     def judged(self, state: State) -> Monitored:
         known = self._judged
@@ -122,11 +139,13 @@ class Reporter:
         return edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS
 
     def _leads_nowhere(self, state: State, edge: Edge) -> bool:
-        """As after a typo. The caller gains no say about a canary, or about a service that denies it."""
+        """As after a typo. The caller gains no say about a canary, nor about a service that denies it."""
         named, reached = edge.destination, arrives_at(edge)
         if edge.inbound or is_in_mesh(state, reached) or reached in self._rules.judged(state).versions:
             return False
-        return not is_in_mesh(state, named) or self._rules.may_call(state, edge.source, named)
+        if not is_in_mesh(state, named) or self._rules.may_call(state, edge.source, named):
+            return True
+        return edge.target in self._rules.targets(state, named)
 
     def period_s(self, state: State) -> int:
         """How often the sidecar is to report: each second if a canary or an experiment depends on it."""

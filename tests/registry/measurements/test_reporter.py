@@ -124,6 +124,14 @@ def test_failed_calls_that_lead_nowhere_count(world, caller, destination, target
     assert Sidecar(world, caller).is_heard(destination, target, statuses) == is_heard
 
 
+def test_the_service_that_a_typo_leads_away_from_needs_no_intention(world):
+    registered(world, "pages", "pages-1")
+    web, typo = Sidecar(world, "web-1"), "ordres.default.default.dc1"
+    assert not web.is_heard("pages", typo, {503: 5})
+    write(world, "service-resolver", Name="pages", Redirect={"Service": "ordres"})
+    assert web.is_heard("pages", typo, {503: 5})
+
+
 def test_a_stranger_has_no_say_about_a_canary_without_instances(world):
     registered(world, "stranger", "stranger-1")
     for instance in ("orders-1", "orders-2"):
