@@ -10,6 +10,7 @@ _LITERAL = b"\0" + bytes((len(TIMEOUT),)) + TIMEOUT  # without indexing, a new n
 _UNIT_S = {b"H": 3600.0, b"M": 60.0, b"S": 1.0, b"m": 1e-3, b"u": 1e-6, b"n": 1e-9}
 # Clients round their timeout up, gRPC's C core by some per cent. A busy sidecar also reads the request late.
 _ROUNDED_SHARE, _READ_LATE_S = 0.05, 0.05
+_EARLIEST_SHARE = 0.8  # a hedged call is cancelled before this share of its timeout
 
 
 def read(value: bytes) -> float:
@@ -31,7 +32,8 @@ def has_run_out(timeout_s: float, waited_s: float) -> bool:
 
     The caller's timer starts before ours, so its reset usually comes first.
     """
-    return timeout_s > 0 and waited_s >= max(timeout_s / 2, timeout_s * (1 - _ROUNDED_SHARE) - _READ_LATE_S)
+    earliest_s = max(timeout_s * _EARLIEST_SHARE, timeout_s * (1 - _ROUNDED_SHARE) - _READ_LATE_S)
+    return timeout_s > 0 and waited_s >= earliest_s
 
 
 def write(seconds: float) -> bytes:

@@ -64,7 +64,8 @@ async def test_trap_47_a_cancellation_at_the_deadline_is_a_deadline_exceeded(wor
 
 
 @pytest.mark.parametrize(
-    ("timeout_s", "early_s", "late_s"), [(0.02, 0.005, 0.015), (1.03, 0.5, 0.95), (3600, 3000, 3500)]
+    ("timeout_s", "early_s", "late_s"),
+    [(0.05, 0.03, 0.045), (0.2, 0.15, 0.17), (1.03, 0.9, 0.95), (3600, 3000, 3500)],
 )
 def test_a_deadline_has_room_for_rounding_and_for_a_late_read(timeout_s, early_s, late_s):
     assert (has_run_out(timeout_s, early_s), has_run_out(timeout_s, late_s)) == (False, True)
