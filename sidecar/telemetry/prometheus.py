@@ -16,7 +16,7 @@ from .stats import CallLabels, Series, Telemetry
 
 SLICE_SERIES = 32  # written between two turns of the event loop: about a millisecond of histograms
 _GZIP = 16 + zlib.MAX_WBITS
-_NO_GRPC, _CANCELLED = -1, 1  # a caller can cancel a request of any protocol
+_NO_GRPC = -1
 _HTTP_FAILURES = dict.fromkeys((("5xx", _NO_GRPC), ("none", _NO_GRPC)), 0)
 # Without an answer, a call ends at its deadline (4) or by the instance's reset (13).
 _GRPC_FAILURES = dict.fromkeys(
@@ -71,6 +71,7 @@ class Exposition:
 def _requests(telemetry: Telemetry) -> Iterator[Family]:
     labels, exemplars = CallLabels._fields, telemetry.exemplars
     rows = [((call.direction.value, *call[1:]), it) for call, it in telemetry.all_series.items()]
+    with_grpc = {call[:3] for call, it in rows if it.has_grpc()}  # a new route of an edge has it too
     started = ((call, it.requests) for call, it in rows)
     yield Family("weft_requests_started_total", "counter", "Requests begun.", labels, started)
     yield Family(
@@ -81,7 +82,7 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
         (
             ((*call, status_class, "none" if grpc_status < 0 else str(grpc_status)), count)
             for call, it in rows
-            for (status_class, grpc_status), count in _outcomes(it).items()
+            for (status_class, grpc_status), count in _outcomes(it, call[:3] in with_grpc).items()
         ),
     )
     yield Family(
@@ -105,10 +106,9 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
     )
 
 
-def _outcomes(series: Series) -> dict[tuple[str, int], int]:
+def _outcomes(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]:
     """Failures start at 0, because Prometheus sees no increase in the first sample of a series."""
     counted = {(it.status_class, it.grpc_status): it.requests for it in series.outcomes()}
-    is_grpc = any(status not in (_NO_GRPC, _CANCELLED) for _, status in counted)
     return _HTTP_FAILURES | (_GRPC_FAILURES if is_grpc else {}) | counted
 
 

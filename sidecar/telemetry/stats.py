@@ -127,6 +127,11 @@ class Series:
         """All ended requests by BOUNDS_S."""
         return [sum(pair) for pair in zip(self.buckets, coarsened(self.fine), strict=True)]
 
+    def has_grpc(self) -> bool:
+        """Whether a gRPC call was answered. CANCELLED says nothing: it ends calls of any protocol."""
+        ok, _cancelled, *failed = self.ended[OUTCOME[200] : OUTCOME[200] + GRPC_STATUS_MAX + 1]
+        return bool(ok) or any(failed)
+
     def outcomes(self) -> Iterator[Outcome]:
         """What `ended` holds, without the zeroes."""
         for index, count in enumerate(self.ended):

@@ -76,14 +76,15 @@ def test_the_page_lists_what_is_exposed(request: pytest.FixtureRequest) -> None:
 def test_the_first_failure_of_an_edge_adds_no_series(good, failures):
     telemetry = Telemetry()
     series = telemetry.series(Direction.OUTBOUND, "web", "orders")
+    rerouted = telemetry.series(Direction.OUTBOUND, "web", "orders", "new", "ordres")
 
-    def after(*outcomes):
+    def after(series, *outcomes):
         for http_status, grpc_status in outcomes:
             series.ended[OUTCOME[http_status] + grpc_status] += 1
         page = b"".join(Exposition(telemetry).slices()).decode().splitlines()
         return dict(it.rsplit(" ", 1) for it in page if it.startswith("weft_requests_total"))
 
-    before, later = after(good), after(*failures)
+    before, later = after(series, good), after(rerouted, *failures)
     assert before.keys() == later.keys()
     assert [sum(map(float, it.values())) for it in (before, later)] == [1, 1 + len(failures)]
     assert all('grpc_status="none"' in it for it in before) == (good[1] < 0)
