@@ -18,6 +18,7 @@ EXPERIMENTS = "/v1/mesh/chaos/experiments"
 CONDITIONS = (
     "Stop early on this condition: 'error-rate>5%', 'p99>500ms', or for another service 'web error-rate>1%'."
 )
+WATCHED = re.compile(r" *(\S+) +[a-z0-9-]+ *>")  # the service that a stop condition names
 UNITS = {"": 1, "k": 1000, "m": 1000_000, "ki": 1024, "mi": 1024 * 1024}
 
 
@@ -93,7 +94,8 @@ def start(
         "Fault": _fault(**asked),
     }
     made: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
-    warn_of_unknown(api, service, *asked["sources"])
+    watched = (found[1] for it in conditions if (found := WATCHED.match(it)))
+    warn_of_unknown(api, service, *asked["sources"], *watched)
     text = f"Started: {made['Name']} on {service}, ends at {made['EndsAt']} by itself"
     show_result(form, made, text, f"Stop it with: weft chaos stop {made['Name']}")
 

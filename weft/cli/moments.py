@@ -10,7 +10,7 @@ _TIME_OF_DAY = re.compile(r"\d?\d:\d\d(:\d\d)?[Zz]?")
 
 def as_rfc3339(text: str, now: datetime) -> str:
     """A time of day is the last such time in the zone of `now`, or in UTC if it ends in Z. The server reads
-    other spellings. Raises InvalidDuration, ValueError."""
+    dates and Unix seconds. Raises InvalidDuration, ValueError."""
     if text.startswith("-"):
         moment = now + timedelta(seconds=parse_duration_s(text))
     elif _TIME_OF_DAY.fullmatch(text):
@@ -18,6 +18,8 @@ def as_rfc3339(text: str, now: datetime) -> str:
         hour, minute, second = (*map(int, text.rstrip("Zz").split(":")), 0)[:3]
         moment = datetime.combine(now, time(hour, minute, second), now.tzinfo)
         moment -= timedelta(days=moment > now)
-    else:
+    elif not text or text[:4].isdecimal():
         return text
+    else:
+        raise ValueError(text)
     return f"{moment.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -58,7 +58,7 @@ def command(
     if form == "json":
         show_json(graph)
     elif once or at or not sys.stdout.isatty():
-        print_once(graph, sort, by_service)
+        print_once(graph | ({"At": at} if at else {}), sort, by_service)
         tell_hidden(is_empty=not graph["Services"])
     else:
         _watch(graph, look, sort, by_service)

@@ -35,7 +35,8 @@ def screen(graph: Graph, sort: str, by_service: bool, height: int, trouble: str 
     rows = sorted(graph["Services" if by_service else "Edges"], key=_ORDERS[sort])
     states = Counter(sorted((row["State"] for row in rows), key=lambda it: _STATES.get(it, 0)))
     counts = ", ".join(f"{count} {state}" for state, count in states.items()) or "no calls"
-    lines = [(f"{graph['Window']} until {graph['Until']}: {counts}", "bold")]
+    when = f"at {graph['At']}" if "At" in graph else f"until {graph['Until']}"
+    lines = [(f"{graph['Window']} {when}: {counts}", "bold")]
     lines += [(note, "yellow") for note in (trouble, *graph["Notes"]) if note]
     if rows:
         lines += _table(rows, ("Name",) if by_service else ("Source", "Destination"), height - len(lines))

@@ -304,6 +304,7 @@ async def test_the_commands_show_a_denial_and_keep_names_as_text(mesh, capsys):
         out = " ".join((await weft(*words)).split())
         assert name in out and "5 of 5 calls were denied; intention * => orders denies" in out
         assert "The figures begin at" in out and " ms" not in out
+    assert "10s at 2020-01-01T00:00:00Z: no calls" in await weft("top", "--at", "2020-01-01T00:00:00Z")
     assert "denied" in await weft("graph", "--format", "dot")
     texts = [*ElementTree.fromstring(await weft("graph", "--format", "svg")).itertext()]
     assert name in texts and "denied" in texts

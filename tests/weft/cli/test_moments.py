@@ -27,7 +27,7 @@ def test_spellings(text, means):
     assert as_rfc3339(text, NOW) == means
 
 
-@pytest.mark.parametrize("text", ["-5", "-soon", "25:00", "18:60"])
+@pytest.mark.parametrize("text", ["-5", "-soon", "25:00", "18:60", "5m", "11:41+01:00"])
 @pytest.mark.parametrize("verb", ["graph", "top"])
 def test_a_wrong_moment_gets_one_line(verb, text, capsys):
     assert run([verb, "--at", text, "--http-addr", "127.0.0.1:1"]) == 1

@@ -1,5 +1,7 @@
 """A misspelt service gets a warning with a near name, and the command's result stays."""
 
+import shlex
+
 import pytest
 
 from registry.processes.settings import AclSettings
@@ -22,6 +24,7 @@ WARNING = "warning: no service {} is registered; did you mean orders?"
         ("tap orders --from ordres --for 1s", "ordres"),
         ("chaos start ordres --reset", "ordres"),
         ("chaos start orders --reset --from oders", "oders"),
+        ("chaos start orders --reset --stop-if 'ordres p99 > 1s' --stop-if 'p99 >2s'", "ordres"),
         ("graph orders", ""),
         ("top orders@west --once", ""),
     ],
@@ -29,7 +32,7 @@ WARNING = "warning: no service {} is registered; did you mean orders?"
 async def test_commands_warn(words, misspelt, capsys):
     async with running_registry() as client:
         await client.put("/v1/agent/service/register", ORDERS)
-        assert await in_thread(run, [*words.split(), "--http-addr", client.registry.http]) == 0
+        assert await in_thread(run, [*shlex.split(words), "--http-addr", client.registry.http]) == 0
     warnings = [it for it in capsys.readouterr().err.splitlines() if it.startswith("warning:")]
     assert warnings == ([WARNING.format(misspelt)] if misspelt else [])
 
