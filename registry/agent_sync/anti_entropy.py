@@ -23,7 +23,7 @@ from ..catalog.tables.nodes import Node, watch_node
 from .errors import NodeNameTaken, ServerRefused
 from .local_log import LocalLog
 from .local_view import body, held
-from .plan import Deregister, NodeState, Register, RegisterNode, Step, after, plan
+from .plan import Deregister, NodeState, Register, RegisterNode, Step, after, in_the_way, plan
 from .server_client import ServerClient, ServerResponse
 from .tokens import TokenStore
 
@@ -188,6 +188,13 @@ class AntiEntropy:
             self._remote = await self._look()
             self._look_at = now + self._pace.look_in_s()
             await self._adopt_tags(self._remote)
+        refused = await self._converge()
+        if await self._carry_out([it for step in refused for it in in_the_way(step, self._remote)]):
+            await self._converge()
+
+    async def _converge(self) -> list[Register]:
+        """Carries out the plan, and returns the registrations that the servers refused."""
+        assert self._remote is not None  # for the type checker
         new_tags = self._local.new_tags
         steps = plan(held(self._local.view(), self.node), self._remote, NOT_OURS, new_tags)
         # The node comes first, what has gone second: whoever looks never sees an instance twice.
@@ -196,6 +203,8 @@ class AntiEntropy:
             owners = [it.owner for it in taken if isinstance(it, Register) and it.owner in new_tags]
             if owners:
                 await self._local.tags_told({it: new_tags[it] for it in owners})
+        done = set(map(id, taken))
+        return [it for it in steps if isinstance(it, Register) and id(it) not in done]
 
     async def _adopt_tags(self, remote: NodeState) -> None:
         """As in Consul, so that the tags return with the service should the catalog lose it."""
@@ -236,6 +245,8 @@ class AntiEntropy:
     async def _carry_out(self, steps: Sequence[Step]) -> list[Step]:
         """Some at once; answers those that were taken. What is refused stays as it is until the next look."""
         taken: list[Step] = []
+        if not steps:
+            return taken
         for begin in range(0, len(steps), AT_ONCE_MAX):
             some = steps[begin : begin + AT_ONCE_MAX]
             done = await asyncio.gather(*map(self._step, some), return_exceptions=True)

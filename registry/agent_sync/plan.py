@@ -97,6 +97,24 @@ def plan(
     return steps + _told(local, remote, new_tags)
 
 
+def in_the_way(refused: Register, remote: NodeState) -> list[Deregister]:
+    """The removals of rows that hold the step's ids for another service. Only that service's token may
+    overwrite them, and the agent no longer has it."""
+    there = remote.services.get(refused.owner)
+    if refused.service and there and _names(there) != _names(refused.service):
+        return [Deregister(service_id=refused.owner), *_moved_checks(refused, remote)]
+    return _moved_checks(refused, remote)
+
+
+def _names(service: Json) -> tuple[str, str]:
+    return service["Service"], (service.get("Proxy") or {}).get("DestinationServiceName") or ""
+
+
+def _moved_checks(step: Register, remote: NodeState) -> list[Deregister]:
+    known = filter(None, (remote.checks.get(it["CheckID"]) for it in step.checks))
+    return [Deregister(check_id=it["CheckID"]) for it in known if it["ServiceID"] != step.owner]
+
+
 def _told(local: NodeState, remote: NodeState, new_tags: Container[str]) -> list[Step]:
     changed: dict[str, list[Json]] = {}
     for key, row in local.checks.items():

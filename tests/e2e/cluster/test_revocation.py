@@ -127,6 +127,37 @@ def test_a_team_leaves_nothing_at_an_agent_that_stops_another_team(tmp_path):
             agent.kill()
 
 
+@pytest.mark.parametrize(
+    ("named", "gone"),
+    [
+        ({"ID": "app"}, "service/deregister/app"),
+        ({"Check": {"CheckID": "c", "TTL": "1h"}}, "check/deregister/c"),
+    ],
+)
+def test_an_id_passes_to_another_team_while_the_servers_are_away(tmp_path, named, gone):
+    with running_servers(tmp_path, 1) as cluster:
+        server, agent = cluster.servers[0], joining_agent(cluster, "vm-1")
+        agent.start()
+        try:
+            wishes = ({"ServiceIdentities": [{"ServiceName": it}]} for it in ("web", "orders"))
+            web, orders = (server.ok("PUT", "/v1/acl/token", it)["SecretID"] for it in wishes)
+            register = "/v1/agent/service/register"
+            assert agent.call("PUT", register, {"Name": "web", **named}, web)[0] == 200
+            assert (
+                agent.call("GET", "/v1/agent/services", token=orders)[0] == 200
+            )  # the agent learns the token
+            eventually(lambda: server.knows("web"), "web reaches the catalog")
+            server.kill()
+            assert agent.call("PUT", f"/v1/agent/{gone}", token=web)[0] == 200
+            assert agent.call("PUT", register, {"Name": "orders", **named}, orders)[0] == 200
+            server.start()
+            cluster.when_ready()
+            eventually(lambda: server.knows("orders"), "orders reaches the catalog", 20)
+            assert server.knows("web") == ("Check" in named)
+        finally:
+            agent.kill()
+
+
 def test_an_old_sidecar_hears_a_deny_beside_a_route_that_an_old_server_stored(tmp_path):
     old = released_weft(tmp_path, SECOND_RELEASE)
     with running_servers(tmp_path, 1, old) as cluster, Processes(tmp_path) as processes:

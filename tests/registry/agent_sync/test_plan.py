@@ -6,7 +6,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.agent_sync.plan import Deregister, Json, NodeState, Register, RegisterNode, after, plan
+from registry.agent_sync.plan import (
+    Deregister,
+    Json,
+    NodeState,
+    Register,
+    RegisterNode,
+    after,
+    in_the_way,
+    plan,
+)
 
 ALIVE = "serfHealth"
 NOT_OURS = frozenset((ALIVE,))
@@ -132,6 +141,20 @@ def test_removing_a_service_takes_its_checks_along(gone: str) -> None:
     left = after(remote, Deregister(service_id=gone))
     assert gone not in left.services
     assert {row["ServiceID"] for row in left.checks.values()} == {"", "web", "api"} - {gone}
+
+
+@pytest.mark.parametrize(
+    ("rows", "removals"),
+    [
+        ((service("web", Port=81), check("c", "web", "critical")), []),
+        ((service("web", Service="shop"),), [Deregister(service_id="web")]),
+        ((service("web", Proxy={"DestinationServiceName": "shop"}),), [Deregister(service_id="web")]),
+        ((service("api"), check("c", "api")), [Deregister(check_id="c")]),
+        ((), []),
+    ],
+)
+def test_only_rows_of_another_service_are_in_the_way_of_a_registration(rows, removals):
+    assert in_the_way(Register("web", service("web"), (check("c", "web"),)), holding(*rows)) == removals
 
 
 def test_what_is_open_while_an_instance_drains_is_not_overwritten() -> None:
