@@ -148,7 +148,7 @@ def watched(*members: Member) -> Iterator[list[int]]:
 @contextlib.contextmanager
 def attacked(name: str, port: int, files: tuple[str, ...]) -> Iterator[Counter[str]]:
     """The attack goes on during the block; afterwards, what the abuser saw."""
-    arguments = [name, str(port), str(SECONDS), *files]
+    arguments = [name, str(port), str(SECONDS), TOLD.get(name, ""), *files]
     command = [sys.executable, "-m", "tests.support.abuser", *arguments]
     seen: Counter[str] = Counter()
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as abuser:

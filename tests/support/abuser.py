@@ -1,7 +1,8 @@
-"""A caller that means harm: `python -m tests.support.abuser NAME PORT SECONDS [CERTIFICATE KEY]`.
+"""A caller that means harm: `python -m tests.support.abuser NAME PORT SECONDS AWAITED [CERTIFICATE KEY]`.
 
 Attacks go on until the time is over, on a new connection whenever one was ended. Prints as JSON what became
-of them. It runs in a process of its own, so that its work is not in anybody's latency.
+of them. Unless AWAITED is empty, the attack also waits to see that: a busy sidecar is slow to read it all.
+It runs in a process of its own, so that its work is not in anybody's latency.
 """
 
 import contextlib
@@ -35,20 +36,32 @@ from tests.support.wire import (
 )
 
 STREAMS = 2**31 - 1
+AWAITED_S = 20
 GET = [(":method", "GET"), (":scheme", "http"), (":authority", "plain"), (":path", "/")]
 LARGE = [*GET[:3], (":path", "/large")]
 POST = [(":method", "POST"), *GET[1:3], (":path", "/echo")]
 
 
+class Term:
+    """How long an attack lasts."""
+
+    def __init__(self, seconds: float, awaited: str, seen: Counter[str]) -> None:
+        self._end, self._awaited, self._seen = time.monotonic() + seconds, awaited, seen
+
+    def left_s(self) -> float:
+        waits = self._awaited and not self._seen[self._awaited]
+        return self._end + (AWAITED_S if waits else 0) - time.monotonic()
+
+
 class Attack:
     """One connection of the abuser. It reads what comes unless told not to, and counts it."""
 
-    def __init__(self, port: int, tls: ssl.SSLContext | None, seen: Counter[str], end: float) -> None:
+    def __init__(self, port: int, tls: ssl.SSLContext | None, seen: Counter[str], term: Term) -> None:
         plain = socket.create_connection(("127.0.0.1", port), timeout=5)
         self.socket = tls.wrap_socket(plain, server_hostname="weft.internal") if tls else plain
         self.socket.setblocking(False)
         self.seen = seen
-        self.end = end
+        self.term = term
         self.reading = True
         self.closed = False
         self._buffer = b""
@@ -68,7 +81,7 @@ class Attack:
         return frame(HEADERS, flags, self.sid, block)
 
     def go_on(self) -> bool:
-        return not self.closed and time.monotonic() < self.end
+        return not self.closed and self.term.left_s() > 0
 
     def send(self, data: bytes) -> bool:
         """All of it, unless the connection or the time ends before."""
@@ -85,23 +98,24 @@ class Attack:
         return self.go_on()
 
     def wait(self, seconds: float) -> bool:
-        until = min(self.end, time.monotonic() + seconds)
+        until = time.monotonic() + min(self.term.left_s(), seconds)
         while not self.closed and (left := until - time.monotonic()) > 0:
             select.select([self.socket] if self.reading else [], [], [], min(left, 0.05))
             if self.reading:
                 self.read()
         return self.go_on()
 
-    def read(self) -> None:
+    def read(self) -> bool:
+        """Whether anything came."""
         try:
             data = self.socket.recv(262_144)
             self.closed = self.closed or not data
             self._buffer += data
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-            return
+            return False
         except OSError:
             self.closed = True
-            return
+            return False
         at = 0
         while len(self._buffer) - at >= 9:
             size = int.from_bytes(self._buffer[at : at + 3], "big")
@@ -114,8 +128,11 @@ class Attack:
                 self.seen[f"reset {int.from_bytes(payload, 'big')}"] += 1
             at += 9 + size
         self._buffer = self._buffer[at:]
+        return bool(data)
 
     def close(self) -> None:
+        while self.closed and self.reading and self.read():
+            pass  # a write can fail while the GOAWAY is still unread
         self.seen["ended by the other side"] += self.closed
         with contextlib.suppress(OSError):
             self.socket.close()
@@ -279,17 +296,17 @@ ATTACKS: dict[str, Callable[[Attack], None]] = {
 PARALLEL = {"slow_preface": 400, "slow_headers": 1, "huge_headers": 1}
 
 
-def connections(port: int, tls: ssl.SSLContext | None, seen: Counter[str], end: float) -> Iterator[Attack]:
-    while time.monotonic() < end:
+def connections(port: int, tls: ssl.SSLContext | None, seen: Counter[str], term: Term) -> Iterator[Attack]:
+    while term.left_s() > 0:
         try:
-            yield Attack(port, tls, seen, end)
+            yield Attack(port, tls, seen, term)
         except OSError:
             seen["not let in"] += 1
             time.sleep(0.02)
 
 
 def main() -> None:
-    name, port, seconds, *files = sys.argv[1:]
+    name, port, seconds, awaited, *files = sys.argv[1:]
     tls = None
     if files:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -299,7 +316,7 @@ def main() -> None:
         tls.load_cert_chain(*files)
     seen: Counter[str] = Counter()
     kept: list[Attack] = []
-    for attack in connections(int(port), tls, seen, time.monotonic() + float(seconds)):
+    for attack in connections(int(port), tls, seen, Term(float(seconds), awaited, seen)):
         if name != "slow_preface":
             attack.send(PREFACE + settings() + frame(SETTINGS, 1))
         else:
