@@ -1,6 +1,7 @@
 """Which of a sidecar's measurements count, and for what: by the catalog as it is where they come in.
 
-What a sidecar tells is the word of whoever holds its credential. It counts for calls that intentions allow.
+What a sidecar tells is the word of whoever holds its credential. It counts for calls that intentions allow,
+and for failed calls to a service outside the mesh.
 Where something is decided by it, the instance that tells it is named, so that its word can be weighed.
 """
 
@@ -139,7 +140,10 @@ class Reporter:
         return edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS
 
     def _leads_nowhere(self, state: State, edge: Edge) -> bool:
-        """As after a typo. The caller gains no say about a canary, nor about a service that denies it."""
+        """Whether the edge ends outside the mesh, as after a typo.
+
+        A denied caller gains no say about a canary. The routes of a service that denies it must end there.
+        """
         named, reached = edge.destination, arrives_at(edge)
         if edge.inbound or is_in_mesh(state, reached) or reached in self._rules.judged(state).versions:
             return False

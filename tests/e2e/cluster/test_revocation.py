@@ -143,9 +143,8 @@ def test_an_id_passes_to_another_team_while_the_servers_are_away(tmp_path, named
             web, orders = (server.ok("PUT", "/v1/acl/token", it)["SecretID"] for it in wishes)
             register = "/v1/agent/service/register"
             assert agent.call("PUT", register, {"Name": "web", **named}, web)[0] == 200
-            assert (
-                agent.call("GET", "/v1/agent/services", token=orders)[0] == 200
-            )  # the agent learns the token
+            # The agent learns the second token while it can ask the server.
+            assert agent.call("GET", "/v1/agent/services", token=orders)[0] == 200
             eventually(lambda: server.knows("web"), "web reaches the catalog")
             server.kill()
             assert agent.call("PUT", f"/v1/agent/{gone}", token=web)[0] == 200
