@@ -16,6 +16,7 @@ import pytest
 
 from tests.support import peers
 from tests.support.hosts import lan
+from tests.support.logs import json_lines
 from tests.support.servers import eventually
 from tests.support.sources import PROJECT
 
@@ -241,8 +242,8 @@ def test_a_call_through_three_services_is_one_trace(mesh, receiver, endpoint, he
     assert first == ["http://orders/cart", "orders", mesh.vm2.address]
 
     def logged():
-        text = "".join(vm.run(f"grep {trace_id} access.log", check=False) for vm in (mesh.vm1, mesh.vm2))
-        return {json.loads(line)["span_id"] for line in text.splitlines()}
+        lines = [line for vm in (mesh.vm1, mesh.vm2) for line in json_lines(vm.path("/root/access.log"))]
+        return {line["span_id"] for line in lines if line.get("trace_id") == trace_id}
 
     def with_exemplar():
         rows = ask(mesh, "query_exemplars", query="weft_request_duration_seconds_bucket")

@@ -1,6 +1,5 @@
 """What the mesh tells of single requests, through real processes: traces and access logs."""
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -8,6 +7,7 @@ from typing import Any
 
 from tests.e2e.conftest import Pair
 from tests.support.grpc_matrix import connect
+from tests.support.logs import json_lines
 from tests.support.matrix_app import SERVICE
 from tests.support.mesh import Mesh, in_thread
 from tests.support.otlp import PARENT, TRACE, grpc_collector
@@ -45,16 +45,13 @@ async def test_each_sidecar_writes_its_access_log(mesh: Mesh, pair: Pair, tmp_pa
     path = tmp_path / "access.log"
     logs = {"Enabled": True, "Type": "file", "Path": str(path)}
 
-    def lines() -> list[dict[str, Any]]:
-        return [json.loads(line) for line in path.read_text().splitlines()] if path.exists() else []
-
     async def both() -> bool:
         await client.name()
-        return {line["direction"] for line in lines()} == {"inbound", "outbound"}
+        return {line["direction"] for line in json_lines(path)} == {"inbound", "outbound"}
 
     with proxy_defaults(mesh, AccessLogs=logs):
         async with connect(pair.target) as client:
             await until(both, "both sidecars log", 60)
-    for line in await in_thread(lines):
+    for line in await in_thread(json_lines, path):
         assert (line["source"], line["destination"]) == (pair.client.service, pair.server.service)
         assert (line["path"], line["grpc_status"]) == (f"/{SERVICE}/Name", 0)

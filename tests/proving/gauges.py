@@ -12,6 +12,7 @@ from tests.proving.mesh import CALLER, DATACENTER, Mesh
 from tests.proving.record import Event, Figures
 from tests.proving.scene import Client, Scene
 from tests.support.hosts import Host
+from tests.support.logs import json_lines
 
 
 def log_path(client: Client) -> str:
@@ -21,9 +22,7 @@ def log_path(client: Client) -> str:
 def log(mesh: Mesh, client: Client) -> list[Event]:
     """Empty while the client's machine has no power."""
     host = mesh.machine(client.machine)
-    path = host.path(log_path(client))
-    whole_lines = path.read_text().split("\n")[:-1] if host.has_power and path.exists() else []
-    return [Event(**json.loads(line)) for line in whole_lines]
+    return [Event(**line) for line in json_lines(host.path(log_path(client)))] if host.has_power else []
 
 
 def written_keys(mesh: Mesh) -> frozenset[str]:

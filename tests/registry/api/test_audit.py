@@ -16,6 +16,7 @@ from registry.api.routes import ROUTES
 from registry.audit.log import AuditLog
 from registry.audit.settings import AuditSettings
 from registry.processes.settings import AclSettings
+from tests.support.logs import json_lines
 from tests.support.registry import Client, running_registry, until
 
 
@@ -26,13 +27,9 @@ async def audited(path: Path, *, acl: bool = True, refuses: bool = True) -> Asyn
         yield client
 
 
-def all_lines(path: Path) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in path.read_bytes().splitlines()]
-
-
 def lines_of(path: Path) -> list[dict[str, Any]]:
     """Of requests: what the server does by itself has no source."""
-    return [it for it in all_lines(path) if it["source"]]
+    return [it for it in json_lines(path) if it["source"]]
 
 
 async def bootstrapped(client: Client) -> tuple[str, str]:
@@ -212,5 +209,5 @@ async def test_a_step_of_the_ca_is_told_of(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     async with audited(path, acl=False) as client:
         root = (await client.get("/v1/connect/ca/roots"))["ActiveRootID"]
-    (step,) = [it for it in all_lines(path) if it["operation"] == "CA step"]
+    (step,) = [it for it in json_lines(path) if it["operation"] == "CA step"]
     assert (step["resource"], step["detail"], step["outcome"]) == (root, {"step": "install"}, "done")

@@ -14,6 +14,7 @@ from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
 from registry.ui.settings import UiSettings, public_address
 from tests.support import tokens
+from tests.support.logs import json_lines
 from tests.support.registry import running_registry
 from tests.support.servers import TOKEN
 
@@ -125,7 +126,7 @@ async def test_a_proxy_adds_one_origin_and_gets_no_default_token(client):
 
 async def test_the_audit_log_says_who_signs_in_and_out(client, tmp_path):
     await client.call("DELETE", PATH, **await sign_in(client, Token=TOKEN))
-    lines = [json.loads(it) for it in (tmp_path / "audit.log").read_text().splitlines() if PATH in it]
+    lines = [it for it in json_lines(tmp_path / "audit.log") if PATH in str(it)]
     assert [it["accessor_id"] for it in lines] == [ManagementToken(TOKEN).accessor_id] * 2
 
 
