@@ -103,28 +103,35 @@ def test_an_agent_that_was_given_one_server_asks_the_others_about_a_token(tmp_pa
             agent.kill()
 
 
-def test_a_team_leaves_nothing_at_an_agent_that_stops_another_team(tmp_path):
+@pytest.fixture
+def two_teams(tmp_path):
+    """A cluster of one server, its agent, and the tokens of web and of orders."""
     with running_servers(tmp_path, 1) as cluster:
         server, agent = cluster.servers[0], joining_agent(cluster, "vm-1")
         agent.start()
         try:
             wishes = ({"ServiceIdentities": [{"ServiceName": it}]} for it in ("web", "orders"))
             web, orders = (server.ok("PUT", "/v1/acl/token", it)["SecretID"] for it in wishes)
-            register, taken = "/v1/agent/service/register", "orders-sidecar-proxy"
-            assert agent.call("PUT", register, {"ID": taken, "Name": "web"}, web)[0] == 200
-            assert agent.call("PUT", f"/v1/agent/service/deregister/{taken}", token=web)[0] == 200
-            assert web not in (agent.data / "tokens.json").read_text()
-            proxy = {"DestinationServiceName": "web", "DestinationServiceID": "orders"}
-            claim = {"Name": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
-            assert agent.call("PUT", register, claim, web)[0] == 200
-            assert (
-                agent.call("PUT", register, {"Name": "orders", "Connect": {"SidecarService": {}}}, orders)[0]
-                == 200
-            )
-            eventually(lambda: server.knows(taken), "the sidecar reaches the catalog")
-            assert with_sidecars(ApiClient(agent.told["http"], orders), "orders") == ["orders", taken]
+            yield cluster, agent, web, orders
         finally:
             agent.kill()
+
+
+def test_a_team_leaves_nothing_at_an_agent_that_stops_another_team(two_teams):
+    cluster, agent, web, orders = two_teams
+    server = cluster.servers[0]
+    register, taken = "/v1/agent/service/register", "orders-sidecar-proxy"
+    assert agent.call("PUT", register, {"ID": taken, "Name": "web"}, web)[0] == 200
+    assert agent.call("PUT", f"/v1/agent/service/deregister/{taken}", token=web)[0] == 200
+    assert web not in (agent.data / "tokens.json").read_text()
+    proxy = {"DestinationServiceName": "web", "DestinationServiceID": "orders"}
+    claim = {"Name": "web-sidecar-proxy", "Kind": "connect-proxy", "Port": 1, "Proxy": proxy}
+    assert agent.call("PUT", register, claim, web)[0] == 200
+    assert (
+        agent.call("PUT", register, {"Name": "orders", "Connect": {"SidecarService": {}}}, orders)[0] == 200
+    )
+    eventually(lambda: server.knows(taken), "the sidecar reaches the catalog")
+    assert with_sidecars(ApiClient(agent.told["http"], orders), "orders") == ["orders", taken]
 
 
 @pytest.mark.parametrize(
@@ -134,27 +141,21 @@ def test_a_team_leaves_nothing_at_an_agent_that_stops_another_team(tmp_path):
         ({"Check": {"CheckID": "c", "TTL": "1h"}}, "check/deregister/c"),
     ],
 )
-def test_an_id_passes_to_another_team_while_the_servers_are_away(tmp_path, named, gone):
-    with running_servers(tmp_path, 1) as cluster:
-        server, agent = cluster.servers[0], joining_agent(cluster, "vm-1")
-        agent.start()
-        try:
-            wishes = ({"ServiceIdentities": [{"ServiceName": it}]} for it in ("web", "orders"))
-            web, orders = (server.ok("PUT", "/v1/acl/token", it)["SecretID"] for it in wishes)
-            register = "/v1/agent/service/register"
-            assert agent.call("PUT", register, {"Name": "web", **named}, web)[0] == 200
-            # The agent learns the second token while it can ask the server.
-            assert agent.call("GET", "/v1/agent/services", token=orders)[0] == 200
-            eventually(lambda: server.knows("web"), "web reaches the catalog")
-            server.kill()
-            assert agent.call("PUT", f"/v1/agent/{gone}", token=web)[0] == 200
-            assert agent.call("PUT", register, {"Name": "orders", **named}, orders)[0] == 200
-            server.start()
-            cluster.when_ready()
-            eventually(lambda: server.knows("orders"), "orders reaches the catalog", 20)
-            assert server.knows("web") == ("Check" in named)
-        finally:
-            agent.kill()
+def test_an_id_passes_to_another_team_while_the_servers_are_away(two_teams, named, gone):
+    cluster, agent, web, orders = two_teams
+    server = cluster.servers[0]
+    register = "/v1/agent/service/register"
+    assert agent.call("PUT", register, {"Name": "web", **named}, web)[0] == 200
+    # The agent learns the second token while it can ask the server.
+    assert agent.call("GET", "/v1/agent/services", token=orders)[0] == 200
+    eventually(lambda: server.knows("web"), "web reaches the catalog")
+    server.kill()
+    assert agent.call("PUT", f"/v1/agent/{gone}", token=web)[0] == 200
+    assert agent.call("PUT", register, {"Name": "orders", **named}, orders)[0] == 200
+    server.start()
+    cluster.when_ready()
+    eventually(lambda: server.knows("orders"), "orders reaches the catalog", 20)
+    assert server.knows("web") == ("Check" in named)
 
 
 def test_an_old_sidecar_hears_a_deny_beside_a_route_that_an_old_server_stored(tmp_path):
