@@ -21,6 +21,7 @@ INTEGER_MAX = 2**31 - 1
 PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
 STREAM_FIELDS_LEVEL = 24  # idle limits, client timeouts, the buffer budget, KeepSlashes
 PORT_FIELDS_LEVEL = 26
+FIGURES_FIELDS_LEVEL = 27  # comparisons and conditions of canaries, sources of egress rules
 
 Check = Callable[[str, str], None]  # value and path; raises InvalidEntry
 
@@ -339,6 +340,11 @@ def since_streams(made: Any) -> Any:
 def since_ports(made: Any) -> Any:
     """A field that servers before PORT_FIELDS_LEVEL do not know."""
     return field(replace(spec_of(made), level=PORT_FIELDS_LEVEL), made.default)
+
+
+def since_figures(made: Any) -> Any:
+    """A field that servers before FIGURES_FIELDS_LEVEL do not know."""
+    return field(replace(spec_of(made), level=FIGURES_FIELDS_LEVEL), made.default)
 
 
 def _is_empty(value: object) -> bool:

@@ -5,8 +5,15 @@ from collections.abc import Iterable, Sequence
 from itertools import zip_longest
 from typing import Any, NamedTuple, Self
 
-from weft.kernel.grpc_status import FAILED
-from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, coarsened, fine_quantiles_s, quantile_s
+from weft.kernel.histogram import (
+    BOUNDS_S,
+    FINE_BOUNDS_S,
+    FINE_BUCKETS,
+    coarsened,
+    fine_quantiles_s,
+    quantile_s,
+)
+from weft.kernel.outcomes import CLIENT_ERRORS, NO_GRPC_STATUS
 
 from .packed import Packing
 
@@ -16,20 +23,7 @@ COARSE, FINE = Packing("Q", BUCKETS), Packing("I", FINE_BUCKETS)
 Row = tuple[Any, ...]
 """A tally's numbers, frozen."""
 
-NO_GRPC_STATUS, CANCELLED, PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED = -1, 1, 7, 8, 16
-NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS = 0, 4, 5
-
-
-def is_failed(status_class: int, grpc_status: int) -> bool:
-    """Whether the called side failed such calls. One that its caller gave up did not fail."""
-    if grpc_status != NO_GRPC_STATUS:
-        return grpc_status in FAILED
-    return status_class in (NO_STATUS_CLASS, SERVER_ERRORS)  # without any status: cut off
-
-
-def is_unanswered(status_class: int, grpc_status: int) -> bool:
-    """Whether the caller gave such calls up before there was an answer: they say neither good nor bad."""
-    return status_class == NO_STATUS_CLASS and grpc_status == CANCELLED
+PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED = 7, 8, 16
 
 
 def may_be_denied(status_class: int, grpc_status: int) -> bool:
@@ -68,11 +62,15 @@ class Edge(NamedTuple):
 class Tally:
     """Mutable. `coarse`, `fine` and `reasons` are packed counters.
 
-    A call is timed in `fine`, or in `coarse` if an older sidecar or server reported it. `refused` calls are
-    neither failed nor unanswered.
+    A call is timed in `fine`, or in `coarse` if an older sidecar or server reported it. An ended call is at
+    most one of `failed`, `unanswered`, `refused` and `client_errors`. `given_up` calls are unanswered ones.
+    `waiting` calls had not ended when the sidecar reported, so each report counts them again.
     """
 
-    __slots__ = ("coarse", "ended", "failed", "fine", "injected", "reasons", "refused", "sum_s", "unanswered")
+    __slots__ = (
+        "client_errors", "coarse", "ended", "failed", "fine", "given_up", "injected", "reasons", "refused",
+        "sum_s", "unanswered", "waiting",
+    )  # fmt: skip
 
     def __init__(
         self,
@@ -83,15 +81,14 @@ class Tally:
         injected: int = 0,
         unanswered: int = 0,
     ) -> None:
-        """`injected` of the failed were made to fail, by an experiment. `unanswered` of those that did not
-        fail were given up."""
+        """`injected` of the failed were made to fail, by an experiment."""
         self.ended = ended
         self.failed = failed
         self.coarse = COARSE.pack(buckets) if buckets else 0
         self.sum_s = sum_s
         self.injected = injected
         self.unanswered = unanswered
-        self.fine = self.refused = self.reasons = 0
+        self.fine = self.refused = self.reasons = self.given_up = self.client_errors = self.waiting = 0
 
     def add(self, other: "Tally") -> None:
         self.ended += other.ended
@@ -103,6 +100,9 @@ class Tally:
         self.sum_s += other.sum_s
         self.injected += other.injected
         self.unanswered += other.unanswered
+        self.given_up += other.given_up
+        self.client_errors += other.client_errors
+        self.waiting += other.waiting
 
     @classmethod
     def of(cls, tallies: Iterable["Tally"]) -> Self:
@@ -114,7 +114,8 @@ class Tally:
 
     @property
     def row(self) -> Row:
-        return (self.ended, self.failed, self.refused, self.injected, self.unanswered,
+        return (self.ended, self.failed, self.refused, self.injected, self.unanswered, self.given_up,
+                self.client_errors, self.waiting,
                 self.sum_s, self.coarse, self.fine, self.reasons)  # fmt: skip
 
     @classmethod
@@ -122,7 +123,8 @@ class Tally:
         """All of them together; there is at least one."""
         total: Iterable[Any] = rows[0] if len(rows) == 1 else map(sum, zip(*rows, strict=True))
         made = cls.__new__(cls)
-        (made.ended, made.failed, made.refused, made.injected, made.unanswered,
+        (made.ended, made.failed, made.refused, made.injected, made.unanswered, made.given_up,
+         made.client_errors, made.waiting,
          made.sum_s, made.coarse, made.fine, made.reasons) = total  # fmt: skip
         return made
 
@@ -139,7 +141,8 @@ class Tally:
 
     def surely_slower(self, limit_s: float) -> int:
         """How many calls took longer than `limit_s`, of those that the histogram can tell it of."""
-        return sum(self.buckets[bisect_left(BOUNDS_S, limit_s) + 1 :])
+        fine = FINE.unpack(self.fine)[bisect_left(FINE_BOUNDS_S, limit_s) + 1 :]
+        return sum(fine) + sum(COARSE.unpack(self.coarse)[bisect_left(BOUNDS_S, limit_s) + 1 :])
 
     def quantile_s(self, share: float) -> float:
         """How long at most the fastest `share` of the calls took, in seconds."""

@@ -5,12 +5,13 @@ from functools import lru_cache
 from itertools import product
 
 from weft.kernel.histogram import FINE_BUCKETS
+from weft.kernel.outcomes import GIVEN_UP_S, Outcome, is_unanswered, outcome
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
 from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest
 
 from .errors import InvalidMeasurement
 from .reasons import DENIED, REFUSALS, pack_reasons, unpack_reasons
-from .tally import BUCKETS, COARSE, FINE, Edge, Tally, is_failed, is_unanswered, may_be_denied, may_be_refused
+from .tally import BUCKETS, COARSE, FINE, Edge, Tally, may_be_denied, may_be_refused
 
 CALLS_MAX = 4100  # of one message of a sidecar: it counts 4096 series, and what is beyond as one or two
 REPORT_CALLS_MAX = 20_000  # of one report, as older servers send them
@@ -32,7 +33,7 @@ Counted = Iterator[tuple[Edge, Tally]]
 Credit = Callable[[Edge], Edge | None]
 
 _OUTCOMES = {
-    status: (is_failed(*status), is_unanswered(*status), may_be_refused(*status))
+    status: (outcome(*status), is_unanswered(*status), may_be_refused(*status))
     for status in product(range(STATUS_CLASS_MAX + 1), range(GRPC_STATUS_MIN, GRPC_STATUS_MAX + 1))
 }
 
@@ -84,22 +85,24 @@ def _sidecar_edge(service: str, side: int, peer: str, route: str, target: str) -
 
 def _tally(call: Measurement) -> Tally:
     tally, refusable = Tally(), 0
-    for outcome in call.ended[:]:  # a list iterates faster than the field
-        kind, requests = _OUTCOMES.get((outcome.status_class, outcome.grpc_status)), outcome.requests
+    for ended in call.ended[:]:  # a list iterates faster than the field
+        kind, requests = _OUTCOMES.get((ended.status_class, ended.grpc_status)), ended.requests
         if kind is None:
             raise _invalid("a status that does not exist")
-        fails, is_given_up, is_refusable = kind
+        result, had_no_answer, is_refusable = kind
         tally.ended += requests
-        if fails:
+        if result is Outcome.FAILED:
             tally.failed += requests
-        elif is_given_up:
+        elif had_no_answer:
             tally.unanswered += requests
-        elif is_refusable:
-            refusable += requests
+        elif result is Outcome.CLIENT_ERROR:
+            tally.client_errors += requests
+            refusable += requests * is_refusable
     if tally.failed:
         tally.injected = min(tally.failed, call.injected)
     if refusable:
         tally.refused = min(refusable, sum(call.reasons[it] for it in call.reasons if it in REFUSALS))
+        tally.client_errors -= tally.refused
     return _completed(tally, call)
 
 
@@ -112,7 +115,7 @@ def of_server(message: ReportRequest) -> Counted:
         reporter = call.reporter if message.names_reporters else AN_EARLIER_SERVER
         edge = _server_edge(call.inbound, call.source, call.destination, call.route, call.target, reporter)
         tally = Tally(call.ended, call.failed, injected=call.injected, unanswered=call.unanswered)
-        tally.refused = call.refused
+        tally.refused, tally.client_errors = call.refused, call.client_errors
         _refuse_unless(tally.injected <= tally.failed, "more failures on purpose than there were")
         yield edge, _completed(tally, call)
 
@@ -142,6 +145,9 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
         injected=tally.injected,
         reporter=edge.reporter,
         unanswered=tally.unanswered,
+        given_up=tally.given_up,
+        client_errors=tally.client_errors,
+        waiting=tally.waiting,
         refused=tally.refused,
         reasons=unpack_reasons(tally.reasons),
         fine_latency=FINE.to_bytes(fine),
@@ -151,7 +157,7 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
 
 def _completed(tally: Tally, call: Measurement | CallTally) -> Tally:
     """Checks the counts, and adds the fields that both messages share."""
-    if not tally.failed + tally.unanswered + tally.refused <= tally.ended <= COUNT_MAX:
+    if not tally.failed + tally.unanswered + tally.refused + tally.client_errors <= tally.ended <= COUNT_MAX:
         raise _invalid("counts that cannot be")
     tally.sum_s = call.latency_sum_s
     if not 0.0 <= tally.sum_s <= SECONDS_MAX:  # NaN too
@@ -165,6 +171,10 @@ def _completed(tally: Tally, call: Measurement | CallTally) -> Tally:
         _refuse_unless(len(call.latency) <= BUCKETS, f"a histogram of more than {BUCKETS} entries")
         _refuse_unless(sum(call.latency) <= COUNT_MAX, "counts that cannot be")
         tally.coarse = COARSE.pack(call.latency)
+    if tally.unanswered:
+        given_up = call.given_up if call.HasField("given_up") else tally.surely_slower(GIVEN_UP_S)
+        tally.given_up = min(tally.unanswered, given_up)
+    tally.waiting = min(call.waiting, COUNT_MAX)
     if reasons := call.reasons:
         _refuse_unless(len(reasons) <= REASONS_MAX, f"more than {REASONS_MAX} reasons")
         tally.reasons = pack_reasons({it: min(reasons[it], tally.ended) for it in reasons})

@@ -136,7 +136,7 @@ class Aggregator:
         for edge, tally in tallies:
             if edge is NOT_ALLOWED:
                 self.store.leave_out(now, not_allowed=tally.ended)
-            elif tally.ended:
+            elif tally.ended or tally.waiting:
                 edges.append(edge.shown)
                 rows.append(tally.row)
                 if edge.reporter or self.meters:

@@ -7,8 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.measurements.errors import InvalidMeasurement
-from registry.measurements.tally import BUCKETS, Edge, Tally, is_failed
+from registry.measurements.tally import BUCKETS, Edge, Tally
 from registry.measurements.wire import CALLS_MAX, REPORT_CALLS_MAX, of_server, of_sidecar, report
+from weft.kernel.outcomes import Outcome, outcome
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements
 from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest
 
@@ -32,7 +33,7 @@ V2 = "v2.orders.default.default.dc1"
     ],
 )
 def test_failures_are_those_of_the_called_side(status_class: int, grpc_status: int, failed: bool) -> None:
-    assert is_failed(status_class, grpc_status) is failed
+    assert (outcome(status_class, grpc_status) is Outcome.FAILED) is failed
 
 
 def measurement(**changed: object) -> Measurements:

@@ -9,6 +9,7 @@ from registry.catalog.cross_table.entries import NEWEST_FIELD_LEVEL, set_config_
 from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.tables.credentials import HOLDERS_LEVEL
 from registry.config_entries.errors import InvalidEntry
+from registry.config_entries.fields import STREAM_FIELDS_LEVEL
 from registry.config_entries.kinds import decoded, encoded, entry_of
 from sidecar.config.ingress import ClientTimeouts
 from tests.registry.mesh.clusters import HOME, Site
@@ -106,7 +107,7 @@ def test_a_gateway_hears_that_a_service_keeps_slashes():
 def test_trap_37_no_older_server_gets_a_new_field(said):
     entry = read(said)
     assert decoded(encoded(entry)) == entry
-    assert HOLDERS_LEVEL < set_config_entry(stamp(), encoded(entry)).version == NEWEST_FIELD_LEVEL
+    assert HOLDERS_LEVEL < set_config_entry(stamp(), encoded(entry)).version == STREAM_FIELDS_LEVEL
     assert NEWEST_FIELD_LEVEL <= COMMAND_VERSION
 
 

@@ -245,26 +245,101 @@ Global___Tapped: _TypeAlias = Tapped  # noqa: Y015
 @_typing.final
 class Measurements(_message.Message):
     """What was counted since the last message of the stream, or since it began.
-    Only what changed is named, and nothing is sent where nothing did.
+    A message names only what changed or is open. An idle sidecar sends nothing.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class RefusedHostsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CALLS_FIELD_NUMBER: _builtins.int
+    METHODS_FIELD_NUMBER: _builtins.int
+    INSTANCES_FIELD_NUMBER: _builtins.int
+    REFUSED_HOSTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___Measurement]: ...
+    @_builtins.property
+    def methods(self) -> _containers.RepeatedCompositeFieldContainer[Global___Measurement]:
+        """The INBOUND gRPC calls of `calls` again, by method and for all callers together."""
+
+    @_builtins.property
+    def instances(self) -> _containers.RepeatedCompositeFieldContainer[Global___InstanceTrouble]:
+        """Instances that failed this sidecar's calls, or that it keeps out of a pool."""
+
+    @_builtins.property
+    def refused_hosts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """Calls that the egress rules refused, by `host:port`."""
+
     def __init__(
         self,
         *,
         calls: _abc.Iterable[Global___Measurement] | None = ...,
+        methods: _abc.Iterable[Global___Measurement] | None = ...,
+        instances: _abc.Iterable[Global___InstanceTrouble] | None = ...,
+        refused_hosts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "instances", b"instances", "methods", b"methods", "refused_hosts", b"refused_hosts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Measurements: _TypeAlias = Measurements  # noqa: Y015
+
+@_typing.final
+class InstanceTrouble(_message.Message):
+    """What a caller has seen of one instance that it calls."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TARGET_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    FAILED_FIELD_NUMBER: _builtins.int
+    EJECTIONS_FIELD_NUMBER: _builtins.int
+    IS_EJECTED_FIELD_NUMBER: _builtins.int
+    target: _builtins.str
+    """target id"""
+    instance: _builtins.str
+    """key of the endpoint, as the configuration names it"""
+    failed: _builtins.int
+    """attempts, also those that a retry mended"""
+    ejections: _builtins.int
+    is_ejected: _builtins.bool
+    """now; every message repeats it"""
+    def __init__(
+        self,
+        *,
+        target: _builtins.str = ...,
+        instance: _builtins.str = ...,
+        failed: _builtins.int = ...,
+        ejections: _builtins.int = ...,
+        is_ejected: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ejections", b"ejections", "failed", b"failed", "instance", b"instance", "is_ejected", b"is_ejected", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___InstanceTrouble: _TypeAlias = InstanceTrouble  # noqa: Y015
 
 @_typing.final
 class Measurement(_message.Message):
@@ -322,6 +397,14 @@ class Measurement(_message.Message):
     REASONS_FIELD_NUMBER: _builtins.int
     FINE_LATENCY_FIELD_NUMBER: _builtins.int
     FINE_FIRST_FIELD_NUMBER: _builtins.int
+    GIVEN_UP_FIELD_NUMBER: _builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
+    REQUEST_BYTES_FIELD_NUMBER: _builtins.int
+    RESPONSE_BYTES_FIELD_NUMBER: _builtins.int
+    RETRIES_FIELD_NUMBER: _builtins.int
+    FAILED_MIRRORS_FIELD_NUMBER: _builtins.int
+    METHOD_FIELD_NUMBER: _builtins.int
     side: Global___Measurement.Side.ValueType
     peer: _builtins.str
     """The service called (OUTBOUND), or the one that calls (INBOUND)."""
@@ -337,6 +420,21 @@ class Measurement(_message.Message):
     32 bits each, little-endian. Older sidecars leave it empty.
     """
     fine_first: _builtins.int
+    given_up: _builtins.int
+    """Of the ended, those that are GIVEN_UP by weft/kernel/outcomes.py. Older sidecars leave it out."""
+    open: _builtins.int
+    """Calls, streams and TCP connections that are open now, and have been for a second or more."""
+    waiting: _builtins.int
+    """of the open, those without the beginning of an answer"""
+    request_bytes: _builtins.int
+    """Payload of TCP connections, WebSockets and gRPC streams, counted while they are open."""
+    response_bytes: _builtins.int
+    retries: _builtins.int
+    """Of OUTBOUND. A counter of a whole target stands in one of the target's measurements."""
+    failed_mirrors: _builtins.int
+    """copies of these calls that failed or were not sent"""
+    method: _builtins.str
+    """of `Measurements.methods`: `package.Service/Method`, or `other`"""
     @_builtins.property
     def ended(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ended]: ...
     @_builtins.property
@@ -365,12 +463,22 @@ class Measurement(_message.Message):
         reasons: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         fine_latency: _builtins.bytes = ...,
         fine_first: _builtins.int = ...,
+        given_up: _builtins.int | None = ...,
+        open: _builtins.int = ...,
+        waiting: _builtins.int = ...,
+        request_bytes: _builtins.int = ...,
+        response_bytes: _builtins.int = ...,
+        retries: _builtins.int = ...,
+        failed_mirrors: _builtins.int = ...,
+        method: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ended", b"ended", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "peer", b"peer", "reasons", b"reasons", "route", b"route", "side", b"side", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "ended", b"ended", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "method", b"method", "open", b"open", "peer", b"peer", "reasons", b"reasons", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "side", b"side", "target", b"target", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
+    _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__given_up) -> _WhichOneofReturnType__given_up | None: ...
 
 Global___Measurement: _TypeAlias = Measurement  # noqa: Y015
 

@@ -276,6 +276,9 @@ class CallTally(_message.Message):
     REASONS_FIELD_NUMBER: _builtins.int
     FINE_LATENCY_FIELD_NUMBER: _builtins.int
     FINE_FIRST_FIELD_NUMBER: _builtins.int
+    GIVEN_UP_FIELD_NUMBER: _builtins.int
+    CLIENT_ERRORS_FIELD_NUMBER: _builtins.int
+    WAITING_FIELD_NUMBER: _builtins.int
     inbound: _builtins.bool
     """as the called side saw it"""
     source: _builtins.str
@@ -292,11 +295,17 @@ class CallTally(_message.Message):
     judged by it.
     """
     unanswered: _builtins.int
-    """neither failed nor answered: the caller gave them up before"""
+    """the caller cancelled them before an answer began"""
     refused: _builtins.int
     """a sidecar refused them, and they do not count as failed"""
     fine_latency: _builtins.bytes
     fine_first: _builtins.int
+    given_up: _builtins.int
+    """of the unanswered; older servers leave it out"""
+    client_errors: _builtins.int
+    """the application's answer blames the request"""
+    waiting: _builtins.int
+    """as in weft.mesh.v1.Measurement"""
     @_builtins.property
     def latency(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """as in weft.mesh.v1.Measurement"""
@@ -324,12 +333,17 @@ class CallTally(_message.Message):
         reasons: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         fine_latency: _builtins.bytes = ...,
         fine_first: _builtins.int = ...,
+        given_up: _builtins.int | None = ...,
+        client_errors: _builtins.int = ...,
+        waiting: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["destination", b"destination", "ended", b"ended", "failed", b"failed", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "inbound", b"inbound", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "reasons", b"reasons", "refused", b"refused", "reporter", b"reporter", "route", b"route", "source", b"source", "target", b"target", "unanswered", b"unanswered"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "client_errors", b"client_errors", "destination", b"destination", "ended", b"ended", "failed", b"failed", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "inbound", b"inbound", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "reasons", b"reasons", "refused", b"refused", "reporter", b"reporter", "route", b"route", "source", b"source", "target", b"target", "unanswered", b"unanswered", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
+    _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__given_up) -> _WhichOneofReturnType__given_up | None: ...
 
 Global___CallTally: _TypeAlias = CallTally  # noqa: Y015
 

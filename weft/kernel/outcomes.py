@@ -1,0 +1,42 @@
+"""How a call ended: the one rule for sidecars, servers, alerts and tools.
+
+A status class is 1 to 5 for 1xx to 5xx, 0 for a call without an HTTP status, and 6 for any other status.
+Sidecars count a call that its caller cancelled with the gRPC status CANCELLED, whatever its protocol.
+"""
+
+from enum import StrEnum
+
+from .grpc_status import FAILED
+
+NO_GRPC_STATUS, OK, CANCELLED = -1, 0, 1
+NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS = 0, 4, 5
+
+GIVEN_UP_S = 0.15
+"""A caller that cancels sooner has changed its mind, as with a hedged call. It did not tire of waiting."""
+
+
+class Outcome(StrEnum):
+    OK = "ok"
+    CLIENT_ERROR = "client_error"  # the answer blames the request; sidecars refuse calls this way too
+    FAILED = "failed"
+    GIVEN_UP = "given_up"  # the caller waited, got no answer, and left
+    CANCELLED = "cancelled"  # quickly, or after the answer had begun
+
+
+def outcome(status_class: int, grpc_status: int, seconds: float = 0.0) -> Outcome:
+    """`seconds` is how long the call lasted. It matters only for a call that `is_unanswered`."""
+    if grpc_status == CANCELLED:
+        is_given_up = status_class == NO_STATUS_CLASS and seconds >= GIVEN_UP_S
+        return Outcome.GIVEN_UP if is_given_up else Outcome.CANCELLED
+    if grpc_status != NO_GRPC_STATUS:
+        if grpc_status == OK:
+            return Outcome.OK
+        return Outcome.FAILED if grpc_status in FAILED else Outcome.CLIENT_ERROR
+    if status_class in (NO_STATUS_CLASS, SERVER_ERRORS):  # a call without any status was cut off
+        return Outcome.FAILED
+    return Outcome.CLIENT_ERROR if status_class == CLIENT_ERRORS else Outcome.OK
+
+
+def is_unanswered(status_class: int, grpc_status: int) -> bool:
+    """Whether the caller cancelled before an answer began, early or late."""
+    return status_class == NO_STATUS_CLASS and grpc_status == CANCELLED
