@@ -19,6 +19,7 @@ from .fields import (
     integers,
     nested,
     objects,
+    since_figures,
     since_peering,
     tenancy,
     text,
@@ -276,6 +277,13 @@ class EgressRule:
         check=checks.outside_host,
     )
     ports: tuple[int, ...] = integers("Ports", "Allowed ports; any by default.", 1, 65_535)
+    sources: tuple[str, ...] = since_figures(
+        texts(
+            "Sources",
+            "The services that may use the rule; all by default. An egress gateway counts by its own name.",
+            check=checks.service_name,
+        )
+    )
 
     def check(self, path: str) -> None:
         refuse_unless(self.name, path, "Name", "is missing")

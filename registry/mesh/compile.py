@@ -305,7 +305,8 @@ def _jwt_provider(entry: JwtProvider) -> pb.Resource:
 
 def _egress(entry: Egress, proxy: Proxy) -> pb.Resource:
     settings = read_proxy(proxy.config_json, "Proxy.Config")
-    return pb.Resource(egress=egress_of(entry, settings.egress_bind_address, settings.egress_bind_port))
+    listener = settings.egress_bind_address, settings.egress_bind_port
+    return pb.Resource(egress=egress_of(entry, proxy.destination_service, *listener))
 
 
 def _bundle(state: State, domain: str) -> pb.Resource:

@@ -267,14 +267,18 @@ def jwt_provider(entry: JwtProvider) -> pb.JwtProvider:
     return made
 
 
-def egress_of(entry: Egress, bind_address: str, bind_port: int) -> pb.Egress:
-    """The registration's word on the listener goes first: proxies of one machine share its ports."""
+def egress_of(entry: Egress, service: str, bind_address: str = "", bind_port: int = 0) -> pb.Egress:
+    """The rules that `service` may use.
+
+    The registration's listener goes before the entry's, because proxies of one machine share its ports.
+    """
     made = pb.Egress(
         bind_address=bind_address or entry.bind_address or EGRESS_ADDRESS,
         bind_port=bind_port or entry.bind_port,
         default_allow=entry.default_allow,
     )
     for rule in entry.rules:
-        for host in rule.hosts:
-            made.rules.add(name=rule.name, host=host, ports=rule.ports)
+        if not rule.sources or service in rule.sources:
+            for host in rule.hosts:
+                made.rules.add(name=rule.name, host=host, ports=rule.ports)
     return made

@@ -30,7 +30,7 @@ _HTTP_PORT, _HTTPS_PORT = 80, 443
 def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions]) -> GatewayPlan:
     """`intentions` compiles those of a service."""
     linked = linked_to(state, row.name)
-    made = pb.TerminatingGateway(allow_list=_allow_list(state))
+    made = pb.TerminatingGateway(allow_list=_allow_list(state, row.name))
     keys, resources, subsets = set(linked.keys), {}, {}
     for name, link in linked.rows.items():
         subsets[name] = list(_subsets(state, row, name, link, intentions(name)))
@@ -49,10 +49,10 @@ def plan(state: State, row: Service, intentions: Callable[[str], pb.Intentions])
     return GatewayPlan(resources, frozenset(keys), left_out=tuple(left_out))
 
 
-def _allow_list(state: State) -> pb.Egress:
+def _allow_list(state: State, gateway: str) -> pb.Egress:
     """Without the entry, the link alone admits a service."""
     entry = get_config(state, Egress.KIND, Egress.ONLY_NAME)
-    return egress_of(entry, "", 0) if isinstance(entry, Egress) else pb.Egress(default_allow=True)
+    return egress_of(entry, gateway) if isinstance(entry, Egress) else pb.Egress(default_allow=True)
 
 
 def _subsets(

@@ -325,6 +325,16 @@ def test_egress_is_for_every_proxy_on_the_port_that_it_asked_for(world: World) -
     assert compiled(world)["egress"].egress.bind_port == 9100
 
 
+def test_an_egress_rule_with_sources_reaches_only_their_proxies(world: World) -> None:
+    def rules(*sources: str) -> list[str]:
+        paying = {"Name": "pay", "Hosts": ["pay.example"], "Sources": list(sources)}
+        put(world, "egress", "global", BindPort=9000, Rules=[{"Name": "all", "Hosts": ["a.example"]}, paying])
+        return [it.name for it in compiled(world)["egress"].egress.rules]
+
+    assert rules("billing") == ["all"]
+    assert rules("billing", "web") == rules() == ["all", "pay"]
+
+
 def test_declared_protocols_are_told_and_others_detected(world: World) -> None:
     assert compiled(world)["upstream/audit"].upstream.protocol == pb.PROTOCOL_UNSPECIFIED
     put(world, "service-defaults", "audit", Protocol="tcp")
