@@ -75,6 +75,7 @@ _OWN: dict[str, dict[str, Json]] = {
     },
     "/v1/internal/ui/service-topology/:service": {"kind": _TEXT},
     "/v1/mesh/canaries": {"service": _TEXT},
+    "/v1/mesh/dead-ends": {"kind": _TEXT, "name": _TEXT},
     "/v1/mesh/proxies": {"service": _TEXT, "state": _TEXT},
     "/v1/mesh/graph": dict.fromkeys(("window", "at", "service", "edges", "all"), _TEXT),
     "/v1/mesh/intention-preview": dict.fromkeys(("source", "destination", "action"), _TEXT),

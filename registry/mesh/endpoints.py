@@ -10,7 +10,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from ..catalog.health import ServiceEntry, read_connect_nodes
 from ..catalog.state import State
 from ..catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, aggregate, checks_of, is_maintenance
-from ..catalog.tables.services import SERVICES, Service
+from ..catalog.tables.services import SERVICES, SERVICES_BY_CONNECT, Service
 from ..config_entries.routing import Subset
 from ..discovery_chain.chain import Target
 from ..filter.expression import filter_of
@@ -32,6 +32,13 @@ def endpoints(state: State, service: str, subset: Subset = ALL_INSTANCES) -> pb.
     in front of a dead application is of no use to a caller.
     """
     return endpoints_among(state, read_connect_nodes(state, service).rows, subset)
+
+
+def has_instance(state: State, service: str, subset: Subset = ALL_INSTANCES) -> bool:
+    """Whether the subset keeps an instance of the mesh, however healthy."""
+    if not subset.filter.strip():
+        return any(True for _ in state[SERVICES_BY_CONNECT].prefix((service,)))
+    return any(map(_keeps(subset), read_connect_nodes(state, service).rows))
 
 
 def endpoints_among(

@@ -6,6 +6,7 @@ import click
 
 from ..kernel.errors import ConfigError, UsageError
 from .api_client import ApiClient, ApiError, takes_address
+from .dead_ends import warn_of_dead_ends
 from .options import read_given_text
 from .output import say, show, show_json, show_result, takes_format, tell_hidden
 
@@ -36,7 +37,10 @@ def _identified(function: Any) -> Any:
 @takes_address
 @takes_format
 def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_index: int) -> None:
-    """Write config entries from files. Each FILE holds one entry in HCL or JSON; "-" is standard input."""
+    """Write config entries from files. Each FILE holds one entry in HCL or JSON; "-" is standard input.
+
+    A route to a target without instances, or without an intention for its callers, gets a warning.
+    """
     done = []
     for file, entry in [(file, _entry(file)) for file in files]:  # all are read before one is written
         query = {"cas": str(modify_index)} if cas else {}
@@ -52,6 +56,7 @@ def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_i
             say(f"Config entry written: {named}")
     if form == "json":
         show_result(form, done, "")
+    warn_of_dead_ends(api, ((it["Kind"], it["Name"]) for it in done))
 
 
 def _entry(file: str) -> dict[str, Any]:

@@ -5,8 +5,8 @@ from collections.abc import Collection, Iterator
 from datetime import datetime
 from typing import Any
 
+from . import dead_ends, doctor_peers
 from . import doctor_checks as mesh
-from . import doctor_peers
 from .api_client import NO_TOKEN, ApiClient, ApiError
 from .doctor_finding import Finding, bounded, is_consequence, note
 from .doctor_remedies import Remedies
@@ -64,6 +64,9 @@ def look(
                 yield from mesh.member(node["Name"], members, remedies)
             yield from mesh.out_of_reach(services.values(), node["Addr"], [it["Address"] for it in nodes])
         yield from _mesh(questions, members or [], explained, remedies)
+        if (rows := questions.get(dead_ends.PATH, "routes")) is not None:
+            known = questions.get("/v1/catalog/services", "services") if rows else None
+            yield from dead_ends.findings(rows, known or (), remedies)
         yield from _peers(questions, services, remedies)
     else:
         questions.why_missing = questions.asked.why_missing(is_empty=True)

@@ -25,11 +25,11 @@ def warn_of_unknown(api: ApiClient, *names: str | None) -> None:
     hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
     for name in own:
         if name not in known:
-            near = _nearest(name, known)
-            hint = f"; did you mean {near}?" if near else ""
-            say(f"warning: no service {name} is registered{hides}{hint}", err=True)
+            say(f"warning: no service {name} is registered{hides}{hint(name, known)}", err=True)
 
 
-def _nearest(name: str, known: Iterable[str]) -> str:
+def hint(name: str, known: Iterable[str]) -> str:
+    """The end of a sentence that suggests a near name. Empty for a known name."""
     by_folded = {it.casefold(): it for it in known if not it.endswith(SIDECAR)}
-    return next((by_folded[it] for it in get_close_matches(name.casefold(), by_folded, 1)), "")
+    near = [by_folded[it] for it in get_close_matches(name.casefold(), by_folded, 1)]
+    return f"; did you mean {near[0]}?" if near and name not in known else ""

@@ -446,6 +446,7 @@ MESH = (
     get("/v1/mesh/chaos/experiments", "service:read ?"),
     delete("/v1/mesh/chaos/experiment/~-exp", SERVICE_WRITE),
     delete("/v1/mesh/chaos/experiments", "service:write ?"),
+    get("/v1/mesh/dead-ends", "service:read ?"),
     get("/v1/mesh/graph", "service:read ?"),
     get("/v1/mesh/graph?service=~-svc", "service:read ?"),
     get("/v1/mesh/picture?idle", "service:read ?"),

@@ -26,6 +26,7 @@ SOUND: dict[str, Any] = {
     "/v1/health/state/critical": [],
     "/v1/mesh/proxies": {"Proxies": [PROXY], "Silent": []},
     "/v1/connect/intentions": [],
+    "/v1/mesh/dead-ends": [],
     "/v1/peerings": [],
     "/v1/connect/intentions/check": {"Allowed": True},
 }

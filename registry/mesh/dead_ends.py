@@ -1,0 +1,165 @@
+"""Targets that calls cannot reach: they have no instance, or no intention admits the caller."""
+
+from collections import defaultdict
+from collections.abc import Iterator
+from functools import partial
+from typing import NamedTuple
+
+from weft.kernel.peers import qualified, split_qualified
+
+from ..catalog.state import State
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
+from ..catalog.tables.imported_services import IMPORTED_SERVICES
+from ..catalog.tables.intentions import INTENTIONS, Intention
+from ..catalog.tables.services import SERVICES_BY_CONNECT
+from ..config_entries.ingress_gateways import ApiGateway, IngressGateway
+from ..config_entries.ingress_routes import HttpRoute, TcpRoute
+from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
+from ..discovery_chain.chain import Chain, RouterNode, SplitterNode, Target
+from ..discovery_chain.compile import compile_chain, peer_chain
+from ..errors import ImpossibleChain
+from ..intentions.match import check, match_destination
+from .endpoints import has_instance, subset_of
+from .gateways.ingress_bindings import exposed
+from .gateways.links import link_of, outside_endpoints
+
+ROUTING_KINDS = (ServiceRouter.KIND, ServiceSplitter.KIND, ServiceResolver.KIND)
+GATEWAY_KINDS = (IngressGateway.KIND, ApiGateway.KIND)
+NO_INSTANCE, NO_INTENTION = "no-instance", "no-intention"
+
+
+class DeadEnd(NamedTuple):
+    """Calls to `service` go to `target`, which is `orders` or `orders@west`.
+
+    `callers` are the known ones that the problem concerns. `fails_calls` is False where no caller is known,
+    for a mirror or a fail-over, and where a fail-over takes the calls.
+    """
+
+    service: str
+    target: str
+    subset: str
+    problem: str
+    callers: tuple[str, ...]
+    fails_calls: bool
+
+
+class RouteCheck:
+    """Checks one catalog. Health plays no part: the checks already tell of a sick instance."""
+
+    def __init__(self, state: State, default_allow: bool) -> None:
+        self._state = state
+        self._default_allow = default_allow
+        self._upstream_of: dict[str, set[str]] = defaultdict(set)
+        for row in state[SERVICES_BY_CONNECT].values():
+            for upstream in row.proxy.upstreams if row.proxy else ():
+                self._upstream_of[upstream.destination].add(row.connects_to)
+        self._gateways_of: dict[str, set[str]] = defaultdict(set)
+        for kind, gateway in self._names(GATEWAY_KINDS):
+            for it in exposed(state, kind, gateway).rows:
+                if not it.from_wildcard:
+                    self._gateways_of[it.service].add(gateway)
+
+    def _names(self, kinds: tuple[str, ...]) -> list[tuple[str, str]]:
+        return [(kind, row.name) for kind in kinds for row in self._state[CONFIG_ENTRIES].prefix((kind,))]
+
+    def services(self, kind: str = "", name: str = "") -> list[str]:
+        """The services whose calls this entry routes. Without a kind, those of all entries."""
+        if not kind:
+            return sorted({name for _, name in self._names(ROUTING_KINDS)} | self._gateways_of.keys())
+        if kind in GATEWAY_KINDS:
+            return sorted(service for service, gateways in self._gateways_of.items() if name in gateways)
+        entry = get_config(self._state, kind, name)
+        if isinstance(entry, HttpRoute | TcpRoute):
+            return sorted({it.upstream for it in entry.services})
+        return [name] if entry and kind in ROUTING_KINDS else []
+
+    def dead_ends(self, service: str) -> Iterator[DeadEnd]:
+        chain = self._chain(service)
+        if chain is None:
+            return
+        gateways = self._gateways_of.get(service, set())
+        callers = gateways | self._callers(service)
+        served = {key: self._has_instance(it) for key, it in chain.targets.items()}
+        has_router = isinstance(chain.nodes[chain.start], RouterNode)
+        for key, is_needed in _reached(chain, served).items():
+            leg = chain.targets[key].leg
+            target = qualified(leg.service, leg.peer)
+            found = partial(DeadEnd, service, target, leg.subset)
+            is_unrouted = target == service and not leg.subset
+            if not served[key]:
+                # No entry leads the calls there, so only an unknown name or a gateway's entry is at fault.
+                if not is_unrouted or not callers or (gateways and not has_router):
+                    yield found(NO_INSTANCE, tuple(sorted(callers)), is_needed and bool(callers))
+            elif not leg.peer:  # the peer's intentions decide, and only the peer knows them
+                routed = gateways if target == service else callers
+                if lacking := tuple(sorted(it for it in routed if self._lacks_intention(it, target))):
+                    yield found(NO_INTENTION, lacking, is_needed)
+                elif target != service and not callers and not self._admits_somebody(target):
+                    yield found(NO_INTENTION, (), False)
+
+    def _chain(self, service: str) -> Chain | None:
+        datacenter = self._state.cluster.datacenter if self._state.cluster else ""
+        name, peer = split_qualified(service)
+        if peer:
+            return peer_chain(name, peer, datacenter)
+        try:
+            return compile_chain(name, datacenter, partial(get_config, self._state))
+        except ImpossibleChain:
+            return None
+
+    def _callers(self, service: str) -> set[str]:
+        """Services with this upstream. A transparent proxy has none, so the sources of intentions count too.
+
+        A caller that the service itself denies is left out, unless the service exists only as a route.
+        """
+        state = self._state
+        named = (row.source for row in state[INTENTIONS].prefix((service,)) if _admits(row))
+        found = self._upstream_of.get(service, set()) | {it for it in named if has_instance(state, it)}
+        if has_instance(state, service):
+            return {it for it in found if self._decision(it, service)[0]}
+        return found
+
+    def _has_instance(self, target: Target) -> bool:
+        state, leg = self._state, target.leg
+        if leg.peer:
+            return (leg.peer, leg.service) in state[IMPORTED_SERVICES]
+        if link_of(state, leg.service):
+            return bool(outside_endpoints(state, leg.service, leg.subset))
+        return has_instance(state, leg.service, subset_of(target))
+
+    def _decision(self, source: str, destination: str) -> tuple[bool, Intention | None]:
+        allowed, row = check(self._state, source, destination, default_allow=self._default_allow).rows
+        return _admits(row) if row else allowed, row
+
+    def _lacks_intention(self, source: str, destination: str) -> bool:
+        """A denial that names both services is somebody's decision."""
+        is_admitted, row = self._decision(source, destination)
+        return not is_admitted and (row is None or (row.source, row.destination) != (source, destination))
+
+    def _admits_somebody(self, service: str) -> bool:
+        rows = match_destination(self._state, service).rows
+        return any(self._decision(it, service)[0] for it in ("*", *(row.source for row in rows)))
+
+
+def _admits(row: Intention) -> bool:
+    return row.allow or any(it.action == "allow" for it in row.permissions)
+
+
+def _reached(chain: Chain, served: dict[str, bool]) -> dict[str, bool]:
+    """The targets that calls can reach, and whether calls fail without each. A weight of 0 leads nowhere."""
+    found: dict[str, bool] = {}
+    names, seen = [chain.start], {chain.start}
+    for name in names:
+        node, following, spare = chain.nodes[name], list[str](), list[str]()
+        if isinstance(node, RouterNode):
+            following = [it.next for it in node.choices]
+            spare = [key for it in node.choices for key in it.mirrors]
+        elif isinstance(node, SplitterNode):
+            following = [it.next for it in node.shares if it.split.weight]
+        else:
+            key, spare = node.leg.id, list(node.failover)
+            found[key] = found.get(key, False) or served[key] or not any(served[it] for it in spare)
+        found = dict.fromkeys(spare, False) | found
+        names += (it for it in dict.fromkeys(following) if it not in seen)
+        seen.update(following)
+    return found
