@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from weft import __version__
 from weft.kernel.grpc_status import STATUSES
+from weft.kernel.outcomes import Outcome, class_of, outcome
 
 if TYPE_CHECKING:
     from opentelemetry.sdk.trace import ReadableSpan
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from .telemetry.calls import EndedCall
 
 NANO = 1_000_000_000
-# Statuses that are the server's failure, where the others may be the client's (conventions for gRPC).
-_SERVER_FAILURES = frozenset((2, 4, 12, 13, 14, 15))
 _OTHER = "_OTHER"  # for methods that a client made up, which would make span names unbounded
 _HTTP_METHODS = frozenset(
     ("CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE")
@@ -97,15 +96,23 @@ def _authority(ended: EndedCall) -> str:
 
 
 def error_type(ended: EndedCall) -> str:
-    """`error.type`: "" where the span is no error. Clients and servers judge differently."""
-    outbound = _is_outbound(ended)
-    status = ended.grpc_status
-    if status >= 0 and (ended.grpc or not ended.http_status):
-        failed = status > 0 if outbound else status in _SERVER_FAILURES
-        return STATUSES[status] if failed else ""
-    if not ended.http_status:
-        return ended.reason or "no_response"
-    return str(ended.http_status) if ended.http_status >= (400 if outbound else 500) else ""
+    """`error.type`: "" where the span is no error. By the conventions, a client's own error is one too."""
+    result = _outcome(ended)
+    if not (result.is_bad or (result is Outcome.CLIENT_ERROR and _is_outbound(ended))):
+        return ""
+    if result is Outcome.GIVEN_UP:
+        return result.value
+    if ended.grpc_status > 0:
+        return STATUSES[ended.grpc_status]
+    if ended.http_status >= 400:
+        return str(ended.http_status)
+    return ended.reason or ("cut_off" if ended.http_status else "no_response")
+
+
+def _outcome(ended: EndedCall) -> Outcome:
+    """The calls of an older sidecar name none."""
+    named: Outcome | None = getattr(ended, "outcome", None)
+    return named or outcome(class_of(ended.http_status), ended.grpc_status, ended.seconds)
 
 
 def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
@@ -128,6 +135,7 @@ def attributes(ended: EndedCall, error: str) -> dict[str, str | int]:
         "weft.route": call.route,
         "weft.target": call.target,
         "weft.instance": ended.instance,
+        "weft.outcome": _outcome(ended).value,
         "weft.reason": ended.reason,
         "http.request.resend_count": ended.attempts - 1,
         "user_agent.original": dict(ended.headers).get("user-agent", ""),

@@ -1,13 +1,24 @@
 """What the counters have gained since the last look, as the registry is told it.
 
-Looks at every series about once a second; the switch itself does nothing for it.
+Looks at every series and every open call once a period; the switch itself does nothing for it.
 """
 
 import struct
+from itertools import islice
 
-from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements
+from weft.pb.mesh.v1.observe_pb2 import Ended, InstanceTrouble, Measurement, Measurements
 
-from ..telemetry.stats import CLASSES, CallLabels, Direction, Outcome, Series, Telemetry
+from ..telemetry.stats import (
+    CLASSES,
+    INSTANCES_MAX,
+    CallLabels,
+    Direction,
+    Gauges,
+    Outcome,
+    Recent,
+    Series,
+    Telemetry,
+)
 
 _SIDES = {
     Direction.OUTBOUND: Measurement.SIDE_OUTBOUND,
@@ -26,38 +37,81 @@ class LoadMeter:
 
     def skip(self) -> None:
         """Forgets what was counted until now: after a pause it would look like a burst."""
-        for call, series in list(self._telemetry.all_series.items()):
-            self._told[call] = series.copy()
+        self.take()
 
     def take(self) -> Measurements | None:
-        """What was counted since the last `take` or `skip`; None where nothing was."""
-        gained = [
-            made for series in list(self._telemetry.all_series.values()) if (made := self._gain(series))
-        ]
-        return Measurements(calls=gained) if gained else None
+        """What was counted since the last `take` or `skip`, and what is open; None if there is neither."""
+        gauges, recent = self._telemetry.gauges(), self._telemetry.recent
+        calls = (self._call(it, gauges) for it in list(self._telemetry.all_series.values()))
+        message = Measurements(
+            calls=[it for it in calls if it is not None],
+            methods=[_method(*it) for it in recent.methods.take(gauges)],
+            instances=_instances(recent, gauges),
+            refused_hosts=recent.refused_hosts,
+        )
+        recent.clear()
+        return message if message.ListFields() else None
 
-    def _gain(self, series: Series) -> Measurement | None:
-        before = self._told.get(series.call)
-        if before is not None and before.ended == series.ended:
+    def _call(self, series: Series, gauges: Gauges) -> Measurement | None:
+        before = self._told.get(series.call) or Series(series.call)
+        if series not in gauges.open and _reported(before) == _reported(series):
+            self._told[series.call] = before
             return None
         self._told[series.call] = series.copy()
         gain = series.since(before)
-        direction, source, destination, route, target = series.call
-        fine = [] if any(gain.buckets) else _trimmed(list(gain.fine))
-        first = next((at for at, count in enumerate(fine) if count), 0)
-        return Measurement(
-            side=_SIDES[direction],
-            peer=destination if direction is Direction.OUTBOUND else source,
-            route=route,
-            target=target,
-            ended=[_ended(outcome) for outcome in gain.outcomes()],
-            latency=_trimmed(gain.histogram()),
-            latency_sum_s=max(0.0, gain.sum_s),
-            injected=gain.injected,
-            reasons=gain.reasons,
-            fine_latency=struct.pack(f"<{len(fine) - first}I", *fine[first:]),
-            fine_first=first,
+        told = _measurement(gain, gauges.open[series], gauges.waiting[series])
+        direction, source, destination, told.route, told.target = series.call
+        if direction is Direction.OUTBOUND:
+            told.peer, told.retries, told.failed_mirrors = destination, gain.retries, gain.failed_mirrors
+        else:
+            told.peer = source
+        return told
+
+
+def _reported(series: Series) -> tuple[object, ...]:
+    """The counters that make a series worth a report. A call that has only begun does not."""
+    return series.ended, series.retries, series.failed_mirrors, series.request_bytes, series.response_bytes
+
+
+def _method(gain: Series, open_calls: int, waiting: int) -> Measurement:
+    told = _measurement(gain, open_calls, waiting)
+    told.method = gain.call.route
+    return told
+
+
+def _measurement(gain: Series, open_calls: int, waiting: int) -> Measurement:
+    fine = [] if any(gain.buckets) else _trimmed(list(gain.fine))
+    first = next((at for at, count in enumerate(fine) if count), 0)
+    return Measurement(
+        side=_SIDES[gain.call.direction],
+        ended=[_ended(outcome) for outcome in gain.outcomes()],
+        latency=_trimmed(gain.histogram()),
+        latency_sum_s=max(0.0, gain.sum_s),
+        injected=gain.injected,
+        reasons=gain.reasons,
+        fine_latency=struct.pack(f"<{len(fine) - first}I", *fine[first:]),
+        fine_first=first,
+        given_up=gain.given_up,
+        open=open_calls,
+        waiting=waiting,
+        request_bytes=gain.request_bytes,
+        response_bytes=gain.response_bytes,
+    )
+
+
+def _instances(recent: Recent, gauges: Gauges) -> list[InstanceTrouble]:
+    """If there are too many, the ejected ones come first."""
+    everyone = dict.fromkeys((*sorted(gauges.ejected), *recent.ejections, *recent.failed))
+    return [
+        InstanceTrouble(
+            target=it[0],
+            instance=it[1],
+            failed=recent.failed[it],
+            ejections=recent.ejections[it],
+            is_ejected=it in gauges.ejected,
         )
+        for it in islice(everyone, INSTANCES_MAX)
+    ]
 
 
 def _ended(outcome: Outcome) -> Ended:

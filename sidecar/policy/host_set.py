@@ -145,6 +145,3 @@ class HostSet:
 
     def out(self) -> tuple[Ejection, ...]:
         return self._detector.out() if self._detector is not None else ()
-
-    def ejected_count(self) -> int:
-        return len(self.out())

@@ -8,7 +8,7 @@ targets instead, all of it may be.
 """
 
 from collections.abc import Collection, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import sqrt
 from typing import NamedTuple
 
@@ -33,6 +33,7 @@ class Ejection:
     key: str
     until: float
     count: int
+    cause: str = field(default="", compare=False)  # for the log
 
 
 @dataclass(slots=True)
@@ -79,7 +80,8 @@ class Detector:
             self._gateway.pop(key, None)
         if not too_many or len(self._out) >= self._out_max():
             return None
-        return self._eject(key, now)
+        last = f"status {http_status}" if http_status else "no answer"
+        return self._eject(key, now, f"{failures} failures in a row, the last with {last}")
 
     def judge(self, rates: Iterable[Rate], now: float) -> list[Ejection]:
         """An interval has passed. Answers the ejections that its rates cause, the worst first."""
@@ -90,7 +92,10 @@ class Detector:
         if policy.success_rate_stdevs and len(counted) >= policy.success_rate_min_hosts:
             guilty.update(_apart(counted, policy.success_rate_stdevs))
         worst = sorted((rate for rate in rates if rate.key in guilty), key=_success)
-        return [self._eject(rate.key, now) for rate in worst[: max(0, self._out_max() - len(self._out))]]
+        return [
+            self._eject(rate.key, now, f"{rate.failures} of {rate.requests} requests failed in the interval")
+            for rate in worst[: max(0, self._out_max() - len(self._out))]
+        ]
 
     def _fails_too_much(self, rate: Rate) -> bool:
         policy = self._policy
@@ -140,13 +145,13 @@ class Detector:
         share = self._size * self._policy.max_percent // 100
         return max(share, 1) if self._size > 1 else 0
 
-    def _eject(self, key: str, now: float) -> Ejection:
+    def _eject(self, key: str, now: float, cause: str) -> Ejection:
         policy = self._policy
         count = 1
         if past := self._past.pop(key, None):
             forgiven = int((now - past.returned_at) / policy.base_s) if policy.base_s > 0 else past.count
             count += max(0, past.count - forgiven)
-        ejection = Ejection(key, now + min(policy.base_s * count, policy.max_s), count)
+        ejection = Ejection(key, now + min(policy.base_s * count, policy.max_s), count, cause)
         self._failing.pop(key, None)
         self._gateway.pop(key, None)
         self._out[key] = ejection

@@ -5,6 +5,8 @@
 
 from typing import TYPE_CHECKING, cast
 
+from weft.kernel.outcomes import class_of, outcome
+
 from ..errors import DeadlineExceeded, UpstreamLost
 from ..h2 import frames
 from ..h2.block import Head
@@ -16,9 +18,9 @@ from ..policy.failover import BUDGET_LOOK_S, BUDGET_WAIT_S, says_gone
 from ..policy.failures import Action, Candidate, Decision, Failure, FailureKind
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
-from ..policy.timeouts import of_request
-from .cuts import report_cut
-from .exchange import Exchange, answer, needs_half, waiting_half
+from ..policy.timeouts import has_run_out, of_request
+from .cuts import log_rarely, report_cut
+from .exchange import Exchange, answer, cut_off, needs_half, waiting_half
 from .failover import has_refuge
 from .request_state import RequestState, request_state_of, schedule, wait
 
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
     from .upstream import Upstream
 
 _LATE = LOCAL_REPLIES[DeadlineExceeded]
+_ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE  # a well instance closes connections too
 
 
 class _Attempt:
@@ -82,8 +85,14 @@ class _Attempt:
         failed = None if self.link_lost or self.endpoint is None else self.endpoint.pool
         self.deferred = self.gone and self.policy is not None and has_refuge(plan.pool, failed)
         if not self.deferred:
-            plan.pool.series.retries_over_budget += 1
+            _over_budget(plan.pool)
         return self.deferred
+
+
+def _over_budget(pool: "Pool") -> None:
+    pool.series.retries_over_budget += 1
+    total = pool.series.retries_over_budget
+    log_rarely(pool.telemetry, "retry over budget", pool.name, destination=pool.name, total=total)
 
 
 def _candidate(endpoint: "Endpoint | None") -> Candidate:
@@ -184,6 +193,8 @@ def error_response(upstream: "Upstream", stream: Stream, head: Head, end: int) -
     if decision.action is Action.PASS_ON:
         return False
     _blame(upstream.endpoint, decision.blame)
+    if outcome(class_of(head.status), head.grpc_status).is_bad:
+        upstream.pool.count_failure(upstream.endpoint)
     over = end and stream.state & SENT_DONE
     upstream.take_back(stream, -1 if over else ErrorCode.CANCEL)
     request_state = _begin_retry(attempt)
@@ -271,11 +282,14 @@ def _settle(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -
     _blame(endpoint, decision.blame)
     if decision.acquitted:
         exchange.endpoint = None
+    is_last = decision.reply is not None or decision.action is Action.PASS_ON
+    is_counted_at_end = is_last and exchange.endpoint is endpoint
+    if endpoint is not None and not is_counted_at_end and failure.kind not in _ROUTINE:
+        endpoint.pool.count_failure(endpoint)
     if decision.reply is not None:
         (_explain if failure.kind is FailureKind.MALFORMED else answer)(exchange, decision.reply)
     elif decision.action is Action.PASS_ON:
-        exchange.grpc_status = failures.grpc_status_of(failure)
-        exchange.conn.reset_stream(exchange, failure.reset_code)
+        _pass_reset_on(exchange, failure)
     elif decision.action is Action.WAIT_FOR_INSTANCE:
         exchange.plan.pool.wait_for_instance(exchange)
     else:
@@ -284,6 +298,19 @@ def _settle(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -
             wait(exchange, request_state, delay_s)
         else:
             send_again(exchange, request_state, attempt.other or endpoint)
+
+
+def _pass_reset_on(exchange: Exchange, failure: Failure) -> None:
+    code, status = failure.reset_code, failures.grpc_status_of(failure)
+    if code == ErrorCode.CANCEL:
+        if exchange.answered and exchange.block.head.method == b"CONNECT":  # as TCPIdleTimeout ends it
+            exchange.grpc_status = status
+            exchange.conn.reset_stream(exchange, code)
+            return
+        waited_s = exchange.conn.outbox.clock() - exchange.started
+        if exchange.plan.grpc and has_run_out(of_request(exchange.block), waited_s):
+            status = _LATE.grpc_status  # grpc-go's server resets a call at its deadline
+    cut_off(exchange, code, status)
 
 
 def _explain(exchange: Exchange, reply: LocalReply) -> None:
@@ -349,6 +376,7 @@ def _begin_retry(attempt: _Attempt) -> RequestState:
 def _charge(exchange: Exchange, request_state: RequestState) -> None:
     plan = exchange.plan
     plan.pool.series.retries += 1
+    plan.series.retries += 1
     if plan.budget is not None:
         plan.budget.spend()
     if plan.budget is not None and not request_state.retrying:
@@ -366,7 +394,7 @@ def _enter_budget(exchange: Exchange, request_state: RequestState) -> bool:
     if exchange.conn.outbox.clock() < request_state.budget_by:
         wait(exchange, request_state, BUDGET_LOOK_S * plan.pool.draw())
     else:
-        plan.pool.series.retries_over_budget += 1
+        _over_budget(plan.pool)
         message = f"weft: {plan.pool.name} failed, and the retry budget stayed full"
         answer(exchange, LOCAL_REPLIES[UpstreamLost], message)
     return False

@@ -11,6 +11,7 @@ from ..telemetry.counters import CUTS
 from ..telemetry.stats import Telemetry
 
 LOG_PAUSE_S = 1.0  # between two lines of one reason; the metric counts all
+RARE_PAUSE_S = 10.0
 
 log = structlog.get_logger(__name__)
 _logged_at: WeakKeyDictionary[Telemetry, dict[str, float]] = WeakKeyDictionary()
@@ -20,10 +21,22 @@ def report_cut(telemetry: Telemetry, reason: str, **fields: object) -> None:
     """`reason` labels the metric, so it comes from a fixed set. `fields` go only to the log."""
     count = telemetry.count(CUTS, reason)
     count.value += 1
-    logged_at, now = _logged_at.setdefault(telemetry, {}), time.monotonic()
-    if reason not in logged_at or now - logged_at[reason] >= LOG_PAUSE_S:
-        logged_at[reason] = now
+    if _is_due(telemetry, reason, LOG_PAUSE_S):
         log.warning("traffic cut", reason=reason, **fields, total=count.value)
+
+
+def log_rarely(telemetry: Telemetry, event: str, about: str, **fields: object) -> None:
+    """For what can happen with each request. `about` is a name from the configuration."""
+    if _is_due(telemetry, f"{event}: {about}", RARE_PAUSE_S):
+        log.warning(event, **fields)
+
+
+def _is_due(telemetry: Telemetry, key: str, pause_s: float) -> bool:
+    logged_at, now = _logged_at.setdefault(telemetry, {}), time.monotonic()
+    if key in logged_at and now - logged_at[key] < pause_s:
+        return False
+    logged_at[key] = now
+    return True
 
 
 def report_open_files(telemetry: Telemetry) -> None:

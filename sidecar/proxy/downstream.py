@@ -6,6 +6,7 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, cast
 
 from weft.kernel.histogram import FINE_BOUNDS_S
+from weft.kernel.outcomes import CANCELLED
 
 from ..errors import DeadlineExceeded
 from ..h2 import abuse, control, frames, probes
@@ -20,13 +21,14 @@ from ..h2.frames import HEADERS
 from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
 from ..policy import timeouts
-from ..policy.local_replies import LOCAL_REPLIES
+from ..policy.local_replies import INTERNAL, LOCAL_REPLIES, RESOURCE_EXHAUSTED
 from ..policy.normalize import without_fields
 from ..policy.timeouts import read as read_timeout
 from ..telemetry.stats import OUTCOME
-from . import attempts
+from . import endings
 from .cuts import report_cut
-from .exchange import Exchange, Plan, answer, end_upstream, release_replay
+from .exchange import Exchange, Plan, answer, cut_off, end_upstream, release_replay
+from .open_streams import LONG_S
 from .refusals import TOO_LARGE, refuse_unplanned
 
 if TYPE_CHECKING:
@@ -59,7 +61,7 @@ GROWN_FIRST, GROWTH_PER_TURN = 128, 4
 # A caller that went away leaves so many streams at a time to end: each is a reset at all hops behind.
 LOST_PER_TURN = 16
 SLOW_S = 0.002
-_CANCELLED, _LATE = 1, LOCAL_REPLIES[DeadlineExceeded]
+_LATE = LOCAL_REPLIES[DeadlineExceeded]
 _new, _init_exchange = object.__new__, Exchange.__init__
 
 
@@ -133,6 +135,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.closing = True
         self.transport = None
         self.manager.lost(self)
+        self.outbox.now = self.outbox.clock()  # the last read may be long ago
         # First those that wait for a connection: they would be sent on as others make room.
         self._lose(sorted(self.streams.values(), key=lambda it: cast(Exchange, it).waits_at is None))
 
@@ -309,7 +312,7 @@ class Downstream(Connection, asyncio.Protocol):
             exchange.plan.series.refuse("held")
             self.report("buffers_full", setting="MaxBufferedMB")
             self.abuse.resets += 1  # judged with its next one: here another connection is read
-            self.reset_stream(exchange, ErrorCode.ENHANCE_YOUR_CALM)
+            cut_off(exchange, ErrorCode.ENHANCE_YOUR_CALM, RESOURCE_EXHAUSTED)
 
     def _refuse(self, exchange: Exchange, plan: Plan) -> None:
         is_full = len(self.streams) >= self.manager.streams_max
@@ -393,17 +396,31 @@ class Downstream(Connection, asyncio.Protocol):
         if exchange.request_state is not None:
             exchange.request_state.ended(exchange)  # first: it may change the series
         status = exchange.grpc_status
-        series = exchange.plan.series
-        seconds = self.outbox.now - exchange.started
+        http_status = exchange.http_status
+        plan = exchange.plan
+        series = plan.series
         series.active -= 1
-        series.ended[OUTCOME[exchange.http_status] + status] += 1
-        series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
-        series.sum_s += seconds
-        if exchange.reason:
-            series.reasons[exchange.reason] = series.reasons.get(exchange.reason, 0) + 1
+        seconds = self.outbox.now - exchange.started
         endpoint = exchange.endpoint
-        if endpoint is not None and (status > 0 or exchange.http_status >= 500 or endpoint.failing):
-            attempts.ended(exchange, endpoint)
+        if (
+            status == plan.usual_status
+            and 0 < http_status < 400
+            and seconds < LONG_S
+            and endpoint is not None
+            and not endpoint.failing
+        ):
+            at, bucket = OUTCOME[http_status] + status, bisect_left(FINE_BOUNDS_S, seconds)
+            series.ended[at] += 1
+            series.fine[bucket] += 1
+            series.sum_s += seconds
+            method = plan.method
+            if method is not None:
+                method.ended[at] += 1
+                method.fine[bucket] += 1
+                method.sum_s += seconds
+        else:
+            seconds = self.outbox.clock() - exchange.started  # a timer may have ended it, long after a read
+            endings.count(exchange, seconds)
         if exchange.observer is not None:
             exchange.observer.end(exchange, seconds)
         if exchange.replay is not None:
@@ -413,6 +430,10 @@ class Downstream(Connection, asyncio.Protocol):
         exchange.peer = GONE
         if self.draining == 2 and not self.streams:
             self._leave()
+
+    def carries_tcp(self, exchange: Exchange) -> bool:
+        """Whether the exchange stands for a TCP connection, whose client waits for no head."""
+        return exchange.block.head.method == b"CONNECT"
 
     def on_reset(self, stream: Stream, code: int) -> None:
         """The caller cancelled."""
@@ -437,13 +458,13 @@ class Downstream(Connection, asyncio.Protocol):
         """The caller does not want it any more, or went away."""
         discard(exchange, self.outbox)
         exchange.state = CLOSED
-        if exchange.grpc_status < 0:
+        if exchange.grpc_status < 0 and exchange.http_status < 400:  # an error that was answered stands
             timeout_s = timeouts.of_request(exchange.block) if exchange.plan.grpc else 0.0
             if timeouts.has_run_out(timeout_s, self.outbox.now - exchange.started):
                 exchange.plan.series.refuse(_LATE.reason)
                 exchange.grpc_status, exchange.reason = _LATE.grpc_status, _LATE.reason
             else:
-                exchange.grpc_status = _CANCELLED
+                exchange.grpc_status = CANCELLED
         end_upstream(exchange, ErrorCode(code) if code in _PASSED_ON else ErrorCode.CANCEL)
         self.closed(exchange)
 
@@ -464,7 +485,7 @@ class Downstream(Connection, asyncio.Protocol):
         end_upstream(exchange, ErrorCode.CANCEL)
         exchange.plan.series.refuse("malformed")
         exchange.reason = "malformed"
-        self.reset_stream(exchange, code)
+        cut_off(exchange, code, INTERNAL)
 
     def fail(self, fault: ConnectionFault) -> None:
         self.manager.counted.refuse(fault.code.name.lower())

@@ -4,6 +4,7 @@ HTTP/1.1 as proxies speak it (RFC 9110 section 9.3.6, RFC 9112 section 3.2.2): C
 bytes, an absolute URI is one request over plaintext. Both run as requests to an application do.
 """
 
+from functools import partial
 from typing import TYPE_CHECKING
 
 import structlog
@@ -16,7 +17,7 @@ from ..h2.block import Head
 from ..h2.outbox import Outbox
 from ..policy.egress import EgressPolicy, destination
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
-from ..telemetry.stats import Direction, Telemetry
+from ..telemetry.stats import OTHER, Direction, Telemetry
 from .app_pools import PoolFactory
 from .client_hello import Hello, server_name
 from .connection_manager import ConnectionManager
@@ -36,6 +37,7 @@ DESTINATION = "egress"  # label of metrics; the route is the rule. Hosts would b
 POOLS_MAX = 1024  # destinations, each with its connections; idle ones go first
 LOGGED_MAX = 1024  # refused destinations that are named in the log, until the rules change
 _HTTP_PORT = 80
+_HOST_CHARS_MAX = 253  # RFC 1035 section 2.3.4
 _DENIED = LOCAL_REPLIES[EgressDenied]
 _MALFORMED = LOCAL_REPLIES[MalformedRequest]
 _FULL = LOCAL_REPLIES[RequestsFull]
@@ -122,6 +124,7 @@ class EgressManager(ConnectionManager):
         if isinstance(name, str) and self._policy.admit(name, address.port) is not None:
             return True
         self._refused(address, "the name that the TLS client asks for", name)
+        self._count_refusal(Address(name, address.port) if isinstance(name, str) else address)
         return False
 
     # --- deciding ------------------------------------------------------------------------------------
@@ -138,12 +141,24 @@ class EgressManager(ConnectionManager):
         admitted = self._policy.admit(address.host, address.port)
         if admitted is None:
             self._refused(address, "no rule admits it")
-            return self._plan(head, fields, "", self.pool, _DENIED)
+            plan = self._plan(head, fields, "", self.pool, None)
+            plan.begin = partial(self._deny, address)
+            return plan
         pool = self._pool(address, bytes_only)
         if pool is None:
             conn.report(_FULL.reason, problem=f"the forward proxy serves {POOLS_MAX} destinations at once")
             return self._plan(head, fields, admitted.rule, self.pool, _FULL)
         return self._plan(head, fields, admitted.rule, pool, None)
+
+    def _deny(self, address: Address, exchange: Exchange) -> None:
+        exchange.plan.series.requests += 1
+        exchange.plan.series.active += 1
+        self._count_refusal(address)
+        answer(exchange, _DENIED)
+
+    def _count_refusal(self, address: Address) -> None:
+        is_a_name = len(address.host) <= _HOST_CHARS_MAX and address.host.isprintable()
+        self.telemetry.recent.refuse(str(address) if is_a_name else OTHER)
 
     def _plan(
         self,

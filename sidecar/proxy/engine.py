@@ -19,8 +19,8 @@ from ..h2.outbox import HELD_BYTES_MAX, Outbox
 from ..jwks.cache import KeySets
 from ..lifecycle.sockets import Binder, Sockets
 from ..telemetry.sinks import Sinks
-from ..telemetry.stats import Direction, PoolSeries, Telemetry
-from . import connection_checks
+from ..telemetry.stats import Direction, Gauges, PoolSeries, Telemetry
+from . import connection_checks, open_streams
 from .app_health import AppHealth
 from .app_pools import AnyPool, AppPools
 from .connection_manager import ConnectionManager
@@ -116,6 +116,8 @@ class Engine:
         all applications there, and another takes the port when that one ends."""
         self._apply(self.snapshot)
         await self._listeners.start(self._wanted(self.snapshot))
+        self.telemetry.gauge_sources.append(self._add_gauges)
+        self.telemetry.recent.methods.forgot = self._judge_anew
         self._tick()
 
     def swap(self, snapshot: Snapshot) -> None:
@@ -154,6 +156,8 @@ class Engine:
         self._listeners.close()
         if self._timer is not None:
             self._timer.cancel()
+        if self._add_gauges in self.telemetry.gauge_sources:
+            self.telemetry.gauge_sources.remove(self._add_gauges)
         self.timers.close()
         self.mirror.close()
         for downstream in self._internal_downstreams():
@@ -381,10 +385,17 @@ class Engine:
     def _connections(self) -> list[Downstream | UpstreamConnection]:
         return [*self._downstreams(), *(conn for pool in self._pools() for conn in pool.connections())]
 
-    def _running(self) -> Iterator[Exchange]:
+    def _add_gauges(self, gauges: Gauges) -> None:
+        open_streams.look(self._calls(), self._clock.monotonic(), self.telemetry.recent.methods, gauges)
+        gauges.ejected.update((target, key) for target, pool in self.pools.items() for key in pool.ejected)
+
+    def _calls(self) -> Iterator[Exchange]:
         for manager in self._managers():
             for conn in manager.connections:
                 yield from conn.streams.values()  # type: ignore[misc]  # a caller's are all exchanges
+
+    def _running(self) -> Iterator[Exchange]:
+        yield from self._calls()
         for downstream in self._internal_downstreams():
             yield from downstream.streams.values()  # type: ignore[misc]
 

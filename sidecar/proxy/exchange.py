@@ -31,14 +31,16 @@ if TYPE_CHECKING:
 # gRPC's PROTOCOL-HTTP2: grpc-message is percent-encoded, printable ASCII stays but for "%".
 _PRINTABLE = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
+_CONNECT = b":method", b"CONNECT"
+NEVER_USUAL = -2  # no call ends with this gRPC status
 
 
 class Plan:
     """What is to be done with requests of one head, on one connection, under one snapshot."""
 
     __slots__ = (
-        "begin", "budget", "deadlines", "editor", "fields", "grpc", "head_only", "pool", "refusal",
-        "replay_max", "retry", "series", "shadows",
+        "begin", "budget", "deadlines", "editor", "fields", "grpc", "head_only", "is_tunnel", "method",
+        "pool", "refusal", "replay_max", "retry", "series", "shadows", "usual_status",
     )  # fmt: skip
 
     def __init__(
@@ -49,6 +51,10 @@ class Plan:
         self.series = series
         self.grpc = grpc
         self.head_only = head_only  # a HEAD request: the response has no body, whatever it declares
+        self.is_tunnel = _CONNECT in fields[:5]  # among the pseudo-header fields; an upgrade has it too
+        # A call that ends with another gRPC status is counted by `endings`, off the fast path.
+        self.usual_status = NEVER_USUAL if self.is_tunnel else 0 if grpc else -1
+        self.method: Series | None = None  # where inbound gRPC calls are counted once more
         self.refusal: LocalReply | None = None
         # What is done with each request instead of sending it at once; it sends it, answers it or keeps it.
         self.begin: Callable[[Exchange], None] | None = None
@@ -58,6 +64,18 @@ class Plan:
         self.replay_max = REPLAY_BYTES_MAX  # of a request's body, kept for a retry
         self.editor: HeaderEditor | None = None  # of response heads
         self.shadows: Mapping[Pool, Plan] = _NO_SHADOWS  # of copies of these requests
+
+
+class Notes:
+    """What the figures need to know of a call that lasts long or ends badly."""
+
+    __slots__ = ("is_cut", "request_bytes", "response_bytes", "sent_at", "waited_for")
+
+    def __init__(self) -> None:
+        self.is_cut = False  # the caller got a reset in place of an answer, or of its end
+        self.waited_for: Endpoint | None = None  # it ended before there was a connection to this instance
+        self.request_bytes = self.response_bytes = 0  # counted so far
+        self.sent_at = -NEVER  # when the request's bytes were last seen to grow
 
 
 class Exchange(Stream):
@@ -71,6 +89,7 @@ class Exchange(Stream):
         "endpoint",
         "grpc_status",
         "http_status",
+        "notes",
         "observer",
         "plan",
         "reason",
@@ -85,7 +104,8 @@ class Exchange(Stream):
     waits_at: "Endpoint | None"
     request_state: "RequestState | None"
     observer: "RequestObserver | None"
-    span: "SpanIds | None"
+    span: "SpanIds | None"  # its ids in a sampled trace; set together with `observer`
+    notes: Notes | None
 
     def __init__(
         self, conn: "Downstream", sid: int, window: int, plan: Plan, block: Block, started: float
@@ -118,8 +138,25 @@ class Exchange(Stream):
         self.due = NEVER  # when `Timers` must look at it
         self.request_state = None  # what features beyond sending it on remember of it
         self.observer = None  # who wants to know when it is over
-        self.span = None  # its ids in a sampled trace
+        self.notes = None
         self.reason = ""  # why we, or the called sidecar, answered it
+
+
+def notes_of(exchange: Exchange) -> Notes:
+    if exchange.notes is None:
+        exchange.notes = Notes()
+    return exchange.notes
+
+
+def cut_off(exchange: Exchange, code: int, grpc_status: int) -> None:
+    """Resets the caller's stream. The call has failed, unless its whole answer was sent.
+
+    `grpc_status` is what a gRPC client makes of `code`.
+    """
+    if not exchange.state & SENT_DONE:
+        exchange.grpc_status = grpc_status
+        notes_of(exchange).is_cut = True
+    exchange.conn.reset_stream(exchange, code)
 
 
 def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: str = "") -> None:
@@ -153,7 +190,7 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: s
         else:  # RFC 9113 section 8.1: the caller may stop sending without having failed
             exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
     else:
-        exchange.conn.reset_stream(exchange, ErrorCode.INTERNAL_ERROR)
+        cut_off(exchange, ErrorCode.INTERNAL_ERROR, how.grpc_status)
 
 
 def _ending(exchange: Exchange, how: LocalReply, message: str) -> tuple[Field, ...]:
@@ -184,6 +221,7 @@ def end_upstream(exchange: Exchange, code: ErrorCode) -> None:
         discard(half, exchange.conn.outbox)
         half.state = CLOSED
         if exchange.waits_at is not None:
+            notes_of(exchange).waited_for = exchange.waits_at
             exchange.waits_at.pool.abandoned(exchange)
     else:
         half.conn.reset_stream(half, code)

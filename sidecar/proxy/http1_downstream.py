@@ -8,10 +8,12 @@ over HTTP/2 holds here, in the same code.
 import asyncio
 from typing import TYPE_CHECKING, cast
 
+from weft.kernel.outcomes import CANCELLED
+
 from ..h2.connection import PAUSED
 from ..h2.errors import ConnectionFault, ErrorCode
 from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX, HEADER, HEADERS, RST_STREAM, WINDOW_UPDATE
-from ..h2.stream import RECV_DONE
+from ..h2.stream import RECV_DONE, SENT_DONE
 from ..http1 import websocket
 from ..http1.decoder import Decoder
 from ..http1.encoder import (
@@ -36,7 +38,7 @@ from ..http1.statuses import REASONS
 from . import small_reads
 from .dates import http_date
 from .downstream import Downstream
-from .exchange import Exchange, end_upstream
+from .exchange import Exchange, cut_off, end_upstream
 from .http1_half_closed import still_reads
 from .socket_options import reset_at_close
 from .written_frames import OPEN_WINDOW, written
@@ -123,6 +125,7 @@ class Http1Downstream(Downstream):
         if not self.tunnel and not still_reads(self.aio):
             return False
         self.ended = True
+        self.outbox.now = self.outbox.clock()
         self._advance()
         self.outbox.flush()
         return not self.closing
@@ -252,6 +255,12 @@ class Http1Downstream(Downstream):
 
     def refuse(self, status: int, reason: str) -> None:
         """Ends the request under way, and the connection."""
+        for exchange in cast(list[Exchange], list(self.streams.values())):
+            if not exchange.answered:
+                exchange.http_status = status
+            elif not exchange.state & SENT_DONE:
+                end_upstream(exchange, ErrorCode.CANCEL)
+                cut_off(exchange, ErrorCode.CANCEL, CANCELLED)
         self._end_exchange()
         self._refuse_with(status, reason)
 
@@ -406,6 +415,8 @@ class Http1Downstream(Downstream):
     def _end_within(self) -> None:
         """The caller has sent its last byte, and it was passed on. A body that is not whole is none."""
         if not self.tunnel:
+            if exchange := self.streams.get(self.sid):
+                self._cancelled(cast(Exchange, exchange), ErrorCode.CANCEL)
             self._end_exchange()
             self.finish()
             return
@@ -448,6 +459,10 @@ class Http1Downstream(Downstream):
         super().abort()
 
     # --- ends ----------------------------------------------------------------------------------------
+
+    def carries_tcp(self, exchange: Exchange) -> bool:
+        """The client of a forward proxy does wait for the answer to its CONNECT."""
+        return self.tunnel and super().carries_tcp(exchange)
 
     def drain(self) -> None:
         """The next answer says that it is the last. A connection is not closed while its caller believes that

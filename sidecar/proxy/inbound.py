@@ -26,7 +26,7 @@ from ..telemetry.stats import Direction, Telemetry
 from .app_pools import AppPools
 from .connection_manager import ConnectionManager, is_grpc
 from .downstream import Downstream
-from .exchange import Exchange, Plan, answer
+from .exchange import NEVER_USUAL, Exchange, Plan, answer
 from .inbound_filters import InboundFilters, MatchedFilters, said_anew
 from .peer import prove
 from .pool import CONNECTIONS_MAX
@@ -120,6 +120,10 @@ class InboundManager(ConnectionManager):
         series = self.telemetry.series(self.direction, caller.name, self.own.service)
         grpc = is_grpc(head)
         plan = Plan(fields, self.app.pool(head, grpc), series, grpc, head.method == b"HEAD")
+        if grpc:
+            plan.method = self.telemetry.recent.methods.proven.get(head.path)
+            if plan.method is None:
+                plan.usual_status = NEVER_USUAL  # until `endings` has seen the method served
         if plan.pool is self.app.http2:
             plan.replay_max = APP_REPLAY_BYTES_MAX
         filters = self._filters(read, caller.name)

@@ -10,12 +10,16 @@ import asyncio
 from collections import deque
 from typing import NamedTuple
 
+from weft.kernel.grpc_status import STATUSES
+
 from ..h2.block import Block, Field
 from ..h2.outbox import Outbox
 from ..h2.stream import RECV_DONE
 from ..policy.retry import NEVER_AGAIN
 from ..telemetry.counters import MIRRORED
 from ..telemetry.stats import CallLabels, Count, Direction, Series, Telemetry
+from .cuts import log_rarely
+from .endings import outcome_of
 from .exchange import Exchange, Plan
 from .internal_downstream import InternalDownstream
 from .pool import Pool
@@ -57,7 +61,7 @@ class MirrorSender:
         self._outbox = outbox
         self._telemetry = telemetry
         self._series = Series(CallLabels(Direction.OUTBOUND, source, ""))  # on no page
-        self._copies: dict[Exchange, MirrorStats] = {}
+        self._copies: dict[Exchange, tuple[Series, MirrorStats]] = {}  # with the series of the original
         self._gathered: deque[_BufferedRequest] = deque()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -82,7 +86,8 @@ class MirrorSender:
             or self.under_way >= UNDER_WAY_MAX
             or outbox.held + size > outbox.held_max // HELD_SHARE
         ):
-            counters.dropped.value += 1
+            problem = "the request was too large or not whole, or too many copies are under way"
+            self._fail(exchange.plan.series, counters.dropped, problem)
             return
         outbox.held += size
         self._gathered.append(_BufferedRequest(exchange.plan, exchange.block, body, size, pool, counters))
@@ -99,11 +104,12 @@ class MirrorSender:
         outbox, pool = self._outbox, gathered.pool
         outbox.held -= gathered.size
         if pool.series.pending >= min(pool.pending_max // 2, UNDER_WAY_MAX) or not pool.live:
-            gathered.counters.dropped.value += 1
+            problem = "too many copies wait" if pool.live else "no healthy instance"
+            self._fail(gathered.plan.series, gathered.counters.dropped, problem)
             return
         copy = self.downstream.exchange(self._plan(gathered), gathered.block, gathered.body, outbox.clock())
         copy.attempts = NEVER_AGAIN
-        self._copies[copy] = gathered.counters
+        self._copies[copy] = gathered.plan.series, gathered.counters
         pool.enqueue(copy, pool.pick(here=True))  # not `send`: its body is here, and waits
         copy.due = copy.started + TIME_S
         if copy.due < outbox.due:
@@ -127,9 +133,19 @@ class MirrorSender:
         self._gathered.clear()
 
     def _ended(self, copy: Exchange, body: bytes) -> None:
-        counters = self._copies.pop(copy)
-        fine = copy.answered and copy.http_status < 500 and copy.grpc_status <= 0
-        (counters.answered if fine else counters.failed).value += 1
+        series, counters = self._copies.pop(copy)
+        if outcome_of(copy, 0.0).is_bad:
+            status = STATUSES[copy.grpc_status] if copy.grpc_status > 0 else copy.http_status
+            self._fail(series, counters.failed, copy.reason or f"status {status}")
+        else:
+            counters.answered.value += 1
+
+    def _fail(self, original: Series, count: Count, problem: str) -> None:
+        original.failed_mirrors += 1
+        count.value += 1
+        destination, target, _ = count.labels
+        fields = {"destination": destination, "target": target, "problem": problem, "total": count.value}
+        log_rarely(self._telemetry, "mirror failed", target, **fields)
 
 
 class PendingMirrors:

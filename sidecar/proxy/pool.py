@@ -7,6 +7,8 @@ from collections.abc import Callable, Collection, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING
 
+import structlog
+
 from weft.kernel import open_files
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable
@@ -24,6 +26,7 @@ from ..policy.failover import Capacity
 from ..policy.host_set import HostSet
 from ..policy.instance_wait import PAUSE_S, InstanceWait
 from ..policy.local_replies import LOCAL_REPLIES, UNAVAILABLE, LocalReply
+from ..policy.outlier import Ejection
 from ..telemetry.stats import PoolSeries, Telemetry
 from . import attempts, failover
 from .cuts import report_open_files
@@ -47,6 +50,8 @@ GIVE_WAY_LOOK = 64  # of the waiting requests, for one whose caller has more tha
 
 # REFUSED_STREAM lets the caller's sidecar try another instance.
 _FULL = LocalReply(503, UNAVAILABLE, "weft: the instance is full", "instance_full", ErrorCode.REFUSED_STREAM)
+
+log = structlog.get_logger(__name__)
 
 
 class Pool:
@@ -95,6 +100,7 @@ class Pool:
         self._balancer: Balancer | None = None  # None: the less loaded of two
         self._planned: object = None  # what the balancer was told last
         self._host_set = HostSet()
+        self.ejected: dict[str, Ejection] = {}  # by key
         self._instance_wait = InstanceWait()
         self._returns = False  # whether instances that are away are waited for
         self._nobody = Endpoint("", Address("", 0), removed=True)  # where requests wait for them
@@ -183,7 +189,22 @@ class Pool:
         self.only = live[0] if len(live) == 1 and not self._spills else None
         self.series.instances = len(self.endpoints)
         self.series.unreachable = sum(it.unreachable and it.healthy for it in everyone)
-        self.series.ejected = self._host_set.ejected_count()
+        self._note_ejections()
+
+    def _note_ejections(self) -> None:
+        """Counts and logs who has left the pool, and who is back."""
+        before, self.ejected = self.ejected, {it.key: it for it in self._host_set.out()}
+        self.series.ejected = len(self.ejected)
+        where = {"destination": self.name, "target": self.series.target}
+        for key, ejection in self.ejected.items():
+            if before.get(key) is not ejection:
+                self.series.ejections += 1
+                self.telemetry.recent.eject((self.series.target, key))
+                seconds = round(ejection.until - self.outbox.clock())
+                log.warning("instance ejected", **where, instance=key, cause=ejection.cause, seconds=seconds)
+        for key in (before.keys() - self.ejected.keys()) & self.endpoints.keys():
+            cause = "its time is over" if before[key].until <= self.outbox.clock() else "it is healthy again"
+            log.info("instance returned", **where, instance=key, cause=cause)
 
     def close(self) -> None:
         """The destination is gone: what runs may finish, nothing begins."""
@@ -547,8 +568,12 @@ class Pool:
         endpoint.failing = True
         endpoint.failures += 1
         if not endpoint.removed and self._host_set.failed(endpoint.key, http_status, self.outbox.clock()):
-            self.series.ejections += 1
             self._refresh()
+
+    def count_failure(self, endpoint: Endpoint) -> None:
+        """An attempt failed or was given up there. Unlike `failed`, this only tells the registry."""
+        if self.series.target and endpoint.key:
+            self.telemetry.recent.fail((self.series.target, endpoint.key))
 
     def succeeded(self, endpoint: Endpoint) -> None:
         endpoint.failing = False
@@ -564,7 +589,6 @@ class Pool:
         """Instances return from ejection, or are judged by their rates; connections roll before their stream
         ids run out."""
         ejected = self._host_set.look(self.endpoints.values(), monotonic)
-        self.series.ejections += ejected
         if ejected or self._host_set.returned(monotonic) or self._host_set.warming or self.failover:
             self._refresh()
         for upstream in self.connections():
@@ -572,7 +596,7 @@ class Pool:
 
     def status(self) -> dict[str, object]:
         """For people: who is in the pool, and how it does."""
-        out = {ejection.key: ejection for ejection in self._host_set.out()}
+        out = self.ejected
         return {
             "pending": self.series.pending,
             "instances": [

@@ -8,12 +8,14 @@ import random
 from typing import TYPE_CHECKING
 
 from weft.kernel.clock import Clock
+from weft.kernel.outcomes import Outcome
 
 from ..config.snapshot import TelemetryPolicy
 from ..policy.trace_context import read, state_of
 from ..telemetry.calls import EndedCall, path_of, shown_headers, text
 from ..telemetry.sinks import Sinks
 from ..telemetry.tap import Tap
+from .endings import outcome_of, shown_grpc_status
 from .exchange import Exchange
 from .tracing import PPM, SpanIds, Tracer
 
@@ -35,6 +37,7 @@ class RequestObserver:
         self.begin = self.tracer.join if self.tracer is not None and alone else self._begin
 
     def _begin(self, exchange: Exchange) -> None:
+        exchange.span = None
         if self.tracer is not None:
             self.tracer.join(exchange)
         exchange.observer = self
@@ -42,13 +45,14 @@ class RequestObserver:
     def end(self, exchange: Exchange, seconds: float) -> None:
         """The exchange is over, `seconds` after it began."""
         sinks, policy = self._sinks, self._policy
-        failed = exchange.grpc_status > 0 or exchange.http_status >= 500 or not exchange.http_status
+        outcome = outcome_of(exchange, seconds)
+        failed = outcome.is_bad
         logged = policy.logs and self._is_logged(failed)
         taps = self._taps(exchange, failed) if sinks.taps else ()
         exported = exchange.span is not None and policy.otlp_endpoint
         if not (exported or logged or taps):
             return
-        ended = self._described(exchange, seconds)
+        ended = self._described(exchange, outcome, seconds)
         if exported:
             sinks.spans.offer(ended)
         if logged:
@@ -59,7 +63,7 @@ class RequestObserver:
     def _taps(self, exchange: Exchange, failed: bool) -> list[Tap]:
         """Those that are to be told of it."""
         head, call = exchange.block.head, exchange.plan.series.call
-        outcome = exchange.http_status, exchange.grpc_status, failed
+        outcome = exchange.http_status, shown_grpc_status(exchange), failed
         return [
             tap
             for tap in self._sinks.taps
@@ -70,7 +74,7 @@ class RequestObserver:
         policy = self._policy
         return (failed and policy.access_log_errors) or self._draw() * PPM < policy.access_log_ppm
 
-    def _described(self, exchange: Exchange, seconds: float) -> EndedCall:
+    def _described(self, exchange: Exchange, outcome: Outcome, seconds: float) -> EndedCall:
         head, endpoint = exchange.block.head, exchange.endpoint
         ids = exchange.span or _ids(exchange)
         series = exchange.plan.series
@@ -83,7 +87,8 @@ class RequestObserver:
             authority=text(head.authority),
             grpc=exchange.plan.grpc,
             http_status=exchange.http_status,
-            grpc_status=exchange.grpc_status,
+            grpc_status=shown_grpc_status(exchange),
+            outcome=outcome,
             reason=exchange.reason,
             attempts=exchange.attempts,
             instance=endpoint.key if endpoint else "",

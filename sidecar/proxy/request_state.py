@@ -6,7 +6,7 @@ when it is retried. `Timers` calls `deadlines.expired` when one of its moments h
 
 from typing import TYPE_CHECKING
 
-from weft.kernel.grpc_status import FAILED
+from weft.kernel.outcomes import NO_GRPC_STATUS, class_of, outcome
 
 from ..config.traffic import HashInput
 from ..h2.block import Block, Extra, Literal
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from .endpoint import Endpoint
     from .mirror import PendingMirrors
 
-SERVER_ERROR = 500
 IDLE_LOOKS = 4  # an idle limit is noticed at most this share of it late
 
 
@@ -178,8 +177,8 @@ def hold(exchange: Exchange, seconds: float, then: LocalReply | None) -> None:
 
 def answer_on_purpose(exchange: Exchange, how: LocalReply) -> None:
     """As a fault says. Whether that counts as a failure of the service, the registry is told apart."""
-    failed = how.grpc_status in FAILED if exchange.plan.grpc else how.http_status >= SERVER_ERROR
-    if failed and exchange.state != CLOSED:
+    result = outcome(class_of(how.http_status), how.grpc_status if exchange.plan.grpc else NO_GRPC_STATUS)
+    if result.is_bad and exchange.state != CLOSED:
         exchange.plan.series.injected += 1
     answer(exchange, how)
 

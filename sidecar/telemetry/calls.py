@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from weft.kernel.outcomes import Outcome
+
 from ..h2.block import Block
 from .stats import CallLabels
 
@@ -38,6 +40,7 @@ class EndedCall:
     grpc: bool
     http_status: int
     grpc_status: int
+    outcome: Outcome
     reason: str
     attempts: int
     instance: str  # key of the instance that was called last; "" for none, and for our application
@@ -48,13 +51,6 @@ class EndedCall:
     parent_id: str
     headers: tuple[tuple[str, str], ...]
     trace_state: str = ""
-
-    @property
-    def failed(self) -> bool:
-        """By the caller's measure: a gRPC status other than OK, else 5xx or no answer at all."""
-        if self.grpc_status >= 0:
-            return self.grpc_status != 0
-        return self.http_status >= 500 or self.http_status == 0
 
     def document(self) -> dict[str, Any]:
         """As JSON says it, in the access log and in taps."""
@@ -71,6 +67,7 @@ class EndedCall:
             "authority": self.authority,
             "http_status": self.http_status,
             "grpc_status": self.grpc_status if self.grpc_status >= 0 else None,
+            "outcome": self.outcome.value,
             "duration_ms": round(self.seconds * 1000, 3),
             "attempts": self.attempts,
             "reason": self.reason,

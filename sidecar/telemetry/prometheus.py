@@ -2,6 +2,7 @@
 
 import asyncio
 import zlib
+from collections import Counter
 from collections.abc import Iterator
 from itertools import chain, islice
 
@@ -9,15 +10,15 @@ from weft import __version__
 from weft.kernel.exposition import Family, Format, Histogram, Kind, single, write
 from weft.kernel.grpc_status import FAILED
 from weft.kernel.histogram import BOUNDS_S
+from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS
 from weft.kernel.process_metrics import process_families, usage_of
 
 from .counters import EVENTS
-from .stats import CallLabels, Series, Telemetry
+from .stats import CallLabels, Direction, Series, Telemetry
 
 SLICE_SERIES = 32  # written between two turns of the event loop: about a millisecond of histograms
 _GZIP = 16 + zlib.MAX_WBITS
-_NO_GRPC = -1
-_HTTP_FAILURES = dict.fromkeys((("5xx", _NO_GRPC), ("none", _NO_GRPC)), 0)
+_HTTP_FAILURES = dict.fromkeys((("5xx", NO_GRPC_STATUS), ("none", NO_GRPC_STATUS)), 0)
 # Without an answer, a call ends at its deadline (4) or by the instance's reset (13).
 _GRPC_FAILURES = dict.fromkeys(
     (*(("2xx", status) for status in sorted(FAILED)), ("none", 4), ("none", 13)), 0
@@ -69,6 +70,7 @@ class Exposition:
 
 
 def _requests(telemetry: Telemetry) -> Iterator[Family]:
+    telemetry.gauges()  # counts the bytes of open streams
     labels, exemplars = CallLabels._fields, telemetry.exemplars
     rows = [((call.direction.value, *call[1:]), it) for call, it in telemetry.all_series.items()]
     with_grpc = {call[:3] for call, it in rows if it.has_grpc()}  # a new route of an edge has it too
@@ -86,14 +88,33 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
         ),
     )
     yield Family(
+        "weft_given_up_requests_total",
+        "counter",
+        "Requests whose caller waited, got no answer, and left.",
+        labels,
+        ((call, it.given_up) for call, it in rows),
+    )
+    yield Family(
         "weft_errors_total",
         "counter",
         "Requests that this proxy refused or could not deliver.",
         (*labels, "reason"),
-        (((*call, reason), count) for call, it in rows for reason, count in list(it.errors.items())),
+        (((*call, reason), count) for call, it in rows for reason, count in _errors(it).items()),
     )
     active = ((call, it.active) for call, it in rows)
     yield Family("weft_active_streams", "gauge", "Requests under way.", labels, active)
+    yield Family(
+        "weft_stream_bytes_total",
+        "counter",
+        "Payload of TCP connections, WebSockets and requests that last a second or more.",
+        (*labels, "way"),
+        (
+            ((*call, way), count)
+            for call, it in rows
+            if it.request_bytes or it.response_bytes
+            for way, count in (("sent", it.request_bytes), ("received", it.response_bytes))
+        ),
+    )
     yield Family(
         "weft_request_duration_seconds",
         "histogram",
@@ -108,8 +129,16 @@ def _requests(telemetry: Telemetry) -> Iterator[Family]:
 
 def _outcomes(series: Series, is_grpc: bool) -> dict[tuple[str, int], int]:
     """Failures start at 0, because Prometheus sees no increase in the first sample of a series."""
-    counted = {(it.status_class, it.grpc_status): it.requests for it in series.outcomes()}
-    return _HTTP_FAILURES | (_GRPC_FAILURES if is_grpc else {}) | counted
+    counted = Counter({(it.status_class, it.grpc_status): it.requests for it in series.outcomes()})
+    for status_class, count in series.cancelled_http.items():  # only gRPC calls show a gRPC status
+        counted[status_class, CANCELLED] -= count
+        counted["cancelled" if status_class == "none" else status_class, NO_GRPC_STATUS] += count
+    return _HTTP_FAILURES | (_GRPC_FAILURES if is_grpc else {}) | +counted
+
+
+def _errors(series: Series) -> dict[str, int]:
+    """Denials start at 0. All reasons would double the page, and `weft_requests_total` has the failures."""
+    return ({"denied": 0} if series.call.direction is Direction.INBOUND else {}) | series.errors
 
 
 def _connections(telemetry: Telemetry) -> Iterator[Family]:

@@ -5,24 +5,34 @@ The switch binds a `Series` per (direction, source, destination, route, target) 
 its plain numbers in line; names, labels and text are made by `prometheus` when somebody asks for `/metrics`.
 """
 
-from collections.abc import Iterator
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator
 from enum import Enum
 from operator import sub
 from typing import NamedTuple
 
 from weft.kernel.exposition import Exemplar
 from weft.kernel.histogram import BOUNDS_S, FINE_BUCKETS, coarsened
+from weft.kernel.outcomes import class_of
 
 GRPC_STATUS_MAX = 16
 # `Series.ended[OUTCOME[http_status] + grpc_status]`: 18 entries per class of HTTP status (none, 1xx .. 5xx,
 # not known), the first of them for the -1 of "no gRPC status". One table and one addition count both.
 _PER_CLASS = GRPC_STATUS_MAX + 2
-OUTCOME = tuple(min(http_status // 100, 6) * _PER_CLASS + 1 for http_status in range(1000))
+OUTCOME = tuple(class_of(http_status) * _PER_CLASS + 1 for http_status in range(1000))
 CLASSES = ("none", "1xx", "2xx", "3xx", "4xx", "5xx", "other")
 # Series at most: each is 3 KiB here and some 30 lines of text. What is beyond it is counted as one.
 SERIES_MAX = 4096
 COUNTS_MAX = 4096  # of one `CounterSpec`, for the same reason
 OTHER = "other"
+METHODS_MAX = 100  # gRPC methods that the application has served
+UNPROVEN_METHODS_MAX = 20  # in one report: methods that have only failed or hung
+INSTANCES_MAX = 256  # in one report: instances in trouble
+REFUSED_HOSTS_MAX = 32  # in one report
+_METHOD = re.compile(rb"/[\w.]{1,128}/\w{1,64}")
+# Fields of a Series that are plain counters, and that a supervisor of 0.2.0 does not know.
+LATER_COUNTERS = ("given_up", "request_bytes", "response_bytes", "retries", "failed_mirrors")
 
 
 class Direction(Enum):
@@ -74,24 +84,33 @@ class Series:
     `buckets` holds the requests that a worker of an older version timed, by BOUNDS_S.
     `reasons` counts the ended requests that this sidecar or the called one answered, by `LocalReply.reason`.
     `errors` counts this sidecar's own refusals, and `injected` the calls that a fault made fail, off
-    the fast path.
+    the fast path. `cancelled_http` says, by status class, how many of the CANCELLED were no gRPC calls.
     """
 
     __slots__ = (
         "active",
         "buckets",
         "call",
+        "cancelled_http",
         "ended",
         "errors",
+        "failed_mirrors",
         "fine",
+        "given_up",
         "injected",
         "reasons",
+        "request_bytes",
         "requests",
+        "response_bytes",
+        "retries",
         "sum_s",
     )
 
     def __init__(self, call: CallLabels) -> None:
         self.call = call
+        self.clear()
+
+    def clear(self) -> None:
         self.requests = 0  # begun
         self.active = 0
         self.ended = [0] * (len(CLASSES) * _PER_CLASS)
@@ -101,6 +120,16 @@ class Series:
         self.reasons: dict[str, int] = {}
         self.errors: dict[str, int] = {}
         self.injected = 0
+        self.cancelled_http: dict[str, int] = {}
+        self.given_up = 0
+        self.request_bytes = self.response_bytes = 0  # of tunnels and of long calls
+        self.retries = 0
+        self.failed_mirrors = 0
+
+    def totals(self) -> tuple[float, ...]:
+        """One of them moves whenever the series does."""
+        later = (getattr(self, name) for name in LATER_COUNTERS)
+        return self.requests, self.active, self.sum_s, self.injected, sum(self.errors.values()), *later
 
     def refuse(self, reason: str) -> None:
         self.errors[reason] = self.errors.get(reason, 0) + 1
@@ -118,6 +147,9 @@ class Series:
         gain.fine = list(map(sub, self.fine, before.fine))
         gain.errors = _gained(self.errors, before.errors)
         gain.reasons = _gained(self.reasons, before.reasons)
+        gain.cancelled_http = _gained(self.cancelled_http, before.cancelled_http)
+        for name in LATER_COUNTERS:
+            setattr(gain, name, getattr(self, name) - getattr(before, name))
         return gain
 
     def copy(self) -> "Series":
@@ -141,6 +173,95 @@ class Series:
 
 def _gained(now: dict[str, int], before: dict[str, int]) -> dict[str, int]:
     return {name: gain for name, count in now.items() if (gain := count - before.get(name, 0))}
+
+
+class Methods:
+    """Inbound gRPC calls by method. The name of a method is the `route` of its series.
+
+    Callers can invent names. So a method keeps its series only once the application has served it.
+    """
+
+    def __init__(self) -> None:
+        self.proven: dict[bytes, Series] = {}  # by path; plans hold these series
+        self.forgot: Callable[[], None] = lambda: None  # called when plans must drop them
+        self._unproven: dict[bytes, Series] = {}
+        self._other = _method_series(OTHER)
+
+    def prove(self, path: bytes) -> Series | None:
+        """The lasting series of a method that was served; None if there is no room."""
+        if path not in self.proven and len(self.proven) < METHODS_MAX and _METHOD.fullmatch(path):
+            named = self._unproven.pop(path, None)
+            self.proven[path] = named or _method_series(path[1:].decode())
+        return self.proven.get(path)
+
+    def of(self, path: bytes, *, may_add: bool) -> Series:
+        """The series in which a call counts now."""
+        found = self.proven.get(path) or self._unproven.get(path)
+        has_room = len(self._unproven) < UNPROVEN_METHODS_MAX
+        if found is None and may_add and has_room and _METHOD.fullmatch(path):
+            found = self._unproven[path] = _method_series(path[1:].decode())
+        return found or self._other
+
+    def take(self, gauges: "Gauges") -> list[tuple[Series, int, int]]:
+        """Each method's new counts, open calls and waiting calls. A full table drops idle methods."""
+        everyone = *self.proven.values(), *self._unproven.values(), self._other
+        busy = dict.fromkeys(it for it in everyone if it in gauges.open or any(it.ended))
+        taken = [(it.copy(), gauges.open[it], gauges.waiting[it]) for it in busy]
+        for series in busy:
+            series.clear()
+        self._unproven = {}
+        if len(self.proven) >= METHODS_MAX and self._other in busy:
+            self.proven = {path: it for path, it in self.proven.items() if it in busy}
+            self.forgot()
+        return taken
+
+
+def _method_series(name: str) -> Series:
+    return Series(CallLabels(Direction.INBOUND, "", "", name))
+
+
+InstanceId = tuple[str, str]
+"""The id of a target, and the key of one of its instances."""
+
+
+class Recent:
+    """Counters that only the registry is told. Their reader clears them, so their bounds hold per report."""
+
+    def __init__(self) -> None:
+        self.methods = Methods()
+        self.failed: Counter[InstanceId] = Counter()  # attempts
+        self.ejections: Counter[InstanceId] = Counter()
+        self.refused_hosts: Counter[str] = Counter()
+
+    def fail(self, instance: InstanceId, attempts: int = 1) -> None:
+        if instance in self.failed or len(self.failed) < INSTANCES_MAX:
+            self.failed[instance] += attempts
+
+    def eject(self, instance: InstanceId, times: int = 1) -> None:
+        if instance in self.ejections or len(self.ejections) < INSTANCES_MAX:
+            self.ejections[instance] += times
+
+    def refuse(self, host: str, calls: int = 1) -> None:
+        has_room = host in self.refused_hosts or len(self.refused_hosts) < REFUSED_HOSTS_MAX - 1
+        self.refused_hosts[host if has_room else OTHER] += calls
+
+    def clear(self) -> None:
+        """`Methods.take` clears the methods."""
+        for counter in (self.failed, self.ejections, self.refused_hosts):
+            counter.clear()
+
+
+class Gauges:
+    """What holds at one moment. Nothing keeps it up to date: `Telemetry.gauges` asks for it."""
+
+    def __init__(self) -> None:
+        self.open: Counter[Series] = Counter()  # calls that are a second old or more
+        self.waiting: Counter[Series] = Counter()  # of those, the calls without the beginning of an answer
+        self.ejected: set[InstanceId] = set()
+
+    def add(self, series: Series, open_calls: int, waiting: int) -> None:
+        self.open[series] += open_calls
+        self.waiting[series] += waiting
 
 
 class ConnectionSeries:
@@ -197,6 +318,8 @@ class Telemetry:
         self.all_connections: dict[tuple[Direction, str], ConnectionSeries] = {}
         self.all_pools: dict[tuple[str, str], PoolSeries] = {}
         self.exemplars: dict[CallLabels, dict[int, Exemplar]] = {}  # the last exported span per `le` bucket
+        self.recent = Recent()
+        self.gauge_sources: list[Callable[[Gauges], None]] = []  # the switch, or the workers
         self.certificate_not_after = 0.0
         self.certificate_renewals = 0
         self.certificate_failures = 0
@@ -219,6 +342,13 @@ class Telemetry:
                 call = CallLabels(direction, OTHER, OTHER)
             found = self.all_series.get(call) or self.all_series.setdefault(call, Series(call))
         return found
+
+    def gauges(self) -> Gauges:
+        """Looks at every open call. That also brings the counters of bytes up to date."""
+        gauges = Gauges()
+        for add_to in self.gauge_sources:
+            add_to(gauges)
+        return gauges
 
     def count(self, event: CounterSpec, *labels: str) -> Count:
         """The counter of `event` with these values of its labels; the same object each time."""

@@ -7,9 +7,21 @@ from itertools import zip_longest
 from typing import Any
 
 from weft.kernel.exposition import Exemplar
+from weft.kernel.outcomes import CANCELLED, OK
 
 from ..telemetry.counters import EVENTS
-from ..telemetry.stats import CallLabels, ConnectionSeries, Count, Direction, PoolSeries, Series, Telemetry
+from ..telemetry.stats import (
+    LATER_COUNTERS,
+    OUTCOME,
+    CallLabels,
+    ConnectionSeries,
+    Count,
+    Direction,
+    Gauges,
+    PoolSeries,
+    Series,
+    Telemetry,
+)
 
 _POOL_COUNTERS = ("ejections", "retries", "retries_over_budget", "connect_failures", "failovers")
 Told = dict[str, Any]
@@ -31,11 +43,19 @@ class DeltaSource:
 
     def _all(self) -> Told:
         told = self._telemetry
+        gauges = told.gauges()
         moved = [it for series in list(told.all_series.values()) if (it := self._series(series))]
         return {
-            "series": [counters for counters, _ in moved],
+            "series": [_counters(it) for it in moved],
             # One for each of "series", whose shape a supervisor of an older version relies on.
-            "details": [details for _, details in moved],
+            "details": [[_sparse(it.buckets), _sparse(it.fine), it.reasons] for it in moved],
+            "later": [_later(it) for it in moved],
+            "open": [
+                [_labels(it.call), count, gauges.waiting[it]]
+                for it, count in gauges.open.items()
+                if told.all_series.get(it.call) is it
+            ],
+            "recent": self._recent(gauges),
             "connections": [self._connections(it) for it in told.all_connections.values()],
             "pools": [self._pool(it) for it in told.all_pools.values()],
             # Apart from "pools", whose shape a supervisor of an older version relies on.
@@ -51,31 +71,35 @@ class DeltaSource:
 
     def _exemplars(self) -> list[list[Any]]:
         new, self._telemetry.exemplars = self._telemetry.exemplars, {}
-        return [[[call.direction.value, *call[1:]], at, *it] for call in new for at, it in new[call].items()]
+        return [[_labels(call), at, *it] for call in new for at, it in new[call].items()]
+
+    def _recent(self, gauges: Gauges) -> Told:
+        recent = self._telemetry.recent
+        told = {
+            "methods": [
+                [it.call.route, _sparse(it.ended), _sparse(it.fine), it.sum_s, it.reasons, _later(it), *now]
+                for it, *now in recent.methods.take(gauges)
+            ],
+            "failed": list(recent.failed.items()),
+            "ejections": list(recent.ejections.items()),
+            "ejected": list(gauges.ejected),
+            "refused_hosts": dict(recent.refused_hosts),
+        }
+        recent.clear()
+        return told
 
     def _gained(self, key: object, value: int) -> int:
         before = self._before.get(key, 0)
         self._now[key] = value
         return int(value - before)
 
-    def _series(self, series: Series) -> tuple[list[Any], list[Any]] | None:
+    def _series(self, series: Series) -> Series | None:
         before = self._before.get(series)
-        if before is not None and _totals(before) == _totals(series):
+        if before is not None and before.totals() == series.totals():
             self._now[series] = before
             return None
         self._now[series] = series.copy()
-        gain = series.since(before)
-        counters = [
-            [series.call.direction.value, *series.call[1:]],
-            gain.requests,
-            gain.active,
-            gain.sum_s,
-            gain.injected,
-            _sparse(gain.ended),
-            _sparse(gain.histogram()),
-            gain.errors,
-        ]
-        return counters, [_sparse(gain.buckets), _sparse(gain.fine), gain.reasons]
+        return series.since(before)
 
     def _connections(self, it: ConnectionSeries) -> list[Any]:
         old = self._before.get(it, (0, 0, {}))
@@ -96,9 +120,18 @@ class DeltaSource:
         ]
 
 
-def _totals(series: Series) -> tuple[float, ...]:
-    """One of them moves whenever the series does."""
-    return series.requests, series.active, series.sum_s, series.injected, sum(series.errors.values())
+def _labels(call: CallLabels) -> list[str]:
+    return [call.direction.value, *call[1:]]
+
+
+def _counters(gain: Series) -> list[Any]:
+    counts = _sparse(gain.ended), _sparse(gain.histogram()), gain.errors
+    return [_labels(gain.call), gain.requests, gain.active, gain.sum_s, gain.injected, *counts]
+
+
+def _later(gain: Series) -> Told:
+    """By name, so that supervisors and workers of any two versions understand each other."""
+    return {name: count for name in (*LATER_COUNTERS, "cancelled_http") if (count := getattr(gain, name))}
 
 
 def _sparse(counts: list[int]) -> list[list[int]]:
@@ -114,10 +147,19 @@ class DeltaMerger:
         self._active: dict[Series, int] = {}
         self._open: dict[ConnectionSeries, int] = {}
         self._pools: dict[PoolSeries, list[int]] = {}
+        self._open_calls: list[Any] = []  # the gauges that it told last
+        self._open_methods: list[tuple[bytes, int, int]] = []
+        self._ejected: list[Any] = []
+        telemetry.gauge_sources.append(self._add_gauges)
 
     def add(self, told: Told) -> None:
-        for counters, details in zip_longest(told["series"], told.get("details", ())):
-            self._add_series(details, *counters)
+        for counters, details, later in zip_longest(
+            told["series"], told.get("details", ()), told.get("later", ())
+        ):
+            _add_later(self._add_series(details, *counters), later or {})
+        self._open_calls = told.get("open", [])
+        if "recent" in told:
+            self._add_recent(told["recent"])
         for direction, peer, opened, closed, refused in told["connections"]:
             found = self._telemetry.connections(Direction(direction), peer)
             found.opened += opened
@@ -145,6 +187,36 @@ class DeltaMerger:
         self._active.clear()
         self._open.clear()
         self._pools.clear()
+        self._open_calls, self._open_methods, self._ejected = [], [], []
+
+    def _add_gauges(self, gauges: Gauges) -> None:
+        for (direction, *names), *now in self._open_calls:
+            gauges.add(self._telemetry.series(Direction(direction), *names), *now)
+        for path, *now in self._open_methods:
+            gauges.add(self._telemetry.recent.methods.of(path, may_add=True), *now)
+        gauges.ejected.update((target, key) for target, key in self._ejected)
+
+    def _add_recent(self, told: Told) -> None:
+        recent = self._telemetry.recent
+        self._ejected, self._open_methods = told["ejected"], []
+        for name, ended, fine, sum_s, reasons, later, open_calls, waiting in told["methods"]:
+            path = f"/{name}".encode()
+            if any(at in _SERVED for at, _ in ended):
+                recent.methods.prove(path)
+            found = recent.methods.of(path, may_add=True)
+            _add_sparse(found.ended, ended)
+            _add_sparse(found.fine, fine)
+            _add(found.reasons, reasons)
+            _add_later(found, later)
+            found.sum_s += sum_s
+            if open_calls:
+                self._open_methods.append((path, open_calls, waiting))
+        for (target, key), attempts in told["failed"]:
+            recent.fail((target, key), attempts)
+        for (target, key), times in told["ejections"]:
+            recent.eject((target, key), times)
+        for host, calls in told["refused_hosts"].items():
+            recent.refuse(host, calls)
 
     def _add_series(
         self,
@@ -157,23 +229,21 @@ class DeltaMerger:
         ended: list[list[int]],
         buckets: list[list[int]],
         errors: dict[str, int],
-    ) -> None:
+    ) -> Series:
         found = self._telemetry.series(*CallLabels(Direction(call[0]), *call[1:]))
         found.requests += requests
         found.active += active
         found.sum_s += sum_s
         found.injected += injected
         self._active[found] = self._active.get(found, 0) + active
-        for at, count in ended:
-            found.ended[at] += count
+        _add_sparse(found.ended, ended)
         fine: list[list[int]]
         coarse, fine, reasons = details or (buckets, [], errors)  # an older worker sends no details
-        for at, count in coarse:
-            found.buckets[at] += count
-        for at, count in fine:
-            found.fine[at] += count
+        _add_sparse(found.buckets, coarse)
+        _add_sparse(found.fine, fine)
         _add(found.reasons, reasons)
         _add(found.errors, errors)
+        return found
 
     def _add_pools(self, told: list[list[Any]]) -> None:
         for destination, target, counters, overflows, gauges in told:
@@ -197,6 +267,18 @@ class DeltaMerger:
 
 
 _EVENTS = {event.name: event for event in EVENTS}
+_SERVED = OUTCOME[200] + OK, OUTCOME[200] + CANCELLED
+
+
+def _add_sparse(counts: list[int], gained: list[list[int]]) -> None:
+    for at, count in gained:
+        counts[at] += count
+
+
+def _add_later(series: Series, later: Told) -> None:
+    for name in LATER_COUNTERS:
+        setattr(series, name, getattr(series, name) + later.get(name, 0))
+    _add(series.cancelled_http, later.get("cancelled_http", {}))
 
 
 def _add(counts: dict[str, int], merger: dict[str, int]) -> None:

@@ -44,7 +44,8 @@ def upgrade(installed: Path) -> None:
 def test_the_released_exporter_makes_its_first_span_with_the_new_file(installed: Path) -> None:
     span = ended()
     call = repr(span).replace(repr(span.call.direction), "old.Direction.OUTBOUND")
-    call = call.replace(", trace_state=''", "")  # the released class has no such field
+    call = call.replace(", trace_state=''", "")  # the released class lacks these fields
+    call = call.replace(f", outcome={span.outcome!r}", "")
     with http_collector() as received:
         command = [sys.executable, "-c", FIRST_SPAN.format(call=call), received.endpoint]
         with subprocess.Popen(command, cwd=installed, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as old:

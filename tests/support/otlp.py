@@ -14,6 +14,7 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
 from sidecar.telemetry.calls import EndedCall
 from sidecar.telemetry.stats import CallLabels, Direction
+from weft.kernel.outcomes import class_of, outcome
 
 TRACE, SPAN, PARENT = "4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7", "b7ad6b7169203331"
 
@@ -29,6 +30,7 @@ def ended(direction: Direction = Direction.OUTBOUND, grpc: bool = True, status: 
         grpc=grpc,
         http_status=200 if grpc else status,
         grpc_status=status if grpc else -1,
+        outcome=outcome(class_of(200 if grpc else status), status if grpc else -1),
         reason="",
         attempts=2,
         instance="dc1/n/orders-1",

@@ -2,6 +2,7 @@
 
 A status class is 1 to 5 for 1xx to 5xx, 0 for a call without an HTTP status, and 6 for any other status.
 Sidecars count a call that its caller cancelled with the gRPC status CANCELLED, whatever its protocol.
+They count a call that was cut off without any status, even if its answer had begun.
 """
 
 from enum import StrEnum
@@ -9,7 +10,7 @@ from enum import StrEnum
 from .grpc_status import FAILED
 
 NO_GRPC_STATUS, OK, CANCELLED = -1, 0, 1
-NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS = 0, 4, 5
+NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS, OTHER_STATUS_CLASS = 0, 4, 5, 6
 
 GIVEN_UP_S = 0.15
 """A caller that cancels sooner has changed its mind, as with a hedged call. It did not tire of waiting."""
@@ -21,6 +22,15 @@ class Outcome(StrEnum):
     FAILED = "failed"
     GIVEN_UP = "given_up"  # the caller waited, got no answer, and left
     CANCELLED = "cancelled"  # quickly, or after the answer had begun
+
+    @property
+    def is_bad(self) -> bool:
+        """Whether it counts against the called service."""
+        return self in (Outcome.FAILED, Outcome.GIVEN_UP)
+
+
+def class_of(http_status: int) -> int:
+    return min(http_status // 100, OTHER_STATUS_CLASS)
 
 
 def outcome(status_class: int, grpc_status: int, seconds: float = 0.0) -> Outcome:

@@ -10,7 +10,9 @@ import pytest
 from structlog.testing import capture_logs
 
 from sidecar.config.snapshot import Address, Egress, EgressRule
+from sidecar.control_plane.measurements import LoadMeter
 from sidecar.proxy.engine import EGRESS, Engine
+from sidecar.telemetry.stats import REFUSED_HOSTS_MAX
 from tests.sidecar.proxy.test_client_hello import hello
 from tests.support.http1 import aiohttp_app, raw_app
 from tests.support.switch import LOOPBACK, Mesh
@@ -186,3 +188,15 @@ async def test_curl() -> None:
             )
             out, _ = await process.communicate()
             assert process.returncode == 0 and b'"method": "GET"' in out
+
+
+async def test_refused_hosts_are_reported_for_each_call_and_bounded() -> None:
+    async with proxy() as engine:
+        meter = LoadMeter(engine.telemetry)
+        ids = [0, 0, *range(REFUSED_HOSTS_MAX + 1)]
+        requests = b"".join(b"GET http://h%d.test/ HTTP/1.1\r\nhost: h%d.test\r\n\r\n" % (n, n) for n in ids)
+        last = b"GET http://h0.test/ HTTP/1.1\r\nhost: h0.test\r\nconnection: close\r\n\r\n"
+        assert (await ask(engine, requests + last)).count(b"HTTP/1.1 403 ") == len(ids) + 1
+        refused = meter.take().refused_hosts
+        assert (len(refused), refused["h0.test:80"], refused["other"]) == (REFUSED_HOSTS_MAX, 4, 2)
+        assert meter.take() is None

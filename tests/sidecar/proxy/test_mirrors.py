@@ -170,13 +170,11 @@ async def test_a_body_that_is_not_whole_when_the_answer_begins_is_not_copied(mir
 
 
 async def test_a_large_answer_to_a_copy_is_thrown_away_as_it_comes(mirrored: Mirrored) -> None:
-    mirrored.shadow.answer = answers(200, bytes(16_000))
-
     def large(wire: Wire, sid: int) -> None:
         wire.headers(sid, ((":status", "200"),))
         for _ in range(3):
             wire.data(sid, bytes(16_000))
-        wire.data(sid, b"end", end=True)
+        wire.headers(sid, (("grpc-status", "0"),), end=True)
 
     mirrored.shadow.answer = large
     calls = await mirrored.calls()

@@ -268,7 +268,7 @@ async def test_refused_and_cancelled_requests_have_spans_too(traced: Traced) -> 
     caller.reset(1)
     await soon(lambda: app.heard(sid).reset is not None, "the application learns it")
     (span,) = traced.sinks.spans.take(9)
-    assert (span.grpc_status, span.http_status, span.failed) == (1, 0, True)
+    assert (span.grpc_status, span.http_status) == (1, 0)
     traced.plain.app.close()
     caller = await traced.plain.caller()
     caller.send(frame(HEADERS, END_HEADERS | END_STREAM, 1, caller.block(GRPC) + literals([sampled])))

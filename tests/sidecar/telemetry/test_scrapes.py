@@ -81,7 +81,7 @@ async def test_the_largest_page_is_bounded_and_calls_go_on_while_it_is_written()
         await asyncio.sleep(0)
     assert turns > 500
     assert len(rendering.result()) < GZIP_BYTES_MAX / 2
-    assert gzip.decompress(rendering.result()).count(b'direction="inbound"') == 30 * (SERIES_MAX + 1)
+    assert gzip.decompress(rendering.result()).count(b'direction="inbound"') == 32 * (SERIES_MAX + 1)
 
 
 async def test_a_scraper_that_stops_reading_is_cut_off_and_holds_up_no_other_page(monkeypatch):

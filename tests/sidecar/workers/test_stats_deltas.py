@@ -4,7 +4,7 @@ import json
 
 from sidecar.telemetry.counters import TCP_BYTES
 from sidecar.telemetry.prometheus import Exposition
-from sidecar.telemetry.stats import Direction, Series, Telemetry
+from sidecar.telemetry.stats import LATER_COUNTERS, Direction, Series, Telemetry
 from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
 
 
@@ -70,6 +70,9 @@ def test_every_field_of_a_series_is_told_and_told_once() -> None:
         series.reasons["denied"] = 8 * round_
         series.sum_s += 0.25 * round_
         series.injected += 5 * round_
+        series.cancelled_http["none"] = 2 * round_
+        for at, name in enumerate(LATER_COUNTERS, 1):
+            setattr(series, name, at * round_)
         series.refuse("denied")
         gained.add(told(gains))
         (found,) = supervisor.all_series.values()

@@ -427,7 +427,9 @@ class Measurement(_message.Message):
     waiting: _builtins.int
     """of the open, those without the beginning of an answer"""
     request_bytes: _builtins.int
-    """Payload of TCP connections, WebSockets and gRPC streams, counted while they are open."""
+    """Payload of TCP connections, WebSockets and calls that last a second or more,
+    counted while they are open.
+    """
     response_bytes: _builtins.int
     retries: _builtins.int
     """Of OUTBOUND. A counter of a whole target stands in one of the target's measurements."""

@@ -1,0 +1,84 @@
+"""Counts the calls that did not end as usual: failed, cancelled, cut off or long ones, and tunnels.
+
+`Downstream.closed` counts the usual ones in line. `weft.kernel.outcomes` judges what is counted here.
+"""
+
+from bisect import bisect_left
+from typing import TYPE_CHECKING
+
+from weft.kernel import outcomes
+from weft.kernel.grpc_status import FAILED, STATUSES
+from weft.kernel.histogram import FINE_BOUNDS_S
+from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, NO_STATUS_CLASS, OK, Outcome
+
+from ..telemetry.stats import CLASSES, OUTCOME, Direction, Series
+from . import attempts, open_streams
+from .exchange import Exchange
+
+if TYPE_CHECKING:
+    from ..telemetry.stats import Methods
+
+_CUT_OFF = NO_STATUS_CLASS, NO_GRPC_STATUS
+_UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
+
+
+def count(exchange: Exchange, seconds: float) -> None:
+    """The exchange is over, `seconds` after it began."""
+    plan, endpoint = exchange.plan, exchange.endpoint
+    if endpoint is not None and (exchange.grpc_status > 0 or exchange.http_status >= 500 or endpoint.failing):
+        attempts.ended(exchange, endpoint)
+    if plan.is_tunnel or seconds >= open_streams.LONG_S:
+        open_streams.count_bytes(exchange)
+    result = outcome_of(exchange, seconds)
+    _add(plan.series, exchange, result, seconds)
+    if plan.series.call.direction is Direction.INBOUND:
+        if plan.grpc:
+            methods = exchange.conn.manager.telemetry.recent.methods
+            _add(_method(methods, exchange, result), exchange, result, seconds)
+    elif result.is_bad and (tried := endpoint or (exchange.notes and exchange.notes.waited_for)):
+        tried.pool.count_failure(tried)
+
+
+def statuses_of(exchange: Exchange) -> tuple[int, int]:
+    """The status class and the gRPC status that the call is counted with."""
+    http_status, grpc_status, is_grpc = exchange.http_status, exchange.grpc_status, exchange.plan.grpc
+    if exchange.notes is not None and exchange.notes.is_cut and not (is_grpc and grpc_status in FAILED):
+        return _CUT_OFF
+    if is_grpc and http_status == 200 and grpc_status == NO_GRPC_STATUS:  # the trailers are missing
+        return _CUT_OFF
+    return outcomes.class_of(http_status), grpc_status
+
+
+def outcome_of(exchange: Exchange, seconds: float) -> Outcome:
+    """A TCP client cannot know whether its connection was answered, so it never gives up."""
+    is_tcp = exchange.plan.is_tunnel and exchange.conn.carries_tcp(exchange)
+    return outcomes.outcome(*statuses_of(exchange), 0.0 if is_tcp else seconds)
+
+
+def shown_grpc_status(exchange: Exchange) -> int:
+    """A call in another protocol has a gRPC status only if its answer had one, as in gRPC-Web."""
+    is_ours = exchange.grpc_status == CANCELLED or (exchange.notes is not None and exchange.notes.is_cut)
+    return NO_GRPC_STATUS if is_ours and not exchange.plan.grpc else exchange.grpc_status
+
+
+def _add(series: Series, exchange: Exchange, result: Outcome, seconds: float) -> None:
+    status_class, grpc_status = statuses_of(exchange)
+    series.ended[OUTCOME[status_class * 100] + grpc_status] += 1
+    series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
+    series.sum_s += seconds
+    if exchange.reason:
+        series.reasons[exchange.reason] = series.reasons.get(exchange.reason, 0) + 1
+    if grpc_status == CANCELLED:
+        series.given_up += result is Outcome.GIVEN_UP
+        if not exchange.plan.grpc:
+            name = CLASSES[status_class]
+            series.cancelled_http[name] = series.cancelled_http.get(name, 0) + 1
+
+
+def _method(methods: "Methods", exchange: Exchange, result: Outcome) -> Series:
+    """Only the application can prove a method, by serving it. Its failures name one for a period."""
+    path, plan = exchange.block.head.path, exchange.plan
+    is_served = exchange.http_status == 200 and exchange.grpc_status in (OK, CANCELLED)
+    if is_served and not plan.is_tunnel and (proven := methods.prove(path)):
+        plan.method, plan.usual_status = proven, OK
+    return methods.of(path, may_add=result.is_bad and exchange.grpc_status != _UNIMPLEMENTED)
