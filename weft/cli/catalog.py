@@ -6,12 +6,15 @@ import click
 
 from ..kernel.clock import utc_now
 from ..kernel.durations import format_duration
+from ..kernel.errors import WeftError
 from ..kernel.peers import split_qualified
 from . import name_completion
 from .api_client import ApiClient, ApiError, takes_address
 from .failing_checks import ailments, last_passed, with_latest
+from .figures import Figures, bad_rate, share
 from .output import say, show, takes_format
 
+FIGURES_PATIENCE_S = 1.0
 _takes_peer = click.option("--peer", default="", metavar="NAME", help="List what this peer exports to us.")
 
 
@@ -56,14 +59,21 @@ def datacenters(api: ApiClient, form: str) -> None:
 @takes_address
 @takes_format
 def instances(api: ApiClient, form: str, service: str) -> None:
-    """List the instances of SERVICE with address and health. orders@west is a service of the peer west."""
+    """List the instances of SERVICE with address and health. orders@west is a service of the peer west.
+
+    If an instance fails calls, or callers have ejected it, the column Calls says so.
+    """
     found: list[dict[str, Any]] = api.get(f"/v1/health/service/{service}")
     peer = ""
     if not found and "@" in service:  # outside the mesh, a name of our own may hold an @
         service, peer = split_qualified(service)
         found = _get(api, f"/v1/health/service/{service}", peer)
-    columns = ("Instance", "Node", "Address", "Status", "Checks")
-    show(form, found, columns, [_instance(row) for row in found], _nothing(f"instances of {service}", peer))
+    columns, rows = ["Instance", "Node", "Address", "Status", "Checks"], [_instance(row) for row in found]
+    troubles = _troubles(api, service) if rows and form == "table" and not peer else {}
+    if any(row[:2] in troubles for row in rows):
+        columns.append("Calls")
+        rows = [(*row, troubles.get(row[:2], "")) for row in rows]
+    show(form, found, columns, rows, _nothing(f"instances of {service}", peer))
     if form == "table" and not peer:
         own = _agent_checks(api, found)
         for line in ailments(with_latest(found, own), last_passed(own), utc_now()):
@@ -93,7 +103,26 @@ def _agent_checks(api: ApiClient, found: list[dict[str, Any]]) -> Any:
         return {}
 
 
-def _instance(row: dict[str, Any]) -> tuple[str, str, str, str, str]:
+def _troubles(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
+    """By instance and node. The figures are at the leader, and the list must not depend on them."""
+    try:
+        measured = api.anew(FIGURES_PATIENCE_S).get(f"/v1/mesh/service/{service}")["Instances"]
+    except WeftError as error:
+        if not (isinstance(error, ApiError) and error.status in (403, 404)):  # no right, or an older server
+            say("failed calls and ejections are not shown: the leader does not answer", err=True)
+        return {}
+    return {(it["ID"], it["Node"]): told for it in measured if (told := _trouble(it))}
+
+
+def _trouble(instance: Figures) -> str:
+    words = []
+    if instance["State"] in ("failing", "degraded"):
+        part = bad_rate(instance)
+        words += [f"{share(part)} fail"] if part else ["hang"] if instance["Waiting"] else []
+    return ", ".join([*words, "ejected"] if instance["EjectedBy"] else words)
+
+
+def _instance(row: dict[str, Any]) -> tuple[str, ...]:
     on, of, checks = row["Node"], row["Service"], row["Checks"]
     failing = [check["CheckID"] for check in checks if check["Status"] != "passing"]
     worst = next((s for s in ("critical", "warning") if any(c["Status"] == s for c in checks)), "passing")

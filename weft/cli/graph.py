@@ -19,17 +19,16 @@ LOOK_S = 2.0  # between two pictures of --watch
 def span_options(function: Callable[..., None]) -> Callable[..., None]:
     window = click.option(
         "--window",
-        default="30s",
-        show_default=True,
+        default="",
         metavar="DURATION",
-        help="The time span to show, 1s to 60s.",
+        help="The time span to show, 1s to 1h.  [default: 30s; with --at, 10s]",
     )
     at = click.option(
         "--at",
         default="",
         metavar="TIME",
         callback=_moment,
-        help="Show ten seconds of the last hour: -5m, 18:25 (local time), 17:25Z or 2026-03-01T17:25:00Z.",
+        help="End the span at this time of the last hour: -5m, 18:25 (local time), 17:25Z or RFC 3339.",
     )
     return window(at(function))
 
@@ -57,12 +56,13 @@ def _moment(_context: click.Context, _option: click.Parameter, text: str) -> str
 def command(api: ApiClient, service: str, window: str, at: str, watch: bool, form: str) -> None:
     """Show the calls between services, as measured by the sidecars. With SERVICE, show only its calls.
 
-    Each line under a caller is a destination. It shows requests per second, error rate, and p50 and p99
-    latency. Lines with ∙ are the subsets of a split, or the targets of a fail-over. orders@west is the
-    service orders of the peer west.
+    Each line under a caller is a destination. It shows requests per second, the shares of errors and of
+    given-up calls, and p50 and p99 latency. Open connections and their bytes stand below it. Lines with ∙ are
+    the subsets of a split, or the targets of a fail-over. orders@west is the service orders of the peer west.
 
     These count as errors: HTTP 5xx; gRPC UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE and
-    DATA_LOSS; and requests that were cut off. Calls that a sidecar refuses count apart.
+    DATA_LOSS; and requests that were cut off. A call is given up if its caller waits for an answer and then
+    cancels. Calls that a sidecar refuses count apart.
 
     \b
     weft graph
@@ -70,7 +70,7 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
     weft graph --format svg > mesh.svg
     """
     path, key = ("/v1/mesh/picture", "focus") if form == "svg" else ("/v1/mesh/graph", "service")
-    query = {"window": window} | ({key: service} if service else {}) | ({"at": at} if at else {})
+    query = {name: it for name, it in (("window", window), (key, service), ("at", at)) if it}
 
     def look() -> dict[str, Any]:
         found: dict[str, Any] = api.call("GET", path, query)
@@ -114,19 +114,22 @@ def _show(found: dict[str, Any], form: str) -> None:
 def _draw(found: dict[str, Any]) -> None:
     from rich.console import Console
 
-    from .graph_view import annotated
+    from .figures_table import Page
+    from .graph_view import picture
 
-    Console().print(annotated(found))
+    console = Console()
+    console.print(picture(found, Page.of(console)), soft_wrap=True)
 
 
-def _watch(first: dict[str, Any], look: Callable[[], dict[str, Any]]) -> None:
+def _watch(found: dict[str, Any], look: Callable[[], dict[str, Any]]) -> None:
     """Until it is interrupted."""
-    from rich.console import Console
     from rich.live import Live
 
-    from .graph_view import annotated
+    from .figures_table import Page
+    from .graph_view import picture
 
-    with Live(annotated(first), console=Console(), auto_refresh=False) as live:
+    with Live(auto_refresh=False) as live:
         while True:
+            live.update(picture(found, Page.of(live.console)), refresh=True)
             time.sleep(LOOK_S)
-            live.update(annotated(look()), refresh=True)
+            found = look()

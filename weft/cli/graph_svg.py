@@ -4,7 +4,7 @@ from typing import Any
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from ..kernel.escape import printable
-from .graph_view import rate
+from .figures import rate
 
 NAME_CHARS_MAX = 20  # that fit into a box
 LABELS_MAX = 40  # with more edges, only the sick ones get a label

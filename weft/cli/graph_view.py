@@ -4,26 +4,33 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from rich.console import Group
-from rich.table import Table
 from rich.text import Text
 
 from ..kernel.escape import printable
 from ..kernel.peers import qualified, split_qualified
+from .figures import (
+    STATE_COLOURS,
+    Figures,
+    Graph,
+    activity,
+    bad_rate,
+    cells,
+    is_sick,
+    ms,
+    origins,
+    rank,
+    rate,
+    refused_hosts,
+    share,
+    window,
+)
+from .figures_table import Page, Row, joined, table
 
-BAR_CELLS = 12
-WARN, BAD = 0.01, 0.05  # error rates from which a line is yellow, and red
-STATE_COLOURS = {  # worst first
-    "down": "red",
-    "denied": "magenta",
-    "failing": "red",
-    "refused": "blue",
-    "degraded": "yellow",
-    "ok": "green",
-    "idle": "dim",
-}
+BAR_CELLS = 8
+WARN, BAD = 0.01, 0.05  # shares of the calls from which a figure is yellow, and red
+_BAR = ""  # the heading of its column
+_COLUMNS = ("requests", "errors", "given up", "p50", "p99", _BAR)
 Edge = dict[str, Any]
-Graph = dict[str, Any]  # as /v1/mesh/graph answers
 
 
 @dataclass(slots=True)
@@ -34,6 +41,7 @@ class Line:
     rates: dict[str, Any] | None = None
     share: float = 0.0  # of the busiest edge, 0 to 1
     style: str = ""
+    indent: str = ""  # continues the branches of the tree below this line
 
 
 @dataclass(slots=True)
@@ -64,7 +72,8 @@ class _Walk:
         name = edge["Destination"]
         again = "  ↑" if name in self.seen and self.outgoing.get(name) else ""
         up = _up(self.services.get(name))
-        yield Line(f"{prefix}{name}{up}{again}", edge, edge["RequestsPerSecond"] / self.busiest)
+        load = edge["RequestsPerSecond"] / self.busiest
+        yield Line(f"{prefix}{name}{up}{again}", edge, load, indent=inner)
         yield from self._parts(edge, inner)
         yield from self.below(name, inner)
 
@@ -74,10 +83,10 @@ class _Walk:
         if len(targets) < 2 and not any(it["Subset"] or _failed_over(edge, it) for it in targets):
             return
         for target in targets:
-            share = target["Requests"] / edge["Requests"] if edge["Requests"] else 0.0
+            part = f"  {target['Requests'] / edge['Requests']:.0%}" if edge["Requests"] else ""
             name = target["Subset"] or target.get("Service") or target["Target"].rsplit(".", 3)[0]
             name = qualified(name, target.get("Peer", "")) or "(no target)"
-            yield Line(f"{prefix}∙ {name}  {share:.0%}", target, style="dim")
+            yield Line(f"{prefix}∙ {name}{part}", target, style="dim", indent=f"{prefix}  ")
 
 
 def _failed_over(edge: Edge, target: dict[str, Any]) -> bool:
@@ -115,86 +124,49 @@ def lines(graph: Graph) -> list[Line]:
     return found
 
 
-def picture(graph: Graph) -> Table:
-    """The tree of calls."""
-    table = Table(box=None, padding=(0, 2, 0, 0), header_style="dim")
-    title = f"calls at {graph['At']}" if "At" in graph else f"calls of the last {graph['Window']}"
-    for name, right in (
-        (title, False),
-        ("requests", True),
-        ("errors", True),
-        ("p50", True),
-        ("p99", True),
-        ("", False),
-    ):
-        table.add_column(name, justify="right" if right else "left", no_wrap=True)
-    for line in lines(graph):
-        table.add_row(Text(printable(line.text), style=line.style), *_cells(line))
-    return table
-
-
-def annotated(graph: Graph) -> Group:
+def picture(graph: Graph, page: Page) -> Text:
     """What `weft graph` shows: the tree, why edges are not ok, and what the figures lack."""
-    lines = [
+    title = f"{window(graph)} at {graph['At']}" if "At" in graph else f"calls of the last {window(graph)}"
+    tree = table(page, [title], _COLUMNS, [_row(it) for it in lines(graph)], spare=_BAR)
+    sick = sorted(filter(is_sick, graph["Edges"]), key=rank)
+    notes = [(it, "bold red") for it in origins(graph)]
+    notes += [
         (
             f"{it['State']}: {it['Source']} ▶ {it['Destination']}: {it['Why']}",
             STATE_COLOURS.get(it["State"], ""),
         )
-        for it in graph["Edges"]
-        if is_sick(it)
+        for it in sick
     ]
-    lines += [(note, "dim") for note in graph.get("Notes", ())]
-    return Group(picture(graph), *(Text(printable(line), style) for line, style in lines))
+    notes += [(it, STATE_COLOURS["denied"]) for it in refused_hosts(graph)]
+    notes += [(it, "dim") for it in graph.get("Notes", ())]
+    return joined([line for block in (*tree, *(page.prose(*it) for it in notes)) for line in block])
 
 
-def is_sick(figures: Edge) -> bool:
-    """An older server names no state."""
-    return figures.get("State", "ok") not in ("ok", "idle")
+def _row(line: Line) -> Row:
+    found = line.rates
+    if found is None:
+        return Row([line.text], {}, line.style)
+    refusal, texts = _refusal(found), cells(found)
+    styles = {"errors": severity(found["ErrorRate"]), "given up": severity(found.get("GivenUpRate", 0.0))}
+    styles[_BAR] = STATE_COLOURS[refusal] if refusal else _colour(found)
+    bar = {_BAR: refusal or "▇" * round(line.share * BAR_CELLS)} if texts else {}
+    return Row([line.text], texts | bar, line.style, [activity(found)], line.indent, styles)
 
 
-def _refusal(figures: Edge) -> str:
+def _refusal(figures: Figures) -> str:
     """The state of calls that sidecars do not let through; "" for others."""
     state: str = figures.get("State", "")
     return state if state in ("denied", "refused") else ""
 
 
-def latencies(figures: Edge) -> tuple[str, str]:
-    """p50 and p99. Refusals alone say nothing about the speed of a service."""
-    if figures.get("Refused") == figures["Requests"]:
-        return "-", "-"
-    return ms(figures["P50Ms"]), ms(figures["P99Ms"])
+def severity(part: float) -> str:
+    """Colour of a share of the calls; the number stands beside it."""
+    return "red" if part >= BAD else "yellow" if part >= WARN else "green"
 
 
-def _cells(line: Line) -> tuple[Text, ...]:
-    found = line.rates
-    if found is None:
-        return ()
-    texts = (rate(found["RequestsPerSecond"]), share(found["ErrorRate"]), *latencies(found))
-    refusal = _refusal(found)
-    colour = STATE_COLOURS[refusal] if refusal else severity(found["ErrorRate"])
-    styles = ("", colour, "", "")
-    bar = Text(refusal or "▇" * round(line.share * BAR_CELLS), style=colour)
-    return (*(Text(text, style=style or line.style) for text, style in zip(texts, styles, strict=True)), bar)
-
-
-def severity(error_rate: float) -> str:
-    """Colour of an error rate; the number stands beside it."""
-    return "red" if error_rate >= BAD else "yellow" if error_rate >= WARN else "green"
-
-
-def rate(per_second: float) -> str:
-    return f"{per_second / 1000:.1f}k/s" if per_second >= 1000 else f"{per_second:.1f}/s"
-
-
-def share(part: float) -> str:
-    """As percent, with as many digits as tell it from none."""
-    return "0 %" if not part else f"{part * 100:.2f} %" if part < 0.01 else f"{part * 100:.1f} %"
-
-
-def ms(value: float) -> str:
-    return (
-        f"{value / 1000:.2f} s" if value >= 1000 else f"{value:.1f} ms" if value < 100 else f"{value:.0f} ms"
-    )
+def _colour(figures: Figures) -> str:
+    """Calls that hang make an edge sick before any of them has ended."""
+    return STATE_COLOURS.get(figures["State"], "red") if is_sick(figures) else severity(bad_rate(figures))
 
 
 def dot(graph: Graph) -> str:
@@ -207,8 +179,10 @@ def dot(graph: Graph) -> str:
         label = (
             f"{rate(edge['RequestsPerSecond'])}\\n{share(edge['ErrorRate'])} errors\\np99 {ms(edge['P99Ms'])}"
         )
+        label += f"\\n{share(edge['GivenUpRate'])} given up" if edge.get("GivenUp") else ""
+        label += f"\\n{edge['Open']} open" if edge.get("Open") else ""
         width = 1 + 4 * edge["RequestsPerSecond"] / busiest
-        colour = {"green": "black", "yellow": "orange", "red": "red"}[severity(edge["ErrorRate"])]
+        colour = {"green": "black", "yellow": "orange"}.get(_colour(edge), "red")
         if refusal := _refusal(edge):
             label, colour = f"{rate(edge['RequestsPerSecond'])}\\n{refusal}", "purple, style=dotted"
         ends = f"{_quoted(edge['Source'])} -> {_quoted(edge['Destination'])}"

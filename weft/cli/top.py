@@ -8,12 +8,12 @@ from typing import Any
 import click
 
 from ..kernel.errors import WeftError
-from .api_client import ApiClient, takes_address
+from .api_client import ApiClient, ApiError, takes_address
 from .graph import LOOK_S, span_options
 from .near_names import warn_of_unknown
 from .output import show_json, takes_format, tell_hidden
 
-ORDERS = ("state", "requests", "errors", "refused", "p99", "name")
+ORDERS = ("state", "requests", "errors", "given-up", "refused", "p99", "name")
 
 
 @click.command()
@@ -29,9 +29,12 @@ ORDERS = ("state", "requests", "errors", "refused", "p99", "name")
 def command(
     api: ApiClient, service: str, window: str, at: str, sort: str, by_service: bool, once: bool, form: str
 ) -> None:
-    """Show a live table of the calls between services, worst first. With SERVICE, show only its calls.
+    """Show a live table of the calls between services, worst first.
+
+    With SERVICE, show only its calls, and its figures for each instance, route and gRPC method.
 
     The table refreshes every two seconds, until Ctrl-C. A row that is not ok names the rule behind its state.
+    Open connections, bytes, retries, ejections and failed mirrors stand below their row.
 
     \b
     weft top
@@ -40,17 +43,16 @@ def command(
     """
     from .top_view import print_once
 
-    query = {"window": window, "at": at, "service": service, "edges": "false" if by_service else ""}
+    span = {key: it for key, it in (("window", window), ("at", at)) if it}
+    query = span | ({"service": service} if service else {}) | ({"edges": "false"} if by_service else {})
 
     def look() -> dict[str, Any]:
-        found: dict[str, Any] = api.call(
-            "GET", "/v1/mesh/graph", {key: it for key, it in query.items() if it}
-        )
+        found: dict[str, Any] = api.call("GET", "/v1/mesh/graph", query)
         if "Notes" not in found:
             raise click.ClickException(
                 "the leader is too old for this command; upgrade it, or use weft graph"
             )
-        return found
+        return _with_service(api, found, service, span) if service else found
 
     graph = look()
     if not any(it["Requests"] for it in graph["Services"]):
@@ -64,17 +66,30 @@ def command(
         _watch(graph, look, sort, by_service)
 
 
+def _with_service(api: ApiClient, graph: dict[str, Any], name: str, span: dict[str, str]) -> dict[str, Any]:
+    """Adds the instances, routes and methods. Without them, the calls are still worth showing."""
+    if not any(it["Name"] == name for it in graph["Services"]):  # the token may not read it
+        return graph
+    try:
+        return graph | {"Service": api.call("GET", f"/v1/mesh/service/{name}", span)}
+    except ApiError as refusal:
+        why = "the server is too old" if refusal.status == 404 else refusal.text
+        return graph | {"Notes": [*graph["Notes"], f"Instances, routes and methods are missing: {why}."]}
+
+
 def _watch(graph: dict[str, Any], look: Callable[[], dict[str, Any]], sort: str, by_service: bool) -> None:
     """Until it is interrupted. It outlives an election, which is when people watch."""
     from rich.live import Live
 
+    from .figures_table import Page
     from .top_view import screen
 
     trouble = ""
     tell_hidden(is_empty=not graph["Services"])
     with Live(auto_refresh=False, vertical_overflow="crop") as live:
         while True:
-            live.update(screen(graph, sort, by_service, live.console.height - 1, trouble), refresh=True)
+            page, height = Page.of(live.console), live.console.height - 1
+            live.update(screen(graph, sort, by_service, height, page, trouble), refresh=True)
             time.sleep(LOOK_S)
             try:
                 graph, trouble = look(), ""

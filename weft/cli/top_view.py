@@ -1,74 +1,139 @@
-"""Draws the table of `weft top`."""
+"""Draws the tables of `weft top`."""
 
 import sys
 from collections import Counter
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, NamedTuple
 
-from rich.cells import cell_len
 from rich.console import Console
 from rich.text import Text
 
-from ..kernel.escape import printable
-from .graph_view import STATE_COLOURS, Graph, is_sick, latencies, rate, share
+from .figures import (
+    STATE_COLOURS,
+    Figures,
+    Graph,
+    activity,
+    bad_rate,
+    cells,
+    counted,
+    is_sick,
+    origins,
+    rank,
+    refused_hosts,
+    since,
+    window,
+)
+from .figures_table import Page, Row, joined, table
 
-Row = dict[str, Any]  # an edge or a service
-
-_STATES = {state: rank for rank, state in enumerate(STATE_COLOURS)}
-_ORDERS: dict[str, Callable[[Row], Any]] = {
-    "state": lambda row: (_STATES.get(row["State"], 0), -row["Requests"]),
+Block = list[Text]  # lines that stay together
+_ORDERS: dict[str, Callable[[Figures], Any]] = {
+    "state": lambda row: (rank(row), -bad_rate(row) * is_sick(row), -row["Requests"]),
     "requests": lambda row: -row["Requests"],
     "errors": lambda row: -row["ErrorRate"],
+    "given-up": lambda row: -row.get("GivenUpRate", 0.0),
     "refused": lambda row: -row["RefusedRate"],
     "p99": lambda row: -row["P99Ms"],
-    "name": lambda _: 0,  # as the server sends them
 }
-_FIGURES = ("requests", "errors", "refused", "p50", "p99")
+_FIGURES = ("requests", "errors", "given up", "refused", "p50", "p99")
+
+
+class _Kind(NamedTuple):
+    """What the rows of one table are."""
+
+    headings: tuple[str, ...]
+    names: Callable[[Figures], tuple[str, ...]]
+
+
+def _subset(route: Figures) -> str:
+    """A target is [subset.]service.namespace.partition.datacenter."""
+    return str(route["Target"].rsplit(".", 3)[0])
+
+
+_EDGES = _Kind(("source", "destination"), lambda it: (it["Source"], it["Destination"]))
+_SERVICES = _Kind(("name",), lambda it: (it["Name"],))
+_PARTS = {  # of one service
+    "Instances": _Kind(("instance", "node"), lambda it: (it["ID"], it["Node"])),
+    "Routes": _Kind(("route",), lambda it: (f"{it['Source']}: {it['Route'] or '-'} ▶ {_subset(it) or '-'}",)),
+    "Methods": _Kind(("method",), lambda it: (it["Method"],)),
+}
+
+
+class _Section(NamedTuple):
+    header: Block
+    blocks: list[Block]
+    total: int  # also of the rows without a block
+
+    def lines(self, height: int) -> Block:
+        """As many rows as fit, and at least one."""
+        lines = list(self.header)
+        for at, block in enumerate(self.blocks):
+            is_last = at == self.total - 1
+            if at and len(lines) + len(block) + (not is_last) > height:
+                return [*lines, Text(f"{self.total - at} more; --once prints all", "dim")]
+            lines += block
+        return lines
 
 
 def print_once(graph: Graph, sort: str, by_service: bool) -> None:
-    Console().print(screen(graph, sort, by_service, sys.maxsize), soft_wrap=True)
+    console = Console()
+    console.print(screen(graph, sort, by_service, sys.maxsize, Page.of(console)), soft_wrap=True)
 
 
-def screen(graph: Graph, sort: str, by_service: bool, height: int, trouble: str = "") -> Text:
-    """As many rows as fit into `height` lines."""
-    rows = sorted(graph["Services" if by_service else "Edges"], key=_ORDERS[sort])
-    states = Counter(sorted((row["State"] for row in rows), key=lambda it: _STATES.get(it, 0)))
+def screen(graph: Graph, sort: str, by_service: bool, height: int, page: Page, trouble: str = "") -> Text:
+    """As many rows as fit into `height` lines. `graph["Service"]` is what /v1/mesh/service answers."""
+    rows, service = graph["Services" if by_service else "Edges"], graph.get("Service", {})
+    states = Counter(row["State"] for row in sorted(rows, key=rank))
     counts = ", ".join(f"{count} {state}" for state, count in states.items()) or "no calls"
     when = f"at {graph['At']}" if "At" in graph else f"until {graph['Until']}"
-    lines = [(f"{graph['Window']} {when}: {counts}", "bold")]
-    lines += [(note, "yellow") for note in (trouble, *graph["Notes"]) if note]
-    if rows:
-        lines += _table(rows, ("Name",) if by_service else ("Source", "Destination"), height - len(lines))
-    return Text("\n", no_wrap=True, overflow="ellipsis").join(
-        Text(printable(it), style) for it, style in lines
-    )
+    lines = page.prose(f"{window(graph)} {when}: {counts}", "bold")
+    for note in filter(None, dict.fromkeys((trouble, *graph["Notes"], *service.get("Notes", ())))):
+        lines += page.prose(note, "yellow")
+    tables = [(_SERVICES if by_service else _EDGES, rows)]
+    tables += [(kind, service[key]) for key, kind in _PARTS.items() if key in service]
+    sections = [_sentences(page, [*origins(graph)], "bold red")]
+    for kind, found in tables:
+        if found:
+            order = kind.names if sort == "name" else _ORDERS[sort]
+            sections.append(_table(page, kind, sorted(found, key=order), graph["Until"], height))
+    sections.append(_sentences(page, refused_hosts(graph), STATE_COLOURS["denied"]))
+    return joined([*lines, *_shared([it for it in sections if it.total], height - len(lines))])
 
 
-def _table(rows: list[Row], names: tuple[str, ...], height: int) -> list[tuple[str, str]]:
-    """Lines with their styles."""
-    header = [*map(str.lower, names), "state", *_FIGURES]
-    cells = [_cells(row, names) for row in rows[: max(1, height)]]
-    widths = [max(map(cell_len, column)) for column in zip(header, *cells, strict=True)]
-    lines = [(_aligned(header, widths), "dim")]
-    for number, (row, texts) in enumerate(zip(rows, cells, strict=False)):
-        colour = STATE_COLOURS.get(row["State"], "") if is_sick(row) else ""
-        more = [(_aligned(texts, widths), colour), *([(f"  {row['Why']}", "dim")] if is_sick(row) else [])]
-        if len(lines) + len(more) >= height:
-            return [*lines, (f"{len(rows) - number} more; --once prints all", "dim")]
-        lines += more
-    return lines
+def _shared(sections: Sequence[_Section], height: int) -> Iterator[Text]:
+    """Each section gets an equal part of the height, and leaves what it does not need to the longer ones."""
+    height -= len(sections) - 1  # empty lines part them
+    drawn = {}
+    for done, at in enumerate(
+        sorted(range(len(sections)), key=lambda it: sum(map(len, sections[it].blocks)))
+    ):
+        drawn[at] = sections[at].lines(height // (len(sections) - done))
+        height -= len(drawn[at])
+    for at in sorted(drawn):
+        yield from [Text(), *drawn[at]] if at else drawn[at]
 
 
-def _cells(row: Row, names: tuple[str, ...]) -> list[str]:
-    figures = rate(row["RequestsPerSecond"]), share(row["ErrorRate"]), share(row["RefusedRate"])
-    return [*(printable(row[it]) for it in names), row["State"], *figures, *latencies(row)]
+def _sentences(page: Page, texts: Sequence[str], style: str) -> _Section:
+    return _Section([], [page.prose(it, style) for it in texts], len(texts))
 
 
-def _aligned(texts: list[str], widths: list[int]) -> str:
-    """Names to the left, figures to the right."""
-    names = len(texts) - len(_FIGURES)
-    return "  ".join(
-        text + " " * (width - cell_len(text)) if at < names else text.rjust(width)
-        for at, (text, width) in enumerate(zip(texts, widths, strict=True))
-    )
+def _table(page: Page, kind: _Kind, found: Sequence[Figures], until: str, height: int) -> _Section:
+    has_refusals = any(it["Refused"] for it in found)
+    columns = [it for it in _FIGURES if has_refusals or it != "refused"]
+    rows = [_row(kind, it, until) for it in found[: max(2, height)]]
+    header, *blocks = table(page, (*kind.headings, "state"), columns, rows, spare="p50")
+    return _Section(header, blocks, len(found))
+
+
+def _row(kind: _Kind, figures: Figures, until: str) -> Row:
+    facts = []
+    if began := since(figures, until):
+        facts.append(f"failing {began}")
+    if is_sick(figures) and figures.get("Why"):
+        facts.append(figures["Why"])
+    if callers := figures.get("EjectedBy"):
+        facts.append(f"ejected by {counted(callers, 'caller', 'callers')}")
+    if (status := figures.get("Status", "passing")) != "passing":
+        facts.append(f"its checks are {status}" if status else "no longer registered")
+    style = STATE_COLOURS.get(figures["State"], "") if is_sick(figures) else ""
+    names = (*kind.names(figures), figures["State"])
+    return Row(names, cells(figures), style, ("; ".join(facts), activity(figures)))

@@ -26,6 +26,7 @@ from tests.support.mesh import in_thread
 from tests.support.registry import running_registry
 from tests.support.waiting import until
 from weft.cli import run
+from weft.cli.figures_table import Page
 from weft.cli.top_view import screen
 from weft.pb.mesh.v1.observe_pb2 import Observation
 from weft.pb.server.v1.server_pb2 import ReportRequest
@@ -115,7 +116,7 @@ async def test_a_large_picture_is_folded_and_can_be_searched(mesh):
         boxes = (await mesh.get(f"picture?{query}"))["Boxes"]
         assert [(it["Name"], it["Match"]) for it in boxes] == [("web", False), ("s199", True)]
     assert (await mesh.get("picture?search=nobody"))["Empty"] == "no-match"
-    lines = screen(await mesh.get("graph"), "requests", False, 10).plain.splitlines()
+    lines = screen(await mesh.get("graph"), "requests", False, 10, Page()).plain.splitlines()
     assert (len(lines), lines[3].split()[1], lines[-1]) == (10, "s150", "194 more; --once prints all")
 
 

@@ -1,14 +1,16 @@
 """The picture of the mesh: everybody in it once, the busiest first."""
 
-import io
 import json
 from typing import Any
 
-from rich.console import Console
+import pytest
 
 from tests.support.dev import running_dev
+from tests.weft.cli.conftest import FakeRegistry
 from weft.cli import run
-from weft.cli.graph_view import dot, lines, ms, picture, rate, share
+from weft.cli.figures import ms, rate, share, size
+from weft.cli.figures_table import Page
+from weft.cli.graph_view import dot, lines, picture
 
 
 def edge(source: str, destination: str, requests: int = 30, error_rate: float = 0.0, **targets: int) -> Any:
@@ -68,15 +70,51 @@ def test_services_without_calls_are_named() -> None:
     assert texts(graph(idle=("a", "b"))) == ["no calls: a, b"]
 
 
-def test_the_picture_has_numbers() -> None:
-    out = io.StringIO()
-    Console(file=out, width=100).print(picture(graph(edge("web", "orders", 300, 0.021))))
-    (line,) = [line for line in out.getvalue().splitlines() if "orders" in line]
-    assert line.split() == ["└─▶", "orders", "×2", "10.0/s", "2.1", "%", "1.5", "ms", "12.0", "ms", "▇" * 12]
+def test_an_older_server_does_not_know_given_up_calls() -> None:
+    line = picture(graph(edge("web", "orders", 300, 0.021)), Page()).plain.splitlines()[-1]
+    assert " ".join(line.split()) == "└─▶ orders ×2 10.0/s 2.1 % - 1.5 ms 12.0 ms ▇▇▇▇▇▇▇▇"
+
+
+def test_given_up_calls_and_open_connections_show() -> None:
+    hung = {"GivenUp": 15, "GivenUpRate": 0.5, "Open": 3, "Waiting": 3, "State": "failing", "Why": "hangs"}
+    pooled = {"Open": 5, "RequestBytes": 1200, "ResponseBytes": 30_100_000, "State": "ok"}
+    found = graph(edge("web", "orders") | hung, edge("web", "db", 0) | pooled)
+    assert picture(found, Page()).plain.splitlines() == [
+        "calls of the last 30s  requests  errors  given up     p50      p99",
+        "web  ×2",
+        "├─▶ orders  ×2            1.0/s     0 %    50.0 %  1.5 ms  12.0 ms  ▇▇▇▇▇▇▇▇",
+        "│   3 open (3 waiting)",
+        "└─▶ db  ×2",
+        "    5 open, 1.2 kB sent, 30.1 MB received",
+        "failing: web ▶ orders: hangs",
+    ]
+    assert '12.0 ms\\n50.0 % given up\\n3 open", penwidth=5.0, color=red' in dot(found)
+    assert '5 open", penwidth=1.0, color=black' in dot(found)
+
+
+@pytest.mark.parametrize("length", [5, 22, 40, 128])
+def test_long_names_cost_no_figure(
+    fake: FakeRegistry, capsys: Any, monkeypatch: pytest.MonkeyPatch, length: int
+) -> None:
+    monkeypatch.setenv("COLUMNS", "80")
+    found = graph(edge("web", "q" * length), edge("web", "db"))
+    fake.answers(found)
+    assert run(["graph"]) == 0
+    (piped,) = (it for it in capsys.readouterr().out.splitlines() if "q" * length in it)
+    assert "1.5 ms  12.0 ms" in piped and (len(piped) <= 80 or length >= 40)
+    drawn = picture(found, Page(80, wraps=True)).plain
+    assert max(map(len, drawn.splitlines())) <= 80
+    assert (drawn.count("q") - 1, drawn.count("1.5 ms  12.0 ms")) == (length, 2)  # one q is in "requests"
+
+
+@pytest.mark.parametrize(("window", "shown"), [("3600s", "1h"), ("600s", "10m"), ("90s", "1m30s")])
+def test_a_long_window_is_named_as_people_type_it(window: str, shown: str) -> None:
+    assert picture(graph() | {"Window": window}, Page()).plain.startswith(f"calls of the last {shown} ")
 
 
 def test_numbers_are_for_people() -> None:
-    assert [rate(0.5), rate(12345)] == ["0.5/s", "12.3k/s"]
+    assert [rate(0.01), rate(0.5), rate(12345)] == ["<0.1/s", "0.5/s", "12.3k/s"]
+    assert [size(999), size(1500), size(2 * 10**9)] == ["999 B", "1.5 kB", "2.0 GB"]
     assert [share(0), share(0.0004), share(0.5)] == ["0 %", "0.04 %", "50.0 %"]
     assert [ms(1.234), ms(250.4), ms(1234)] == ["1.2 ms", "250 ms", "1.23 s"]
 
@@ -98,5 +136,5 @@ def test_the_verb_asks_a_registry(capsys: Any) -> None:
         assert json.loads(capsys.readouterr().out)["Edges"] == []
         assert run(["graph", "--format", "dot", "--http-addr", dev.http]) == 0
         assert capsys.readouterr().out.startswith("digraph")
-        assert run(["graph", "--window", "5m", "--http-addr", dev.http]) == 1
-        assert "1s to 60s" in capsys.readouterr().err
+        assert run(["graph", "--window", "2h", "--http-addr", dev.http]) == 1
+        assert "use 1s to " in capsys.readouterr().err
