@@ -8,7 +8,9 @@ from ..acl.access import Access
 from ..measurements.flows import Flow, Pair, Steps
 from ..measurements.verdict import Health
 from ..ui.picture.fold import FOLDED, Box, fold
-from ..ui.picture.layout import BOX_HEIGHT, BOX_WIDTH, Curve, Point, lay_out
+from ..ui.picture.layers import BOX_HEIGHT, BOX_WIDTH, Curve, Point
+from ..ui.picture.layout import is_small, lay_out
+from .errors import BadRequest
 from .handling import Call
 from .respond import Reply
 from .service_states import ServiceState, judged
@@ -16,6 +18,7 @@ from .traffic_view import TrafficView, answer_once
 from .views import Json
 
 MEMBERS_MAX = 20  # names of a folded box
+WIDTH_DIGITS_MAX = 5
 
 
 async def picture(call: Call) -> Reply:
@@ -36,12 +39,15 @@ def _document(view: TrafficView) -> Steps[Json]:
     services, calls = yield from judged(view, names if view.is_known else (), flows.values())
     boxes, edges = fold({name: it.health for name, it in services.items()}, calls, wanted or ())
     yield
-    layout = lay_out(frozenset((key, it.column) for key, it in boxes.items()), frozenset(edges))
+    columns = frozenset((key, it.column) for key, it in boxes.items())
+    layout = lay_out(columns, frozenset(edges), _width(view.call.query.text("width")))
     yield
     return {
         **view.coverage(),
         "Width": layout.width,
         "Height": layout.height,
+        "Direction": layout.direction,
+        "Small": is_small(len(boxes), len(edges)),
         "Layout": f"{zlib.crc32(repr(layout.corners).encode()):08x}",
         "Totals": {
             "Services": len(services),
@@ -58,6 +64,12 @@ def _document(view: TrafficView) -> Steps[Json]:
             for ends, pairs in edges.items()
         ],
     }
+
+
+def _width(text: str) -> int | None:
+    if text and not (text.isdecimal() and len(text) <= WIDTH_DIGITS_MAX):
+        raise BadRequest(f"width {text[:40]!r}: write a number of pixels")
+    return int(text) if text else None
 
 
 def _wanted(view: TrafficView, known: set[str]) -> set[str] | None:

@@ -4,10 +4,12 @@ from typing import Any
 from xml.etree.ElementTree import Element, SubElement, indent, tostring
 
 from ..kernel.escape import printable
-from .figures import rate
+from .figures import bad_rate, rate, share
 
 NAME_CHARS_MAX = 20  # that fit into a box
 LABELS_MAX = 40  # with more edges, only the sick ones get a label
+LABEL_WIDTH, LABEL_HEIGHT = 96, 34  # the room that the layout gives
+CHAR_WIDTH = 7.3  # of the monospace font
 _PLAIN = ("#57606a", "none")
 _STYLES = {  # colour and dashes
     "down": ("#b3261e", "none"),
@@ -25,39 +27,70 @@ def svg(picture: dict[str, Any]) -> str:
     _add(root, "rect", width=width, height=height, fill="white")
     arrow = _add(root, "marker", id="arrow", markerWidth=6, markerHeight=6, refX=6, refY=3, orient="auto")
     _add(arrow, "path", d="M0 0L6 3L0 6Z", fill=_PLAIN[0])
-    canvas = _add(root, "g", font_family="sans-serif", font_size=12, text_anchor="middle")
-    for edge in reversed(picture["Edges"]):  # the worst on top
-        _edge(canvas, edge, is_crowded=len(picture["Edges"]) > LABELS_MAX)
+    canvas = _add(root, "g", font_family="monospace", font_size=12, text_anchor="middle")
+    edges = picture["Edges"]
+    plain = [it for it in edges if len(edges) > LABELS_MAX and it["State"] not in _STYLES]
+    for edge in reversed(edges):  # the worst on top
+        _edge(canvas, edge, is_faint=edge in plain)
+    for edge in _with_room([it for it in edges if it not in plain]):
+        _label(canvas, edge)
     for box in picture["Boxes"]:
         _box(canvas, box)
     indent(root)
     return tostring(root).decode()
 
 
-def _edge(canvas: Element, edge: dict[str, Any], *, is_crowded: bool) -> None:
-    state = edge["State"] if edge["State"] in _STYLES else ""
-    colour, dashes = _STYLES.get(state, _PLAIN)
-    is_faint = is_crowded and not state
-    group = _add(canvas, "g", stroke_width=2 if state else 1.2, opacity=0.35 if is_faint else 1)
-    _add(group, "title", edge["Why"])
-    _add(
-        group,
+def _with_room(edges: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The edges whose label would not cover that of an earlier edge. In a small mesh, these are all."""
+    found: list[dict[str, Any]] = []
+    for edge in edges:
+        x, y = edge["LabelX"], edge["LabelY"]
+        if all(abs(it["LabelX"] - x) >= LABEL_WIDTH or abs(it["LabelY"] - y) >= LABEL_HEIGHT for it in found):
+            found.append(edge)
+    return found
+
+
+def _edge(canvas: Element, edge: dict[str, Any], *, is_faint: bool) -> None:
+    colour, dashes = _STYLES.get(edge["State"], _PLAIN)
+    line = _add(
+        canvas,
         "path",
         d=edge["Path"],
         fill="none",
         stroke=colour,
+        stroke_width=2 if edge["State"] in _STYLES else 1.2,
         stroke_dasharray=dashes,
+        opacity=0.35 if is_faint else 1,
         marker_end="url(#arrow)",
     )
-    if not is_faint:
-        label = f"{state} {rate(edge['RequestsPerSecond'])}".strip()
-        halo = {"stroke": "white", "stroke_width": 4, "paint_order": "stroke"}
-        _add(group, "text", label, x=edge["LabelX"], y=edge["LabelY"] - 5, fill=colour, **halo)
+    _add(line, "title", edge["Why"])
+
+
+def _label(canvas: Element, edge: dict[str, Any]) -> None:
+    (colour, _), lines = _STYLES.get(edge["State"], _PLAIN), (edge["State"], _figure(edge))
+    width = min(LABEL_WIDTH, round(max(map(len, lines)) * CHAR_WIDTH) + 8)
+    group = _add(canvas, "g", transform=f"translate({edge['LabelX']} {edge['LabelY']})", fill=colour)
+    group.set("class", "label")
+    _add(group, "title", edge["Why"])
+    size = {"x": -width / 2, "y": -LABEL_HEIGHT / 2, "width": width, "height": LABEL_HEIGHT}
+    _add(group, "rect", "", **size, rx=6, fill="white", stroke=colour, stroke_width=0.5)
+    for text, y in zip(lines, (-3, 12), strict=True):
+        _add(group, "text", text, y=y)
+
+
+def _figure(edge: dict[str, Any]) -> str:
+    lost = bad_rate(edge)
+    if lost and edge["State"] in ("failing", "degraded"):
+        return share(lost)
+    if not edge["Requests"] and edge.get("Open"):
+        return f"{edge['Open']} open"
+    return rate(edge["RequestsPerSecond"])
 
 
 def _box(canvas: Element, box: dict[str, Any]) -> None:
     (colour, dashes), name, width = _STYLES.get(box["State"], _PLAIN), box["Name"], box["Width"]
     group = _add(canvas, "g", transform=f"translate({box['X']} {box['Y']})")
+    group.set("class", "box")
     _add(group, "title", f"{name}: {box['Why']}")
     _add(
         group,
@@ -71,8 +104,15 @@ def _box(canvas: Element, box: dict[str, Any]) -> None:
     )
     short = name if len(name) <= NAME_CHARS_MAX else f"{name[: NAME_CHARS_MAX - 1]}…"
     _add(group, "text", short, x=width // 2, y=19, font_weight="bold")
-    instances = f", {box['Passing']} of {box['Instances']} up" if box["Instances"] else ""
-    _add(group, "text", box["State"] + instances, x=width // 2, y=35, fill=colour)
+    _add(group, "text", _summary(box), x=width // 2, y=35, fill=colour)
+
+
+def _summary(box: dict[str, Any]) -> str:
+    if box.get("Origin"):
+        return "failures begin here"
+    if not box["Instances"] or box["Kind"] == "folded":
+        return str(box["State"])
+    return f"{box['State']}, {box['Passing'] - len(box.get('SickInstances', ()))}/{box['Instances']} up"
 
 
 def _add(parent: Element, tag: str, text: str = "", **attributes: object) -> Element:

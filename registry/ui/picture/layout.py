@@ -1,43 +1,46 @@
-"""Places boxes within their columns and routes the edges, by Sugiyama's method with barycentre sweeps."""
+"""Chooses the layout of a mesh, and places a mesh that has too many edges to label them all."""
 
-from collections import defaultdict
 from collections.abc import Mapping
 from functools import lru_cache
 from itertools import pairwise
-from typing import NamedTuple
 
 from ...measurements.flows import Pair
-from .fold import FOLDED
+from .labelled import DOWN, RIGHT, labelled
+from .layers import BOX_HEIGHT, BOX_WIDTH, LABEL_WIDTH, MARGIN, Curve, Layout, Node, Point, packed, untangled
 
-BOX_WIDTH, BOX_HEIGHT = 180, 44
-COLUMN_GAP, ROW_GAP, MARGIN = 130, 24, 20
-LOOP_WIDTH = 60  # of an edge within one column
+SMALL_BOXES_MAX, SMALL_EDGES_MAX = 16, 30
+READABLE = 0.9  # the least scale of a picture that fits
+COLUMN_GAP, ROW_GAP = 130, 24
+LOOP_WIDTH = 72  # of an edge within one column
 BACK_OFFSET = 12  # an edge to the left runs below its opposite
 ROOMY_HEIGHT, STRETCH_MAX = 640, 2.5  # a lower picture spreads its rows, to make room for the labels of edges
-SWEEPS = 6
 LANES_MAX = 60  # with more, long edges pass behind the boxes: lanes would make the picture too tall
 
-Point = tuple[int, int]
-Node = str | tuple[Pair, int]
-"""A box, or the lane on which an edge crosses a column."""
 
-
-class Curve(NamedTuple):
-    path: str  # SVG path data
-    label: Point
-
-
-class Layout(NamedTuple):
-    width: int
-    height: int
-    corners: Mapping[str, Point]  # top left, by column and then row
-    curves: Mapping[Pair, Curve]
+def is_small(boxes: int, edges: int) -> bool:
+    """Whether each label has a place of its own, and the layout depends on the width."""
+    return boxes <= SMALL_BOXES_MAX and edges <= SMALL_EDGES_MAX
 
 
 @lru_cache(maxsize=32)
-def lay_out(boxes: frozenset[tuple[str, int]], edges: frozenset[Pair]) -> Layout:
-    """`boxes` are ids with their columns."""
-    column: dict[Node, int] = dict(sorted(boxes))
+def lay_out(boxes: frozenset[tuple[str, int]], edges: frozenset[Pair], width: int | None = None) -> Layout:
+    """`boxes` are ids with their columns.
+
+    A small mesh that is too wide for `width` runs downwards, if need be with one box in each row.
+    """
+    columns = dict(sorted(boxes))
+    if not is_small(len(boxes), len(edges)):
+        return _crowded(columns, edges)
+    found = labelled(columns, edges, RIGHT)
+    if not width or found.width * READABLE <= width:
+        return found
+    rows = {name: at for at, name in enumerate(found.corners)}
+    layouts = found, labelled(columns, edges, DOWN), labelled(rows, edges, DOWN)
+    return min(layouts, key=lambda it: max(it.width * READABLE, width))
+
+
+def _crowded(columns: Mapping[str, int], edges: frozenset[Pair]) -> Layout:
+    column: dict[Node, int] = dict(columns.items())
     has_lanes = sum(max(0, abs(column[one] - column[other]) - 1) for one, other in edges) <= LANES_MAX
     routes: dict[Pair, list[Node]] = {}
     for edge in sorted(edges):
@@ -45,62 +48,25 @@ def lay_out(boxes: frozenset[tuple[str, int]], edges: frozenset[Pair]) -> Layout
         crossed = range(start, end, 1 if start < end else -1)[1:] if has_lanes else ()
         column.update({(edge, at): at for at in crossed})
         routes[edge] = [edge[0], *((edge, at) for at in crossed), edge[1]]
-    layers = [[it for it in column if column[it] == at] for at in sorted(set(column.values()))]
-    _untangle(layers, column, routes)
-    packed = max(map(_height, layers), default=0)
-    stretch = min(STRETCH_MAX, max(1, ROOMY_HEIGHT / (packed or 1)))
-    height = round(packed * stretch) + 2 * MARGIN
+    layers = untangled(column, routes.values(), _room)
+    tallest = max(sum(map(_room, it)) for it in layers)
+    stretch = min(STRETCH_MAX, max(1, ROOMY_HEIGHT / tallest))
+    height = round(tallest * stretch) + 2 * MARGIN
     places = {
         node: (MARGIN + at * (BOX_WIDTH + COLUMN_GAP), height // 2 + round(y * stretch))
         for at, layer in enumerate(layers)
-        for node, y in _middles(layer).items()
+        for node, y in packed(layer, _room).items()
     }
     return Layout(
-        max((x for x, _ in places.values()), default=0) + BOX_WIDTH + LOOP_WIDTH + MARGIN,
+        max(x for x, _ in places.values()) + BOX_WIDTH + LOOP_WIDTH + LABEL_WIDTH // 2,
         height,
         {node: (x, y - BOX_HEIGHT // 2) for node, (x, y) in places.items() if isinstance(node, str)},
         {edge: _curve([places[it] for it in route]) for edge, route in routes.items()},
     )
 
 
-def _untangle(
-    layers: list[list[Node]], column: Mapping[Node, int], routes: Mapping[Pair, list[Node]]
-) -> None:
-    """Sorts each layer by the mean height of its neighbours, from either side in turn."""
-    neighbours: dict[tuple[Node, bool], list[Node]] = defaultdict(list)  # True: those to the left
-    for route in routes.values():
-        for one, other in pairwise(route):
-            if column[one] != column[other]:
-                neighbours[one, column[other] < column[one]].append(other)
-                neighbours[other, column[one] < column[other]].append(one)
-    ys = {node: y for layer in layers for node, y in _middles(layer).items()}
-    for sweep in range(SWEEPS):
-        from_left = sweep % 2 == 1
-        for layer in layers if from_left else reversed(layers):
-            ranks = {}
-            for node in layer:
-                near = neighbours[node, from_left] or [node]
-                is_folded = isinstance(node, str) and node.startswith(FOLDED)
-                ranks[node] = is_folded, sum(ys[it] for it in near) / len(near)
-            layer.sort(key=ranks.__getitem__)
-            ys |= _middles(layer)
-
-
 def _room(node: Node) -> int:
     return BOX_HEIGHT + ROW_GAP if isinstance(node, str) else ROW_GAP
-
-
-def _height(layer: list[Node]) -> int:
-    return sum(map(_room, layer))
-
-
-def _middles(layer: list[Node]) -> dict[Node, int]:
-    """Measured from the middle of the picture."""
-    found, top = {}, -_height(layer) // 2
-    for node in layer:
-        found[node] = top + _room(node) // 2
-        top += _room(node)
-    return found
 
 
 def _curve(places: list[Point]) -> Curve:

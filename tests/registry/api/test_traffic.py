@@ -82,7 +82,9 @@ async def test_an_edge_follows_its_intention_at_once_and_the_history_remembers(m
     assert (await mesh.get("picture?at=1000"))["Empty"] == "no-history"
 
 
-@pytest.mark.parametrize("path", ["picture?at=soon", f"graph?at={'9' * 400}", "intention-preview?source=a"])
+@pytest.mark.parametrize(
+    "path", ["picture?at=soon", "picture?width=wide", f"graph?at={'9' * 400}", "intention-preview?source=a"]
+)
 async def test_a_wrong_query_gets_one_line(client, path):
     status, _, body = await client.call("GET", f"/v1/mesh/{path}")
     assert status == 400 and len(body) < 120

@@ -2,20 +2,21 @@
 
 import random
 import re
-from itertools import combinations, pairwise
+from itertools import combinations, pairwise, product
 
 import pytest
 
 from registry.measurements.verdict import Health
 from registry.ui.picture.columns import COLUMNS_MAX, columns
 from registry.ui.picture.fold import EDGES_MAX, fold
-from registry.ui.picture.layout import BOX_HEIGHT, BOX_WIDTH, lay_out
+from registry.ui.picture.layers import BOX_HEIGHT, BOX_WIDTH, LABEL_HEIGHT, LABEL_WIDTH
+from registry.ui.picture.layout import READABLE, lay_out
 
 
-def drawn(calls, wanted=()):
+def drawn(calls, wanted=(), width=None):
     folded = fold({name: Health.OK for pair in calls for name in pair}, calls, wanted)
     boxes = frozenset((key, it.column) for key, it in folded.boxes.items())
-    return folded, lay_out(boxes, frozenset(folded.edges))
+    return folded, lay_out(boxes, frozenset(folded.edges), width)
 
 
 @pytest.mark.parametrize(("services", "edges"), [(1, 1), (6, 12), (30, 40), (81, 900), (1000, 2200)])
@@ -35,6 +36,25 @@ def test_a_random_mesh_fits_and_shows_its_sick_edges(services, edges):
         for name, (x, y) in zip(ends, (numbers[:2], numbers[-2:]), strict=True):
             left, top = layout.corners[name]
             assert x in (left, left + BOX_WIDTH) and top < y < top + BOX_HEIGHT
+
+
+@pytest.mark.parametrize("width", [None, 850, 325])
+def test_each_label_of_six_services_has_a_place_of_its_own(width):
+    for seed in range(30):
+        rng = random.Random(seed)
+        pairs = rng.sample([*product("abcdef", repeat=2)], seed + 1)
+        _, layout = drawn(dict.fromkeys(pairs, Health.OK), width=width)
+        areas = [(x, y, x + BOX_WIDTH, y + BOX_HEIGHT) for x, y in layout.corners.values()]
+        for x, y in (it.label for it in layout.curves.values()):
+            areas.append(
+                (x - LABEL_WIDTH / 2, y - LABEL_HEIGHT / 2, x + LABEL_WIDTH / 2, y + LABEL_HEIGHT / 2)
+            )
+        for left, top, right, bottom in areas:
+            assert min(left, top) >= 0 and right <= layout.width and bottom <= layout.height, seed
+        for one, other in combinations(areas, 2):
+            assert one[2] < other[0] or other[2] < one[0] or one[3] < other[1] or other[3] < one[1], seed
+        if width and len(pairs) <= 9:
+            assert layout.width * READABLE <= width, seed
 
 
 def test_calls_go_to_the_right_and_cycles_are_cut():

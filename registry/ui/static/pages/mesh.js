@@ -16,6 +16,9 @@ import { timeline } from "./mesh/timeline.js";
 /** @import { Page } from "../lib/router.js" */
 /** @import { Arrow, Picture } from "./mesh/picture.js" */
 
+const WIDTH_STEP = 25;
+const READABLE = 0.9; // the least scale of a small picture
+
 /** @type {Record<string, string>} */
 const WHY_EMPTY = {
   "no-services": "No service is registered yet. Start one with `weft run`.",
@@ -51,6 +54,11 @@ export default async function mesh(page) {
     redraw(totals, summary(picture));
     redraw(remarks, notes(picture));
     redraw(stage, picture.Empty ? empty(WHY_EMPTY[picture.Empty]) : (asTable ? list : drawing).element);
+    stage.style.setProperty(
+      "--picture-height",
+      `${picture.Small && !asTable ? picture.Height * READABLE : 0}px`,
+    );
+    drawing.zoom.hidden = Boolean(asTable);
     slider.update(picture);
     if (asTable) list.update(picture.Edges);
     else drawing.update(picture, page.param("select"));
@@ -77,6 +85,7 @@ export default async function mesh(page) {
           search,
           toggle(page, "idle", "Idle services"),
           toggle(page, "table", "As a table"),
+          drawing.zoom,
         ),
         stage,
         slider.element,
@@ -86,7 +95,9 @@ export default async function mesh(page) {
   );
   await page.poll(async () => {
     const [search, at, window, idle] = ["q", "at", "window", "idle"].map((it) => page.param(it).trim());
-    picture = connect(await get("mesh/picture", { focus, search, at, window, idle }));
+    // Tabs share the leader's answer where their queries are equal.
+    const width = picture?.Small !== false && stage.clientWidth - (stage.clientWidth % WIDTH_STEP);
+    picture = connect(await get("mesh/picture", { focus, search, at, window, idle, width }));
     await draw();
   });
 }

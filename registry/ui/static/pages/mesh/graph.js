@@ -1,19 +1,16 @@
 /** Draws the picture that the server laid out. The whole graph is one tab stop. */
 
 import { h, redraw, stateful, svg } from "../../lib/dom.js";
-import { millis, percent, rate } from "../../lib/format.js";
 import { isSick, TONES } from "../../lib/traffic.js";
 import { icon, SHAPES } from "../../lib/widgets.js";
 import { find, neighbour } from "./picture.js";
+import { boxShapes, edgeShapes, LABEL } from "./shapes.js";
 import { Viewport } from "./viewport.js";
 
 /** @import { Arrow, Box, Picture } from "./picture.js" */
 
-const CROWD = 20; // among more edges, the healthy ones fade and lose their labels
-const LABEL = { width: 90, height: 34 };
+const CROWD = 20; // among more edges of a large picture, the healthy ones fade and lose their labels
 const ZOOM_STEP = 1.3;
-const NAME_CHAR_PX = 7.6;
-const LABEL_CHAR_PX = 6.6;
 
 /** @param {(id: string) => unknown} select */
 export function graph(select) {
@@ -41,7 +38,7 @@ export function graph(select) {
     const chosen = find(picture, selected);
     const stop = find(picture, cursor) ?? chosen ?? picture.Edges.find(isSick) ?? picture.Boxes[0];
     const near = picture.Edges.filter((it) => !chosen || [it, it.from, it.to].includes(chosen));
-    const crowded = picture.Edges.length > CROWD;
+    const crowded = !picture.Small && picture.Edges.length > CROWD;
     const labelled = withRoom([
       ...(near.length > CROWD ? near.filter(isSick) : near),
       ...(crowded ? [] : picture.Edges),
@@ -108,6 +105,7 @@ export function graph(select) {
       ),
       picture.Boxes.map((it) => item(it, ["box", it.Kind, it.Match && "match"], boxShapes(it))),
     );
+    frame.classList.toggle("small", picture.Small);
     viewport.resize(picture.Width, picture.Height);
     const pressed = scene.querySelector("[aria-pressed=true]");
     if (pressed && selected !== revealed && frame.isConnected) viewport.reveal(pressed);
@@ -122,8 +120,13 @@ export function graph(select) {
     { id: "graph-keys", class: "muted" },
     "Arrow keys follow the calls. Enter selects. + and − zoom.",
   );
-  const element = h("div", { class: "graph" }, frame, hint, h("div", { class: "zoom" }, buttons));
-  return { element: stateful(element), update, fit: () => viewport.fit() };
+  const element = h("div", { class: "graph" }, frame, hint);
+  return {
+    element: stateful(element),
+    zoom: h("div", { class: "zoom" }, buttons),
+    update,
+    fit: () => viewport.fit(),
+  };
 }
 
 /**
@@ -159,80 +162,4 @@ function arrowheads() {
       svg("marker", { id: `arrow-${tone}`, class: tone, ...size }, svg("path", { d: "M0 0l10 5-10 5z" })),
     ),
   );
-}
-
-/**
- * @param {string} state
- * @param {number} x
- * @param {number} y Of its centre.
- */
-function mark(state, x, y) {
-  return svg("path", {
-    class: "mark",
-    d: SHAPES[TONES[state]],
-    transform: `translate(${x} ${y}) scale(.85) translate(-8 -8)`,
-  });
-}
-
-/**
- * @param {Arrow} edge
- * @param {boolean} labelled
- */
-function edgeShapes(edge, labelled) {
-  const width = Math.min(3, 1.3 + Math.log10(1 + edge.RequestsPerSecond) / 2).toFixed(1);
-  return [
-    svg("path", { class: "halo", d: edge.Path }),
-    svg("path", {
-      class: "line",
-      d: edge.Path,
-      "stroke-width": width,
-      "marker-end": `url(#arrow-${TONES[edge.State]})`,
-    }),
-    ...(labelled ? [edgeLabel(edge)] : []),
-  ];
-}
-
-/** @param {Arrow} edge */
-function edgeLabel(edge) {
-  const sick = isSick(edge);
-  const first = sick ? edge.State : rate(edge.RequestsPerSecond);
-  let second = edge.P99Ms ? `p99 ${millis(edge.P99Ms)}` : edge.State;
-  if (sick) second = TONES[edge.State] === "denied" ? rate(edge.RequestsPerSecond) : percent(edge.ErrorRate);
-  const width = Math.max(first.length + (sick ? 3 : 0), second.length) * LABEL_CHAR_PX + 8;
-  return svg(
-    "g",
-    { class: "label", transform: `translate(${edge.LabelX} ${edge.LabelY})` },
-    svg("rect", { x: -width / 2, y: -LABEL.height / 2, width, height: LABEL.height, rx: 7 }),
-    sick && mark(edge.State, 13 - width / 2, -7),
-    svg("text", { class: "name", x: sick ? 8 : 0, y: -3 }, first),
-    svg("text", { y: 11 }, second),
-  );
-}
-
-/** @param {Box} box */
-function boxShapes(box) {
-  const { X: x, Y: y, Width: width, Height: height } = box;
-  const middle = y + height / 2;
-  const instances = box.Instances ? ` · ${box.Passing} of ${box.Instances} up` : "";
-  return [
-    svg("rect", { x, y, width, height, rx: 10 }),
-    svg("circle", { cx: x + 21, cy: middle, r: 12 }),
-    mark(box.State, x + 21, middle),
-    svg(
-      "text",
-      { class: "name", x: x + 40, y: middle - 3 },
-      shorten(box.Name, Math.floor((width - 46) / NAME_CHAR_PX)),
-    ),
-    svg("text", { x: x + 40, y: middle + 13 }, box.State + (box.Kind === "folded" ? "" : instances)),
-  ];
-}
-
-/**
- * Cuts out the middle, because similar names differ at either end.
- * @param {string} name
- * @param {number} length
- */
-function shorten(name, length) {
-  const half = Math.floor((length - 1) / 2);
-  return name.length > length ? `${name.slice(0, half)}…${name.slice(-half)}` : name;
 }

@@ -14,6 +14,8 @@
  * @property {Arrow[]} Edges Worst first.
  * @property {number} Width
  * @property {number} Height
+ * @property {"right" | "down"} Direction Of the calls.
+ * @property {boolean} Small Whether each label has a place of its own, and the layout fits the given width.
  * @property {string} Empty Why there are no boxes.
  * @property {string[]} Notes
  * @property {string} Since
@@ -53,19 +55,22 @@ export function find(picture, id) {
 
 /**
  * Where an arrow key leads. Left and right follow the calls, by the worst edge. Up and down pass through all
- * boxes, or all edges.
+ * boxes, or all edges. In a picture that runs downwards, the two pairs of keys change places.
  * @param {Picture} picture
  * @param {Box | Arrow} part
  * @param {string} key
  * @returns {Box | Arrow | undefined}
  */
-export function neighbour({ Boxes, Edges }, part, key) {
+export function neighbour({ Boxes, Edges, Direction }, part, key) {
   const isEdge = "from" in part;
-  if (key === "ArrowRight") return isEdge ? part.to : Edges.find((it) => it.from === part);
-  if (key === "ArrowLeft") return isEdge ? part.from : Edges.find((it) => it.to === part);
+  const [forward, back, next] =
+    Direction === "down" ? ["ArrowDown", "ArrowUp", "ArrowRight"] : ["ArrowRight", "ArrowLeft", "ArrowDown"];
+  const place = (/** @type {Box} */ it) => Boxes.indexOf(it);
+  if (key === forward) return isEdge ? part.to : Edges.find((it) => it.from === part);
+  if (key === back) return isEdge ? part.from : Edges.find((it) => it.to === part);
   /** @type {(Box | Arrow)[]} */
   const line = isEdge
-    ? Edges.toSorted((a, b) => a.from.X - b.from.X || a.from.Y - b.from.Y || a.to.Y - b.to.Y)
+    ? Edges.toSorted((a, b) => place(a.from) - place(b.from) || place(a.to) - place(b.to))
     : Boxes;
-  return line[line.indexOf(part) + (key === "ArrowDown" ? 1 : -1)];
+  return line[line.indexOf(part) + (key === next ? 1 : -1)];
 }

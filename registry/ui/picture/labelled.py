@@ -1,0 +1,162 @@
+"""Lays out a small mesh so that each label has a place of its own.
+
+A layer of labels follows each layer of boxes, and an edge is a node in every layer that it crosses. No label
+can then cover a box, another label or another edge. `along` is the direction of the calls.
+"""
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
+from itertools import pairwise
+from statistics import fmean
+from typing import NamedTuple
+
+from ...measurements.flows import Pair
+from .layers import (
+    BOX_HEIGHT,
+    BOX_WIDTH,
+    LABEL_HEIGHT,
+    LABEL_WIDTH,
+    MARGIN,
+    Curve,
+    Layout,
+    Node,
+    Point,
+    Room,
+    packed,
+    untangled,
+)
+
+LANE = 16  # the room of an edge that passes
+ROUNDS = 12
+PORT_INSET, PORT_REACH = 10, 80  # an edge meets a box off its middle, towards where it goes
+LOOP_SPREAD = 8  # between the two halves of an edge that turns back
+
+
+class Direction(NamedTuple):
+    """Sizes are (along, across)."""
+
+    name: str
+    box: Point
+    label: Point
+    bend: int  # between two layers
+    box_gap: int
+    label_gap: int
+
+    def point(self, along: float, across: float) -> Point:
+        return (round(along), round(across)) if self.name == "right" else (round(across), round(along))
+
+
+RIGHT = Direction("right", (BOX_WIDTH, BOX_HEIGHT), (LABEL_WIDTH, LABEL_HEIGHT), 38, 64, 20)
+DOWN = Direction("down", (BOX_HEIGHT, BOX_WIDTH), (LABEL_HEIGHT, LABEL_WIDTH), 22, 16, 8)
+
+
+class _Place(NamedTuple):
+    start: int
+    end: int
+    across: float
+    reach: float  # how far from `across` an edge may meet it
+
+
+def labelled(columns: Mapping[str, int], edges: Iterable[Pair], direction: Direction) -> Layout:
+    ranks = sorted(set(columns.values()))
+    layer_of: dict[Node, int] = {name: 2 * ranks.index(at) for name, at in columns.items()}
+    routes, labels = _routes(layer_of, edges)
+    label_nodes = set(labels.values())
+
+    def room(node: Node) -> int:
+        if isinstance(node, str):
+            return direction.box[1] + direction.box_gap
+        return direction.label[1] + direction.label_gap if node in label_nodes else LANE
+
+    layers = untangled(layer_of, routes.values(), room)
+    breadth = max((sum(map(room, it)) for it in layers), default=0)
+    across = _straightened(layers, routes.values(), room, breadth)
+    places, start = {}, MARGIN
+    for layer in layers:
+        end = start + (direction.label if layer_of[layer[0]] % 2 else direction.box)[0]
+        for node in layer:
+            reach = direction.box[1] / 2 - PORT_INSET if isinstance(node, str) else 0
+            places[node] = _Place(start, end, across[node] + breadth / 2, reach)
+        start = end + direction.bend
+    return Layout(
+        *direction.point(max((it.end for it in places.values()), default=0) + MARGIN, breadth),
+        {
+            node: direction.point(it.start, it.across - direction.box[1] / 2)
+            for node, it in places.items()
+            if isinstance(node, str)
+        },
+        {
+            edge: _curve([places[it] for it in route], places[labels[edge]], direction)
+            for edge, route in routes.items()
+        },
+        direction.name,
+    )
+
+
+def _routes(
+    layer_of: dict[Node, int], edges: Iterable[Pair]
+) -> tuple[dict[Pair, list[Node]], dict[Pair, Node]]:
+    """The nodes of each edge, and the one that is its label. Adds the new nodes to `layer_of`.
+
+    Short edges choose first. Each takes the layer with the fewest labels, which keeps the picture narrow.
+    """
+    routes: dict[Pair, list[Node]] = {}
+    labels: dict[Pair, Node] = {}
+    filled: Counter[int] = Counter()
+    for edge in sorted(edges, key=lambda it: (abs(layer_of[it[0]] - layer_of[it[1]]), it)):
+        start, end = layer_of[edge[0]], layer_of[edge[1]]
+        crossed = range(start, end, 1 if start < end else -1)[1:] or [start + 1]
+        layer_of.update({(edge, at): at for at in crossed})
+        routes[edge] = [edge[0], *((edge, at) for at in crossed), edge[1]]
+        chosen = min(reversed(crossed[::2]), key=filled.__getitem__)
+        filled[chosen] += 1
+        labels[edge] = edge, chosen
+    return routes, labels
+
+
+def _straightened(
+    layers: list[list[Node]], routes: Iterable[list[Node]], room: Room, breadth: int
+) -> dict[Node, float]:
+    """Moves each node towards the mean of its neighbours, as far as the others in its layer allow."""
+    neighbours: dict[Node, list[Node]] = defaultdict(list)
+    for route in routes:
+        for one, other in pairwise(route):
+            neighbours[one].append(other)
+            neighbours[other].append(one)
+    tight = {node: at for layer in layers for node, at in packed(layer, room).items()}
+    found: dict[Node, float] = dict(tight)
+    for layer in [*layers, *reversed(layers)] * ROUNDS:
+        slack = (breadth - sum(map(room, layer))) / 2
+        wishes = [fmean(found[near] for near in neighbours[it] or [it]) - tight[it] for it in layer]
+        for node, shift in zip(layer, _ascending(wishes), strict=True):
+            found[node] = tight[node] + max(-slack, min(slack, shift))
+    return found
+
+
+def _ascending(values: list[float]) -> list[float]:
+    """The nearest values that never fall (pool adjacent violators)."""
+    pools: list[list[float]] = []
+    for value in values:
+        pools.append([value])
+        while len(pools) > 1 and fmean(pools[-2]) > fmean(pools[-1]):
+            pools[-2:] = [pools[-2] + pools[-1]]
+    return [fmean(pool) for pool in pools for _ in pool]
+
+
+def _curve(places: list[_Place], label: _Place, direction: Direction) -> Curve:
+    parts, spread, centre = [], 0, (label.start + label.end) // 2
+    if places[0].start == places[-1].start:  # the edge turns behind its label
+        places, spread = [places[0], label._replace(start=centre, end=centre), places[-1]], LOOP_SPREAD
+    for one, other in pairwise(places):
+        is_forward = one.start < other.start
+        leave, enter = (one.end, other.start) if is_forward else (one.start, other.end)
+        aside = -spread if is_forward else spread
+        first, last, middle = _port(one, other) + aside, _port(other, one) + aside, (leave + enter) / 2
+        points = (leave, first), (middle, first), (middle, last), (enter, last)
+        parts.append("{} {}C{} {} {} {} {} {}".format(*(n for it in points for n in direction.point(*it))))
+    return Curve("M" + "L".join(parts), direction.point(centre, label.across))
+
+
+def _port(place: _Place, towards: _Place) -> float:
+    return place.across + place.reach * math.tanh((towards.across - place.across) / PORT_REACH)

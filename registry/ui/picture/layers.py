@@ -1,0 +1,65 @@
+"""What all layouts share: sizes, and the order within layers, by Sugiyama's method with barycentre sweeps."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
+from itertools import pairwise
+from typing import NamedTuple
+
+from ...measurements.flows import Pair
+from .fold import FOLDED
+
+BOX_WIDTH, BOX_HEIGHT = 172, 44
+LABEL_WIDTH, LABEL_HEIGHT = 96, 34
+MARGIN = 12
+SWEEPS = 6
+
+Point = tuple[int, int]
+Node = str | tuple[Pair, int]
+"""A box, or the place at which an edge crosses a layer."""
+Room = Callable[[Node], int]
+"""How much of its layer a node takes."""
+
+
+class Curve(NamedTuple):
+    path: str  # SVG path data
+    label: Point  # the middle
+
+
+class Layout(NamedTuple):
+    width: int
+    height: int
+    corners: Mapping[str, Point]  # top left, by layer and then position
+    curves: Mapping[Pair, Curve]
+    direction: str = "right"  # of the calls; or "down"
+
+
+def untangled(layer_of: Mapping[Node, int], routes: Iterable[list[Node]], room: Room) -> list[list[Node]]:
+    """Sorts each layer by the mean position of its neighbours, from either side in turn."""
+    layers = [[it for it in layer_of if layer_of[it] == at] for at in sorted(set(layer_of.values()))]
+    neighbours: dict[tuple[Node, bool], list[Node]] = defaultdict(list)  # True: those in the layer before
+    for route in routes:
+        for one, other in pairwise(route):
+            if layer_of[one] != layer_of[other]:
+                neighbours[one, layer_of[other] < layer_of[one]].append(other)
+                neighbours[other, layer_of[one] < layer_of[other]].append(one)
+    positions = {node: at for layer in layers for node, at in packed(layer, room).items()}
+    for sweep in range(SWEEPS):
+        is_forward = sweep % 2 == 1
+        for layer in layers if is_forward else reversed(layers):
+            ranks = {}
+            for node in layer:
+                near = neighbours[node, is_forward] or [node]
+                is_folded = isinstance(node, str) and node.startswith(FOLDED)
+                ranks[node] = is_folded, sum(positions[it] for it in near) / len(near)
+            layer.sort(key=ranks.__getitem__)
+            positions |= packed(layer, room)
+    return layers
+
+
+def packed(layer: list[Node], room: Room) -> dict[Node, int]:
+    """The middles of the nodes without space between them, measured from the middle of the layer."""
+    found, start = {}, -sum(map(room, layer)) // 2
+    for node in layer:
+        found[node] = start + room(node) // 2
+        start += room(node)
+    return found

@@ -1,0 +1,122 @@
+/** What a box, an edge and its label look like. No text leaves its rectangle, whatever the font. */
+
+import { svg } from "../../lib/dom.js";
+import { millis, percent, rate } from "../../lib/format.js";
+import { isSick, TONES } from "../../lib/traffic.js";
+import { SHAPES } from "../../lib/widgets.js";
+
+/** @import { Arrow, Box } from "./picture.js" */
+
+export const LABEL = { width: 96, height: 34 }; // the room that the layout gives
+const FONTS = { name: "600 14px", strong: "600 12px", plain: "12px" }; // as in pictures.css
+const FAMILY = getComputedStyle(document.body).fontFamily;
+const MARK_PX = 16;
+const PADDING_PX = 5;
+const ruler = /** @type {CanvasRenderingContext2D} */ (document.createElement("canvas").getContext("2d"));
+
+/**
+ * @param {string} text
+ * @param {keyof typeof FONTS} font
+ */
+function measure(text, font) {
+  ruler.font = `${FONTS[font]} ${FAMILY}`;
+  return ruler.measureText(text).width;
+}
+
+/**
+ * A line of text. One that is wider than `room` is condensed.
+ * @param {string} text
+ * @param {keyof typeof FONTS} font
+ * @param {number} x
+ * @param {number} y
+ * @param {number} room
+ */
+function line(text, font, x, y, room) {
+  const condensed = measure(text, font) > room && { textLength: room, lengthAdjust: "spacingAndGlyphs" };
+  return svg("text", { class: font !== "plain" && "name", x, y, ...condensed }, text);
+}
+
+/**
+ * @param {string} state
+ * @param {number} x
+ * @param {number} y Of its centre.
+ */
+function mark(state, x, y) {
+  return svg("path", {
+    class: "mark",
+    d: SHAPES[TONES[state]],
+    transform: `translate(${x} ${y}) scale(.85) translate(-8 -8)`,
+  });
+}
+
+/**
+ * @param {Arrow} edge
+ * @param {boolean} labelled
+ */
+export function edgeShapes(edge, labelled) {
+  const width = Math.min(3, 1.3 + Math.log10(1 + edge.RequestsPerSecond) / 2).toFixed(1);
+  return [
+    svg("path", { class: "halo", d: edge.Path }),
+    svg("path", {
+      class: "line",
+      d: edge.Path,
+      "stroke-width": width,
+      "marker-end": `url(#arrow-${TONES[edge.State]})`,
+    }),
+    ...(labelled ? [edgeLabel(edge)] : []),
+  ];
+}
+
+/**
+ * The two lines of a label.
+ * @param {Arrow} edge
+ */
+function caption(edge) {
+  const { State: state, RequestsPerSecond: perSecond } = edge;
+  if (TONES[state] === "denied") return [state, rate(perSecond)];
+  if (isSick(edge)) return [state, percent(edge.ErrorRate)];
+  return [rate(perSecond), edge.P99Ms ? `p99 ${millis(edge.P99Ms)}` : state];
+}
+
+/** @param {Arrow} edge */
+function edgeLabel(edge) {
+  const [first, second] = caption(edge);
+  const indent = isSick(edge) ? MARK_PX : 0;
+  const room = LABEL.width - 2 * PADDING_PX;
+  const firstWidth = Math.min(room, indent + measure(first, "strong"));
+  const width = Math.max(firstWidth, Math.min(room, measure(second, "plain"))) + 2 * PADDING_PX;
+  return svg(
+    "g",
+    { class: "label", transform: `translate(${edge.LabelX} ${edge.LabelY})` },
+    svg("rect", { x: -width / 2, y: -LABEL.height / 2, width, height: LABEL.height, rx: 7 }),
+    indent > 0 && mark(edge.State, (MARK_PX - firstWidth) / 2 - 2, -7),
+    line(first, "strong", indent / 2, -3, room - indent),
+    line(second, "plain", 0, 12, room),
+  );
+}
+
+/** @param {Box} box */
+export function boxShapes(box) {
+  const { X: x, Y: y, Width: width, Height: height } = box;
+  const middle = y + height / 2;
+  const room = width - 44;
+  const instances = box.Instances && box.Kind !== "folded" ? ` · ${box.Passing} of ${box.Instances} up` : "";
+  return [
+    svg("rect", { x, y, width, height, rx: 10 }),
+    svg("circle", { cx: x + 20, cy: middle, r: 12 }),
+    mark(box.State, x + 20, middle),
+    line(shorten(box.Name, room), "name", x + 38, middle - 3, room),
+    line(box.State + instances, "plain", x + 38, middle + 13, room),
+  ];
+}
+
+/**
+ * Cuts out the middle, because similar names differ at either end.
+ * @param {string} name
+ * @param {number} room
+ */
+function shorten(name, room) {
+  const share = (1.15 * room) / measure(name, "name"); // slightly condensed text is still readable
+  const half = Math.floor((name.length * share - 1) / 2);
+  return share < 1 ? `${name.slice(0, half)}…${name.slice(-half)}` : name;
+}
