@@ -8,8 +8,9 @@ from pathlib import Path
 from grafana_foundation_sdk.builders.dashboard import Dashboard
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 
-from weft.kernel.grpc_status import FAILED
+from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 
+from .outcomes import FAILED, UNANSWERED
 from .panels import Colours, Panel, board, chart, choice, figure
 
 FOLDER = Path(__file__).parent / "grafana" / "dashboards"
@@ -17,6 +18,7 @@ DAY_S = 86400
 CLUSTER = 'datacenter="$datacenter"'
 CALLS = f'{CLUSTER}, direction="outbound"'  # the caller's sidecar counts a call once, whatever it retries
 EDGE, EDGE_LEGEND = "source, destination", "{{source}} → {{destination}}"
+GIVEN_UP = "weft_given_up_requests_total"
 NONE_IS_GOOD: Colours = ((None, "green"), (0.001, "red"))
 
 
@@ -28,13 +30,18 @@ def requests(where: str, by: str = "") -> str:
     return rate("weft_requests_total", where, by)
 
 
+def requests_of(kinds: tuple[str, ...], where: str, by: str) -> str:
+    rates = " or ".join(f"rate(weft_requests_total{{{where}, {it}}}[$__rate_interval])" for it in kinds)
+    return f"sum by ({by}) ({rates})"
+
+
 def failure_share(where: str, by: str = "") -> str:
-    """0 while nothing fails, and absent without calls."""
-    statuses = "|".join(map(str, sorted(FAILED)))
-    kinds = ('grpc_status="none", status_class=~"5xx|none"', f'grpc_status=~"{statuses}"')
-    failed = " or ".join(f"rate(weft_requests_total{{{where}, {it}}}[$__rate_interval])" for it in kinds)
+    """Of failed and given-up calls. It is 0 while there are none, and absent without calls."""
     total = requests(where, by)
-    return f"(sum by ({by}) ({failed}) or 0 * {total}) / ({total} > 0)"
+    failed = f"{requests_of(FAILED, where, by)} or 0 * {total}"
+    nearly_all = f"{requests_of(UNANSWERED, where, by)} > {UNANSWERED_SHARE_MAX} * {total}"
+    given_up = f"{nearly_all} or {rate(GIVEN_UP, where, by)} or 0 * {total}"
+    return f"(({failed}) + ({given_up})) / ({total} > 0)"
 
 
 def latency(quantile: float, where: str, by: str = "") -> str:
@@ -115,7 +122,10 @@ def service() -> Dashboard:
     )
     memory = " or ".join(f"{it}_resident_memory_bytes{{{own}}}" for it in ("process", "weft_worker"))
     seen = f"{requests(calls, 'status_class, grpc_status')} > 0"  # failures are there as 0 before they occur
-    statuses = {"HTTP {{status_class}}, gRPC {{grpc_status}}": seen}
+    statuses = {
+        "HTTP {{status_class}}, gRPC {{grpc_status}}": seen,
+        "of these, given up": rate(GIVEN_UP, calls),
+    }
     return board(
         "Service",
         headline(calls, own),

@@ -10,9 +10,18 @@ groups:
       - record: edge:weft_failures:rate5m
         expr: |
           sum by (datacenter, source, destination) (
-            rate(weft_requests_total{direction="outbound", grpc_status="none", status_class=~"5xx|none"}[5m])
+            rate(weft_requests_total{direction="outbound", grpc_status="none", status_class=~"none|5xx"}[5m])
             or rate(weft_requests_total{direction="outbound", grpc_status=~"2|4|12|13|14|15"}[5m])
           )
+          or 0 * edge:weft_requests:rate5m
+      # If nearly all calls are cancelled unanswered, the quick cancellations count too.
+      - record: edge:weft_given_up:rate5m
+        expr: |
+          sum by (datacenter, source, destination) (
+            rate(weft_requests_total{direction="outbound", grpc_status="1", status_class="none"}[5m])
+            or rate(weft_requests_total{direction="outbound", status_class="cancelled"}[5m])
+          ) > 0.9 * edge:weft_requests:rate5m
+          or sum by (datacenter, source, destination) (rate(weft_given_up_requests_total{direction="outbound"}[5m]))
           or 0 * edge:weft_requests:rate5m
       - record: edge:weft_denials:rate5m
         expr: sum by (datacenter, source, destination) (rate(weft_errors_total{reason="denied"}[5m]))
@@ -20,17 +29,23 @@ groups:
         expr: |
           sum by (datacenter, destination) (edge:weft_failures:rate5m)
           / (sum by (datacenter, destination) (edge:weft_requests:rate5m) > 0)
+      - record: destination:weft_given_up_per_request:ratio_rate5m
+        expr: |
+          sum by (datacenter, destination) (edge:weft_given_up:rate5m)
+          / (sum by (datacenter, destination) (edge:weft_requests:rate5m) > 0)
       - record: destination:weft_request_duration_seconds:p99_rate5m
         expr: |
           histogram_quantile(0.99, sum by (datacenter, destination, le) (
             rate(weft_request_duration_seconds_bucket{direction="outbound"}[5m])
           ))
       - alert: WeftCallsFailing
-        expr: destination:weft_failures_per_request:ratio_rate5m > 0.05
+        expr: |
+          destination:weft_failures_per_request:ratio_rate5m
+          + destination:weft_given_up_per_request:ratio_rate5m > 0.05
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.destination }} fail."
+          summary: "{{ $value | humanizePercentage }} of the calls to {{ $labels.destination }} fail or are given up."
       - alert: WeftCallsDenied
         expr: edge:weft_denials:rate5m > 0
         for: 15m

@@ -15,7 +15,10 @@ tests:
         values: 0+60x30
       - series: weft_requests_total{datacenter="bad", direction="inbound", source="web", destination="orders", status_class="5xx", grpc_status="none"}
         values: 0+60x30
-      # A call that its caller cancels is no failure.
+      # Hedged calls are cancelled quickly, and are no failures.
+      - series: weft_requests_total{datacenter="good", direction="outbound", source="web", destination="orders", status_class="2xx", grpc_status="0"}
+        values: 0+60x30
+      - {series: 'weft_given_up_requests_total{datacenter="good", direction="outbound", source="web", destination="orders"}', values: 0x30}
       - series: weft_requests_total{datacenter="good", direction="outbound", source="web", destination="orders", status_class="none", grpc_status="1"}
         values: 0+60x30
       - series: weft_requests_total{datacenter="idle", direction="outbound", source="web", destination="orders", status_class="5xx", grpc_status="none"}
@@ -40,7 +43,7 @@ tests:
         eval_time: 30m
         exp_alerts:
           - exp_labels: {severity: critical, datacenter: bad, destination: orders}
-            exp_annotations: {summary: "37.5% of the calls to orders fail."}
+            exp_annotations: {summary: "37.5% of the calls to orders fail or are given up."}
       - alertname: WeftCallsDenied
         eval_time: 30m
         exp_alerts:
@@ -51,6 +54,27 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, datacenter: bad, destination: orders}
             exp_annotations: {summary: "Callers keep ejecting instances of orders."}
+
+  - name: calls without an answer
+    interval: 1m
+    input_series:
+      - series: weft_requests_total{direction="outbound", destination="hangs", status_class="2xx", grpc_status="none"}
+        values: 0+180x30
+      - series: weft_requests_total{direction="outbound", destination="hangs", status_class="cancelled", grpc_status="none"}
+        values: 0+60x30
+      - {series: 'weft_given_up_requests_total{direction="outbound", destination="hangs"}', values: 0+60x30}
+      # Its callers wait only 50 ms.
+      - series: weft_requests_total{direction="outbound", destination="dead", status_class="cancelled", grpc_status="none"}
+        values: 0+60x30
+      - {series: 'weft_given_up_requests_total{direction="outbound", destination="dead"}', values: 0x30}
+    alert_rule_test:
+      - alertname: WeftCallsFailing
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, destination: hangs}
+            exp_annotations: {summary: "25% of the calls to hangs fail or are given up."}
+          - exp_labels: {severity: critical, destination: dead}
+            exp_annotations: {summary: "100% of the calls to dead fail or are given up."}
 
   - name: proxies
     interval: 1m

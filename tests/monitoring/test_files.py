@@ -6,10 +6,10 @@ import subprocess
 import pytest
 import yaml
 
-from monitoring import dashboards
+from monitoring import dashboards, outcomes
 from tests.support import peers
 from tests.support.sources import PROJECT
-from weft.kernel.grpc_status import FAILED
+from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 
 RULES, TESTS = (PROJECT / "monitoring/prometheus" / it for it in ("rules.yml", "rules_test.yml"))
 
@@ -26,8 +26,9 @@ def test_every_alert_has_a_test_and_a_row_in_the_manual():
 
 
 def test_the_rules_count_the_failures_that_the_graph_counts():
-    (statuses,) = re.findall(r'grpc_status=~"(.*?)"', RULES.read_text())
-    assert set(map(int, statuses.split("|"))) == set(FAILED)
+    selectors = re.findall(r'weft_requests_total{direction="outbound", (.*?)}', RULES.read_text())
+    assert selectors == [*outcomes.FAILED, *outcomes.UNANSWERED]
+    assert f"> {UNANSWERED_SHARE_MAX} * " in RULES.read_text()
 
 
 def test_the_dashboards_are_current():

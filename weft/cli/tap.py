@@ -27,7 +27,7 @@ LIMIT = 100
 @click.option("--from", "source", metavar="SERVICE", help="Only calls from this service.")
 @click.option("--to", "destination", metavar="SERVICE", help="With --outbound: only calls to this service.")
 @click.option("--outbound", is_flag=True, help="Show calls from SERVICE instead of calls to it.")
-@click.option("--failed", is_flag=True, help="Only failed requests.")
+@click.option("--failed", is_flag=True, help="Only requests that failed or were given up.")
 @click.option(
     "--limit",
     type=click.IntRange(1, 100_000),
@@ -123,6 +123,17 @@ class _Shown:
         say(f"{self._count} requests{lost}", err=True)
 
 
+def _unusual_end(told: dict[str, Any], grpc_status: str) -> str:
+    """The outcome, where the statuses do not show it."""
+    outcome = told.get("outcome")
+    if outcome == "given_up":
+        return "given up"
+    if outcome == "cancelled" and not grpc_status:
+        return "cancelled"
+    has_no_error = grpc_status in ("", "CANCELLED") and told.get("http_status", 0) < 500
+    return "cut off" if outcome == "failed" and has_no_error else ""
+
+
 def _line(told: dict[str, Any]) -> str:
     """For people: when, who, what, how it ended."""
     from ..kernel.grpc_status import STATUSES
@@ -135,8 +146,9 @@ def _line(told: dict[str, Any]) -> str:
         clock,
         f"{told.get('source', '?')} -> {told.get('destination', '?')}",
         f"{told.get('method', '')} {told.get('path', '')}",
-        f"{told.get('http_status', '-')}",
+        f"{told.get('http_status') or '-'}",
         status,
+        _unusual_end(told, status),
         f"{told.get('duration_ms', 0)}ms",
         f"({told['reason']})" if told.get("reason") else "",
         f"at {told.get('sidecar', '').rpartition('/')[2]}",

@@ -15,6 +15,9 @@ NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS, OTHER_STATUS_CLASS = 0, 4, 5, 6
 GIVEN_UP_S = 0.15
 """A caller that cancels sooner has changed its mind, as with a hedged call. It did not tire of waiting."""
 
+UNANSWERED_SHARE_MAX = 0.9
+"""Hedging cannot explain more quick cancellations. Above this share of all calls they count as given up."""
+
 
 class Outcome(StrEnum):
     OK = "ok"

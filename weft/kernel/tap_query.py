@@ -37,7 +37,7 @@ class TapFilter:
     source: str = ""
     destination: str = ""
     direction: str = ""  # "inbound", "outbound"
-    failed: bool = False  # only those that failed
+    failed: bool = False  # only those that failed or were given up
 
 
 @dataclass(frozen=True, slots=True)
