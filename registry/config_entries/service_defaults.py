@@ -359,7 +359,7 @@ class AccessLogs:
     type: str = text("Type", "The log's destination; `stdout` by default.", choices=("file", "stdout"))
     path: str = text("Path", "The log file, for Type `file`.")
     sample_percent: float = number("SamplePercent", "Share of requests to log.", 0, 100, default=100.0)
-    errors: bool = flag("Errors", "Logs every failed request, even if Enabled is false.")
+    errors: bool = flag("Errors", "Logs every failed or given-up request, even if Enabled is false.")
     listener_logs: None = unsupported("DisableListenerLogs", _ENVOY)
     json_format: None = unsupported("JSONFormat", "the fields are fixed")
     text_format: None = unsupported("TextFormat", "the fields are fixed")
