@@ -81,7 +81,7 @@ def test_a_failing_node_comes_first_and_recovers(server, tab):
     node = {"Node": "vm-9", "Address": "127.0.0.9", "NodeMeta": {"rack": HOSTILE}, "Service": service}
     server.ok("PUT", "/v1/catalog/register", node | {"Check": check | {"Status": "critical"}})
     visit(tab, "nodes")
-    inspect(tab, "0 of 1 instance passing")
+    inspect(tab, "0 of 1 instance healthy")
     tab.locator("tbody a").first.click()
     inspect(tab, f"said {HOSTILE}", f"rack: {HOSTILE}", "critical")
     server.ok("PUT", "/v1/catalog/register", node | {"Check": check | {"Status": "passing"}})

@@ -1,6 +1,7 @@
 """The shell, tables and the intention matrix, against a server without access control or traffic."""
 
 import re
+from datetime import UTC, datetime
 from urllib.parse import urlencode
 
 import pytest
@@ -124,6 +125,44 @@ def test_a_hostile_name_in_the_graph_stays_text(tab, dev, ui):
     tab.route("**/v1/mesh/picture*", lambda route: route.fulfill(json=picture))
     visit(tab, ui + "mesh?idle=true")
     tab.locator(".box").first.click()
-    expect(tab.get_by_label("Details").get_by_role("heading")).to_have_text(HOSTILE)
+    expect(tab.get_by_label("Details").get_by_role("heading", level=2)).to_have_text(HOSTILE)
     expect(tab.locator("main img, body script")).to_have_count(0)
+    tab.unroute_all(behavior="wait")
+
+
+def test_the_chart_leaves_a_gap_open_and_the_slider_reads_each_step(tab, dev, ui):
+    def moment(seconds):
+        return datetime.fromtimestamp(1_800_000_000 + seconds, UTC).isoformat()
+
+    good = {"Requests": 100, "Errors": 0, "GivenUp": 0, "P99Ms": 5}
+    steps = {
+        0: good,
+        10: good | {"Requests": 0, "P99Ms": 0},
+        40: good | {"Errors": 10, "GivenUp": 30},
+        50: good,
+    }
+    history = {"StepSeconds": 10, "Points": [it | {"Time": moment(at)} for at, it in steps.items()]}
+    graph = dev.ok("GET", "/v1/mesh/graph?service=a") | {
+        "HistorySince": moment(0),
+        "HistoryUntil": moment(60),
+    }
+    tab.route("**/v1/mesh/history*", lambda route: route.fulfill(json=history))
+    tab.route("**/v1/mesh/graph*", lambda route: route.fulfill(json=graph))
+    visit(tab, ui + "service?name=a")
+    expect(tab.get_by_text("the leader has only 60 s; shaded times have no figures")).to_be_visible()
+    failures = tab.get_by_role("img", name="Failures: at most 40%")
+    spans = "(shapes) => shapes.map((it) => [it.getBBox().x, it.getBBox().width])"
+    assert failures.locator(".gap").evaluate_all(spans) == [[20, 20]]
+    assert failures.locator(".curve").evaluate_all(spans) == [[0, 10], [40, 20]]
+    slider = tab.get_by_role("slider")
+    for key, spoken in (
+        ("Home", "Requests 10/s, Failures 0%, p99 5 ms"),
+        ("ArrowRight", "Requests 0/s, Failures –, p99 –"),
+        ("ArrowRight", "no figures"),
+    ):
+        slider.press(key)
+        expect(slider).to_have_attribute("aria-valuetext", re.compile(f"{spoken}$"))
+    failures.click(position={"x": failures.bounding_box()["width"] * 42 / 60, "y": 5})
+    expect(slider).to_have_attribute("aria-valuetext", re.compile("Failures 40%"))
+    expect(tab.get_by_role("link", name="Show the mesh at this time")).to_be_visible()
     tab.unroute_all(behavior="wait")

@@ -1,4 +1,4 @@
-"""A user's tasks in Chromium, on a running mesh. `--rewrite` also writes the screenshots in docs/images."""
+"""A user's tasks in Chromium, on a running mesh. `--rewrite` also writes a screenshot in docs/images."""
 
 import re
 import time
@@ -121,15 +121,11 @@ def test_every_page_is_accessible_and_small(tab, shop, enter, canary, request, t
     visit(tab, shop.ui)
     expect(edge(tab, "orders", "payments", "failing")).to_be_attached()
     expect(edge(tab, "orders", "shipping", "denied")).to_be_attached()
-    if images != tmp_path:  # the note is there for the first half minute
-        expect(tab.get_by_text("The figures begin at")).to_have_count(0)
     for theme in "dark", "light":
         tab.emulate_media(color_scheme=theme)
         assert 4.5 <= tab.locator(".graph text").evaluate_all(LEAST_CONTRAST) <= 21
-    tab.screenshot(path=images / "ui-mesh.png")
-    for name, page in ("service", "service?name=orders"), ("intentions", "intentions"):
-        visit(tab, shop.ui + page)
-        tab.screenshot(path=images / f"ui-{name}.png")
+    visit(tab, shop.ui + "intentions")
+    tab.screenshot(path=images / "ui-intentions.png")
 
 
 def test_an_edit_in_the_matrix_has_a_preview_and_changes_the_edge(tab, shop, enter):
@@ -160,7 +156,7 @@ def test_the_keyboard_alone_finds_the_failing_edge_and_changes_its_rule(tab, sho
         pytest.fail(f"Tab does not reach {target}")
 
     shop.intend("orders", "shipping", Action="deny")
-    enter("mesh?window=10s")
+    enter("mesh?window=10s&focus=shipping")
     denied = edge(tab, "orders", "shipping", "denied")
     tab_to(denied)
     tab.keyboard.press("ArrowRight")
@@ -293,9 +289,9 @@ def test_the_address_keeps_search_time_and_selection(tab, shop, enter):
     visit(tab, tab.url)
     expect(slider).to_have_attribute("aria-valuetext", span)
     button(tab, "Live").click()
-    expect(slider).to_have_attribute("aria-valuetext", "Live")
+    expect(slider).to_have_attribute("aria-valuetext", re.compile("^Live"))
     expect(tab.locator(".box")).to_have_count(2)
-    expect(tab.get_by_label("Details").get_by_role("heading")).to_have_text("payments")
+    expect(tab.get_by_label("Details").get_by_role("heading", level=2)).to_have_text("payments")
 
 
 def assert_stays_text(tab, text=HOSTILE):

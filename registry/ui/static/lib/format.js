@@ -24,6 +24,12 @@ export const percent = (share) => (share > 0.999 && share < 1 ? ">99.9%" : `${SH
 /** @param {number} ms */
 export const millis = (ms) => (ms < 1000 ? `${SHORT.format(ms)} ms` : `${SHORT.format(ms / 1000)} s`);
 
+/** @param {number} n */
+export function bytes(n) {
+  const power = Math.min(4, Math.floor(Math.log10(Math.max(1, n)) / 3));
+  return `${SHORT.format(n / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
+}
+
 /** @param {number} seconds */
 export function duration(seconds) {
   if (seconds < 120) return `${count(seconds)} s`;

@@ -15,6 +15,7 @@ import { empty } from "./widgets.js";
  * @property {(row: Row) => string | number} [value] What the table sorts and searches by.
  * @property {(row: Row) => Child} [cell] What the table shows. The default is the value.
  * @property {boolean} [numeric]
+ * @property {boolean} [optional] The table leaves the column out while no row has a value.
  */
 
 const PAGE_ROWS = 100;
@@ -146,7 +147,8 @@ export function table({ label, columns, empty: reason, search }) {
   function update(rows) {
     all = rows;
     const { shown, pager } = paged(label, matching(), PAGE_ROWS, state.page, (page) => change({ page }));
-    if (shown.length) redraw(body, grid(label, columns, shown, header), pager);
+    const filled = columns.filter((it) => !it.optional || all.some((row) => it.value?.(row)));
+    if (shown.length) redraw(body, grid(label, filled, shown, header), pager);
     else redraw(body, empty(all.length ? "Nothing matches the search." : reason));
   }
 

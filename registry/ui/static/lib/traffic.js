@@ -1,7 +1,7 @@
 /** The API's figures and verdicts about calls, shown alike on every page. */
 
 import { h } from "./dom.js";
-import { millis, percent, rate } from "./format.js";
+import { bytes, clock, count, millis, percent, rate } from "./format.js";
 import { link } from "./router.js";
 import { badge, notice } from "./widgets.js";
 
@@ -13,36 +13,76 @@ import { badge, notice } from "./widgets.js";
  * @property {number} Requests
  * @property {number} RequestsPerSecond
  * @property {number} ErrorRate
+ * @property {number} GivenUpRate
  * @property {number} RefusedRate
  * @property {number} P50Ms
  * @property {number} P99Ms
+ * @property {number} Open
+ * @property {number} Waiting
+ * @property {number} RequestBytes
+ * @property {number} ResponseBytes
+ * @property {number} Retries
+ * @property {number} FailedMirrors
+ * @property {number} Ejections
  * @property {Record<string, number>} Reasons
  */
 /** @typedef {{Kind: string, Name: string, Source: string, Destination: string, Action: string}} Rule */
 /** @typedef {{State: string, Why: string}} Verdict */
 /** @typedef {Figures & Verdict & {Source: string, Destination: string, Rule: Rule | null}} Edge */
-/** @typedef {Figures & Verdict & {Name: string, Instances: number, Passing: number}} Service */
-/** @typedef {{Services: Service[], Edges: Edge[], Notes: string[]}} Graph */
+/** @typedef {{Origin?: boolean, FailingSince?: string | null}} Onset */
+/** @typedef {{Node: string, ID: string, State: string}} SickInstance Its checks pass. */
+/** @typedef {{Instances: number, Passing: number, SickInstances?: SickInstance[]}} Census */
+/** @typedef {Figures & Verdict & Onset & Census & {Name: string}} Service */
+/**
+ * @typedef {Record<"Window" | "Since" | "Until", string> & Record<"HistorySince" | "HistoryUntil", string | null> &
+ * {Notes: string[]}} Coverage
+ */
+/** @typedef {Coverage & {Services: Service[], Edges: Edge[]}} Graph */
 
 /**
- * The states, worst first.
+ * The states, worst first. A real failure ranks above what a rule intends.
  * @type {Record<string, Tone>}
  */
 export const TONES = {
   down: "bad",
-  denied: "denied",
   failing: "bad",
-  refused: "denied",
   degraded: "warn",
+  refused: "denied",
+  denied: "denied",
   ok: "good",
   idle: "idle",
 };
 
-/** @param {Verdict} it */
-export const rank = (it) => Object.keys(TONES).indexOf(it.State);
+/**
+ * Within one state, a service where failures begin comes first.
+ * @param {{State: string} & Onset} it
+ */
+export const rank = (it) => Object.keys(TONES).indexOf(it.State) - (it.Origin ? 0.5 : 0);
 
-/** @param {Verdict} it */
+/** @param {{State: string}} it */
 export const isSick = (it) => it.State !== "ok" && it.State !== "idle";
+
+/**
+ * The instances that pass their checks and serve their calls.
+ * @param {Census} it
+ */
+export const healthy = (it) => it.Passing - (it.SickInstances?.length ?? 0);
+
+/**
+ * The share of the calls that failed or were given up.
+ * @param {Figures} it
+ */
+export const lostShare = (it) => it.ErrorRate + (it.GivenUpRate ?? 0);
+
+/**
+ * Whether a service's failures begin there, and since when it fails.
+ * @param {Onset} it
+ */
+export function onset({ Origin, FailingSince }) {
+  const since = FailingSince && `since ${clock(FailingSince)}`;
+  if (Origin) return since ? `Failures begin here, ${since}` : "Failures begin here";
+  return since && `Failing ${since}`;
+}
 
 /** @param {{State: string}} it */
 export const stateBadge = (it) => badge(TONES[it.State], it.State);
@@ -62,31 +102,50 @@ export const serviceLink = (name) => link("service", { name }, name);
  * @param {(value: number) => string} format
  * @returns {Required<Column<Partial<Figures>>>}
  */
-function figure(title, key, format) {
+function figure(title, key, format, optional = false) {
   return {
     title,
+    optional,
     numeric: true,
     value: (it) => it[key] ?? 0,
     cell: (it) =>
       it[key]
         ? format(it[key])
-        : h("span", { class: "muted" }, it.Requests && format === percent ? "0%" : "–"),
+        : h("span", { class: "muted" }, it.Requests && it[key] === 0 && format === percent ? "0%" : "–"),
   };
 }
+
+/** @type {Required<Column<Partial<Figures>>>} */
+const BYTES = {
+  title: "Bytes",
+  numeric: true,
+  optional: true,
+  // Only bytes tell how busy an open connection is.
+  value: (it) => (it.Open ? (it.RequestBytes ?? 0) + (it.ResponseBytes ?? 0) : 0),
+  cell: (it) => bytes((it.RequestBytes ?? 0) + (it.ResponseBytes ?? 0)),
+};
 
 export const FIGURES = [
   figure("Requests", "RequestsPerSecond", rate),
   figure("Errors", "ErrorRate", percent),
+  figure("Given up", "GivenUpRate", percent),
   figure("Refused", "RefusedRate", percent),
   figure("p50", "P50Ms", millis),
   figure("p99", "P99Ms", millis),
+  figure("Waiting", "Waiting", count, true),
+  figure("Open", "Open", count, true),
+  BYTES,
+  figure("Retries", "Retries", count, true),
+  figure("Ejections", "Ejections", count, true),
+  figure("Failed mirrors", "FailedMirrors", count, true),
 ];
 
 /**
  * For `facts` and `stats`.
  * @param {Partial<Figures>} figures
  */
-export const figurePairs = (figures) => FIGURES.map((it) => [it.title, it.cell(figures)]);
+export const figurePairs = (figures) =>
+  FIGURES.filter((it) => !it.optional || it.value(figures)).map((it) => [it.title, it.cell(figures)]);
 
 /**
  * The rule behind an edge's state, as a link to its page.
@@ -111,9 +170,8 @@ export function ruleLink({ Rule: rule, Source, Destination }) {
   }
 }
 
+/** @type {Column<{State: string}>} */
+export const STATE_COLUMN = { title: "State", value: rank, cell: stateBadge };
+
 /** @type {Column<Edge>[]} */
-export const EDGE_COLUMNS = [
-  { title: "State", value: rank, cell: stateBadge },
-  ...FIGURES,
-  { title: "Rule", cell: ruleLink },
-];
+export const EDGE_COLUMNS = [STATE_COLUMN, ...FIGURES, { title: "Rule", cell: ruleLink }];

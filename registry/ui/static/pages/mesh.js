@@ -59,10 +59,9 @@ export default async function mesh(page) {
       `${picture.Small && !asTable ? picture.Height * READABLE : 0}px`,
     );
     drawing.zoom.hidden = Boolean(asTable);
-    slider.update(picture);
     if (asTable) list.update(picture.Edges);
     else drawing.update(picture, page.param("select"));
-    await details.update(picture);
+    await Promise.all([details.update(picture), slider.update(picture)]);
   }
 
   const focus = page.param("focus");

@@ -2,6 +2,7 @@
 
 import { ApiError, get, path, unless } from "../lib/api.js";
 import { h, redraw } from "../lib/dom.js";
+import { instanceBadge, watchSick } from "../lib/instances.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
 import { card, code, facts, firstTags, heading, health, tags } from "../lib/widgets.js";
@@ -20,6 +21,7 @@ export default async function node(page) {
     card("Instances", instances.element),
     card("Checks", checks.element),
   );
+  const sickOn = await watchSick(page);
   await page.poll(async () => {
     const found = await unless([404], get(path`internal/ui/node/${name}`));
     if (!found) throw new ApiError(404, `The node "${name}" does not exist, or your token may not read it.`);
@@ -28,7 +30,12 @@ export default async function node(page) {
     checks.update(Checks.sort(worstFirst));
     /** @param {string} id The node's own checks count for each instance. */
     const statusOf = (id) => Checks.find((it) => ["", id].includes(it.ServiceID))?.Status ?? "passing";
-    instances.update(Services.map((it) => ({ ...it, Status: statusOf(it.ID) })).sort(worstFirst));
+    const rows = Services.map((it) => ({
+      ...it,
+      Status: statusOf(it.ID),
+      calls: sickOn(name).find((sick) => sick.ID === it.ID),
+    }));
+    instances.update(rows.sort((a, b) => worstFirst(a, b) || Number(!a.calls) - Number(!b.calls)));
     redraw(
       about,
       facts([
@@ -59,7 +66,11 @@ function instanceTable() {
         value: (it) => it.Service,
         cell: (it) => link("service", { name: it.Proxy.DestinationServiceName ?? it.Service }, it.Service),
       },
-      { title: "Health", value: (it) => it.Status, cell: (it) => health(it.Status) },
+      {
+        title: "Health",
+        value: (it) => it.calls?.State ?? it.Status,
+        cell: (it) => instanceBadge(it.Status, it.calls),
+      },
       { title: "Port", value: (it) => it.SocketPath ?? (it.Port || "") },
       { title: "Tags", cell: (it) => firstTags(it.Tags) },
     ],

@@ -2,6 +2,7 @@
 
 import { get } from "../lib/api.js";
 import { plural } from "../lib/format.js";
+import { watchSick } from "../lib/instances.js";
 import { link } from "../lib/router.js";
 import { table } from "../lib/table.js";
 import { badge, heading, health } from "../lib/widgets.js";
@@ -26,9 +27,11 @@ export default async function nodes(page) {
     ],
   });
   page.show(heading("Nodes", { about: "The machines of this datacenter." }), list.element);
+  const sickOn = await watchSick(page);
   await page.poll(async () => {
     /** @type {Summary[]} */
     const rows = await get("internal/ui/node-summaries");
+    for (const row of rows) row.Instances.Passing -= sickOn(row.Node).length;
     list.update(rows.sort((a, b) => severity(b) - severity(a) || failing(b) - failing(a)));
   });
 }
@@ -43,5 +46,5 @@ const failing = (row) => row.Instances.Total - row.Instances.Passing;
 function instances({ Total, Passing, Critical }) {
   if (!Total) return "none";
   const tone = Critical ? "bad" : Passing < Total ? "warn" : "good";
-  return badge(tone, `${Passing} of ${plural(Total, "instance")} passing`);
+  return badge(tone, `${Passing} of ${plural(Total, "instance")} healthy`);
 }

@@ -4,7 +4,7 @@ import { get } from "../lib/api.js";
 import { LIST_POLL_MS, listServices } from "../lib/catalog.js";
 import { h, redraw } from "../lib/dom.js";
 import { compare, table } from "../lib/table.js";
-import { FIGURES, notes, rank, serviceLink, stateBadge } from "../lib/traffic.js";
+import { FIGURES, healthy, notes, onset, rank, serviceLink, stateBadge } from "../lib/traffic.js";
 import { firstTags, heading } from "../lib/widgets.js";
 
 /** @import { Summary } from "../lib/catalog.js" */
@@ -14,12 +14,19 @@ import { firstTags, heading } from "../lib/widgets.js";
 /** @type {Column<Partial<Summary> & Service>[]} */
 const COLUMNS = [
   { title: "Service", value: (it) => it.Name, cell: (it) => serviceLink(it.Name) },
-  { title: "State", value: (it) => it.State, cell: (it) => h("span", { title: it.Why }, stateBadge(it)) },
+  {
+    title: "State",
+    value: (it) => it.State,
+    cell: (it) => [
+      h("span", { title: it.Why }, stateBadge(it)),
+      it.Origin && h("small", { class: "remark onset bad" }, onset(it)),
+    ],
+  },
   {
     title: "Healthy instances",
     numeric: true,
-    value: (it) => it.Passing,
-    cell: (it) => `${it.Passing} of ${it.Instances}`,
+    value: healthy,
+    cell: (it) => `${healthy(it)} of ${it.Instances}`,
   },
   ...FIGURES,
   { title: "Mesh", value: connection },

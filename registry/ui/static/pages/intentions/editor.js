@@ -14,7 +14,7 @@ import { actionBadge, actionOf, pairName } from "./rules.js";
 /** @import { Page } from "../../lib/router.js" */
 /** @import { Intention } from "./rules.js" */
 /** @typedef {{source: string, destination: string}} Pair */
-/** @typedef {{Source: string, Destination: string, Requests: number, Effect: string}} Effect */
+/** @typedef {{Source: string, Destination: string, Requests: number, Open?: number, Effect: string}} Effect */
 /** @typedef {{Summary: string, Since: string, WouldDeny: number, Notes: string[], Edges: Effect[]}} Preview */
 
 const EXACT = "connect/intentions/exact";
@@ -133,15 +133,24 @@ async function preview(query) {
     return notice("idle", "No preview: the history keeps no paths or headers.");
   /** @type {Preview} */
   const found = await get("mesh/intention-preview", query);
-  const effects = found.Edges.slice(0, EFFECTS_MAX).map((it) =>
-    h("li", {}, `${pairName(it.Source, it.Destination)}: ${plural(it.Requests, "request")}, ${it.Effect}`),
-  );
+  const effects = found.Edges.slice(0, EFFECTS_MAX).map((it) => {
+    const traffic = [
+      it.Requests > 0 && plural(it.Requests, "request"),
+      it.Open && plural(it.Open, "open connection"),
+    ];
+    return h(
+      "li",
+      {},
+      `${pairName(it.Source, it.Destination)}: ${traffic.filter(Boolean).join(" and ")}, ${it.Effect}`,
+    );
+  });
+  const cuts = found.Edges.some((it) => it.Open);
   return [
     notice(
-      found.WouldDeny ? "warn" : "info",
+      found.WouldDeny || cuts ? "warn" : "info",
       h("strong", {}, found.Summary),
       h("p", {}, `Based on the calls since ${clock(found.Since)}.`),
-      effects.length > 1 && h("ul", {}, effects),
+      (effects.length > 1 || cuts) && h("ul", {}, effects),
     ),
     notes(found),
   ];

@@ -50,7 +50,7 @@ export function graph(select) {
      * @param {SVGElement[]} shapes
      */
     function item(part, classes, shapes) {
-      const label = `${part.Name}: ${part.State}. ${part.Why}`;
+      const label = `${part.Name}: ${part.State}. ${"Origin" in part && part.Origin ? "Failures begin here. " : ""}${part.Why}`;
       const attributes = {
         class: [...classes, TONES[part.State], isSick(part) && "sick"].filter(Boolean).join(" "),
         role: "button",
@@ -103,7 +103,9 @@ export function graph(select) {
           edgeShapes(it, labelled.includes(it)),
         ),
       ),
-      picture.Boxes.map((it) => item(it, ["box", it.Kind, it.Match && "match"], boxShapes(it))),
+      picture.Boxes.map((it) =>
+        item(it, ["box", it.Kind, it.Match && "match", Boolean(it.Origin) && "origin"], boxShapes(it)),
+      ),
     );
     frame.classList.toggle("small", picture.Small);
     viewport.resize(picture.Width, picture.Height);

@@ -1,20 +1,33 @@
 /** Beside the graph: the selected box or edge, or else all that needs attention. */
 
 import { h, redraw } from "../../lib/dom.js";
-import { count, millis, plural, rate } from "../../lib/format.js";
+import { count, millis, percent, plural, rate } from "../../lib/format.js";
+import { instanceBadge, serviceDetail, trouble } from "../../lib/instances.js";
 import { may } from "../../lib/rights.js";
 import { link } from "../../lib/router.js";
-import { figurePairs, isSick, ruleLink, serviceLink, stateBadge } from "../../lib/traffic.js";
+import {
+  figurePairs,
+  healthy,
+  isSick,
+  lostShare,
+  onset,
+  rank,
+  ruleLink,
+  serviceLink,
+  stateBadge,
+} from "../../lib/traffic.js";
 import { button, facts, notice, tags } from "../../lib/widgets.js";
 import { editIntention } from "../intentions/editor.js";
 import { serviceRights } from "../service/rights.js";
 import { find, isFolded } from "./picture.js";
 
+/** @import { Child } from "../../lib/dom.js" */
+/** @import { Figures } from "../../lib/traffic.js" */
 /** @import { Page } from "../../lib/router.js" */
 /** @import { Arrow, Box, Picture } from "./picture.js" */
 
 const LISTED_MAX = 30;
-const SLOWEST_MAX = 5;
+const BRIEF_MAX = 5; // of the slowest edges, and of a service's instances and routes
 
 /**
  * @param {Page} page
@@ -38,6 +51,7 @@ export function panel(page, select) {
           "li",
           { "data-key": it.ID },
           h("div", { class: "row spread" }, selector(it), stateBadge(it)),
+          "Kind" in it && it.Origin && h("strong", { class: "onset bad" }, onset(it)),
           isSick(it) && h("small", { class: "muted" }, it.Why),
         ),
       );
@@ -50,11 +64,8 @@ export function panel(page, select) {
 
   /** @param {Picture} picture */
   function attention({ Boxes, Edges }) {
-    const parts = [
-      ...Boxes.filter((it) => it.State === "down"),
-      ...Edges.filter(isSick),
-      ...Boxes.filter((it) => it.State !== "down" && it.Passing < it.Instances),
-    ];
+    const boxes = Boxes.filter((it) => it.Origin || it.State === "down" || healthy(it) < it.Instances);
+    const parts = [...boxes, ...Edges.filter(isSick)].sort((a, b) => rank(a) - rank(b));
     const calm = Edges.length
       ? notice("good", "No edge is failing or denied.")
       : notice("idle", "There are no calls to judge.");
@@ -65,7 +76,7 @@ export function panel(page, select) {
   function slowest({ Edges }) {
     const edges = Edges.filter((it) => it.P99Ms).sort((a, b) => b.P99Ms - a.P99Ms);
     const items = edges
-      .slice(0, SLOWEST_MAX)
+      .slice(0, BRIEF_MAX)
       .map((it) =>
         h(
           "li",
@@ -80,19 +91,30 @@ export function panel(page, select) {
    * @param {Box} box
    * @param {Picture} picture
    */
-  function boxDetails(box, picture) {
+  async function boxDetails(box, picture) {
     if (box.Kind === "folded") {
       return [
         h("p", {}, "These are the worst. Search to find the others."),
         tags(box.Members.map((focus) => link("mesh", { focus, at: page.param("at") }, focus))),
       ];
     }
+    const detail = await serviceDetail(box.Name, { at: page.param("at"), window: page.param("window") });
+    const instances = detail?.Instances.map((it) =>
+      brief(it.ID, instanceBadge(it.Status, it), it, trouble(it)),
+    );
+    const routes = detail?.Methods.length
+      ? detail.Methods.map((it) => brief(it.Method, stateBadge(it), it))
+      : detail?.Routes.map((it) => brief(`${it.Route} from ${it.Source}`, stateBadge(it), it));
     return [
+      onset(box) && h("strong", { class: "onset bad" }, onset(box)),
+      section("Instances", instances),
       facts([
         ["Service", serviceLink(box.Name)],
-        ["Requests", rate(box.RequestsPerSecond)],
+        ...(detail ? figurePairs(detail) : [["Requests", rate(box.RequestsPerSecond)]]),
       ]),
       link("mesh", { focus: box.Name, at: page.param("at") }, "Show only its neighbours"),
+      section(detail?.Methods.length ? "Methods" : "Routes", routes),
+      h("h3", {}, "Edges"),
       list(picture.Edges.filter((it) => it.from === box || it.to === box)),
     ];
   }
@@ -130,7 +152,7 @@ export function panel(page, select) {
   async function update(picture) {
     const part = find(picture, page.param("select"));
     if (!part) return redraw(element, attention(picture), slowest(picture));
-    const details = "from" in part ? await edgeDetails(part) : boxDetails(part, picture);
+    const details = "from" in part ? await edgeDetails(part) : await boxDetails(part, picture);
     if (part.ID !== page.param("select")) return; // the user chose another meanwhile
     redraw(
       element,
@@ -147,4 +169,34 @@ export function panel(page, select) {
   }
 
   return { element, update, selector };
+}
+
+/**
+ * @param {string} name
+ * @param {Child} state
+ * @param {Figures} figures
+ * @param {Child} [remarks]
+ */
+function brief(name, state, figures, remarks) {
+  const load = figures.Requests
+    ? `${rate(figures.RequestsPerSecond)} · ${percent(lostShare(figures))} failures`
+    : figures.Open > 0 && `${count(figures.Open)} open`;
+  return h(
+    "li",
+    {},
+    h("div", { class: "row spread" }, name, state),
+    remarks,
+    load && h("small", { class: "muted" }, load),
+  );
+}
+
+/**
+ * The worst few. The service's page has all.
+ * @param {string} title
+ * @param {HTMLElement[]} [items]
+ */
+function section(title, items = []) {
+  const heading = items.length > BRIEF_MAX ? `${title}: the worst of ${count(items.length)}` : title;
+  const list = h("ul", { class: "findings", "aria-label": title }, items.slice(0, BRIEF_MAX));
+  return items.length > 0 && [h("h3", {}, heading), list];
 }

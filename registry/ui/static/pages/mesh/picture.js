@@ -1,15 +1,17 @@
 /** The response of `mesh/picture`, and the ways through it. */
 
-/** @import { Edge, Verdict } from "../../lib/traffic.js" */
+import { rank } from "../../lib/traffic.js";
+
+/** @import { Census, Coverage, Edge, Onset, Verdict } from "../../lib/traffic.js" */
 
 /** @typedef {{X: number, Y: number, Width: number, Height: number, Column: number}} Place */
-/** @typedef {{Instances: number, Passing: number, RequestsPerSecond: number}} Load */
+/** @typedef {Census & Onset & {RequestsPerSecond: number}} Load */
 /** @typedef {Verdict & {ID: string, Name: string, Count: number}} Part */
 /** @typedef {Part & Place & Load & {Kind: "service" | "folded", Match: boolean, Members: string[]}} Box */
 /** @typedef {Part & Edge & {Path: string, LabelX: number, LabelY: number, from: Box, to: Box}} Arrow */
 
 /**
- * @typedef {object} Picture
+ * @typedef {object} Drawing
  * @property {Box[]} Boxes By column, then row.
  * @property {Arrow[]} Edges Worst first.
  * @property {number} Width
@@ -17,14 +19,10 @@
  * @property {"right" | "down"} Direction Of the calls.
  * @property {boolean} Small Whether each label has a place of its own, and the layout fits the given width.
  * @property {string} Empty Why there are no boxes.
- * @property {string[]} Notes
- * @property {string} Since
- * @property {string} Until
- * @property {string | null} HistorySince
- * @property {string | null} HistoryUntil
  * @property {Record<"Services" | "Edges" | "Folded" | "EdgesNotDrawn", number> & {States: Record<string,
  * number>}} Totals
  */
+/** @typedef {Drawing & Coverage} Picture */
 
 /**
  * Gives each edge its two boxes, an id and a name.
@@ -39,6 +37,7 @@ export function connect(picture) {
     edge.Name = `${edge.from.Name} → ${edge.to.Name}`;
     if (isFolded(edge)) edge.Rule = null; // no single rule decides a sum of edges
   }
+  picture.Edges.sort((a, b) => rank(a) - rank(b));
   return picture;
 }
 

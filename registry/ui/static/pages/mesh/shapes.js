@@ -1,8 +1,8 @@
 /** What a box, an edge and its label look like. No text leaves its rectangle, whatever the font. */
 
 import { svg } from "../../lib/dom.js";
-import { millis, percent, rate } from "../../lib/format.js";
-import { isSick, TONES } from "../../lib/traffic.js";
+import { bytes, count, millis, percent, plural, rate } from "../../lib/format.js";
+import { healthy, isSick, lostShare, TONES } from "../../lib/traffic.js";
 import { SHAPES } from "../../lib/widgets.js";
 
 /** @import { Arrow, Box } from "./picture.js" */
@@ -73,9 +73,15 @@ export function edgeShapes(edge, labelled) {
  */
 function caption(edge) {
   const { State: state, RequestsPerSecond: perSecond } = edge;
-  if (TONES[state] === "denied") return [state, rate(perSecond)];
-  if (isSick(edge)) return [state, percent(edge.ErrorRate)];
-  return [rate(perSecond), edge.P99Ms ? `p99 ${millis(edge.P99Ms)}` : state];
+  const open = edge.Open > 0 && `${count(edge.Open)} open`;
+  if (TONES[state] === "denied") return [state, (!perSecond && open) || rate(perSecond)];
+  if (isSick(edge)) {
+    if (lostShare(edge)) return [state, percent(lostShare(edge))];
+    return [state, edge.Waiting ? `${count(edge.Waiting)} waiting` : "no answer"];
+  }
+  if (open && !perSecond)
+    return [plural(edge.Open, "connection"), bytes(edge.RequestBytes + edge.ResponseBytes)];
+  return [rate(perSecond), edge.P99Ms ? `p99 ${millis(edge.P99Ms)}` : open || state];
 }
 
 /** @param {Arrow} edge */
@@ -100,13 +106,13 @@ export function boxShapes(box) {
   const { X: x, Y: y, Width: width, Height: height } = box;
   const middle = y + height / 2;
   const room = width - 44;
-  const instances = box.Instances && box.Kind !== "folded" ? ` · ${box.Passing} of ${box.Instances} up` : "";
+  const instances = box.Instances && box.Kind !== "folded" ? ` · ${healthy(box)} of ${box.Instances} up` : "";
   return [
     svg("rect", { x, y, width, height, rx: 10 }),
     svg("circle", { cx: x + 20, cy: middle, r: 12 }),
     mark(box.State, x + 20, middle),
     line(shorten(box.Name, room), "name", x + 38, middle - 3, room),
-    line(box.State + instances, "plain", x + 38, middle + 13, room),
+    line(box.Origin ? "failures begin here" : box.State + instances, "plain", x + 38, middle + 13, room),
   ];
 }
 

@@ -2,31 +2,26 @@
 
 import { h } from "../../lib/dom.js";
 import { clock } from "../../lib/format.js";
+import { historyChart } from "../../lib/history.js";
 import { button } from "../../lib/widgets.js";
+import { find } from "./picture.js";
 
 /** @import { Page } from "../../lib/router.js" */
 /** @import { Picture } from "./picture.js" */
 
-const STEP_S = 10;
-const WINDOWS = ["10s", "30s", "60s"];
-
-/** @param {string | null} moment */
-const unixSeconds = (moment) => String(moment ? Date.parse(moment) / 1000 : 0);
+const WINDOWS = ["10s", "30s", "60s", "5m", "15m", "1h"];
 
 /** @param {Page} page */
 export function timeline(page) {
-  const slider = h("input", { type: "range", step: STEP_S, "aria-label": "Time" });
-  const oldest = h("small", { class: "muted" });
-  const span = h("span", { class: "numeric" });
+  const chart = historyChart((at) => change({ at }));
+  const span = h("small", { class: "numeric" });
   const live = button("Live", () => change({ at: "" }));
   const length = h(
     "select",
     { "aria-label": "Window" },
-    WINDOWS.map((value) => h("option", { value }, `Last ${value}`)),
+    WINDOWS.map((value) => h("option", { value }, value)),
   );
-  length.value = page.param("window") || "30s";
-  length.onchange = () => change({ window: length.value, at: "" });
-  slider.oninput = () => change({ at: slider.value === slider.max ? "" : slider.value });
+  length.onchange = () => change({ window: length.value });
 
   /** @param {Record<string, string>} state */
   function change(state) {
@@ -35,17 +30,16 @@ export function timeline(page) {
   }
 
   /** @param {Picture} picture */
-  function update(picture) {
-    const at = page.param("at");
-    slider.disabled = !picture.HistorySince;
-    slider.min = unixSeconds(picture.HistorySince);
-    slider.max = unixSeconds(picture.HistoryUntil);
-    slider.value = at || slider.max;
-    oldest.textContent = picture.HistorySince && clock(picture.HistorySince);
+  async function update(picture) {
+    const part = find(picture, page.param("select"));
+    const box = part && ("to" in part ? part.to : part);
+    length.value = page.param("window") || picture.Window;
     span.textContent = `${clock(picture.Since)} – ${clock(picture.Until)}`;
-    slider.ariaValueText = at ? span.textContent : "Live";
-    live.ariaPressed = String(!at);
+    live.ariaPressed = String(!page.param("at"));
+    const service = box?.Kind === "service" ? box.Name : page.param("focus");
+    await chart.update(picture, service, () => page.param("at"));
   }
 
-  return { element: h("div", { class: "row timeline" }, oldest, slider, span, length, live), update };
+  const controls = h("div", { class: "controls" }, h("div", { class: "row" }, length, live), span);
+  return { element: h("div", { class: "row timeline" }, chart.element, controls), update };
 }

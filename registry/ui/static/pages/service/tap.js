@@ -9,19 +9,22 @@ import { badge, button, card } from "../../lib/widgets.js";
 
 /**
  * @typedef {Record<"source" | "destination" | "method" | "path" | "reason" | "sidecar", string> &
- * {time: number, http_status?: number, grpc_status?: number, duration_ms?: number}} Call
+ * {time: number, outcome?: string, http_status?: number, grpc_status?: number, duration_ms?: number}} Call
  */
 
 const ROWS_MAX = 100;
 const BOUNDS = { rate: 20, seconds: 600 };
 const DRAW_MS = 500;
+/** @type {Record<string, import("../../lib/widgets.js").Tone>} */
+const TONES = { ok: "good", client_error: "warn", failed: "bad", given_up: "bad", cancelled: "idle" };
 
 /** @type {import("../../lib/table.js").Column<Call>[]} */
 const COLUMNS = [
   { title: "Time", cell: (it) => clock(it.time * 1000) },
   { title: "Call", cell: (it) => `${it.source ?? "unknown"} → ${it.destination}` },
   { title: "Request", cell: (it) => h("code", {}, it.method, " ", it.path) },
-  { title: "Status", cell: outcome },
+  { title: "Outcome", cell: outcome },
+  { title: "Status", cell: statusOf },
   {
     title: "Duration",
     numeric: true,
@@ -117,11 +120,16 @@ async function* jsonLines(response) {
   }
 }
 
+/**
+ * An older sidecar names no outcome.
+ * @param {Call} call
+ */
+function outcome({ outcome: word, reason }) {
+  if (reason === "denied") return badge("denied", reason);
+  return word ? badge(TONES[word] ?? "idle", word.replace("_", " ")) : h("span", { class: "muted" }, "–");
+}
+
 /** @param {Call} call */
-function outcome({ http_status: http = 0, grpc_status: grpc, reason }) {
-  const word = [grpc === undefined ? http : `gRPC ${grpc}`, reason].filter(Boolean).join(" ");
-  if (reason === "denied") return badge("denied", word);
-  if (reason || http >= 500) return badge("bad", word);
-  if (!word) return badge("idle", "no status");
-  return badge(grpc || http >= 400 ? "warn" : "good", word);
+function statusOf({ http_status: http, grpc_status: grpc, reason }) {
+  return [grpc === undefined ? http : `gRPC ${grpc}`, reason].filter(Boolean).join(" ") || "none";
 }

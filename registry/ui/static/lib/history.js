@@ -1,0 +1,198 @@
+/** Requests, failures and latency over the last hour, above a slider that reads any moment of them. */
+
+import { get, unless } from "./api.js";
+import { h, redraw, stateful, svg } from "./dom.js";
+import { clock, duration, millis, percent, rate } from "./format.js";
+
+/** @import { Coverage } from "./traffic.js" */
+
+/** @typedef {Record<"Requests" | "Errors" | "GivenUp" | "P50Ms" | "P99Ms", number> & {Time: string}} Point */
+/** @typedef {Point & {start: number, end: number, perSecond: number}} Step Times are Unix seconds. */
+/**
+ * @typedef {object} Series
+ * @property {string} title
+ * @property {string} tone
+ * @property {(step: Step) => number | null} value Null where the step has none.
+ * @property {(value: number) => string} format
+ * @property {number} scale The least value at the top, so that a trifle draws no mountain.
+ */
+
+const STEP_S = 10;
+const HOUR_S = 3600;
+const HEIGHT = 100;
+
+/** @type {Series[]} */
+const SERIES = [
+  { title: "Requests", tone: "info", value: (it) => it.perSecond, format: rate, scale: 1 },
+  {
+    title: "Failures",
+    tone: "bad",
+    value: (it) => (it.Requests ? (it.Errors + it.GivenUp) / it.Requests : null),
+    format: percent,
+    scale: 0.05,
+  },
+  { title: "p99", tone: "idle", value: (it) => it.P99Ms || null, format: millis, scale: 1 },
+];
+
+/** @param {string | null} moment */
+const unixSeconds = (moment) => (moment ? Date.parse(moment) / 1000 : 0);
+
+/** @param {(at: string) => unknown} pick Gets the chosen moment in Unix seconds, or "" for the present. */
+export function historyChart(pick) {
+  const rows = h("div", { class: "series" });
+  const axis = h("small", { class: "axis muted" });
+  const slider = h("input", { type: "range", step: STEP_S, "aria-label": "Time" });
+  slider.oninput = () => pick(slider.value === slider.max ? "" : slider.value);
+  /** @type {Step[] | null} */
+  let steps = null;
+  let [since, until, loaded, subject, chosen] = [0, 0, "", "", ""];
+
+  /** @param {MouseEvent} event */
+  function momentAt({ x, currentTarget }) {
+    const { left, width } = /** @type {Element} */ (currentTarget).getBoundingClientRect();
+    return Math.round(since + ((x - left) / width) * (until - since));
+  }
+
+  /** @param {number} [hovered] */
+  function draw(hovered) {
+    const at = hovered ?? Number(chosen || until);
+    const step = steps?.find((it) => it.start <= at && at < it.end + Number(it.end >= until - 1));
+    const values = SERIES.map((it) => reading(it, step));
+    const pointer = {
+      onpointermove: (/** @type {MouseEvent} */ event) => draw(momentAt(event)),
+      onpointerleave: () => draw(),
+      onclick: (/** @type {MouseEvent} */ event) => {
+        slider.value = String(momentAt(event));
+        slider.dispatchEvent(new Event("input"));
+      },
+    };
+    const shown = steps ?? [];
+    const cursor = at < until && svg("path", { class: "cursor", d: `M${at - since} 0V${HEIGHT}` });
+    redraw(
+      rows,
+      steps &&
+        SERIES.map((it, row) => [
+          h("span", { class: "muted" }, it.title),
+          h("strong", { class: "numeric" }, values[row]),
+          plot(it, shown, [since, until], pointer, cursor),
+        ]),
+    );
+    redraw(
+      axis,
+      h("span", {}, until > 0 && clock(since * 1000)),
+      h(
+        "span",
+        {},
+        at < until ? `${subject} at ${clock(at * 1000)}` : caption(subject, steps, until - since),
+      ),
+      h("span", {}, until > 0 && clock(until * 1000)),
+    );
+    const spoken = step ? SERIES.map((it, row) => `${it.title} ${values[row]}`).join(", ") : "no figures";
+    if (!hovered) slider.ariaValueText = `${chosen ? clock(at * 1000) : "Live"}: ${spoken}`;
+  }
+
+  /**
+   * Asks the leader only when its history has grown.
+   * @param {Coverage} coverage
+   * @param {string} service Empty for all calls.
+   * @param {() => string} at
+   */
+  async function update({ HistorySince, HistoryUntil }, service, at) {
+    const wanted = `${service} ${HistoryUntil}`;
+    if (wanted !== loaded) steps = stepsOf(await unless([403, 404], get("mesh/history", { service })));
+    [since, until, loaded, chosen] = [unixSeconds(HistorySince), unixSeconds(HistoryUntil), wanted, at()];
+    subject = service ? `Calls to ${service}` : "All calls";
+    slider.disabled = !until;
+    slider.min = String(since);
+    slider.max = String(since + Math.round((until - since) / STEP_S) * STEP_S);
+    slider.value = chosen || slider.max;
+    const isHovered = rows.querySelector("svg:hover");
+    if (!isHovered || chosen) draw();
+  }
+
+  return { element: stateful(h("div", { class: "history" }, rows, slider, axis)), update };
+}
+
+/**
+ * @param {{StepSeconds: number, Points: Point[]} | null} history Null where the leader does not tell it.
+ * @returns {Step[] | null}
+ */
+function stepsOf(history) {
+  if (!history) return null;
+  const { StepSeconds: length, Points: points } = history;
+  return points.map((it, at) => {
+    const [start, next] = [it, points[at + 1]].map((point) => unixSeconds(point?.Time));
+    const end = next && next - start < 1.5 * length ? next : start + length;
+    return { ...it, start, end, perSecond: it.Requests / length };
+  });
+}
+
+/**
+ * @param {Series} series
+ * @param {Step | undefined} step
+ */
+function reading(series, step) {
+  const value = step ? series.value(step) : null;
+  return value === null ? "–" : series.format(value);
+}
+
+/**
+ * @param {string} subject
+ * @param {Step[] | null} steps
+ * @param {number} seconds
+ */
+function caption(subject, steps, seconds) {
+  if (!steps) return "";
+  if (!steps.length) return "The leader has no history yet";
+  const span = seconds < HOUR_S - 60 ? `: the leader has only ${duration(seconds)}` : " in the last hour";
+  return subject + span + (runs(steps).length > 1 ? "; shaded times have no figures" : "");
+}
+
+/**
+ * Splits steps at each gap.
+ * @param {Step[]} steps
+ */
+function runs(steps) {
+  /** @type {Step[][]} */
+  const found = [];
+  for (const [at, step] of steps.entries()) {
+    if (steps[at - 1]?.end === step.start) found[found.length - 1].push(step);
+    else found.push([step]);
+  }
+  return found;
+}
+
+/**
+ * Each step is level for its whole length, and no line crosses a time without a value.
+ * @param {Series} series
+ * @param {Step[]} steps
+ * @param {number[]} span
+ * @param {import("./dom.js").Attributes} pointer
+ * @param {import("./dom.js").Child} cursor
+ */
+function plot({ title, tone, value, format, scale }, steps, [since, until], pointer, cursor) {
+  const known = steps.filter((it) => value(it) !== null);
+  const level = (/** @type {Step} */ it) => value(it) ?? 0;
+  const peak = known.reduce((a, b) => (level(b) > level(a) ? b : a), known[0]);
+  const top = Math.max(scale, peak ? level(peak) : 0);
+  const y = (/** @type {Step} */ it) => (HEIGHT * (1 - (0.9 * level(it)) / top)).toFixed(1);
+  const curves = runs(known).map((run) => {
+    const line = `M${run[0].start - since} ${y(run[0])}${run.map((it) => `V${y(it)}H${it.end - since}`).join("")}`;
+    return [
+      svg("path", { class: "area", d: `${line}V${HEIGHT}H${run[0].start - since}Z` }),
+      svg("path", { class: "curve", d: line }),
+    ];
+  });
+  const ends = [since, ...runs(steps).flatMap((it) => [it[0].start, it[it.length - 1].end]), until];
+  const gaps = ends.map((start, at) => {
+    const width = at % 2 ? 0 : ends[at + 1] - start;
+    return width > STEP_S / 2 && svg("rect", { class: "gap", x: start - since, width, height: HEIGHT });
+  });
+  const highest = peak && level(peak) > 0 && format(level(peak));
+  const label = `${title}: ${highest ? `at most ${highest}, at ${clock(peak.Time)}` : "none"}`;
+  const frame = { viewBox: `0 0 ${until - since || 1} ${HEIGHT}`, preserveAspectRatio: "none" };
+  return [
+    svg("svg", { class: tone, role: "img", "aria-label": label, ...frame, ...pointer }, gaps, curves, cursor),
+    h("small", { class: "muted numeric", "aria-hidden": "true" }, highest && `max ${highest}`),
+  ];
+}

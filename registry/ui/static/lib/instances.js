@@ -1,0 +1,64 @@
+/** The health of an instance is the worse of its checks and of its calls. */
+
+import { get, path, unless } from "./api.js";
+import { LIST_POLL_MS } from "./catalog.js";
+import { h } from "./dom.js";
+import { clock, plural } from "./format.js";
+import { isSick, stateBadge } from "./traffic.js";
+import { badge, health } from "./widgets.js";
+
+/** @import { Coverage, Figures, Graph, Onset, SickInstance, Verdict } from "./traffic.js" */
+
+/** @typedef {Figures & Verdict & Onset & {Node: string, ID: string, Status: string, EjectedBy: number}} Measured */
+/** @typedef {Figures & {Source: string, Route: string, Target: string, State: string}} Route */
+/** @typedef {Figures & {Method: string, State: string}} Method */
+/** @typedef {Coverage & Figures & {Instances: Measured[], Routes: Route[], Methods: Method[]}} Detail */
+
+/**
+ * A service's figures by instance, route and method. Null if the leader does not tell them.
+ * @param {string} name
+ * @param {import("./api.js").Query} [query]
+ * @returns {Promise<Detail | null>}
+ */
+export const serviceDetail = (name, query) => unless([403, 404], get(path`mesh/service/${name}`, query));
+
+/**
+ * Follows the instances whose checks pass and whose calls fail. The catalog's pages also work without a leader.
+ * @param {import("./router.js").Page} page
+ * @returns {Promise<(node: string) => SickInstance[]>}
+ */
+export async function watchSick(page) {
+  /** @type {Map<string, SickInstance[]>} */
+  let byNode = new Map();
+  await page.poll(async () => {
+    /** @type {Graph | null} */
+    const graph = await get("mesh/graph", { edges: "false", all: true }).catch(() => null);
+    byNode = Map.groupBy(graph?.Services.flatMap((it) => it.SickInstances ?? []) ?? [], (it) => it.Node);
+  }, LIST_POLL_MS);
+  return (node) => byNode.get(node) ?? [];
+}
+
+/**
+ * @param {string} status Of its checks.
+ * @param {Measured | SickInstance | undefined} calls
+ */
+export function instanceBadge(status, calls) {
+  if (status !== "critical" && calls) {
+    if (isSick(calls)) return stateBadge(calls);
+    if (!("EjectedBy" in calls) || calls.EjectedBy) return badge("warn", "ejected");
+  }
+  return health(status || "gone");
+}
+
+/**
+ * What is wrong with an instance's calls, and since when.
+ * @param {Measured | undefined} it
+ */
+export function trouble(it) {
+  const lines = it && [
+    it.FailingSince && h("strong", {}, `Failing since ${clock(it.FailingSince)}`),
+    isSick(it) && it.Why,
+    it.EjectedBy > 0 && `Ejected by ${plural(it.EjectedBy, "caller")}`,
+  ];
+  return lines?.filter(Boolean).map((line) => h("small", { class: "remark" }, line));
+}
