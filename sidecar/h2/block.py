@@ -49,6 +49,7 @@ class Head:
         "authority",
         "content_length",
         "fields",
+        "fields_id",
         "grpc_status",
         "kind",
         "method",
@@ -64,6 +65,7 @@ class Head:
     def __init__(self, kind: Kind, fields: tuple[Field, ...]) -> None:
         self.kind = kind
         self.fields = fields  # pseudo-header fields first, then the others, in wire order
+        self.fields_id = id(fields)  # the key of an encoder's memo; cheaper than a call for each block
         self.method = b""  # of requests, like the next three; b"" where absent
         self.scheme = b""
         self.path = b""

@@ -404,7 +404,7 @@ class Downstream(Connection, asyncio.Protocol):
         endpoint = exchange.endpoint
         if (
             status == plan.usual_status
-            and 0 < http_status < 400
+            and http_status < 400
             and seconds < LONG_S
             and endpoint is not None
             and not endpoint.failing

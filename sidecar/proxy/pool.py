@@ -199,7 +199,8 @@ class Pool:
         for key, ejection in self.ejected.items():
             if before.get(key) is not ejection:
                 self.series.ejections += 1
-                self.telemetry.recent.eject((self.series.target, key))
+                if self.series.target:  # an egress gateway's pools have none
+                    self.telemetry.recent.eject((self.series.target, key))
                 seconds = round(ejection.until - self.outbox.clock())
                 log.warning("instance ejected", **where, instance=key, cause=ejection.cause, seconds=seconds)
         for key in (before.keys() - self.ejected.keys()) & self.endpoints.keys():

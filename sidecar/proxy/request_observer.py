@@ -22,6 +22,8 @@ from .tracing import PPM, SpanIds, Tracer
 if TYPE_CHECKING:
     from .downstream import Downstream
 
+_OK = Outcome.OK
+
 
 class RequestObserver:
     """`begin` is called with each new exchange; `end` with those that it has hung itself on."""
@@ -45,8 +47,9 @@ class RequestObserver:
     def end(self, exchange: Exchange, seconds: float) -> None:
         """The exchange is over, `seconds` after it began."""
         sinks, policy = self._sinks, self._policy
-        outcome = outcome_of(exchange, seconds)
-        failed = outcome.is_bad
+        is_usual = exchange.grpc_status == exchange.plan.usual_status and 0 < exchange.http_status < 400
+        outcome = _OK if is_usual else outcome_of(exchange, seconds)
+        failed = not is_usual and outcome.is_bad
         logged = policy.logs and self._is_logged(failed)
         taps = self._taps(exchange, failed) if sinks.taps else ()
         exported = exchange.span is not None and policy.otlp_endpoint

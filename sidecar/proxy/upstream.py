@@ -188,8 +188,9 @@ class Upstream(Connection, asyncio.Protocol):
         out = self.out
         if not out:
             self.dirty.append(self)
-        if len(encoded) <= LARGE_BLOCK_BYTES:
-            out.append(_pack(len(encoded), HEADERS, END_HEADERS + end, sid))
+        size = len(encoded)
+        if size <= LARGE_BLOCK_BYTES:
+            out.append(_pack(size, HEADERS, END_HEADERS + end, sid))
             out.append(encoded)
         else:
             self.write_large(sid, encoded, end)
@@ -284,7 +285,7 @@ class Upstream(Connection, asyncio.Protocol):
             exchange.http_status = head.status
             if head.grpc_status >= 0:
                 exchange.grpc_status = head.grpc_status
-            if head.status in NO_CONTENT or exchange.plan.head_only:
+            if head.status in NO_CONTENT or plan.head_only:
                 stream.left = 0  # RFC 9110 section 6.4.1: whatever content-length says, no content
             elif head.content_length >= 0:
                 stream.left = head.content_length
@@ -293,14 +294,15 @@ class Upstream(Connection, asyncio.Protocol):
                     return
         if exchange.parked is None:
             there = exchange.conn
-            encoded = there.encoded.get(id(head.fields))
+            encoded = there.encoded.get(head.fields_id)
             if encoded is None or decoded.extra.wire:
                 encoded = there.encoder.encode(head.fields, decoded.extra)
             out = there.out
             if not out:
                 there.dirty.append(there)
-            if len(encoded) <= LARGE_BLOCK_BYTES:
-                out.append(_pack(len(encoded), HEADERS, END_HEADERS + end, exchange.sid))
+            size = len(encoded)
+            if size <= LARGE_BLOCK_BYTES:
+                out.append(_pack(size, HEADERS, END_HEADERS + end, exchange.sid))
                 out.append(encoded)
             else:
                 there.write_large(exchange.sid, encoded, end)
