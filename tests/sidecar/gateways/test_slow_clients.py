@@ -103,3 +103,12 @@ async def test_a_head_has_its_time_however_it_drips_and_however_long_the_client_
             writer.write(b"a")
             await seconds_pass(1, *edge.engines.values())
         assert b"HTTP/1.1 408 " in await reader.read()
+
+
+async def test_a_client_that_leaves_an_ingress_unanswered_has_given_up(edge, monkeypatch):
+    monkeypatch.setattr("weft.kernel.outcomes.GIVEN_UP_S", 0.0)
+    async with calling(edge.port) as (_, writer):
+        writer.write(HTTP1["RequestBody"][0])
+        await waiting(edge, lambda conn: conn.streams)
+    counted = edge.engines["edge"].telemetry.all_series.values()
+    await until(lambda: sum(it.given_up for it in counted) == 1, "the ingress counts it")

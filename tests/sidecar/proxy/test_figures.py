@@ -22,7 +22,8 @@ from sidecar.telemetry import stats
 from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import Telemetry
 from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
-from tests.support.http1 import calling, raw_app
+from tests.sidecar.gateways.test_slow_clients import SOCKET
+from tests.support.http1 import aiohttp_app, calling, raw_app
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
 from tests.support.switch import Clock, Mesh, all_to, outbound_port, seconds_pass, target_id, with_rules
 from tests.support.waiting import until
@@ -207,6 +208,43 @@ async def test_a_call_that_the_called_side_cuts_has_failed(world: World, app: An
         assert 'grpc_status="none"' in metric and 'status_class="none"' in metric
 
 
+@pytest.mark.parametrize("ender", ["server", "lost connection"])
+async def test_a_call_that_ends_at_its_deadline_has_exceeded_it(world: World, ender: str):
+    """grpc-go's server resets such a call."""
+    calls = await world.start(silent)
+    calls.begin(grpc(grpc_timeout="100S"))
+    await world.arrived()
+    world.clock.now += 99
+    if ender == "server":
+        world.app.wires[-1].reset(1)
+    else:
+        calls.wire.close()
+    assert (await world.agree_on("failed"))["grpc_status"] == 4
+
+
+async def test_a_grpc_answer_without_trailers_has_failed(world: World):
+    await (await world.start(answers(200, b"body"))).make()
+    await world.agree_on("failed")
+
+
+@pytest.mark.parametrize(("rest", "word"), [(b"", "cancelled"), (b"no size\r\n", "client_error")])
+async def test_a_broken_upload_is_no_failure_of_the_service(world: World, rest: bytes, word: str):
+    await world.start(silent)
+    async with calling(world.port) as (reader, writer):
+        writer.write(b"PUT / HTTP/1.1\r\nhost: orders\r\ntransfer-encoding: chunked\r\n\r\n" + rest)
+        writer.write_eof()
+        await reader.read()
+    assert outcomes(*(await world.caller.ended()).calls) == {word: 1}
+
+
+async def test_retries_over_budget_are_logged_once(world: World):
+    peer = await world.peer(refuses(14))
+    calls = await world.call([peer.port], retry=dataclasses.replace(RETRY, budget_percent=0, budget_min=0))
+    with capture_logs() as logs:
+        await calls.many(3)
+    assert [(it["event"], it["destination"]) for it in logs] == [("retry over budget", "orders")]
+
+
 async def test_a_caller_gives_up_while_its_retry_waits(world: World):
     peer = await world.peer(refuses(14))
     calls = await world.call([peer.port], retry=RETRY)
@@ -282,6 +320,20 @@ async def test_a_tcp_connection_is_open_and_never_waits(world: World, is_pooled:
             (it,) = (await side.ended()).calls
             assert (outcomes(it), it.open, it.request_bytes, it.response_bytes) == ({"ok": 1}, 0, 3, 6)
             assert len(side.lines("weft_stream_bytes_total")) == 2
+
+
+async def test_a_websocket_is_open_and_its_bytes_count(world: World):
+    async with aiohttp_app() as app:
+        await world.start(app, Protocol.HTTP)
+        async with calling(world.port) as (reader, writer):
+            writer.write(SOCKET)
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"\x89\x82\0\0\0\0hi")  # a ping
+            await reader.readuntil(b"\x8a\x02hi")
+            world.clock.now += 1
+            for side in (world.caller, world.callee):
+                (it,) = side.take().calls
+                assert (it.open, it.waiting, it.request_bytes, it.response_bytes) == (1, 0, 8, 4)
 
 
 # --- instances, methods, mirrors ---

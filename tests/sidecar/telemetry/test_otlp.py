@@ -20,6 +20,7 @@ from sidecar.telemetry.stats import Direction, Telemetry
 from tests.support.otlp import PARENT, SPAN, TRACE, Received, ended, grpc_collector, http_collector, values
 from tests.support.processes import free_port
 from tests.support.waiting import until
+from weft.kernel.outcomes import Outcome
 
 NOWHERE = "grpc://127.0.0.1:1"
 
@@ -77,6 +78,9 @@ async def test_a_collector_gets_the_span(
         (ended(Direction.OUTBOUND, status=5), True),
         (ended(Direction.INBOUND, status=5), False),  # NOT_FOUND is no failure of the server
         (ended(Direction.INBOUND, status=13), True),
+        (ended(Direction.OUTBOUND, status=1), False),
+        (replace(ended(Direction.INBOUND, status=1), http_status=0, outcome=Outcome.GIVEN_UP), True),
+        (replace(ended(Direction.INBOUND, grpc=False, status=200), outcome=Outcome.FAILED), True),
         (ended(Direction.OUTBOUND, grpc=False, status=404), True),
         (ended(Direction.INBOUND, grpc=False, status=404), False),
         (ended(Direction.INBOUND, grpc=False, status=503), True),
