@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from .pool import Pool
     from .upstream import Upstream
 
-_LATE = LOCAL_REPLIES[DeadlineExceeded]
+_LATE, _LOST = LOCAL_REPLIES[DeadlineExceeded], LOCAL_REPLIES[UpstreamLost]
 _ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE  # a well instance closes connections too
 
 
@@ -162,6 +162,9 @@ def _stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, code
     exchange, pool = cast(Exchange, stream.peer), upstream.pool
     _blame(upstream.endpoint, failures.blame_at_once(kind))
     upstream.take_back(stream)
+    if _was_tunnel(exchange) and _ends_tunnel(exchange, upstream, kind):
+        exchange.conn.reset_stream(exchange, code if code >= 0 else ErrorCode.INTERNAL_ERROR)
+        return
     failure = Failure(
         kind,
         pool.name,
@@ -171,6 +174,20 @@ def _stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, code
         stray=_is_stray(exchange),
     )
     _settle(exchange, upstream.endpoint, failure)
+
+
+def _ends_tunnel(exchange: Exchange, upstream: "Upstream", kind: FailureKind) -> bool:
+    """Whether a reset is no failure here. Servers such as PostgreSQL reset a connection at its goodbye.
+
+    That reset can overtake the caller's end, so only the caller's sidecar can judge it.
+    """
+    if exchange.conn.has_left(exchange):
+        return True
+    is_of_application = exchange.conn.proven is not None and kind is FailureKind.CONNECTION_LOST
+    if is_of_application:
+        problem = f"weft: lost the connection to {upstream.pool.name}"
+        exchange.conn.report(_LOST.reason, destination=exchange.plan.series.call.destination, problem=problem)
+    return is_of_application
 
 
 def malformed(upstream: "Upstream", exchange: Exchange, detail: str) -> None:
@@ -396,7 +413,7 @@ def _enter_budget(exchange: Exchange, request_state: RequestState) -> bool:
     else:
         _over_budget(plan.pool)
         message = f"weft: {plan.pool.name} failed, and the retry budget stayed full"
-        answer(exchange, LOCAL_REPLIES[UpstreamLost], message)
+        answer(exchange, _LOST, message)
     return False
 
 

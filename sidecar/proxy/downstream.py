@@ -435,6 +435,10 @@ class Downstream(Connection, asyncio.Protocol):
         """Whether the exchange stands for a TCP connection, whose client waits for no head."""
         return exchange.block.head.method == b"CONNECT"
 
+    def has_left(self, tunnel: Exchange) -> bool:
+        """Whether the caller has ended the tunnel, as far as is known here."""
+        return bool(tunnel.state & RECV_DONE)
+
     def on_reset(self, stream: Stream, code: int) -> None:
         """The caller cancelled."""
         exchange = cast(Exchange, stream)

@@ -464,6 +464,10 @@ class Http1Downstream(Downstream):
         """The client of a forward proxy does wait for the answer to its CONNECT."""
         return self.tunnel and super().carries_tcp(exchange)
 
+    def has_left(self, tunnel: Exchange) -> bool:
+        """A local caller may have ended only its sending, and would see a reset."""
+        return self.ended and not (self.manager.is_local and self.aio is not None and still_reads(self.aio))
+
     def drain(self) -> None:
         """The next answer says that it is the last. A connection is not closed while its caller believes that
         it may ask on it: a request that crosses the close is lost (RFC 9112 section 9.6)."""

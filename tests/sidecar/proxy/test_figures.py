@@ -322,6 +322,28 @@ async def test_a_tcp_connection_is_open_and_never_waits(world: World, is_pooled:
             assert len(side.lines("weft_stream_bytes_total")) == 2
 
 
+@pytest.mark.parametrize(("caller", "word"), [("left", "ok"), ("reads on", "failed"), ("stays", "failed")])
+async def test_a_tcp_reset_is_a_failure_only_if_the_caller_sees_it(world: World, caller: str, word: str):
+    """PostgreSQL exits at psql's Terminate, and leaves its TLS close_notify unread."""
+
+    async def postgres(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(await reader.read(99))
+        await reader.read(1)
+        reset_at_close(writer.transport)
+        writer.transport.abort()
+
+    async with raw_app(postgres) as app:
+        await world.start(app, Protocol.TCP)
+        async with calling(world.port) as (reader, writer):
+            writer.write(b"\0\1\2")
+            await reader.readexactly(3)
+            acts = {"left": writer.close, "reads on": writer.write_eof, "stays": lambda: writer.write(b"?")}
+            acts[caller]()
+            told = await world.caller.ended()
+        assert (outcomes(*told.calls), len(told.instances)) == ({word: 1}, word == "failed")
+        assert outcomes(*(await world.callee.ended()).calls) == {"ok": 1}
+
+
 async def test_a_websocket_is_open_and_its_bytes_count(world: World):
     async with aiohttp_app() as app:
         await world.start(app, Protocol.HTTP)
