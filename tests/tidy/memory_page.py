@@ -80,6 +80,15 @@ SCOPES = (
                 "count",
                 'counted as `"other"`',
             ),
+            *(
+                Row(what, f"telemetry.stats:{name}", "count", beyond)
+                for what, name, beyond in (
+                    ("Series of served gRPC methods", "METHODS_MAX", 'counted as `"other"`'),
+                    ("Series of other gRPC methods", "UNPROVEN_METHODS_MAX", 'counted as `"other"`'),
+                    ("Instances in one report", "INSTANCES_MAX", "left out"),
+                    ("Refused hosts in one report", "REFUSED_HOSTS_MAX", 'counted as `"other"`'),
+                )
+            ),
             Row(
                 "Labelled counters of each other metric",
                 "telemetry.stats:COUNTS_MAX",
