@@ -10,7 +10,7 @@ from ..measurements.verdict import Health
 from . import read_rights
 from .handling import Call
 from .respond import Reply
-from .service_states import ServiceState, judged
+from .service_states import ServiceState, failures, judged
 from .traffic_view import TrafficView, answer_once
 from .views import Json
 
@@ -34,7 +34,23 @@ def _document(view: TrafficView) -> Steps[Json]:
     for flow in flows if has_edges else ():
         edges.append(_edge(view, flow, calls[flow.source, flow.destination]))
         yield
-    return {**view.coverage(), "Services": services, "Edges": edges}
+    return {
+        **view.coverage(),
+        "Services": services,
+        "Edges": edges,
+        "RefusedHosts": _refused_hosts(view, only),
+    }
+
+
+def _refused_hosts(view: TrafficView, only: str) -> list[Json]:
+    """Most calls first."""
+    hosts = (it for it in view.traffic.refused_hosts.items() if only in ("", it[0][0]))
+    return [
+        {"Source": source, "Host": host, "Requests": requests}
+        for (source, host), requests in view.call.read_filter.keep(
+            hosts, lambda _, it: view.may_read(it[0][0])
+        )
+    ]
 
 
 def _listed(view: TrafficView) -> set[str]:
@@ -51,6 +67,7 @@ def _service(view: TrafficView, name: str, state: ServiceState) -> Json:
         **view.rates(view.traffic.total(state.inbound)),
         "State": state.health.word,
         "Why": state.why(view),
+        **failures(view, (state,)),
     }
 
 

@@ -13,7 +13,7 @@ from ..ui.picture.layout import is_small, lay_out
 from .errors import BadRequest
 from .handling import Call
 from .respond import Reply
-from .service_states import ServiceState, judged
+from .service_states import ServiceState, failures, judged
 from .traffic_view import TrafficView, answer_once
 from .views import Json
 
@@ -111,6 +111,7 @@ def _box(
         "Column": box.column,
         "State": members[0].health.word,
         "Why": _why(view, members),
+        **failures(view, members),
         "Instances": sum(it.instances for it in members),
         "Passing": sum(it.passing for it in members),
         "RequestsPerSecond": round(requests / view.traffic.span_s, 3),

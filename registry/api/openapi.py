@@ -78,9 +78,11 @@ _OWN: dict[str, dict[str, Json]] = {
     "/v1/mesh/dead-ends": {"kind": _TEXT, "name": _TEXT},
     "/v1/mesh/proxies": {"service": _TEXT, "state": _TEXT},
     "/v1/mesh/graph": dict.fromkeys(("window", "at", "service", "edges", "all"), _TEXT),
+    "/v1/mesh/history": {"service": _TEXT},
     "/v1/mesh/intention-preview": dict.fromkeys(("source", "destination", "action"), _TEXT),
     "/v1/mesh/picture": dict.fromkeys(("window", "at", "focus", "search", "idle", "width"), _TEXT),
     "/v1/mesh/proxy/:service": {"instance": _TEXT, "without": _TEXT},
+    "/v1/mesh/service/:service": dict.fromkeys(("window", "at"), _TEXT),
     "/v1/mesh/tap/:service": {
         **dict.fromkeys((*TAP_FIELDS, "limit"), _TEXT),
         "direction": {"type": "string", "enum": ["inbound", "outbound"]},

@@ -1,14 +1,18 @@
-"""The finished figures of each pair of services over one span of time."""
+"""The finished figures of each pair of services, and of each instance, over one span of time."""
 
+import math
 from collections import Counter, defaultdict
-from collections.abc import Generator, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
+from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
+
+from .gauges import Level
 from .graph import Link, links, service_and_subset
 from .reasons import DENIED, unpack_reasons
-from .tally import Edge, Row, Tally
-from .window import Batch
+from .tally import HOST, INSTANCE, METHOD, TROUBLE, Edge, Part, Row, Tally
+from .window import Batch, K
 
 T = TypeVar("T")
 Steps = Generator[None, None, T]
@@ -18,22 +22,44 @@ Pair = tuple[str, str]
 Arrival = tuple[str, int, int]
 """The service that a route ended at, the requests to it, and how many of them intentions denied."""
 
+UNANSWERED_MIN = 5  # fewer quick cancellations prove nothing, even if there is no other call
+HOSTS_MAX = 200  # of one span; those with most calls stay
+TOTAL_MAX = 2**53  # absurd reports must not add up to more than JSON holds
+
 
 class Figures(NamedTuple):
-    """`errors` and `refused` never overlap."""
+    """`errors`, `refused` and `given_up` never overlap. The last three are gauges, at the end of the span."""
 
-    requests: int
-    errors: int
-    refused: int
-    p50_us: int
-    p99_us: int
-    reasons: Mapping[str, int]
+    requests: int = 0
+    errors: int = 0
+    refused: int = 0
+    p50_us: int = 0
+    p99_us: int = 0
+    reasons: Mapping[str, int] = {}
+    given_up: int = 0
+    request_bytes: int = 0
+    response_bytes: int = 0
+    retries: int = 0
+    failed_mirrors: int = 0
+    ejections: int = 0
+    open: int = 0
+    waiting: int = 0
+    stalled: int = 0
+
+    @property
+    def bad(self) -> int:
+        """The ended calls that count against the called service."""
+        return self.errors + self.given_up
+
+
+NO_FIGURES = Figures()
 
 
 class Flow(NamedTuple):
     """Calls from one service to another. `rerouted` is empty if all of them went to `destination`.
 
-    `by_caller` is False if only the called side reported them.
+    `by_caller` is False if only the called side reported them. The calls that one instance received are a
+    flow too: its `source` is the instance key.
     """
 
     source: str
@@ -41,6 +67,8 @@ class Flow(NamedTuple):
     figures: Figures
     rerouted: Sequence[Arrival] = ()
     by_caller: bool = True
+    onset_s: float | None = None  # when its failures began
+    dead_ends: Sequence[str] = ()  # in the history: the services outside the mesh at which calls failed
 
     @property
     def arrivals(self) -> Sequence[Arrival]:
@@ -56,61 +84,169 @@ class LeftOut(NamedTuple):
     lost: int = 0  # a bound was reached, or a server's report did not arrive
     not_allowed: int = 0  # a sidecar reported them as not refused, though intentions deny them
 
+    @classmethod
+    def of(cls, parts: Iterable["LeftOut"]) -> "LeftOut":
+        return cls(*map(sum, zip(cls(), *parts, strict=True)))
+
+
+class Reports(NamedTuple):
+    """What the window holds of a span, and the gauges at its end."""
+
+    calls: Sequence[Batch[Edge]]
+    parts: Sequence[Batch[Part]]
+    open_calls: Mapping[Edge, Level]
+    open_parts: Mapping[Part, Level]
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Traffic:
-    """The flows of one span, by name. Rates are per `span_s`. A step of the history has no `links`."""
+    """The flows of one span, by name. Rates are per `span_s`. The history has no `links` and no `reports`."""
 
     since_s: float
     until_s: float
     span_s: float
     left_out: LeftOut
     flows: Sequence[Flow] = ()
+    instances: Sequence[Flow] = ()
+    refused_hosts: Mapping[Pair, int] = field(default_factory=dict)  # by service and host
+    ejected: Mapping[Pair, int] = field(default_factory=dict)  # callers, by instance key and service
     links: Mapping[Pair, Link] = field(default_factory=dict)
+    reports: Reports | None = None
 
     def total(self, flows: Sequence[Flow]) -> Figures:
-        """Of some flows together. The history has no histograms, so there the highest quantile stands."""
-        if len(flows) == 1:
-            return flows[0].figures
-        if self.links or not flows:
-            return figures_of(Tally.of(self.links[it.source, it.destination].calls for it in flows))
-        requests, errors, refused, p50s, p99s, reasons = zip(*(it.figures for it in flows), strict=True)
-        all_reasons = sum(map(Counter, filter(None, reasons)), Counter[str]())
-        return Figures(sum(requests), sum(errors), sum(refused), max(p50s), max(p99s), dict(all_reasons))
+        """Of some flows together."""
+        if len(flows) <= 1 or not self.links:
+            return together([it.figures for it in flows])
+        found = figures_of(Tally.of(self.links[it.source, it.destination].calls for it in flows))
+        return found._replace(given_up=sum(it.figures.given_up for it in flows))
+
+
+def together(parts: Sequence[Figures]) -> Figures:
+    """Without histograms: p50 is the geometric mean by calls, and p99 is the highest."""
+    if len(parts) <= 1:
+        return parts[0] if parts else NO_FIGURES
+    requests, errors, refused, p50s, p99s, reasons, *others = zip(*parts, strict=True)
+    p50_us = mean_us(
+        sum(map(weighted, requests, p50s)), sum(n for n, it in zip(requests, p50s, strict=True) if it)
+    )
+    all_reasons = dict(sum(map(Counter, filter(None, reasons)), Counter[str]()))
+    return Figures(
+        sum(requests), sum(errors), sum(refused), p50_us, max(p99s), all_reasons, *map(sum, others)
+    )
+
+
+def weighted(requests: int, p50_us: int) -> float:
+    return requests * math.log(p50_us or 1)
+
+
+def mean_us(weighted_sum: float, timed_requests: int) -> int:
+    return round(math.exp(weighted_sum / timed_requests)) if timed_requests else 0
 
 
 def figures_of(tally: Tally) -> Figures:
-    p50_s, p99_s = tally.quantiles_s(0.5, 0.99)
-    reasons = unpack_reasons(tally.reasons)
-    return Figures(tally.ended, tally.failed, tally.refused, round(p50_s * 1e6), round(p99_s * 1e6), reasons)
+    p50_s, p99_s = tally.quantiles_s(0.5, 0.99) if tally.ended else (0.0, 0.0)
+    given_up, unanswered = tally.given_up, tally.unanswered
+    if unanswered >= UNANSWERED_MIN and unanswered > (tally.ended - tally.refused) * UNANSWERED_SHARE_MAX:
+        given_up = unanswered
+    return Figures(
+        tally.ended, tally.failed, tally.refused, round(p50_s * 1e6), round(p99_s * 1e6),
+        unpack_reasons(tally.reasons), given_up, tally.request_bytes, tally.response_bytes, tally.retries,
+        tally.failed_mirrors, tally.ejections, tally.open, tally.waiting, tally.stalled,
+    )  # fmt: skip
 
 
-def add_up(
-    batches: Iterable[Batch], *, with_links: bool = False
-) -> Steps[tuple[list[Flow], dict[Pair, Link]]]:
+def add_up(reports: Reports, *, with_links: bool = False) -> Steps[tuple[list[Flow], dict[Pair, Link]]]:
     """The flows of these reports, and on request the link behind each."""
     by_source: dict[str, dict[Edge, list[Row]]] = defaultdict(lambda: defaultdict(list))
-    for batch in batches:
+    for batch in reports.calls:
         for edge, row in zip(batch.edges, batch.rows, strict=True):
             by_source[edge.source][edge].append(row)
         yield
+    levels = reports.open_calls
+    for edge in levels:
+        by_source[edge.source].setdefault(edge, [])
     flows, by_pair = [], {}
     for source in sorted(by_source):
-        for link in links({edge: Tally.of_rows(rows) for edge, rows in by_source.pop(source).items()}):
-            figures = figures_of(link.calls)
-            flows.append(Flow(source, link.destination, figures, _rerouted(link), bool(link.targets)))
-            if with_links:
-                by_pair[source, link.destination] = link
+        for link in links({it: _tally(rows, levels.get(it)) for it, rows in by_source.pop(source).items()}):
+            if (figures := figures_of(link.calls)) != NO_FIGURES:
+                flows.append(Flow(source, link.destination, figures, _rerouted(link), bool(link.targets)))
+                if with_links:
+                    by_pair[source, link.destination] = link
         yield
     return flows, by_pair
+
+
+def _tally(rows: Sequence[Row], level: Level | None) -> Tally:
+    tally = Tally.of_rows(rows) if rows else Tally()
+    tally.open, tally.waiting, tally.stalled = level or (0, 0, 0)
+    return tally
+
+
+def _tallies(
+    batches: Iterable[Batch[K]], levels: Mapping[K, Level], wanted: Callable[[K], bool]
+) -> Steps[dict[K, Tally]]:
+    rows_of: dict[K, list[Row]] = {key: [] for key in levels if wanted(key)}
+    for batch in batches:
+        for key, row in zip(batch.edges, batch.rows, strict=True):
+            if wanted(key):
+                rows_of.setdefault(key, []).append(row)
+        yield
+    found = {}
+    for key, rows in rows_of.items():
+        found[key] = _tally(rows, levels.get(key))
+        yield
+    return found
 
 
 def _rerouted(link: Link) -> Sequence[Arrival]:
     services = [service_and_subset(target)[0] or link.destination for target in link.targets]
     if services.count(link.destination) == len(services):
         return ()
-    found = [
+    return ranked(
         (service, tally.ended, unpack_reasons(tally.reasons).get(DENIED, 0))
         for service, tally in zip(services, link.targets.values(), strict=True)
-    ]
-    return sorted(found, key=lambda it: (-it[2], -it[1], it[0]))
+    )
+
+
+def ranked(arrivals: Iterable[Arrival]) -> list[Arrival]:
+    return sorted(arrivals, key=lambda it: (-it[2], -it[1], it[0]))
+
+
+def add_up_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], dict[Pair, int]]]:
+    """The `instances`, `refused_hosts` and `ejected` of these reports."""
+    tallies = yield from _tallies(reports.parts, reports.open_parts, lambda it: it.kind != METHOD)
+    instances, ejected = [], {}
+    for service, key in sorted({it[1:] for it in tallies if it.kind != HOST}):
+        own = tallies.get(Part(INSTANCE, service, key)) or Tally()
+        if seen := tallies.get(Part(TROUBLE, service, key)):
+            _add_callers_word(own, seen)
+            if seen.open:
+                ejected[key, service] = seen.open
+        instances.append(Flow(key, service, figures_of(own)))
+        yield
+    hosts = {(it.service, it.name): tally.ended for it, tally in tallies.items() if it.kind == HOST}
+    return instances, most_refused(hosts), ejected
+
+
+def _add_callers_word(own: Tally, seen: Tally) -> None:
+    """A dead sidecar reports nothing. A small difference only means that the reports came at other times."""
+    own.ejections = seen.ejections
+    known = own.failed + own.unanswered
+    if seen.failed > 2 * known:
+        own.ended += seen.failed - known
+        own.failed += seen.failed - known
+
+
+def most_refused(hosts: Mapping[Pair, int]) -> dict[Pair, int]:
+    return dict(Counter(hosts).most_common(HOSTS_MAX))
+
+
+def routes_to(reports: Reports, service: str) -> Steps[dict[Edge, Tally]]:
+    """The calls that name the service, as their callers count them."""
+    return _tallies(
+        reports.calls, reports.open_calls, lambda it: it.destination == service and not it.inbound
+    )
+
+
+def methods_of(reports: Reports, service: str) -> Steps[dict[Part, Tally]]:
+    return _tallies(reports.parts, reports.open_parts, lambda it: it.service == service and it.kind == METHOD)

@@ -37,8 +37,11 @@ def links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
         link = reached.get((edge.source, edge.destination))
         if link is None:
             _count(found, edge, tally)
-        elif link.calls.coarse and tally.refused > link.calls.refused:
+            continue
+        if link.calls.coarse and tally.refused > link.calls.refused:
             link.calls = _with_refusals(link.calls, tally)
+        if tally.open and not (link.calls.open or link.calls.request_bytes or link.calls.response_bytes):
+            link.calls = _with_streams(link.calls, tally)
     return tuple(found[pair] for pair in sorted(found))
 
 
@@ -58,12 +61,20 @@ def _count(found: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None
 def _with_refusals(calls: Tally, called: Tally) -> Tally:
     """An older sidecar does not report why its calls were refused. The called side knows."""
     made = Tally.of((calls,))
-    made.refused = min(called.refused, calls.ended - calls.failed - calls.unanswered)
+    made.count_as_refused(min(called.refused, calls.ended - calls.failed - calls.unanswered))
     reasons = unpack_reasons(calls.reasons)
     for reason, count in unpack_reasons(called.reasons).items():
         if reason in REFUSALS:
             reasons[reason] = count * made.refused // called.refused
     made.reasons = pack_reasons(reasons)
+    return made
+
+
+def _with_streams(calls: Tally, called: Tally) -> Tally:
+    """An older sidecar does not report its open calls either."""
+    made = Tally.of((calls,))
+    made.open, made.waiting, made.stalled = called.open, called.waiting, called.stalled
+    made.request_bytes, made.response_bytes = called.request_bytes, called.response_bytes
     return made
 
 

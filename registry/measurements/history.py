@@ -1,70 +1,134 @@
 """The last hour, in compressed steps of 10 s. A step keeps counters and quantiles, but no histogram.
 
+The history also keeps the sums of each minute and of each ten minutes. A long window is thus a few blocks.
+
 Both sidecars report a call, and their reports can fall into neighbouring steps. The history counts the
 call once: it drops the called side's flow if the caller reported that pair one step earlier or later.
 """
 
-import zlib
-from collections import deque
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 
-import orjson
-
-from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic
+from .columns import CHUNK_FLOWS, Chunk, Columns, Sum, columns_of, only, packed
+from .flows import Figures, Flow, LeftOut, Pair, Steps, Traffic, most_refused, together
 
 STEP_S = 10
 HOUR_S = 3600
-BYTES_MAX = 96 * 1024 * 1024  # of all steps; a busy pair takes some 10 bytes in each
+MINUTE_STEPS = 6
+SUM_STEPS = (MINUTE_STEPS, 60)  # each divides the next
+BYTES_MAX = 128 * 1024 * 1024  # of all blocks; a busy pair takes some 15 bytes in each
 PAIRS_MAX = 100_000  # in the totals, each some 300 bytes
-_CHUNK_FLOWS = 1000  # packed or unpacked at once, in about 2 ms
 
 Totals = dict[Pair, tuple[int, int]]
 """Requests and denials, by the caller and the service where they arrived."""
 
 
-class _Step(NamedTuple):
+@dataclass(slots=True, eq=False)
+class Block:
+    """One step, or the sum of `steps` of them. `number` counts the steps before it."""
+
+    number: int
+    steps: int
     since_s: float
     until_s: float
     left_out: LeftOut
-    chunks: list[bytes]
-    repeated: set[Pair]  # flows in the chunks that the next step counts
+    flows: list[Chunk]
+    instances: list[Chunk]
+    refused_hosts: Mapping[Pair, int]
+    total: Figures  # of all flows
+    repeated: set[Pair] = field(default_factory=set)  # flows in the chunks that the next step counts
 
-    def flows(self, chunk: bytes) -> list[Flow]:
-        return _without(_unpack(chunk), self.repeated)
+    @property
+    def bytes(self) -> int:
+        return sum(len(it.data) for it in (*self.flows, *self.instances))
+
+    def columns(self, chunk: Chunk, repeated: set[Pair] | None = None) -> Columns:
+        columns, repeated = chunk.columns(), repeated or self.repeated
+        if not repeated:
+            return columns
+        pairs = zip(columns["source"], columns["destination"], strict=True)
+        return only(columns, [it not in repeated for it in pairs])
 
 
 class History:
     """Beyond a bound it forgets its oldest steps early."""
 
     def __init__(self) -> None:
-        self.steps: deque[_Step] = deque()  # oldest first
+        self.steps: deque[Block] = deque()  # oldest first
+        self.sums: dict[tuple[int, int], Block] = {}  # by their number and their steps
         self.totals: Totals = {}
         self.bytes = 0
+        self._recorded = 0
         self._by_callers: set[Pair] = set()  # what callers reported in the newest step
         self._by_called: list[Flow] = []  # what only the called side reported in it
+        self._callers_total = Figures()  # of the others in it
 
     def record(self, step: Traffic) -> Steps[None]:
-        chunks, by_callers, by_called = [], set[Pair](), list[Flow]()
-        for start in range(0, len(step.flows), _CHUNK_FLOWS):
-            if flows := _without(step.flows[start : start + _CHUNK_FLOWS], self._by_callers):
-                chunks.append(_pack(flows))
-                _count(self.totals, flows)
-                by_callers |= _reported_by_callers(flows)
-                by_called += (it for it in flows if not it.by_caller)
+        flows = _without(step.flows, self._by_callers)
+        by_callers, parts = set[Pair](), []
+        for start in range(0, len(flows), CHUNK_FLOWS):
+            some = flows[start : start + CHUNK_FLOWS]
+            _count(self.totals, some)
+            by_callers |= _reported_by_callers(some)
+            parts.append(together([it.figures for it in some if it.by_caller]))
             yield
         if repeated := self._repeated(by_callers):
             _count(self.totals, repeated, -1)
-            self.steps[-1].repeated.update((it.source, it.destination) for it in repeated)
-        self._by_callers, self._by_called = by_callers, by_called
-        self.steps.append(_Step(step.since_s, step.until_s, step.left_out, chunks, set()))
-        self.bytes += sum(map(len, chunks))
+            self.steps[-1].repeated.update(it[:2] for it in repeated)
+            self.steps[-1].total = self._total(_without(self._by_called, by_callers))
+        self._by_callers, self._by_called = by_callers, [it for it in flows if not it.by_caller]
+        self._callers_total = together(parts)
+        yield from self._sum_up()
+        block = yield from self._block(self._recorded, 1, step, flows, self._total(self._by_called))
+        self.steps.append(block)
+        self._recorded += 1
         while self.steps and self._is_too_long(step.until_s):
-            oldest = self.steps.popleft()
-            for chunk in oldest.chunks:
-                self.bytes -= len(chunk)
-                _count(self.totals, oldest.flows(chunk), -1)
-                yield
+            yield from self._forget_oldest()
+
+    def _total(self, by_called: Iterable[Flow]) -> Figures:
+        return together([self._callers_total, *(it.figures for it in by_called)])
+
+    def _block(
+        self, number: int, steps: int, span: Traffic, flows: Sequence[Flow], total: Figures
+    ) -> Steps[Block]:
+        chunks, instances = (yield from packed(flows)), (yield from packed(span.instances))
+        times = span.since_s, span.until_s
+        block = Block(number, steps, *times, span.left_out, chunks, instances, span.refused_hosts, total)
+        self.bytes += block.bytes
+        return block
+
+    def _sum_up(self) -> Steps[None]:
+        """The recorded steps are final now, so the sums that end with them can be made."""
+        for steps in SUM_STEPS:
+            first = self._recorded - steps
+            if first % steps == 0 and self.steps and self.steps[0].number <= first:
+                blocks = self._cover(first, self._recorded)
+                span = yield from _added(blocks)
+                total = together([it.total for it in blocks])
+                self.sums[first, steps] = yield from self._block(first, steps, span, span.flows, total)
+
+    def _forget_oldest(self) -> Steps[None]:
+        oldest = self.steps.popleft()
+        sums = (self.sums.pop((oldest.number, it), None) for it in SUM_STEPS)
+        self.bytes -= sum(it.bytes for it in (oldest, *sums) if it)
+        for chunk in oldest.flows:
+            _count(self.totals, _without(chunk.flows(), oldest.repeated), -1)
+            yield
+
+    def _is_too_long(self, now_s: float) -> bool:
+        is_old = round(now_s - self.steps[0].until_s) >= HOUR_S
+        return is_old or self.bytes > BYTES_MAX or len(self.totals) > PAIRS_MAX
+
+    def _cover(self, first: int, end: int) -> list[Block]:
+        """The fewest blocks that hold the steps from `first` to before `end`, as far as they are kept."""
+        blocks, oldest = [], self.steps[0].number if self.steps else end
+        first = max(first, oldest)
+        while first < end:
+            sums = (self.sums.get((first, it)) for it in reversed(SUM_STEPS) if first + it <= end)
+            blocks.append(next(filter(None, sums), None) or self.steps[first - oldest])
+            first += blocks[-1].steps
+        return blocks
 
     def totals_with(self, later: Sequence[Flow]) -> Totals:
         """The totals, with the flows of the seconds after the newest step."""
@@ -75,22 +139,88 @@ class History:
 
     def _repeated(self, by_callers: set[Pair]) -> list[Flow]:
         """The flows of the newest step that callers reported after it."""
-        return [it for it in self._by_called if (it.source, it.destination) in by_callers and self.steps]
+        return [it for it in self._by_called if it[:2] in by_callers and self.steps]
 
-    def _is_too_long(self, now_s: float) -> bool:
-        is_old = round(now_s - self.steps[0].until_s) >= HOUR_S
-        return is_old or self.bytes > BYTES_MAX or len(self.totals) > PAIRS_MAX
-
-    def at(self, at_s: float) -> Steps[Traffic | None]:
+    def step_at(self, at_s: float) -> Block | None:
         """The step that holds this moment. The newest also stands for the one that is being measured."""
         step = next((it for it in reversed(self.steps) if it.since_s <= at_s), None)
         if step is None or at_s >= step.until_s + (STEP_S if step is self.steps[-1] else 0):
             return None
-        flows: list[Flow] = []
-        for chunk in step.chunks:
-            flows += step.flows(chunk)
+        return step
+
+    def ending_with(self, last: Block, steps: int) -> Steps[Traffic]:
+        return _added(self._cover(last.number + 1 - steps, last.number + 1))
+
+    def before(self, later: Traffic, steps: int) -> Steps[Traffic]:
+        """The newest steps, and the seconds after them."""
+        repeated = {it[:2] for it in self._repeated(_reported_by_callers(later.flows))}
+        rest = later, _without(later.flows, self._by_callers), repeated
+        return _added(self._cover(self._recorded - steps, self._recorded), rest)
+
+    def minutes(self) -> list[Block]:
+        return [it for it in self.sums.values() if it.steps == MINUTE_STEPS]
+
+
+def _added(
+    blocks: Sequence[Block], rest: tuple[Traffic, Sequence[Flow], set[Pair]] | None = None
+) -> Steps[Traffic]:
+    """`rest` is the span after the blocks, its flows that count, and the last block's flows that do not."""
+    flows, instances = Sum(), Sum()
+    for block in blocks:
+        flows.next_span()
+        instances.next_span()
+        for chunk in block.flows:
+            flows.add(block.columns(chunk, rest[2] if rest and block is blocks[-1] else None))
             yield
-        return Traffic(step.since_s, step.until_s, STEP_S, step.left_out, flows)
+        for chunk in block.instances:
+            instances.add(chunk.columns())
+            yield
+    spans: list[Block | Traffic] = [*blocks]
+    span_s: float = STEP_S * sum(it.steps for it in blocks)
+    if rest:
+        later = rest[0]
+        spans.append(later)
+        span_s += later.span_s
+        for total, some in ((flows, rest[1]), (instances, later.instances)):
+            total.next_span()
+            for columns in _in_columns(some):
+                total.add(columns)
+                yield
+    hosts = Counter[Pair]()
+    for it in spans:
+        hosts.update(it.refused_hosts)
+    return Traffic(
+        spans[0].since_s,
+        spans[-1].until_s,
+        span_s,
+        LeftOut.of(it.left_out for it in spans),
+        (yield from flows.flows()),
+        (yield from instances.flows()),
+        most_refused(hosts),
+        rest[0].ejected if rest else {},
+    )
+
+
+def _in_columns(flows: Sequence[Flow]) -> Iterator[Columns]:
+    return (columns_of(flows[at : at + CHUNK_FLOWS]) for at in range(0, len(flows), CHUNK_FLOWS))
+
+
+def chunks_to(block: Block, service: str) -> list[Chunk]:
+    """Those that may hold calls to the service; all for ""."""
+    return [it for it in block.flows if not service or it.first <= service <= it.last]
+
+
+def total_of(block: Block, service: str, may_read: Callable[[str], bool]) -> Steps[Figures]:
+    """The calls between readable services. `service` is the called one, or "" for any."""
+    parts = []
+    for chunk in chunks_to(block, service):
+        columns = block.columns(chunk)
+        pairs = zip(columns["source"], columns["destination"], strict=True)
+        wanted = [service in ("", called) and may_read(called) and may_read(it) for it, called in pairs]
+        columns = only(columns, wanted)
+        parts.append(together(list(map(Figures, *(columns[it] for it in Figures._fields)))))
+        yield
+    return together(parts)
 
 
 def _reported_by_callers(flows: Iterable[Flow]) -> set[Pair]:
@@ -112,15 +242,3 @@ def _count(totals: Totals, flows: Iterable[Flow], sign: int = 1) -> None:
                 totals[pair] = left, had_denied + sign * denied
             else:
                 totals.pop(pair, None)
-
-
-def _pack(flows: Iterable[Flow]) -> bytes:
-    """Column by column, which compresses better than rows."""
-    sources, destinations, figures, rerouted, by_caller = zip(*flows, strict=True)
-    columns = [sources, destinations, rerouted, by_caller, *zip(*figures, strict=True)]
-    return zlib.compress(orjson.dumps(columns), 1)
-
-
-def _unpack(chunk: bytes) -> Iterable[Flow]:
-    sources, destinations, rerouted, by_caller, *figures = orjson.loads(zlib.decompress(chunk))
-    return map(Flow, sources, destinations, map(Figures, *figures), rerouted, by_caller)

@@ -1,12 +1,12 @@
 """What a change to one intention would have done to the calls that were measured."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from ..catalog.state import State
 from ..catalog.tables.intentions import INTENTIONS
 from ..intentions.match import candidates, default_for
-from .flows import Steps
+from .flows import Pair, Steps
 from .history import Totals
 from .verdict import is_ruled
 
@@ -27,17 +27,25 @@ class Effect(NamedTuple):
     destination: str
     requests: int
     action: str
+    open: int  # connections and streams that a denial would cut
 
 
-def effects(state: State, change: Change, totals: Totals, default_allow: bool) -> Steps[list[Effect]]:
-    """Largest first."""
+def effects(
+    state: State, change: Change, totals: Totals, open_calls: Mapping[Pair, int], default_allow: bool
+) -> Steps[list[Effect]]:
+    """Those that cut open connections first, then the largest."""
     found = []
-    for (source, service), (requests, denied) in totals.items():
-        action = _action_after(state, change, source, service, default_allow)
-        if changed := {"deny": requests - denied, "allow": denied, "permissions": requests}.get(action):
-            found.append(Effect(source, service, changed, action))
+    for pair in totals.keys() | open_calls.keys():
+        action, (requests, denied) = (
+            _action_after(state, change, *pair, default_allow),
+            totals.get(pair, (0, 0)),
+        )
+        changed = {"deny": requests - denied, "allow": denied, "permissions": requests}.get(action, 0)
+        cut = open_calls.get(pair, 0) if action == "deny" else 0
+        if changed or cut:
+            found.append(Effect(*pair, changed, action, cut))
         yield
-    return sorted(found, key=lambda it: (-it.requests, it))
+    return sorted(found, key=lambda it: (not it.open, -it.requests, it))
 
 
 def _action_after(state: State, change: Change, source: str, service: str, default_allow: bool) -> str:
@@ -61,14 +69,18 @@ def summary(found: Sequence[Effect]) -> str:
     """As in "This would have denied 312 requests from web."."""
     phrases = {"deny": "denied {}", "allow": "allowed {}", "permissions": "left {} to permissions"}
     parts = [
-        phrase.format(_requests(some))
+        phrase.format(_counted("request", some))
         for action, phrase in phrases.items()
-        if (some := [it for it in found if it.action == action])
+        if (some := [(it.source, it.requests) for it in found if it.action == action and it.requests])
     ]
-    return f"This would have {' and '.join(parts) or 'changed no request'}."
+    past = f"This would have {' and '.join(parts) or 'changed no request'}."
+    if cut := [(it.source, it.open) for it in found if it.open]:
+        words = _counted("open connection", cut)
+        return f"{past} It would cut {words}." if parts else f"This would cut {words}."
+    return past
 
 
-def _requests(found: Sequence[Effect]) -> str:
-    total, callers = sum(it.requests for it in found), list(dict.fromkeys(it.source for it in found))
+def _counted(noun: str, counts: Sequence[tuple[str, int]]) -> str:
+    total, callers = sum(count for _, count in counts), list(dict.fromkeys(caller for caller, _ in counts))
     more = f" and {len(callers) - _NAMED_MAX} more" if len(callers) > _NAMED_MAX else ""
-    return f"{total:,} request{'s' * (total != 1)} from {', '.join(callers[:_NAMED_MAX])}{more}"
+    return f"{total:,} {noun}{'s' * (total != 1)} from {', '.join(callers[:_NAMED_MAX])}{more}"

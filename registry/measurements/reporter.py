@@ -5,7 +5,7 @@ and for failed calls to a service outside the mesh.
 Where something is decided by it, the instance that tells it is named, so that its word can be weighed.
 """
 
-from functools import partial
+from functools import lru_cache, partial
 from operator import is_
 from typing import NamedTuple
 
@@ -13,15 +13,17 @@ from weft.kernel.peers import split_qualified
 from weft.pb.mesh.v1.observe_pb2 import Measurements
 
 from ..catalog.health import read_service
+from ..catalog.imported import entries_of
 from ..catalog.state import WATCH_EVERYTHING, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.experiments import EXPERIMENTS
-from ..catalog.tables.imported_services import IMPORTED_SERVICES
+from ..catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
 from ..catalog.tables.intentions import INTENTIONS, Intention
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import (
     SERVICES_BY_CONNECT,
     Service,
+    get_instance,
     instance_key,
     sidecars_of,
     split_instance_key,
@@ -30,11 +32,11 @@ from ..discovery_chain.compile import compile_chain
 from ..errors import ImpossibleChain
 from ..intentions.match import check
 from ..mesh.rows import row_of
-from .graph import arrives_at
+from .graph import arrives_at, service_and_subset
 from .monitored import Monitored, judged_by
 from .pace import PERIODS_S, period_s
-from .tally import Edge
-from .wire import CALLS_MAX, Counted, of_sidecar
+from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
+from .wire import CALLS_MAX, COUNT_MAX, NAME_CHARS_MAX, Counted, Parts, of_sidecar, parts_of_sidecar
 
 PAIRS_MAX = 65_536  # then all are forgotten
 GRACE_REPORTS = 2  # after an intention turns to deny, so many reports may still hold calls from before
@@ -48,6 +50,13 @@ class Ruling(NamedTuple):
     action: str  # allow, deny or permissions
     intention: Intention | None  # None: the default decides
     lets_any_in: bool
+
+
+class Report(NamedTuple):
+    """What counts of one message of a sidecar."""
+
+    calls: list[tuple[Edge, Tally]]
+    parts: list[tuple[Part, Tally]]
 
 
 class Rules:
@@ -114,6 +123,32 @@ class Reporter:
         self._allowed_in: dict[Edge, int] = {}  # the last report in which each edge was allowed
         self._credits: dict[Edge, Edge | None] = {}
         self._credits_of: tuple[object, ...] = (None,) * 4
+
+    def read(self, state: State, message: Measurements) -> Report:
+        """Raises InvalidMeasurement."""
+        found = Report(list(self.count(state, message)), list(parts_of_sidecar(message, self.service)))
+        if received := [tally for edge, tally in found.calls if edge.inbound]:
+            found.parts.append((Part(INSTANCE, self.service, self.instance), Tally.of(received)))
+        if message.instances:
+            found.parts.extend(self._troubles(state, message, found.calls))
+        return found
+
+    def _troubles(self, state: State, message: Measurements, calls: list[tuple[Edge, Tally]]) -> Parts:
+        """A caller's word counts for the instances of targets that it may call. Adds ejections to `calls`."""
+        edges = {it.target: it for it in self._allowed_in if it.target}
+        for told in message.instances:
+            service = service_and_subset(told.target)[0]
+            edge = edges.get(told.target) or Edge(False, self.service, service, target=told.target)
+            if not service or len(told.target) > NAME_CHARS_MAX or self.credit(state, edge) is None:
+                continue
+            ejected = Tally()
+            ejected.ejections = min(told.ejections, COUNT_MAX)
+            if ejected.ejections and told.target in edges:
+                calls.append((edge, ejected))
+            if instance := _behind(state, service, told.instance):
+                tally = Tally(min(told.failed, COUNT_MAX), min(told.failed, COUNT_MAX))
+                tally.ejections, tally.open = ejected.ejections, int(told.is_ejected)
+                yield Part(TROUBLE, service, instance), tally
 
     def count(self, state: State, message: Measurements) -> Counted:
         """What counts of one report. Raises InvalidMeasurement."""
@@ -213,6 +248,23 @@ def is_in_mesh(state: State, service: str) -> bool:
     if peer:
         return (peer, name) in state[IMPORTED_SERVICES]
     return any(True for _ in state[SERVICES_BY_CONNECT].prefix((name,)))
+
+
+def _behind(state: State, service: str, endpoint: str) -> str:
+    """The application behind an endpoint of the service; "" if the service has no such endpoint."""
+    name, peer = split_qualified(service)
+    if peer:
+        row = state[IMPORTED_SERVICES].get((peer, name))
+        return _imported_applications(row).get(split_instance_key(endpoint)[1:], "") if row else ""
+    found = get_instance(state, endpoint)
+    return _application(found) if found and found.connects_to == service else ""
+
+
+@lru_cache(maxsize=64)
+def _imported_applications(row: ImportedService) -> dict[tuple[str, ...], str]:
+    """By the node and the id of their endpoints."""
+    endpoints = (it.service for it in entries_of(row) if it.service.connects_to)
+    return {(it.node, it.id): _application(it) for it in endpoints}
 
 
 def _application(row: Service) -> str:

@@ -1,7 +1,7 @@
 """Calls added up: how many ended, how many of them failed, how long they took."""
 
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from itertools import zip_longest
 from typing import Any, NamedTuple, Self
 
@@ -58,17 +58,47 @@ class Edge(NamedTuple):
             return Edge(True, self.source, self.destination) if self.target or self.reporter else self
         return self._replace(reporter="") if self.reporter else self
 
+    @property
+    def group(self) -> Hashable:
+        """An answer to any call of the group shows that the others do not hang."""
+        return self[:3]
+
+
+INSTANCE, METHOD, TROUBLE, HOST = PART_KINDS = "instance", "method", "trouble", "host"
+
+
+class Part(NamedTuple):
+    """What a sidecar counts beside its edges.
+
+    INSTANCE and METHOD are the calls that `service` received. TROUBLE is what callers saw of one instance:
+    `failed` attempts and `ejections`, and as `open` how many of them keep it out now. HOST is the calls of
+    `service` that the egress rules refused.
+    """
+
+    kind: str
+    service: str
+    name: str  # instance key, method, or host:port
+
+    @property
+    def group(self) -> Hashable:
+        return self[:2] if self.kind == METHOD else self
+
+
+Key = Edge | Part
+
 
 class Tally:
     """Mutable. `coarse`, `fine` and `reasons` are packed counters.
 
     A call is timed in `fine`, or in `coarse` if an older sidecar or server reported it. An ended call is at
     most one of `failed`, `unanswered`, `refused` and `client_errors`. `given_up` calls are unanswered ones.
-    `waiting` calls had not ended when the sidecar reported, so each report counts them again.
+    `open` and `waiting` calls had not ended when the sidecar reported, so each report counts them again.
+    `gauges.py` knows their present number, and how many of the waiting calls are `stalled`.
     """
 
     __slots__ = (
-        "client_errors", "coarse", "ended", "failed", "fine", "given_up", "injected", "reasons", "refused",
+        "client_errors", "coarse", "ejections", "ended", "failed", "failed_mirrors", "fine", "given_up",
+        "injected", "open", "reasons", "refused", "request_bytes", "response_bytes", "retries", "stalled",
         "sum_s", "unanswered", "waiting",
     )  # fmt: skip
 
@@ -88,7 +118,9 @@ class Tally:
         self.sum_s = sum_s
         self.injected = injected
         self.unanswered = unanswered
-        self.fine = self.refused = self.reasons = self.given_up = self.client_errors = self.waiting = 0
+        self.fine = self.refused = self.reasons = self.given_up = self.client_errors = 0
+        self.request_bytes = self.response_bytes = self.retries = self.failed_mirrors = self.ejections = 0
+        self.open = self.waiting = self.stalled = 0
 
     def add(self, other: "Tally") -> None:
         self.ended += other.ended
@@ -102,7 +134,14 @@ class Tally:
         self.unanswered += other.unanswered
         self.given_up += other.given_up
         self.client_errors += other.client_errors
+        self.request_bytes += other.request_bytes
+        self.response_bytes += other.response_bytes
+        self.retries += other.retries
+        self.failed_mirrors += other.failed_mirrors
+        self.ejections += other.ejections
+        self.open += other.open
         self.waiting += other.waiting
+        self.stalled += other.stalled
 
     @classmethod
     def of(cls, tallies: Iterable["Tally"]) -> Self:
@@ -115,7 +154,8 @@ class Tally:
     @property
     def row(self) -> Row:
         return (self.ended, self.failed, self.refused, self.injected, self.unanswered, self.given_up,
-                self.client_errors, self.waiting,
+                self.client_errors, self.waiting, self.request_bytes, self.response_bytes, self.retries,
+                self.failed_mirrors, self.ejections,
                 self.sum_s, self.coarse, self.fine, self.reasons)  # fmt: skip
 
     @classmethod
@@ -124,9 +164,24 @@ class Tally:
         total: Iterable[Any] = rows[0] if len(rows) == 1 else map(sum, zip(*rows, strict=True))
         made = cls.__new__(cls)
         (made.ended, made.failed, made.refused, made.injected, made.unanswered, made.given_up,
-         made.client_errors, made.waiting,
+         made.client_errors, made.waiting, made.request_bytes, made.response_bytes, made.retries,
+         made.failed_mirrors, made.ejections,
          made.sum_s, made.coarse, made.fine, made.reasons) = total  # fmt: skip
+        made.open = made.stalled = 0
         return made
+
+    @property
+    def has_news(self) -> bool:
+        """False if it tells only of calls that are still open, and have their answer."""
+        return bool(
+            self.ended or self.waiting or self.request_bytes or self.response_bytes or self.retries
+            or self.failed_mirrors or self.ejections
+        )  # fmt: skip
+
+    def count_as_refused(self, calls: int) -> None:
+        """Sets `refused`. Without its reason, a refusal looks like the application's own client error."""
+        self.client_errors = max(0, self.client_errors + self.refused - calls)
+        self.refused = calls
 
     @property
     def buckets(self) -> list[int]:

@@ -1,6 +1,8 @@
 """The state of a flow in one word, and the rule behind it."""
 
+from collections.abc import Callable, Sequence
 from enum import IntEnum
+from functools import partial
 from typing import NamedTuple
 
 import orjson
@@ -20,13 +22,13 @@ NOTABLE, FAILING = 0.01, 0.05  # shares of the calls
 
 
 class Health(IntEnum):
-    """Worst first. Only a service can be DOWN."""
+    """Worst first. Only a service or an instance can be DOWN."""
 
     DOWN = 0
-    DENIED = 1
-    FAILING = 2
+    FAILING = 1
+    DEGRADED = 2
     REFUSED = 3
-    DEGRADED = 4
+    DENIED = 4
     OK = 5
     IDLE = 6
 
@@ -63,18 +65,12 @@ class Judge:
         self._past_ms = past_ms
 
     def health(self, flow: Flow) -> Health:
-        requests, errors, refused, _, _, reasons = flow.figures
-        if not requests:
-            return Health.IDLE
         action = "" if self._past_ms else self._action(flow)
-        denied = _denied(flow.figures) if reasons else 0
-        if action == "deny" or (action != "allow" and denied >= max(errors, requests * NOTABLE)):
-            return Health.DENIED
-        if errors >= requests * FAILING:
-            return Health.FAILING
-        if refused - denied >= requests * NOTABLE:
-            return Health.REFUSED
-        return Health.DEGRADED if errors >= requests * NOTABLE else Health.OK
+        found = health_of(flow.figures, is_allowed=action == "allow")
+        if action != "deny" or found is Health.IDLE:
+            return found
+        can_still_fail = found <= Health.DEGRADED and len({it[0] for it in flow.arrivals}) > 1
+        return found if can_still_fail else Health.DENIED
 
     def _action(self, flow: Flow) -> str:
         """Empty where this cluster's intentions do not decide."""
@@ -83,11 +79,8 @@ class Judge:
             return ""
         return self._rules.ruling(self._state, flow.source, service).action
 
-    def dead_ends(self, flow: Flow) -> list[str]:
-        """The services outside the mesh at which calls of a live flow failed."""
-        if self._past_ms or NO_INSTANCE not in flow.figures.reasons:
-            return []
-        return sorted({it for it, _, _ in flow.arrivals if not is_in_mesh(self._state, it)})
+    def dead_ends(self, flow: Flow) -> Sequence[str]:
+        return flow.dead_ends if self._past_ms else dead_ends(flow, partial(is_in_mesh, self._state))
 
     def rule(self, flow: Flow, health: Health) -> Rule | None:
         """None where no rule is known to cause this state."""
@@ -125,23 +118,84 @@ def is_ruled(source: str, service: str) -> bool:
     return source not in NO_SERVICES and service not in NO_SERVICES and not split_qualified(service)[1]
 
 
-def why(figures: Figures, health: Health, rule: Rule | None) -> str:
-    """One line for people."""
+def dead_ends(flow: Flow, is_known: Callable[[str], bool]) -> Sequence[str]:
+    """The services outside the mesh at which calls failed."""
+    if NO_INSTANCE not in flow.figures.reasons:
+        return ()
+    return sorted({it for it, _, _ in flow.arrivals if not is_known(it)})
+
+
+def sickness(figures: Figures) -> Health | None:
+    """FAILING, DEGRADED or neither. No rule has a say in it."""
+    bad = figures.errors + figures.given_up
+    if figures.stalled or (bad and bad >= figures.requests * FAILING):
+        return Health.FAILING
+    return Health.DEGRADED if bad and bad >= figures.requests * NOTABLE else None
+
+
+def health_of(figures: Figures, *, is_allowed: bool = False) -> Health:
+    """Denials are over if an intention `is_allowed` now."""
+    if sick := sickness(figures):
+        return sick
+    if not figures.requests:
+        return Health.OK if figures.open or figures.request_bytes or figures.response_bytes else Health.IDLE
+    if figures.reasons or figures.refused:
+        denied, notable = _denied(figures), figures.requests * NOTABLE
+        if figures.refused - denied >= notable:
+            return Health.REFUSED
+        if denied >= notable and not is_allowed:
+            return Health.DENIED
+    return Health.OK
+
+
+def why(figures: Figures, health: Health, rule: Rule | None = None) -> str:
+    """One line for people. It begins with the cause of the state."""
     of_all, denied = f"of {figures.requests:,} calls", _denied(figures)
-    if health is Health.DENIED:
-        fact = f"{denied:,} {of_all} were denied" if denied else "new calls are denied"
-    elif health is Health.REFUSED:
-        fact = f"{figures.refused:,} {of_all} were refused{_main_reason(figures, refusal=True)}"
-    else:
-        fact = f"{figures.errors:,} {of_all} failed{_main_reason(figures, refusal=False)}"
-        fact += f", {denied:,} were denied" if denied else ""
+    counts = {
+        "failed": (figures.errors, _main_reason(figures, _is_failure)),
+        "were given up": (figures.given_up, " without an answer"),
+        "were refused": (figures.refused - denied, _main_reason(figures, _is_other_refusal)),
+        "were denied": (
+            denied,
+            " earlier" if health is Health.OK and rule and rule.action == "allow" else "",
+        ),
+    }
+    first = {Health.DENIED: "were denied", Health.REFUSED: "were refused"}.get(health)
+    facts = []
+    if health is Health.DENIED and not denied:
+        facts.append("new calls are denied")
+    elif figures.stalled:
+        facts.append(f"{_calls(figures.waiting)} waiting, and no answer comes")
+    for verb in sorted(counts, key=lambda it: it != first):
+        count, detail = counts[verb]
+        if count > 0:
+            facts.append(f"{count:,} {of_all} {verb}{detail}".replace("  ", " "))
+            of_all = ""
+    if not facts:
+        is_open = figures.open and not figures.requests
+        facts.append(f"{_calls(figures.open)} open, and none has ended" if is_open else f"0 {of_all} failed")
+    fact = ", ".join(facts)
     return f"{fact}; {rule}" if rule else fact
+
+
+def _calls(count: int) -> str:
+    return "1 call is" if count == 1 else f"{count:,} calls are"
 
 
 def _denied(figures: Figures) -> int:
     return figures.reasons.get(DENIED, 0) + figures.reasons.get(EGRESS_DENIED, 0)
 
 
-def _main_reason(figures: Figures, *, refusal: bool) -> str:
-    counts = [(count, it) for it, count in figures.reasons.items() if (it in REFUSALS) == refusal]
+def _is_failure(reason: str) -> bool:
+    return reason not in REFUSALS
+
+
+def _is_other_refusal(reason: str) -> bool:
+    return reason in REFUSALS and reason not in (DENIED, EGRESS_DENIED)
+
+
+def _main_reason(figures: Figures, is_wanted: Callable[[str], bool]) -> str:
+    if not figures.reasons:
+        return ""
+    counts = [(count, it) for it, count in figures.reasons.items() if is_wanted(it)]
     return " ({:,} {})".format(*max(counts)) if counts else ""

@@ -4,30 +4,30 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import takewhile
-from typing import NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
-from .tally import Edge, Row, Tally
+from .tally import Edge, Part, Row, Tally
 
 SPAN_S = 60  # how far back it reaches
 SPAN_MIN_S = 20  # a full window keeps so much: a step of the history, and the time to record it
-TALLIES_MAX = 300_000  # each some 500 bytes: 150 MB
+TALLIES_MAX = 300_000  # each some 550 bytes: 165 MB
 
-Wanted = Callable[[Edge], bool]
+K = TypeVar("K", Edge, Part)
 
 
-def every(_: Edge) -> bool:
+def every(_: object) -> bool:
     return True
 
 
-class Batch(NamedTuple):
+class Batch(NamedTuple, Generic[K]):
     """Tallies that arrived together."""
 
     at_s: float
-    edges: Sequence[Edge]
+    edges: Sequence[K]
     rows: Sequence[Row]
 
 
-class Window:
+class Window(Generic[K]):
     """A full window forgets its oldest reports, so that the rest stays true.
 
     It holds all reports after `whole_since_s`. If even SPAN_MIN_S does not fit, it drops new tallies and
@@ -35,17 +35,17 @@ class Window:
     """
 
     def __init__(self) -> None:
-        self._batches: deque[Batch] = deque()  # oldest first
+        self._batches: deque[Batch[K]] = deque()  # oldest first
         self.held = 0
         self.added = 0
         self.dropped = 0
         self.whole_since_s = -math.inf
 
-    def add(self, now_s: float, edge: Edge, tally: Tally) -> bool:
+    def add(self, now_s: float, edge: K, tally: Tally) -> bool:
         """Returns whether it fitted."""
         return self.add_batch(Batch(now_s, (edge,), (tally.row,)))
 
-    def add_batch(self, batch: Batch) -> bool:
+    def add_batch(self, batch: Batch[K]) -> bool:
         """Returns whether it fitted."""
         size = len(batch.rows)
         self.expire(batch.at_s)
@@ -70,14 +70,16 @@ class Window:
         self.whole_since_s = oldest.at_s
         return True
 
-    def batches(self, since_s: float, until_s: float) -> list[Batch]:
+    def batches(self, since_s: float, until_s: float) -> list[Batch[K]]:
         """Those after `since_s`, up to and including `until_s`."""
         recent = takewhile(lambda it: it.at_s > since_s, reversed(self._batches))
         return [it for it in recent if it.at_s <= until_s]
 
-    def edges(self, now_s: float, span_s: float = SPAN_S, wanted: Wanted = every) -> dict[Edge, Tally]:
+    def edges(
+        self, now_s: float, span_s: float = SPAN_S, wanted: Callable[[K], bool] = every
+    ) -> dict[K, Tally]:
         """What was added in the last `span_s` seconds, by edge."""
-        found: dict[Edge, list[Row]] = {}
+        found: dict[K, list[Row]] = {}
         for batch in self.batches(now_s - span_s, now_s):
             for edge, row in zip(batch.edges, batch.rows, strict=True):
                 if wanted(edge):

@@ -1,19 +1,34 @@
 """Measurements as messages: read and bounded where they come in, packed where they go on to the leader."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from itertools import product
 
 from weft.kernel.histogram import FINE_BUCKETS
 from weft.kernel.outcomes import GIVEN_UP_S, Outcome, is_unanswered, outcome
 from weft.pb.mesh.v1.observe_pb2 import Measurement, Measurements
-from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest
+from weft.pb.server.v1.server_pb2 import CallTally, OpenCalls, PartTally, ReportRequest
 
 from .errors import InvalidMeasurement
+from .gauges import Sample
 from .reasons import DENIED, REFUSALS, pack_reasons, unpack_reasons
-from .tally import BUCKETS, COARSE, FINE, Edge, Tally, may_be_denied, may_be_refused
+from .tally import (
+    BUCKETS,
+    COARSE,
+    FINE,
+    HOST,
+    METHOD,
+    PART_KINDS,
+    Edge,
+    Key,
+    Part,
+    Tally,
+    may_be_denied,
+    may_be_refused,
+)
 
 CALLS_MAX = 4100  # of one message of a sidecar: it counts 4096 series, and what is beyond as one or two
+PARTS_MAX = 1024  # of one message of a sidecar, for each of methods, instances and hosts
 REPORT_CALLS_MAX = 20_000  # of one report, as older servers send them
 NAME_CHARS_MAX = 512  # of a target id: four names of 128, and some
 REASONS_MAX = 64  # of one measurement; sidecars know some twenty
@@ -30,6 +45,7 @@ NOT_ALLOWED = Edge(False, "", "")
 """Stands for calls that intentions deny, and that their sidecar does not report as refused."""
 
 Counted = Iterator[tuple[Edge, Tally]]
+Parts = Iterator[tuple[Part, Tally]]
 Credit = Callable[[Edge], Edge | None]
 
 _OUTCOMES = {
@@ -69,9 +85,31 @@ def _of_denied(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -
         yield NOT_ALLOWED, Tally(tally.ended - denied)
         tally = Tally(denied)
     if not (was_allowed and tally.fine):
-        tally.refused, tally.reasons = denied, pack_reasons({DENIED: denied})
+        tally.count_as_refused(denied)
+        tally.reasons = pack_reasons({DENIED: denied})
+    tally.open = tally.waiting = 0  # the denial cuts them
+    if not was_allowed:
+        tally.request_bytes = tally.response_bytes = tally.retries = tally.failed_mirrors = 0
     if tally.ended:
         yield edge, tally
+
+
+def parts_of_sidecar(message: Measurements, service: str) -> Parts:
+    """The methods and the refused hosts. Raises InvalidMeasurement."""
+    methods, hosts = message.methods, message.refused_hosts
+    if max(len(methods), len(hosts), len(message.instances)) > PARTS_MAX:
+        raise _invalid(f"more than {PARTS_MAX} methods, instances or hosts in one message")
+    for call in methods[:]:
+        yield _part(METHOD, service, call.method), _tally(call)
+    for host in hosts:
+        if len(host) <= NAME_CHARS_MAX and host.isprintable():  # the application chooses it
+            yield Part(HOST, service, host), Tally(min(hosts[host], COUNT_MAX))
+
+
+@lru_cache(maxsize=EDGES_CACHED)
+def _part(kind: str, service: str, name: str) -> Part:
+    _check_names(service, name)
+    return Part(kind, service, name)
 
 
 @lru_cache(maxsize=EDGES_CACHED)
@@ -101,8 +139,7 @@ def _tally(call: Measurement) -> Tally:
     if tally.failed:
         tally.injected = min(tally.failed, call.injected)
     if refusable:
-        tally.refused = min(refusable, sum(call.reasons[it] for it in call.reasons if it in REFUSALS))
-        tally.client_errors -= tally.refused
+        tally.count_as_refused(min(refusable, sum(call.reasons[it] for it in call.reasons if it in REFUSALS)))
     return _completed(tally, call)
 
 
@@ -114,10 +151,34 @@ def of_server(message: ReportRequest) -> Counted:
     for call in message.calls:
         reporter = call.reporter if message.names_reporters else AN_EARLIER_SERVER
         edge = _server_edge(call.inbound, call.source, call.destination, call.route, call.target, reporter)
-        tally = Tally(call.ended, call.failed, injected=call.injected, unanswered=call.unanswered)
-        tally.refused, tally.client_errors = call.refused, call.client_errors
-        _refuse_unless(tally.injected <= tally.failed, "more failures on purpose than there were")
-        yield edge, _completed(tally, call)
+        yield edge, _server_tally(call)
+
+
+def parts_of_server(message: ReportRequest) -> Parts:
+    """Skips the kinds of a newer server. Raises InvalidMeasurement."""
+    for it in message.parts:
+        if it.kind in PART_KINDS:
+            yield _part(it.kind, it.service, it.name), _server_tally(it.calls)
+
+
+def samples_of_server(message: ReportRequest) -> Iterator[Sample]:
+    """Raises InvalidMeasurement."""
+    for sample in message.open_calls:
+        gauges: dict[Key, tuple[int, int]] = {
+            _server_edge(it.inbound, it.source, it.destination, it.route, it.target): (it.open, it.waiting)
+            for it in sample.calls
+        }
+        for it in sample.parts:
+            gauges[_part(it.kind, it.service, it.name)] = it.calls.open, it.calls.waiting
+        yield Sample(sample.stream, sample.period_s, gauges)
+
+
+def _server_tally(call: CallTally) -> Tally:
+    tally = Tally(call.ended, call.failed, injected=call.injected, unanswered=call.unanswered)
+    tally.refused, tally.client_errors = call.refused, call.client_errors
+    tally.ejections = min(call.ejections, COUNT_MAX)
+    _refuse_unless(tally.injected <= tally.failed, "more failures on purpose than there were")
+    return _completed(tally, call)
 
 
 @lru_cache(maxsize=EDGES_CACHED)
@@ -126,8 +187,29 @@ def _server_edge(inbound: bool, *names: str) -> Edge:
     return Edge(inbound, *names)
 
 
-def report(tallies: Mapping[Edge, Tally]) -> ReportRequest:
-    return ReportRequest(names_reporters=True, calls=[_call_tally(*it) for it in tallies.items()])
+def report(
+    tallies: Mapping[Edge, Tally], parts: Iterable[tuple[Part, Tally]] = (), samples: Iterable[Sample] = ()
+) -> ReportRequest:
+    return ReportRequest(
+        names_reporters=True,
+        calls=[_call_tally(*it) for it in tallies.items()],
+        parts=[_part_tally(part, _call_tally(NOT_ALLOWED, tally)) for part, tally in parts],
+        open_calls=map(_open_calls, samples),
+    )
+
+
+def _open_calls(sample: Sample) -> OpenCalls:
+    made = OpenCalls(stream=sample.stream, period_s=sample.period_s)
+    for key, (open_calls, waiting) in sample.gauges.items():
+        if isinstance(key, Part):
+            made.parts.append(_part_tally(key, CallTally(open=open_calls, waiting=waiting)))
+        else:
+            made.calls.add(**key._asdict(), open=open_calls, waiting=waiting)
+    return made
+
+
+def _part_tally(part: Part, calls: CallTally) -> PartTally:
+    return PartTally(kind=part.kind, service=part.service, name=part.name, calls=calls)
 
 
 def _call_tally(edge: Edge, tally: Tally) -> CallTally:
@@ -152,6 +234,11 @@ def _call_tally(edge: Edge, tally: Tally) -> CallTally:
         reasons=unpack_reasons(tally.reasons),
         fine_latency=FINE.to_bytes(fine),
         fine_first=first,
+        request_bytes=tally.request_bytes,
+        response_bytes=tally.response_bytes,
+        retries=tally.retries,
+        failed_mirrors=tally.failed_mirrors,
+        ejections=tally.ejections,
     )
 
 
@@ -174,7 +261,12 @@ def _completed(tally: Tally, call: Measurement | CallTally) -> Tally:
     if tally.unanswered:
         given_up = call.given_up if call.HasField("given_up") else tally.surely_slower(GIVEN_UP_S)
         tally.given_up = min(tally.unanswered, given_up)
-    tally.waiting = min(call.waiting, COUNT_MAX)
+    tally.open, tally.waiting = call.open, min(call.waiting, COUNT_MAX)
+    if call.request_bytes or call.response_bytes or call.retries or call.failed_mirrors:
+        tally.request_bytes = min(call.request_bytes, COUNT_MAX)
+        tally.response_bytes = min(call.response_bytes, COUNT_MAX)
+        tally.retries = min(call.retries, COUNT_MAX)
+        tally.failed_mirrors = min(call.failed_mirrors, COUNT_MAX)
     if reasons := call.reasons:
         _refuse_unless(len(reasons) <= REASONS_MAX, f"more than {REASONS_MAX} reasons")
         tally.reasons = pack_reasons({it: min(reasons[it], tally.ended) for it in reasons})

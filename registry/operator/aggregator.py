@@ -6,8 +6,8 @@ A report is never repeated, because it might count twice. The next one says how 
 
 import asyncio
 import math
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple
 
 import grpc
 import structlog
@@ -17,12 +17,21 @@ from weft.pb.server.v1.server_pb2 import ReportRequest
 
 from ..chaos.conditions import Sight
 from ..identity.server_proof import ServerProof
+from ..measurements.gauges import Sample
 from ..measurements.graph import arrives_at, service_and_subset
 from ..measurements.meter import Meter
-from ..measurements.reporter import Rules
-from ..measurements.tally import Edge, Tally
+from ..measurements.reporter import Report, Rules
+from ..measurements.tally import Edge, Part, Tally
 from ..measurements.window import SPAN_S, Batch, Window
-from ..measurements.wire import AN_EARLIER_SERVER, NOT_ALLOWED, Counted, of_server, report
+from ..measurements.wire import (
+    AN_EARLIER_SERVER,
+    NOT_ALLOWED,
+    Counted,
+    of_server,
+    parts_of_server,
+    report,
+    samples_of_server,
+)
 from .forward import LeaderClient
 from .traffic import Reading, TrafficStore
 
@@ -35,11 +44,41 @@ CONNECTED_S = 3.0  # how long a server's word holds that a sidecar is connected 
 ELECTION_S = 5.0  # losses that a new leader hears of so soon are those of the election, from before its time
 
 
+class _Portion(NamedTuple):
+    """What one message to the leader holds."""
+
+    calls: dict[Edge, Tally]
+    parts: list[tuple[Part, Tally]]
+    samples: list[Sample]
+
+
+def _portions(
+    calls: Mapping[Edge, Tally], parts: Mapping[Part, Tally], samples: Iterable[Sample]
+) -> Iterator[_Portion]:
+    """Samples come last, as in a sidecar's message, and stay whole."""
+    portion, size = _Portion({}, [], []), 0
+    items: list[Edge | Part | Sample] = [*calls, *parts, *samples]
+    for item in items:
+        weight = max(1, len(item.gauges)) if isinstance(item, Sample) else 1
+        if size and size + weight > REPORT_EDGES:
+            yield portion
+            portion, size = _Portion({}, [], []), 0
+        size += weight
+        if isinstance(item, Edge):
+            portion.calls[item] = calls[item]
+        elif isinstance(item, Part):
+            portion.parts.append((item, parts[item]))
+        else:
+            portion.samples.append(item)
+    if size:
+        yield portion
+
+
 class Aggregator:
     """`store` has what this server knows: of its own sidecars, and, where it leads, of all.
 
     `to_leader` is None where this is the only server. `now` is a clock that does not go back, in seconds.
-    `default_allow` decides about calls that no intention matches.
+    `default_allow` decides about calls that no intention matches. `is_in_mesh` asks the catalog.
     """
 
     def __init__(
@@ -48,21 +87,25 @@ class Aggregator:
         to_leader: LeaderClient | None,
         proof: ServerProof,
         default_allow: bool,
+        is_in_mesh: Callable[[str], bool] = lambda _: True,
     ) -> None:
         self.rules = Rules(default_allow)
         self.meters: tuple[Meter, ...] = ()  # of whoever needs more than the window
         self._now = now
         self._to_leader = to_leader
         self._proof = proof
+        self._is_in_mesh = is_in_mesh
         self._begin(leads=to_leader is None)
 
     def _begin(self, *, leads: bool) -> None:
         """A follower hears only a part of the mesh, so what it heard must not mix with the whole."""
         self.leads = leads
         self._hears_since = self._now()
-        self.store = TrafficStore(self._hears_since)
-        self._answers = Window()  # by the instance that answered, where experiments are judged by it
+        self.store = TrafficStore(self._hears_since, self._is_in_mesh)
+        self._answers = Window[Edge]()  # by the instance that answered, where experiments are judged by it
         self._untold: dict[Edge, Tally] = {}
+        self._untold_parts: dict[Part, Tally] = {}
+        self._untold_samples: dict[int, Sample] = {}  # by stream
         self._untold_losses = 0
         self._incomplete: dict[str, float] = {}  # when calls of a judged service were last lost
         self._connected: dict[str, float] = {}  # when another server last had a sidecar of a watched service
@@ -74,7 +117,7 @@ class Aggregator:
         return self._now()
 
     @property
-    def window(self) -> Window:
+    def window(self) -> Window[Edge]:
         return self.store.window
 
     @property
@@ -111,9 +154,24 @@ class Aggregator:
             return
         for edge, tally in tallies:
             if edge in self._untold or len(self._untold) < UNTOLD_MAX:
-                self._untold.setdefault(edge, Tally()).add(tally)
+                untold = self._untold.setdefault(edge, Tally())
+                untold.add(tally)
+                if edge.reporter and tally.waiting:
+                    untold.waiting = tally.waiting  # two reports of one sidecar name the same calls
             else:
                 self._not_told([(edge, tally)])
+
+    def take_message(self, told: Report, sample: Sample) -> None:
+        """All that one message of a sidecar of this server holds."""
+        self.take(it for it in told.calls if it[1].has_news)
+        parts = [it for it in told.parts if it[1].has_news]
+        self._count_parts(parts, (sample,))
+        if self.leads:
+            return
+        self._untold_samples[sample.stream] = sample
+        for part, tally in parts:
+            if part in self._untold_parts or len(self._untold_parts) < UNTOLD_MAX:
+                self._untold_parts.setdefault(part, Tally()).add(tally)
 
     def take_report(self, counted: Counted) -> None:
         """The calls of another server's sidecars. Raises InvalidMeasurement."""
@@ -121,7 +179,9 @@ class Aggregator:
 
     def take_request(self, request: ReportRequest) -> None:
         """From another server, which takes this one for the leader. Raises InvalidMeasurement."""
+        parts, samples = list(parts_of_server(request)), list(samples_of_server(request))
         self.take_report(of_server(request))
+        self._count_parts(parts, samples)
         now = self.now()
         self._connected |= dict.fromkeys(request.connected, now)
         self.store.leave_out(now, not_allowed=request.not_allowed)
@@ -136,13 +196,22 @@ class Aggregator:
         for edge, tally in tallies:
             if edge is NOT_ALLOWED:
                 self.store.leave_out(now, not_allowed=tally.ended)
-            elif tally.ended or tally.waiting:
+            elif tally.has_news:
                 edges.append(edge.shown)
                 rows.append(tally.row)
                 if edge.reporter or self.meters:
                     self._count_judged(now, edge, tally)
         if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows))):
             self.store.leave_out(now, lost=Tally.of_rows(rows).ended)
+        self.store.gauges.note_answers(now, tallies)
+
+    def _count_parts(self, parts: list[tuple[Part, Tally]], samples: Iterable[Sample]) -> None:
+        now = self.now()
+        if parts:
+            self.store.parts.add_batch(Batch(now, [it for it, _ in parts], [it.row for _, it in parts]))
+            self.store.gauges.note_answers(now, parts)
+        for sample in samples:
+            self.store.gauges.put(now, sample)
 
     def _count_judged(self, now: float, edge: Edge, tally: Tally) -> None:
         """Apart from the window, so that other traffic cannot crowd these out."""
@@ -174,6 +243,8 @@ class Aggregator:
 
     async def _report(self, to_leader: LeaderClient) -> None:
         untold, self._untold = self._untold, {}
+        parts, self._untold_parts = self._untold_parts, {}
+        samples, self._untold_samples = self._untold_samples, {}
         losses, self._untold_losses = self._untold_losses, 0
         incomplete, self._incomplete = self._incomplete, {}
         request = ReportRequest(
@@ -182,9 +253,10 @@ class Aggregator:
             incomplete=list(incomplete),
             connected=set(self.rules.watched.values()),
         )
-        rest = iter(untold.items())
-        while (part := dict(islice(rest, REPORT_EDGES))) or request.ByteSize():
-            request.MergeFrom(report(part))
+        rest = _portions(untold, parts, samples.values())
+        while (portion := next(rest, None)) or request.ByteSize():
+            portion = portion or _Portion({}, [], [])
+            request.MergeFrom(report(*portion))
             try:
                 await to_leader.report(request, (self._proof.metadata(),))
             except (grpc.aio.AioRpcError, WeftError) as error:
@@ -192,7 +264,7 @@ class Aggregator:
                 if not self.leads:
                     self._untold_losses += request.left_out
                     self._incomplete |= incomplete
-                    self._not_told([*part.items(), *rest])
+                    self._not_told(it for lost in (portion, *rest) for it in lost.calls.items())
                 return
             request = ReportRequest()
 

@@ -2,12 +2,18 @@
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from ..measurements.flows import LeftOut, Steps, Traffic, add_up
-from ..measurements.history import STEP_S, History, Totals
+from ..measurements.flows import Figures, Flow, LeftOut, Pair, Reports, Steps, Traffic, add_up, add_up_parts
+from ..measurements.gauges import Gauges
+from ..measurements.graph import arrives_at
+from ..measurements.history import STEP_S, Block, History, Totals, total_of
+from ..measurements.onsets import Onsets
+from ..measurements.tally import Edge, Part
+from ..measurements.verdict import dead_ends
 from ..measurements.window import SPAN_S, Window
 from ..replica.slicing import in_slices
 
@@ -17,6 +23,8 @@ SLICE_S = 0.005
 READINGS_MAX = 6  # spans and past steps that are kept; each takes some 1 kB for a pair
 CHEAP_TALLIES_MAX = 500  # so few add up in a millisecond or two, so their readers always get the newest
 FLOWS_PER_S = 500  # a reading is kept a second for each so many flows, up to a period
+LONG_FLOWS_PER_S = 100  # the same of a long window, up to a step
+SERIES_MAX = 32  # series over the hour that are kept; each takes some 150 kB
 
 
 def sliced(steps: Steps[T]) -> Awaitable[T]:
@@ -29,21 +37,27 @@ class Reading:
 
     traffic: Traffic | None  # None: outside the history
     expires_s: float
-    cheap_at: int | None  # `Window.added` when it was made; None if it is too dear to make anew
+    cheap_at: int | None  # the store's changes when it was made; None if it is too dear to make anew
     answers: dict[Hashable, Any] = field(default_factory=dict)
     answering: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class TrafficStore:
-    """Times are seconds of a clock that does not go back."""
+    """Times are seconds of a clock that does not go back. `is_in_mesh` asks the present catalog."""
 
-    def __init__(self, now_s: float) -> None:
-        self.window = Window()
+    def __init__(self, now_s: float, is_in_mesh: Callable[[str], bool]) -> None:
+        self.window = Window[Edge]()
+        self.parts = Window[Part]()
+        self.gauges = Gauges()
         self.history = History()
+        self._is_in_mesh = is_in_mesh
+        self._onsets = Onsets(), Onsets()  # of flows and of instances
         self._recorded_s = now_s  # the history ends here
         self._left_out: dict[int, LeftOut] = {}  # by second
         self._readings: dict[Hashable, Reading] = {}  # oldest first
+        self._series: dict[Hashable, dict[Hashable, Figures]] = {}  # likewise
         self._lock = asyncio.Lock()  # readers that come together share one reading
+        self._series_lock = asyncio.Lock()
 
     def leave_out(self, now_s: float, *, lost: int = 0, not_allowed: int = 0) -> None:
         before = self._left_out.get(int(now_s), LeftOut())
@@ -51,63 +65,145 @@ class TrafficStore:
 
     def expire(self, now_s: float) -> None:
         self.window.expire(now_s)
+        self.parts.expire(now_s)
+        self.gauges.expire(now_s)
         self._left_out = {at: it for at, it in self._left_out.items() if at >= now_s - SPAN_S - 1}
         self._readings = {key: it for key, it in self._readings.items() if it.expires_s > now_s}
+
+    @property
+    def _whole_since_s(self) -> float:
+        return max(self.window.whole_since_s, self.parts.whole_since_s)
+
+    @property
+    def _changes(self) -> int:
+        return self.window.added + self.parts.added + self.gauges.changes
 
     async def record(self, now_s: float) -> None:
         """Moves the steps that have ended into the history."""
         async with self._lock:
-            self._recorded_s = max(self._recorded_s, self.window.whole_since_s, now_s - SPAN_S)
+            self._recorded_s = max(self._recorded_s, self._whole_since_s, now_s - SPAN_S)
             while (until_s := self._recorded_s + STEP_S) <= now_s:
-                await sliced(self.history.record(await self._traffic(self._recorded_s, until_s, STEP_S)))
+                await sliced(self._record(until_s))
                 self._recorded_s = until_s
+
+    def _record(self, until_s: float) -> Steps[None]:
+        step = yield from self._traffic(self._recorded_s, until_s, STEP_S)
+        yield from self._onsets[0].record(step.flows, step.since_s)
+        yield from self._onsets[1].record(step.instances, step.since_s)
+        step = replace(step, flows=[self._with_dead_ends(it) for it in step.flows])
+        yield from self.history.record(self._dated(step))
+
+    def _with_dead_ends(self, flow: Flow) -> Flow:
+        """The history keeps no catalog."""
+        found = dead_ends(flow, self._is_in_mesh)
+        return flow._replace(dead_ends=found) if found else flow
+
+    def _dated(self, traffic: Traffic) -> Traffic:
+        unrecorded_s = max(self._recorded_s, traffic.since_s)
+        flows = self._onsets[0].dated(traffic.flows, unrecorded_s)
+        return replace(traffic, flows=flows, instances=self._onsets[1].dated(traffic.instances, unrecorded_s))
 
     async def live(self, now_s: float, wanted_s: float, known_s: float, period_s: int) -> Reading:
         """The last `wanted_s` seconds, as far as they are known.
 
-        The span is a multiple of the sidecars' period. In any other span their rates would be wrong.
+        A short span is a multiple of the sidecars' period. In any other span their rates would be wrong.
         """
-        span_s = min(wanted_s, known_s, now_s - self.window.whole_since_s)
+        if min(wanted_s, known_s) > SPAN_S:
+            return await self._shared(wanted_s, now_s, STEP_S, self._long(now_s, wanted_s), is_long=True)
+        span_s = min(wanted_s, known_s, now_s - self._whole_since_s)
         span_s = max(period_s, span_s // period_s * period_s if period_s > 1 else span_s)
-        return await self._shared(
-            wanted_s, now_s, period_s, lambda: self._traffic(now_s - span_s, now_s, span_s, with_links=True)
-        )
+        return await self._shared(wanted_s, now_s, period_s, self._short(now_s, span_s))
 
-    async def past(self, now_s: float, at_s: float) -> Reading:
-        """The step that holds `at_s`."""
-        return await self._shared(("at", round(at_s)), now_s, STEP_S, lambda: sliced(self.history.at(at_s)))
+    def _short(self, now_s: float, span_s: float) -> Steps[Traffic]:
+        return self._dated((yield from self._traffic(now_s - span_s, now_s, span_s, with_links=True)))
+
+    def _long(self, now_s: float, wanted_s: float) -> Steps[Traffic]:
+        rest = yield from self._rest(now_s)
+        steps = math.ceil(round((wanted_s - rest.span_s) / STEP_S, 3))
+        return self._dated((yield from self.history.before(rest, steps)))
+
+    def _rest(self, now_s: float) -> Steps[Traffic]:
+        """The seconds after the history."""
+        since_s = max(self._recorded_s, self._whole_since_s)
+        return self._traffic(since_s, max(since_s, now_s), max(0.0, now_s - since_s))
+
+    async def past(self, now_s: float, at_s: float, wanted_s: float) -> Reading:
+        """The steps of `wanted_s` seconds, the last of which holds `at_s`."""
+        last, steps = self.history.step_at(at_s), math.ceil(wanted_s / STEP_S)
+        key = "at", last.number if last else None, steps
+        return await self._shared(key, now_s, STEP_S, self._past(last, steps), is_long=steps > 1)
+
+    def _past(self, last: Block | None, steps: int) -> Steps[Traffic | None]:
+        if last is None or last not in self.history.steps:
+            return None
+        return (yield from self.history.ending_with(last, steps))
 
     async def totals(self, now_s: float) -> tuple[Totals, Traffic]:
         """Of the history and the seconds after it, with the span that they cover."""
         async with self._lock:
-            rest = await self._traffic(self._recorded_s, now_s, STEP_S)
+            rest = await sliced(self._rest(now_s))
             totals, steps = self.history.totals_with(rest.flows), self.history.steps
             since_s = steps[0].since_s if steps else rest.since_s
-            left_out = _sum([rest.left_out, *(it.left_out for it in steps)])
+            left_out = LeftOut.of([rest.left_out, *(it.left_out for it in steps)])
             return totals, Traffic(since_s, now_s, now_s - since_s, left_out)
 
+    def open_calls(self) -> Counter[Pair]:
+        """By the caller and the service where they arrived. Only one side may be able to report them."""
+        sides = Counter[Pair](), Counter[Pair]()
+        for edge, (open_calls, _, _) in self.gauges.levels()[0].items():
+            sides[edge.inbound][edge.source, arrives_at(edge)] += open_calls
+        return sides[0] | sides[1]
+
+    async def series(
+        self, key: Hashable, blocks: list[Block], service: str, may_read: Callable[[str], bool]
+    ) -> list[Figures]:
+        """The `total_of` each block. `key` stands for the service and the rights (trap 11)."""
+        async with self._series_lock:
+            known = self._series.pop(key, {})
+
+            def made() -> Steps[dict[Hashable, Figures]]:
+                totals: dict[Hashable, Figures] = {}
+                for it in blocks:
+                    version = it.number, it.steps, len(it.repeated)
+                    totals[version] = known.get(version) or (yield from total_of(it, service, may_read))
+                return totals
+
+            totals = self._series[key] = await sliced(made())
+            if len(self._series) > SERIES_MAX:
+                del self._series[next(iter(self._series))]
+            return list(totals.values())
+
     async def _shared(
-        self, key: Hashable, now_s: float, keep_max_s: float, make: Callable[[], Awaitable[Traffic | None]]
+        self,
+        key: Hashable,
+        now_s: float,
+        keep_max_s: float,
+        make: Steps[Traffic | None],
+        *,
+        is_long: bool = False,
     ) -> Reading:
         async with self._lock:
             kept = self._readings.pop(key, None)
-            if kept is None or kept.expires_s <= now_s or kept.cheap_at not in (None, self.window.added):
-                cheap_at = self.window.added if self.window.held <= CHEAP_TALLIES_MAX else None
-                traffic = await make()
-                keep_s = min(keep_max_s, max(1.0, len(traffic.flows) / FLOWS_PER_S if traffic else 0))
-                kept = Reading(traffic, now_s + keep_s, cheap_at)
+            if kept is None or kept.expires_s <= now_s or kept.cheap_at not in (None, self._changes):
+                changes, traffic = self._changes, await sliced(make)
+                keep_s = len(traffic.flows) / (LONG_FLOWS_PER_S if is_long else FLOWS_PER_S) if traffic else 0
+                is_cheap = self.window.held <= CHEAP_TALLIES_MAX and keep_s <= 1
+                kept = Reading(
+                    traffic, now_s + min(keep_max_s, max(1.0, keep_s)), changes if is_cheap else None
+                )
             self._readings[key] = kept
             if len(self._readings) > READINGS_MAX:
                 del self._readings[next(iter(self._readings))]
             return kept
 
-    async def _traffic(
+    def _traffic(
         self, since_s: float, until_s: float, span_s: float, *, with_links: bool = False
-    ) -> Traffic:
-        left_out = _sum([it for at, it in self._left_out.items() if math.floor(since_s) < at <= until_s])
-        flows, links = await sliced(add_up(self.window.batches(since_s, until_s), with_links=with_links))
-        return Traffic(since_s, until_s, span_s, left_out, flows, links)
-
-
-def _sum(parts: list[LeftOut]) -> LeftOut:
-    return LeftOut(sum(it.lost for it in parts), sum(it.not_allowed for it in parts))
+    ) -> Steps[Traffic]:
+        left_out = LeftOut.of(it for at, it in self._left_out.items() if math.floor(since_s) < at <= until_s)
+        batches = self.window.batches(since_s, until_s), self.parts.batches(since_s, until_s)
+        reports = Reports(*batches, *self.gauges.levels())
+        flows, links = yield from add_up(reports, with_links=with_links)
+        parts = yield from add_up_parts(reports)
+        return Traffic(
+            since_s, until_s, span_s, left_out, flows, *parts, links, reports if with_links else None
+        )

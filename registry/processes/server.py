@@ -48,6 +48,7 @@ from ..local_services.last_run import LastRun
 from ..local_services.probes import Prober
 from ..local_services.registrations import LocalServices
 from ..local_services.runner import CheckRunner
+from ..measurements.reporter import is_in_mesh
 from ..mesh.compile import ProxyCompiler
 from ..mesh.compile import Settings as CompileSettings
 from ..operator.agents import ReportsToLeader
@@ -222,7 +223,13 @@ class Registry:
         certificate_keys = CertificateKeys(keys.operator, os.urandom)
         compiler = ProxyCompiler(CompileSettings(self.settings.default_allow))
         proof = ServerProof(keys.operator, self.log.view)
-        self.aggregator = Aggregator(self._clock.monotonic, to_leader, proof, self.settings.default_allow)
+        self.aggregator = Aggregator(
+            self._clock.monotonic,
+            to_leader,
+            proof,
+            self.settings.default_allow,
+            lambda it: is_in_mesh(self.log.view(), it),
+        )
         compiled, drains = (
             Compiler(certificate_keys.adding_to(compiler.resources), compiler.depends),
             Drains(self._writer),

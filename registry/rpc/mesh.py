@@ -131,7 +131,7 @@ class Mesh(mesh_pb2_grpc.MeshServicer):
             record = await self._authenticate(context)
             with self._counted("observations", record):
                 await _open(context)
-                measured = self._aggregator.rules, self._aggregator.take
+                measured = self._aggregator.rules, self._aggregator.take_message
                 await ObserveStream(self._log, self._tasks, record, context, *measured, self._tap_hub).run()
         except Exception as error:
             await abort(context, error)

@@ -1,6 +1,7 @@
 """The streams on which sidecars tell what they measure."""
 
 import asyncio
+import secrets
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -18,8 +19,9 @@ from ..catalog.tables.services import Service, get_instance, watch_instance
 from ..config_entries.canary import ServiceCanary
 from ..identity.credentials import REFUSED, still_valid
 from ..identity.errors import Unauthenticated
-from ..measurements.reporter import Reporter, Rules
-from ..measurements.wire import Counted
+from ..measurements.gauges import Sample, sample_of
+from ..measurements.pace import period_s
+from ..measurements.reporter import Report, Reporter, Rules
 from ..operator.scrapes import StreamScraper
 from ..operator.taps import TapHub
 from ..replica.port import Log
@@ -33,7 +35,7 @@ ASKED_MAX = 64  # requests to one sidecar that it has not taken yet
 RECHECK_S = 600.0  # a parked stream looks again, should a wake-up ever be lost
 
 Context = grpc.aio.ServicerContext[Any, Any]
-Take = Callable[[Counted], None]
+Take = Callable[[Report, Sample], None]
 
 
 class ObserveStream:
@@ -58,6 +60,7 @@ class ObserveStream:
         self._tap_hub = tap_hub
         self._reporter = Reporter(rules, _row_of(log.view(), self._key))
         self.service = self._reporter.service
+        self._id = secrets.randbits(64)  # an instance has two streams while one sidecar replaces another
         self._period_s = 0  # that the sidecar was asked for
         self._next_at = 0.0  # when measurements are read again
         self._asked: asyncio.Queue[pb.ObservationRequest] = asyncio.Queue(ASKED_MAX)
@@ -72,12 +75,15 @@ class ObserveStream:
         """Until the sidecar hangs up. Raises Unauthenticated when the credential is withdrawn, and
         InvalidMeasurement."""
         self._set_pace(self._log.view())
-        with self._tap_hub.connected(self):
-            await self._first_of(
-                self._tasks.spawn(self._read(), f"observation {self._key}"),
-                self._tasks.spawn(self._write(), f"requests to {self._key}"),
-                self._tasks.spawn(self._until_withdrawn(), f"credential {self._key}"),
-            )
+        try:
+            with self._tap_hub.connected(self):
+                await self._first_of(
+                    self._tasks.spawn(self._read(), f"observation {self._key}"),
+                    self._tasks.spawn(self._write(), f"requests to {self._key}"),
+                    self._tasks.spawn(self._until_withdrawn(), f"credential {self._key}"),
+                )
+        finally:
+            self._take(Report([], []), Sample(self._id, 0, {}))  # its calls no longer count as open
         if not still_valid(self._log.view(), self._record):
             raise Unauthenticated(REFUSED)
 
@@ -98,20 +104,25 @@ class ObserveStream:
         while isinstance(message := await self._context.read(), pb.Observation):
             match message.WhichOneof("kind"):
                 case "measurements":
-                    await self._paced(len(message.measurements.calls))
-                    state = self._log.view()
-                    self._take(self._reporter.count(state, message.measurements))
-                    self._set_pace(state)
+                    await self._count(message.measurements)
                 case "tapped":
                     self._tap_hub.take(self, message.tapped)
                 case "scraped":
                     self.scraper.take(message.scraped)
 
+    async def _count(self, told: pb.Measurements) -> None:
+        await self._paced(len(told.calls) + len(told.methods) + len(told.instances) + len(told.refused_hosts))
+        state = self._log.view()
+        report = self._reporter.read(state, told)
+        # The period of the mesh is the longest that this sidecar can be given before its next message.
+        self._take(report, sample_of(self._id, period_s(state), *report))
+        self._set_pace(state)
+
     def _set_pace(self, state: State) -> None:
-        period_s = self._reporter.period_s(state)
-        if period_s != self._period_s and not self._asked.full():
-            self._period_s = period_s
-            self.ask(pb.ObservationRequest(pace=pb.Pace(period_ms=period_s * 1000)))
+        wanted_s = self._reporter.period_s(state)
+        if wanted_s != self._period_s and not self._asked.full():
+            self._period_s = wanted_s
+            self.ask(pb.ObservationRequest(pace=pb.Pace(period_ms=wanted_s * 1000)))
 
     async def _paced(self, calls: int) -> None:
         now = asyncio.get_running_loop().time()

@@ -67,7 +67,7 @@ async def test_one_service_has_what_calls_it_and_what_it_calls(client: Client) -
     assert {it["Name"] for it in found["Services"]} == {"orders", "stock"}
 
 
-@pytest.mark.parametrize("window", ["0s", "61s", "soon", "-1s"])
+@pytest.mark.parametrize("window", ["0s", "61m", "soon", "-1s"])
 async def test_the_window_is_bounded(client: Client, window: str) -> None:
     status, _, body = await client.call("GET", f"/v1/mesh/graph?window={window}")
     assert status == 400

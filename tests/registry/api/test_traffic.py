@@ -99,8 +99,8 @@ async def test_faults_and_limits_are_named(mesh):
     mesh.calls("app", "orders", {200: 98, 500: 2})
     assert [(it["State"], it["Why"]) for it in (await mesh.get("picture"))["Edges"]] == [
         ("failing", "10 of 100 calls failed (10 fault); experiment exp1"),
-        ("refused", "10 of 100 calls were refused (10 rate_limited); service-rate-limits orders"),
         ("degraded", "2 of 100 calls failed"),
+        ("refused", "10 of 100 calls were refused (10 rate_limited); service-rate-limits orders"),
     ]
     (orders,) = (it for it in (await mesh.get("graph?edges=false"))["Services"] if it["Requests"])
     assert (orders["State"], orders["Requests"], orders["Errors"]) == ("failing", 300, 12)

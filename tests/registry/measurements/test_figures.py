@@ -10,7 +10,7 @@ from registry.chaos.conditions import own_error_rate
 from registry.measurements import history, window
 from registry.measurements.errors import InvalidMeasurement
 from registry.measurements.evidence import Evidence
-from registry.measurements.flows import Figures, Flow, LeftOut, Traffic, add_up, figures_of
+from registry.measurements.flows import Figures, Flow, LeftOut, Reports, Traffic, add_up, figures_of
 from registry.measurements.reasons import REASONS
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import NOT_ALLOWED, of_server, of_sidecar, report
@@ -103,13 +103,17 @@ def test_a_minute_of_2226_busy_pairs_loses_no_call():
     minute = window.Window()
     for second in range(70):
         assert minute.add_batch(window.Batch(second, edges, [tally({200: 3}).row] * len(edges)))
-    flows, _ = finished(add_up(minute.batches(9, 69)))
+    flows, _ = finished(add_up(Reports(minute.batches(9, 69), (), {}, {})))
     assert [it.figures.requests for it in flows] == [180] * 2226
 
 
 def step(number, source="web"):
-    flow = Flow(source, "orders", Figures(number + 1, 0, 1, 900, 12_000, {"denied": 1}), [])
+    flow = Flow(source, "orders", Figures(number + 1, 0, 1, 900, 12_000, {"denied": 1}))
     return Traffic(number * 10, number * 10 + 10, 10, LeftOut(number), [flow])
+
+
+def held(hour, at_s, steps=1):
+    return finished(hour.ending_with(hour.step_at(at_s), steps))
 
 
 def test_the_history_holds_an_hour():
@@ -117,12 +121,12 @@ def test_the_history_holds_an_hour():
     for number in range(400):
         finished(hour.record(step(number, "web" if number else "gone")))
     assert hour.totals == {("web", "orders"): (sum(range(41, 401)), 360)}
-    found = finished(hour.at(1234))
+    found = held(hour, 1234)
     assert (found.flows, found.left_out.lost) == (step(123).flows, 123)
-    assert [bool(finished(hour.at(it))) for it in (399, 400, 4009, 4010)] == [False, True, True, False]
+    assert [bool(hour.step_at(it)) for it in (399, 400, 4009, 4010)] == [False, True, True, False]
 
 
-@pytest.mark.parametrize(("bound", "value"), [("BYTES_MAX", 400), ("PAIRS_MAX", 5)])
+@pytest.mark.parametrize(("bound", "value"), [("BYTES_MAX", 1000), ("PAIRS_MAX", 5)])
 def test_a_full_history_gets_shorter(monkeypatch, bound, value):
     monkeypatch.setattr(history, bound, value)
     hour = history.History()
@@ -134,7 +138,9 @@ def test_a_full_history_gets_shorter(monkeypatch, bound, value):
 
 def reported(*edges):
     """The flows of a step in which each edge reports five calls."""
-    return finished(add_up([window.Batch(0, edges, [tally({200: 5}).row] * len(edges))]))[0]
+    return finished(
+        add_up(Reports([window.Batch(0, edges, [tally({200: 5}).row] * len(edges))], (), {}, {}))
+    )[0]
 
 
 CALLED = Edge(True, "web", "orders")
@@ -158,7 +164,8 @@ def test_a_call_counts_once_if_its_reports_fall_into_two_steps(steps, counted):
         before = hour.totals_with(reported(*edges))
         finished(hour.record(Traffic(number * 10, number * 10 + 10, 10, LeftOut(), reported(*edges))))
         assert before == hour.totals
-    assert [sum(it.figures.requests for it in finished(hour.at(at)).flows) for at in (0, 10, 20)] == counted
+    assert [sum(it.figures.requests for it in held(hour, at).flows) for at in (0, 10, 20)] == counted
+    assert [it.total.requests for it in hour.steps] == counted
     assert hour.totals == {("web", "orders"): (sum(counted), 0)}
     finished(hour.record(Traffic(7200, 7210, 10, LeftOut())))
     assert hour.totals == {}

@@ -93,6 +93,8 @@ class ReportRequest(_message.Message):
     INCOMPLETE_FIELD_NUMBER: _builtins.int
     CONNECTED_FIELD_NUMBER: _builtins.int
     NOT_ALLOWED_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    OPEN_CALLS_FIELD_NUMBER: _builtins.int
     names_reporters: _builtins.bool
     """Whether `reporter` and the target of inbound calls are said where they
     matter. Servers of earlier versions do not know them.
@@ -111,6 +113,12 @@ class ReportRequest(_message.Message):
     def connected(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Services that an experiment watches, and that have a sidecar at the sender."""
 
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartTally]:
+        """Older servers neither send nor read these two."""
+
+    @_builtins.property
+    def open_calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___OpenCalls]: ...
     def __init__(
         self,
         *,
@@ -120,14 +128,85 @@ class ReportRequest(_message.Message):
         incomplete: _abc.Iterable[_builtins.str] | None = ...,
         connected: _abc.Iterable[_builtins.str] | None = ...,
         not_allowed: _builtins.int = ...,
+        parts: _abc.Iterable[Global___PartTally] | None = ...,
+        open_calls: _abc.Iterable[Global___OpenCalls] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "connected", b"connected", "incomplete", b"incomplete", "left_out", b"left_out", "names_reporters", b"names_reporters", "not_allowed", b"not_allowed", "open_calls", b"open_calls", "parts", b"parts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReportRequest: _TypeAlias = ReportRequest  # noqa: Y015
+
+@_typing.final
+class PartTally(_message.Message):
+    """What a sidecar counts beside its edges: `Part` in registry/measurements/tally.py."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KIND_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    NAME_FIELD_NUMBER: _builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    kind: _builtins.str
+    service: _builtins.str
+    name: _builtins.str
+    @_builtins.property
+    def calls(self) -> Global___CallTally:
+        """without names"""
+
+    def __init__(
+        self,
+        *,
+        kind: _builtins.str = ...,
+        service: _builtins.str = ...,
+        name: _builtins.str = ...,
+        calls: Global___CallTally | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "kind", b"kind", "name", b"name", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PartTally: _TypeAlias = PartTally  # noqa: Y015
+
+@_typing.final
+class OpenCalls(_message.Message):
+    """All that one sidecar has open now. It replaces the last message of that stream."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    STREAM_FIELD_NUMBER: _builtins.int
+    PERIOD_S_FIELD_NUMBER: _builtins.int
+    CALLS_FIELD_NUMBER: _builtins.int
+    PARTS_FIELD_NUMBER: _builtins.int
+    stream: _builtins.int
+    """random"""
+    period_s: _builtins.int
+    """the sidecar repeats it within this time"""
+    @_builtins.property
+    def calls(self) -> _containers.RepeatedCompositeFieldContainer[Global___CallTally]:
+        """These hold only names, `open` and `waiting`."""
+
+    @_builtins.property
+    def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___PartTally]: ...
+    def __init__(
+        self,
+        *,
+        stream: _builtins.int = ...,
+        period_s: _builtins.int = ...,
+        calls: _abc.Iterable[Global___CallTally] | None = ...,
+        parts: _abc.Iterable[Global___PartTally] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["calls", b"calls", "parts", b"parts", "period_s", b"period_s", "stream", b"stream"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___OpenCalls: _TypeAlias = OpenCalls  # noqa: Y015
 
 @_typing.final
 class ReportResponse(_message.Message):
@@ -279,6 +358,12 @@ class CallTally(_message.Message):
     GIVEN_UP_FIELD_NUMBER: _builtins.int
     CLIENT_ERRORS_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
+    OPEN_FIELD_NUMBER: _builtins.int
+    REQUEST_BYTES_FIELD_NUMBER: _builtins.int
+    RESPONSE_BYTES_FIELD_NUMBER: _builtins.int
+    RETRIES_FIELD_NUMBER: _builtins.int
+    FAILED_MIRRORS_FIELD_NUMBER: _builtins.int
+    EJECTIONS_FIELD_NUMBER: _builtins.int
     inbound: _builtins.bool
     """as the called side saw it"""
     source: _builtins.str
@@ -305,7 +390,14 @@ class CallTally(_message.Message):
     client_errors: _builtins.int
     """the application's answer blames the request"""
     waiting: _builtins.int
-    """as in weft.mesh.v1.Measurement"""
+    """These six as in weft.mesh.v1.Measurement. Only OpenCalls has `open`."""
+    open: _builtins.int
+    request_bytes: _builtins.int
+    response_bytes: _builtins.int
+    retries: _builtins.int
+    failed_mirrors: _builtins.int
+    ejections: _builtins.int
+    """of instances of the target, by this caller"""
     @_builtins.property
     def latency(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """as in weft.mesh.v1.Measurement"""
@@ -336,10 +428,16 @@ class CallTally(_message.Message):
         given_up: _builtins.int | None = ...,
         client_errors: _builtins.int = ...,
         waiting: _builtins.int = ...,
+        open: _builtins.int = ...,
+        request_bytes: _builtins.int = ...,
+        response_bytes: _builtins.int = ...,
+        retries: _builtins.int = ...,
+        failed_mirrors: _builtins.int = ...,
+        ejections: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "given_up", b"given_up"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "client_errors", b"client_errors", "destination", b"destination", "ended", b"ended", "failed", b"failed", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "inbound", b"inbound", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "reasons", b"reasons", "refused", b"refused", "reporter", b"reporter", "route", b"route", "source", b"source", "target", b"target", "unanswered", b"unanswered", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_given_up", b"_given_up", "client_errors", b"client_errors", "destination", b"destination", "ejections", b"ejections", "ended", b"ended", "failed", b"failed", "failed_mirrors", b"failed_mirrors", "fine_first", b"fine_first", "fine_latency", b"fine_latency", "given_up", b"given_up", "inbound", b"inbound", "injected", b"injected", "latency", b"latency", "latency_sum_s", b"latency_sum_s", "open", b"open", "reasons", b"reasons", "refused", b"refused", "reporter", b"reporter", "request_bytes", b"request_bytes", "response_bytes", b"response_bytes", "retries", b"retries", "route", b"route", "source", b"source", "target", b"target", "unanswered", b"unanswered", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__given_up: _TypeAlias = _typing.Literal["given_up"]  # noqa: Y015
     _WhichOneofArgType__given_up: _TypeAlias = _typing.Literal["_given_up", b"_given_up"]  # noqa: Y015

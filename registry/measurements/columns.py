@@ -1,0 +1,159 @@
+"""Flows as compressed columns, and their sum over time. Columns compress and add up faster than rows."""
+
+import zlib
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import compress
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+import orjson
+
+from .flows import TOTAL_MAX, Figures, Flow, Pair, Steps, mean_us, ranked, weighted
+from .reasons import DENIED
+
+CHUNK_FLOWS = 250  # a reader of one service unpacks only its chunk
+
+Columns = dict[str, Sequence[Any]]
+"""By the field of a Flow or of its Figures."""
+
+_FLOW_FIELDS = tuple(it for it in Flow._fields if it != "figures")
+_GAUGES = "open", "waiting", "stalled"
+_COUNTERS = tuple(it for it in Figures._fields if it not in ("p50_us", "p99_us", "reasons", *_GAUGES))
+
+
+class Chunk(NamedTuple):
+    """The flows to the services from `first` to `last`."""
+
+    first: str
+    last: str
+    size: int
+    data: bytes
+
+    def columns(self) -> Columns:
+        found: Columns = orjson.loads(zlib.decompress(self.data))
+        return found
+
+    def flows(self) -> list[Flow]:
+        return _flows(self.columns())
+
+
+def packed(flows: Sequence[Flow]) -> Steps[list[Chunk]]:
+    chunks, ordered = [], sorted(flows, key=attrgetter("destination"))
+    for start in range(0, len(ordered), CHUNK_FLOWS):
+        some = ordered[start : start + CHUNK_FLOWS]
+        data = zlib.compress(orjson.dumps(columns_of(some)), 1)
+        chunks.append(Chunk(some[0].destination, some[-1].destination, len(some), data))
+        yield
+    return chunks
+
+
+def columns_of(flows: Sequence[Flow]) -> Columns:
+    """There is at least one flow."""
+    columns: Columns = dict(zip(Flow._fields, zip(*flows, strict=True), strict=True))
+    return columns | dict(zip(Figures._fields, zip(*columns.pop("figures"), strict=True), strict=True))
+
+
+def only(columns: Columns, wanted: Sequence[bool]) -> Columns:
+    return columns if all(wanted) else {name: list(compress(it, wanted)) for name, it in columns.items()}
+
+
+def _flows(columns: Columns) -> list[Flow]:
+    figures = map(Figures, *(columns[it] for it in Figures._fields))
+    sources, destinations, *others = (columns[it] for it in _FLOW_FIELDS)
+    return list(map(Flow, sources, destinations, figures, *others))
+
+
+class Sum:
+    """The flows of several spans, oldest first. Quantiles are made as by `flows.together`."""
+
+    def __init__(self) -> None:
+        self._places: dict[Pair, int] = {}
+        self._numbers: dict[str, list[Any]] = {
+            it: [] for it in (*_COUNTERS, "p99_us", "weighted", "timed", "by_caller")
+        }
+        self._gauges: dict[str, dict[int, int]] = {it: {} for it in _GAUGES}
+        self._reasons: dict[int, Counter[str]] = {}
+        self._rerouted: dict[int, tuple[Counter[str], Counter[str]]] = {}  # requests and denials, by service
+        self._latest: dict[str, dict[int, Any]] = {"onset_s": {}, "dead_ends": {}}
+
+    def next_span(self) -> None:
+        """Only the gauges of the last span stand."""
+        self._gauges = {it: {} for it in _GAUGES}
+
+    def add(self, columns: Columns) -> None:
+        known, numbers = self._places, self._numbers
+        pairs = zip(columns["source"], columns["destination"], strict=True)
+        places = [known.setdefault(pair, len(known)) for pair in pairs]
+        for sums in numbers.values():
+            sums += [0] * (len(known) - len(sums))
+
+        def nonzero(name: str) -> Iterator[tuple[int, Any]]:
+            return (
+                compress(zip(places, columns[name], strict=True), columns[name])
+                if any(columns[name])
+                else iter(())
+            )
+
+        for name in (*_COUNTERS, "by_caller"):
+            sums = numbers[name]
+            for place, value in nonzero(name):
+                sums[place] += value
+        highest, logs, timed = numbers["p99_us"], numbers["weighted"], numbers["timed"]
+        for place, calls, p50_us, p99_us in zip(
+            places, columns["requests"], columns["p50_us"], columns["p99_us"], strict=True
+        ):
+            if p50_us:
+                logs[place] += weighted(calls, p50_us)
+                timed[place] += calls
+                if p99_us > highest[place]:
+                    highest[place] = p99_us
+        for name, latest in (*self._gauges.items(), *self._latest.items()):
+            latest.update(nonzero(name))
+        for place, reasons in nonzero("reasons"):
+            self._reasons.setdefault(place, Counter()).update(reasons)
+        for place, arrivals in nonzero("rerouted"):
+            requests, denials = self._rerouted.setdefault(place, (Counter(), Counter()))
+            for service, calls, denied in arrivals:
+                requests[service] += calls
+                denials[service] += denied
+
+    def flows(self) -> Steps[list[Flow]]:
+        """By name."""
+        found: list[Flow] = []
+        pairs = list(self._places)
+        for start in range(0, len(pairs), CHUNK_FLOWS):
+            found += _flows(self._columns(pairs[start : start + CHUNK_FLOWS], start))
+            yield
+        for place, arrivals in self._rerouted.items():
+            found[place] = _with_arrivals(found[place], *arrivals)
+        return sorted(found, key=attrgetter("source", "destination"))
+
+    def _columns(self, pairs: Sequence[Pair], start: int) -> Columns:
+        places = range(start, start + len(pairs))
+        made: Columns = {name: it[start : start + len(pairs)] for name, it in self._numbers.items()}
+        for name in _COUNTERS:
+            if max(made[name]) > TOTAL_MAX:
+                made[name] = [min(it, TOTAL_MAX) for it in made[name]]
+        made["source"], made["destination"] = zip(*pairs, strict=True)
+        made["p50_us"] = list(map(mean_us, made["weighted"], made["timed"]))
+        made["by_caller"] = list(map(bool, made["by_caller"]))
+        made["rerouted"] = [()] * len(pairs)
+        made["reasons"] = [
+            {it: min(calls, TOTAL_MAX) for it, calls in self._reasons[at].items()}
+            if at in self._reasons
+            else {}
+            for at in places
+        ]
+        made["onset_s"] = list(map(self._latest["onset_s"].get, places))
+        made["dead_ends"] = [self._latest["dead_ends"].get(it, ()) for it in places]
+        return made | {name: [it.get(at, 0) for at in places] for name, it in self._gauges.items()}
+
+
+def _with_arrivals(flow: Flow, requests: Counter[str], denials: Counter[str]) -> Flow:
+    """The calls of spans without a detour arrived at the destination."""
+    if (direct := flow.figures.requests - requests.total()) > 0:
+        requests[flow.destination] += direct
+        denials[flow.destination] += max(0, flow.figures.reasons.get(DENIED, 0) - denials.total())
+    arrivals = ((it, min(calls, TOTAL_MAX), min(denials[it], TOTAL_MAX)) for it, calls in requests.items())
+    return flow._replace(rerouted=ranked(arrivals))

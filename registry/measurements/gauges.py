@@ -1,0 +1,134 @@
+"""The calls that are open now, and which of them hang.
+
+Sidecars report at different periods, so no sum over a span of reports gives a gauge. Each stream's newest
+sample replaces its last one instead. Times are seconds of a clock that does not go back.
+"""
+
+from collections.abc import Hashable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from .tally import Edge, Key, Part, Tally
+
+LATE_S = 3  # a sample holds so much longer than its period: a follower passes it on once a second
+STALL_S = 5  # calls hang if they wait so long, and their group gets no answer meanwhile
+MEMORY_S = 60  # so long an answer excuses the calls that waited beside it
+SAMPLE_GAUGES_MAX = 1000  # of one sidecar, which thus fit into one report of its server
+GAUGES_MAX = 200_000  # of all sidecars, each some 150 bytes
+
+
+class Sample(NamedTuple):
+    """The open and the waiting calls of one sidecar. It repeats them within `period_s`."""
+
+    stream: int
+    period_s: int
+    gauges: Mapping[Key, tuple[int, int]]
+
+
+Level = tuple[int, int, int]
+"""Open calls, those of them that wait for an answer, and those of the waiting that are stalled."""
+
+
+def sample_of(
+    stream: int, period_s: int, calls: Iterable[tuple[Edge, Tally]], parts: Iterable[tuple[Part, Tally]]
+) -> Sample:
+    gauges: dict[Key, tuple[int, int]] = {}
+    found: list[tuple[Key, Tally]] = [(edge.shown, it) for edge, it in calls if it.open or it.waiting]
+    found += [(part, it) for part, it in parts if it.open or it.waiting]
+    for key, tally in found[:SAMPLE_GAUGES_MAX]:
+        gauges[key] = max(tally.open, tally.waiting), tally.waiting
+    return Sample(stream, period_s, gauges)
+
+
+@dataclass(slots=True)
+class _Wait:
+    """The waiting calls of one group."""
+
+    quiet_since_s: float  # the last answer, or when calls began to wait
+    reported_s: float
+    waiting: int = 0
+    excused: int = 0  # they waited while others were answered, as long polls do
+    patience_s: float = STALL_S  # grows with the slowest answer
+    is_sending: bool = False  # in this report; an upload gets its answer only at its end
+
+    @property
+    def stalled(self) -> int:
+        quiet_s = self.reported_s - self.quiet_since_s
+        if quiet_s < self.patience_s:
+            return 0
+        return self.waiting - (self.excused if quiet_s < MEMORY_S else 0)
+
+
+class Gauges:
+    """Of all sidecars. Beyond its bound it ignores new samples."""
+
+    def __init__(self) -> None:
+        self._samples: dict[int, tuple[float, Mapping[Key, tuple[int, int]]]] = {}  # with their expiry
+        self._waits: dict[Hashable, _Wait] = {}
+        self._held = 0
+        self.changes = 0
+
+    def note_answers(self, now_s: float, tallies: Iterable[tuple[Key, Tally]]) -> None:
+        """Takes the ended calls of a report, before its sample."""
+        for key, tally in tallies if self._waits else ():
+            wait = self._waits.get(key.group)
+            if wait is None:
+                continue
+            wait.is_sending |= tally.request_bytes > 0
+            if tally.response_bytes or tally.ended > tally.unanswered + tally.failed + tally.refused:
+                wait.quiet_since_s, wait.excused = now_s, wait.waiting
+                if tally.ended and tally.sum_s > 1 and not (tally.unanswered or tally.failed):
+                    slowest_s = max(tally.quantile_s(1.0), tally.sum_s / tally.ended)
+                    wait.patience_s = max(wait.patience_s, 2 * slowest_s)
+
+    def put(self, now_s: float, sample: Sample) -> None:
+        _, old = self._samples.pop(sample.stream, (0.0, {}))
+        new = sample.gauges if self._held - len(old) + len(sample.gauges) <= GAUGES_MAX else {}
+        if new:
+            self._samples[sample.stream] = now_s + sample.period_s + LATE_S, new
+        self._held += len(new) - len(old)
+        self.changes += bool(new or old)
+        gains: dict[Hashable, int] = {}
+        for sign, gauges in ((-1, old), (1, new)):
+            for key, (_, waiting) in gauges.items():
+                if waiting:
+                    gains[key.group] = gains.get(key.group, 0) + sign * waiting
+        for group, gain in gains.items():
+            self._change(now_s, group, gain)
+
+    def _change(self, now_s: float, group: Hashable, gain: int) -> None:
+        wait = self._waits.get(group)
+        if wait is None:
+            if gain <= 0 or len(self._waits) >= GAUGES_MAX:
+                return
+            wait = self._waits[group] = _Wait(now_s, now_s)
+        begins_to_wait = gain > 0 and wait.waiting <= wait.excused and not wait.stalled
+        if begins_to_wait or (wait.is_sending and not gain):
+            wait.quiet_since_s = now_s
+        wait.is_sending = False
+        wait.waiting = max(0, wait.waiting + gain)
+        wait.excused, wait.reported_s = min(wait.excused, wait.waiting), now_s
+
+    def expire(self, now_s: float) -> None:
+        for stream in [stream for stream, (until_s, _) in self._samples.items() if until_s <= now_s]:
+            self.put(now_s, Sample(stream, 0, {}))
+        self._waits = {
+            group: it for group, it in self._waits.items() if it.waiting or now_s - it.reported_s < MEMORY_S
+        }
+
+    def levels(self) -> tuple[dict[Edge, Level], dict[Part, Level]]:
+        sums: dict[Key, tuple[int, int]] = {}
+        for _, gauges in self._samples.values():
+            for key, gauge in gauges.items():
+                had = sums.get(key)
+                sums[key] = (had[0] + gauge[0], had[1] + gauge[1]) if had else gauge
+        edges: dict[Edge, Level] = {}
+        parts: dict[Part, Level] = {}
+        for key, (open_calls, waiting) in sums.items():
+            wait = self._waits.get(key.group) if waiting else None
+            level = open_calls, waiting, min(waiting, wait.stalled) if wait else 0
+            if isinstance(key, Part):
+                parts[key] = level
+            else:
+                edges[key] = level
+        return edges, parts

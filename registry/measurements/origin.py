@@ -1,0 +1,52 @@
+"""The services where failures begin. The others pass on the failures of the services that they call."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+
+from .flows import Flow
+from .reasons import FAULT, NO_INSTANCE
+from .verdict import sickness
+
+_NOT_REACHED = (FAULT, NO_INSTANCE, "connect_failed", "app_unreachable", "app_unhealthy")
+"""The application never saw such a call, so the services behind it are not the cause."""
+
+
+def origins(flows: Iterable[Flow]) -> set[str]:
+    """A sick service is an origin unless its own calls hang, or explain half of its failures."""
+    sick = [it for it in flows if sickness(it.figures) and it.source != it.destination]
+    received, unreached = Counter[str](), Counter[str]()
+    sent: dict[str, list[Flow]] = {}
+    answered_by: dict[str, set[str]] = {}  # routes may lead to other services
+    for flow in sick:
+        received[flow.destination] += _weight(flow)
+        unreached[flow.destination] += sum(flow.figures.reasons.get(it, 0) for it in _NOT_REACHED)
+        sent.setdefault(flow.source, []).append(flow)
+        answered_by.setdefault(flow.destination, set()).update(it[0] for it in flow.arrivals)
+    blames, surplus = {}, {}
+    for service, count in received.items():
+        own = [it for name in sorted(answered_by[service]) for it in sent.get(name, ())]
+        passed_on = sum(map(_weight, own))
+        surplus[service] = count - passed_on
+        is_explained = 2 * passed_on >= count or any(it.figures.stalled for it in own)
+        if is_explained and 2 * unreached[service] < count:
+            blames[service] = max(own, key=_weight).destination
+    return (received.keys() - blames.keys()) | _worst_of_cycles(blames, surplus)
+
+
+def _weight(flow: Flow) -> int:
+    return flow.figures.bad + flow.figures.stalled
+
+
+def _worst_of_cycles(blames: Mapping[str, str], surplus: Mapping[str, int]) -> set[str]:
+    """Where services blame one another, the origin is the one that adds most failures."""
+    found, seen = set(), set()
+    for service in blames:
+        path = []
+        at = service
+        while at in blames and at not in seen:
+            seen.add(at)
+            path.append(at)
+            at = blames[at]
+        if at in path:
+            found.add(max(path[path.index(at) :], key=lambda it: (surplus[it], it)))
+    return found
