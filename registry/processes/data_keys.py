@@ -18,14 +18,19 @@ from ca import operator_key
 from ca.errors import KeyUnusable
 from ca.provider import FileKey, KeyProvider, MemoryKey
 from ca.sealing import Keyring
+from weft.kernel.clock import Clock
 from weft.kernel.errors import DataDirProblem
 
 from ..catalog.state import State
 from ..catalog.tables.authority import read_authority
 from ..catalog.tables.roots import active_root
 from ..identity.errors import KeyMismatch
+from ..identity.server_tls import ServerIdentity, ServerTls, server_root
+from ..replica.peer_tls import server_name
 from .cluster_init import KEYS
 from .settings import ServerSettings
+
+SERVER_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,3 +103,12 @@ def keys_of(settings: ServerSettings, state: State) -> Keys:
     if settings.data_dir is None:
         return memory_keys(os.environ, settings.operator_key_file)
     return file_keys(settings.data_dir, state, os.environ, settings.operator_key_file)
+
+
+def server_tls_of(settings: ServerSettings, keys: Keys, clock: Clock) -> ServerTls:
+    """A member of a cluster has certificate files. A lone server signs its own certificate."""
+    if settings.cluster:
+        return settings.cluster.files
+    root = server_root(keys.server_root, keys.server, settings.datacenter, clock, os.urandom)
+    hosts = (*SERVER_HOSTS, server_name(settings.datacenter))
+    return ServerIdentity(root, keys.server, hosts, clock, os.urandom)

@@ -38,7 +38,7 @@ from ..identity.issuer import Issuer
 from ..identity.key_sets import KeySets
 from ..identity.rotation import Rotation
 from ..identity.server_proof import ServerProof
-from ..identity.server_tls import ServerIdentity, ServerTls, server_root
+from ..identity.server_tls import ServerTls
 from ..identity.service_leaves import ServiceLeaves
 from ..identity.signing_key import SigningKey
 from ..limits.guard import Limits
@@ -82,7 +82,7 @@ from ..rpc.server import GrpcServer
 from ..rpc.servers import Servers
 from ..ui.prometheus import Prometheus
 from .agents_port import AgentsPort, AgentsPortParts
-from .data_keys import Keys, keys_of
+from .data_keys import Keys, keys_of, server_tls_of
 from .listeners import Listeners
 from .log_engine import open_log
 from .own_node import check_datacenter, ensure_cluster, node_name, node_of
@@ -92,8 +92,6 @@ from .server_secrets import ServerSecrets
 from .settings import ServerSettings
 
 log = structlog.get_logger(__name__)
-
-SERVER_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 
 class Registry:
@@ -155,7 +153,7 @@ class Registry:
         await self._formation.check()
         self.node = node_name(settings, self.log)
         keys = keys_of(settings, state)
-        self.identity = self._face(keys)
+        self.identity = server_tls_of(settings, keys, self._clock)
         mine = (self.log, self._writer, self._members, keys.operator)
         self.secrets = ServerSecrets(settings, *mine, lambda: self.identity.root_pem, self._clock)
         self.authenticator, keys = self.secrets.authenticator, replace(keys, operator=self.secrets.keyring)
@@ -198,13 +196,6 @@ class Registry:
         """Where their gRPC listeners are."""
         rows = others(self.log.view(), self.log.status().server_id)
         return tuple(row.address(GRPC_META) for row in rows)
-
-    def _face(self, keys: Keys) -> ServerTls:
-        if self.settings.cluster:
-            return self.settings.cluster.files
-        root = server_root(keys.server_root, keys.server, self.settings.datacenter, self._clock, os.urandom)
-        hosts = (*SERVER_HOSTS, server_name(self.settings.datacenter))
-        return ServerIdentity(root, keys.server, hosts, self._clock, os.urandom)
 
     async def _serve(self, node: Node, keys: Keys) -> tuple[Parts, GrpcServer]:
         """Makes the rooms that take calls, and takes the ports of gRPC."""
