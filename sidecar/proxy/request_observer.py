@@ -8,7 +8,7 @@ import random
 from typing import TYPE_CHECKING
 
 from weft.kernel.clock import Clock
-from weft.kernel.outcomes import Outcome
+from weft.kernel.outcomes import OK, Outcome
 
 from ..config.snapshot import TelemetryPolicy
 from ..policy.trace_context import read, state_of
@@ -49,7 +49,7 @@ class RequestObserver:
         sinks, policy = self._sinks, self._policy
         is_usual = exchange.grpc_status == exchange.plan.usual_status and 0 < exchange.http_status < 400
         outcome = _OK if is_usual else outcome_of(exchange, seconds)
-        failed = not is_usual and outcome.is_bad
+        failed = not is_usual and _is_error(outcome, exchange)
         logged = policy.logs and self._is_logged(failed)
         taps = self._taps(exchange, failed) if sinks.taps else ()
         exported = exchange.span is not None and policy.otlp_endpoint
@@ -103,6 +103,11 @@ class RequestObserver:
             headers=shown_headers(exchange.block),
             trace_state=state_of(exchange.block.extra) if exchange.span else "",
         )
+
+
+def _is_error(outcome: Outcome, exchange: Exchange) -> bool:
+    """What `--failed` and `AccessLogs.Errors` keep. A gRPC client raises for NOT_FOUND and denials too."""
+    return outcome.is_bad or (outcome is Outcome.CLIENT_ERROR and exchange.grpc_status > OK)
 
 
 def _ids(exchange: Exchange) -> SpanIds:

@@ -27,7 +27,7 @@ LIMIT = 100
 @click.option("--from", "source", metavar="SERVICE", help="Only calls from this service.")
 @click.option("--to", "destination", metavar="SERVICE", help="With --outbound: only calls to this service.")
 @click.option("--outbound", is_flag=True, help="Show calls from SERVICE instead of calls to it.")
-@click.option("--failed", is_flag=True, help="Only requests that failed or were given up.")
+@click.option("--failed", is_flag=True, help="Only failed or given-up requests, and gRPC errors.")
 @click.option(
     "--limit",
     type=click.IntRange(1, 100_000),

@@ -15,7 +15,6 @@ from .figures import (
     activity,
     bad_rate,
     cells,
-    counted,
     is_sick,
     origins,
     rank,
@@ -130,10 +129,8 @@ def _row(kind: _Kind, figures: Figures, until: str) -> Row:
         facts.append(f"failing {began}")
     if is_sick(figures) and figures.get("Why"):
         facts.append(figures["Why"])
-    if callers := figures.get("EjectedBy"):
-        facts.append(f"ejected by {counted(callers, 'caller', 'callers')}")
-    if (status := figures.get("Status", "passing")) != "passing":
-        facts.append(f"its checks are {status}" if status else "no longer registered")
+    if figures.get("Status") == "":
+        facts.append("no longer registered")
     style = STATE_COLOURS.get(figures["State"], "") if is_sick(figures) else ""
     names = (*kind.names(figures), figures["State"])
     return Row(names, cells(figures), style, ("; ".join(facts), activity(figures)))

@@ -22,7 +22,6 @@ from tests.support.wire import END_HEADERS, END_STREAM, GRPC, HEAD_OK, HEADERS, 
 from weft.kernel.clock import SystemClock
 
 EVERY, ERRORS = TelemetryPolicy(access_log_ppm=1_000_000), TelemetryPolicy(access_log_errors=True)
-FAILED = ((":status", "200"), ("content-type", "application/grpc"), ("grpc-status", "14"))
 
 
 class Logged:
@@ -49,7 +48,7 @@ async def logged(tmp_path: Path) -> Logged:
     return await Logged(tmp_path / "access.log").start()
 
 
-async def call(plain: Plain, policy: TelemetryPolicy, sinks: Sinks, *, fails: bool = False) -> None:
+async def call(plain: Plain, policy: TelemetryPolicy, sinks: Sinks, *, status: int = 0) -> None:
     plain.manager.observe(RequestObserver(policy, sinks, random.Random(5), SystemClock()))
     caller = await plain.caller()
     fields = (*GRPC[:1], (":path", "/s/m?token=s3cret"), *[f for f in GRPC[1:] if f[0] != ":path"])
@@ -58,8 +57,8 @@ async def call(plain: Plain, policy: TelemetryPolicy, sinks: Sinks, *, fails: bo
     caller.send(frame(HEADERS, END_HEADERS | END_STREAM, 1, caller.block(fields)))
     app = await plain.app.wire()
     sid = (await app.asked(before + 1))[-1]
-    if fails:
-        app.headers(sid, FAILED, end=True)
+    if status:
+        app.headers(sid, (*HEAD_OK, ("grpc-status", str(status))), end=True)
     else:
         app.headers(sid, HEAD_OK)
         app.headers(sid, TRAILERS_OK, end=True)
@@ -79,8 +78,10 @@ async def test_a_line_says_who_called_what_and_how_it_ended(plain: Plain, logged
 async def test_only_those_that_fail(plain: Plain, logged: Logged) -> None:
     await call(plain, ERRORS, logged.sinks)
     assert await logged.lines() == []
-    await call(plain, ERRORS, logged.sinks, fails=True)
-    assert [line["grpc_status"] for line in await logged.lines()] == [14]
+    for status in (14, 7):
+        await call(plain, ERRORS, logged.sinks, status=status)
+    seen = [(line["grpc_status"], line["outcome"]) for line in await logged.lines()]
+    assert seen == [(14, "failed"), (7, "client_error")]
 
 
 async def test_a_share_is_logged(logged: Logged) -> None:

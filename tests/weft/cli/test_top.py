@@ -78,7 +78,7 @@ def test_a_service_shows_its_instances_routes_and_methods_worst_first(top: Any) 
         "",
         "instance  node  state    requests  errors  given up     p50      p99",
         "orders-0  n1    failing    10.0/s  40.0 %       0 %  1.5 ms  12.0 ms",
-        "  failing since 09:55:50Z (4m10s); it is failing; ejected by 2 callers",
+        "  failing since 09:55:50Z (4m10s); it is failing",
         "orders-1  n1    ok         10.0/s     0 %       0 %  1.5 ms  12.0 ms",
         "",
         "route                      state    requests  errors  given up     p50      p99",
