@@ -140,8 +140,10 @@ def test_the_allow_list_holds(world):
     world.write("egress", "global", Rules=[{"Name": "other", "Hosts": ["127.0.0.2"]}])
     world.comes_to(403)
     assert world.get("raw")[0] == 0
-    world.write("egress", "global", Rules=[{"Name": "pay", "Hosts": ["127.0.0.1"], "Ports": [world.port]}])
-    world.comes_to(200)
+    rule = {"Name": "pay", "Hosts": ["127.0.0.1"], "Ports": [world.port]}
+    for sources, status in ([], 200), (["web"], 403), (["terminating-gateway"], 200):
+        world.write("egress", "global", Rules=[rule | {"Sources": sources}])
+        world.comes_to(status)
 
 
 @pytest.mark.parametrize("fields", [{"SNI": "other.example"}, {"CAFile": "missing.pem"}, {"Name": "raw"}])
