@@ -10,7 +10,7 @@ SEEDS  ?= 200
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest sim sim-mutants proving proving-agents chains states ci-long bench check fmt proto clean
+.PHONY: help setup demo demo-clusters test lowest sim sim-mutants sim-canary proving proving-agents chains states ci-long bench check fmt proto clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -53,6 +53,9 @@ sim: setup       ## simulate clusters under faults (SEEDS=n); a failure prints h
 
 sim-mutants: setup  ## plant each known bug of consensus: the simulator has to find it
 	@$(PY) -m tests.simulation --mutants $(ARGS)
+
+sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended (ARGS='--runs 100')
+	@$(PY) -m tests.registry.canary.simulation $(ARGS)
 
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \

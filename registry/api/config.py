@@ -5,6 +5,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 from ..acl.access import Access
 from ..catalog.apply import dry_run
 from ..catalog.command import Builder
+from ..catalog.cross_table.canaries import as_storable
 from ..catalog.cross_table.entries import delete_config_entry, set_config_entry
 from ..catalog.feature_level import SERVER_SERVICE
 from ..catalog.rows import Indexes
@@ -56,6 +57,7 @@ async def _write_of(call: Call) -> tuple[Entry, Builder]:
     _check_exports(entry)
     entrance.check_parts(entry)
     entrance.check_vouched(call.parts.log.view(), entry)
+    entry = as_storable(call.parts.log.view(), entry)
     body, expected = encoded(gateways.for_log(call, entry)), call.query.unsigned("cas")
     return entry, lambda stamp: set_config_entry(stamp, body, expected)
 

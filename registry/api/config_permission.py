@@ -6,6 +6,7 @@ from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..acl.caller import Caller
 from ..catalog.tables.intentions import SERVICE_INTENTIONS
+from ..config_entries.canary import ServiceCanary
 from ..config_entries.entry import Entry
 from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
 from ..config_entries.service_defaults import ProxyDefaults
@@ -53,12 +54,14 @@ def require_write(caller: Caller, entry: Entry) -> None:
 
 
 def _sent_to(entry: Entry) -> Iterator[str]:
-    """Services that get calls by this entry; "" is its own."""
+    """Services that get calls by this entry, or whose figures it depends on; "" is its own."""
     match entry:
         case ServiceRouter():
             for to in (route.destination for route in entry.routes if route.destination):
                 yield to.service
                 yield from (mirror.service for mirror in to.mirrors)
+        case ServiceCanary():
+            yield from (it.service for it in entry.conditions)
         case ServiceSplitter():
             yield from (split.service for split in entry.splits)
         case ServiceResolver():

@@ -57,6 +57,7 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/mesh/canary/promote/:service", canary.promote, SERVICE_WRITE),
     write("PUT", "/v1/mesh/canary/resume/:service", canary.resume, SERVICE_WRITE),
     at_leader(ask("/v1/mesh/dead-ends", mesh_dead_ends.list_all, INSIDE)),
+    write("PUT", "/v1/mesh/canary/rollback/:service", canary.rollback, SERVICE_WRITE),
     Route("POST", "/v1/mesh/explain", mesh_explain.explain, Requires.STATE, INSIDE),
     at_leader(ask("/v1/mesh/graph", mesh_graph.graph, INSIDE)),
     at_leader(ask("/v1/mesh/history", mesh_history.history, INSIDE)),

@@ -1,26 +1,33 @@
 """Which step of a canary follows from what was measured: a function of its arguments alone.
 
-A step is judged at its end, by enough calls of the new version, heard for its whole time by the server that
-judges: good ones lead on, and whatever is not proven good in time is taken back. Before its end a step is
-taken back only for what chance does not explain.
+A step passes at its end, with enough good calls of the new version, heard for its whole time by the server
+that judges. A version that is not proven good in time is rolled back. Before that, it is rolled back only for
+what chance does not explain.
 
-What is sure of the calls takes a version back; it is proven by the worst that may be true of them.
+What is sure of the calls rolls a version back. It passes only if neither side alone speaks against it.
 """
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import Enum, auto
 
 from weft.kernel.durations import format_duration
 
 from ..config_entries.canary import PAUSED, ServiceCanary
+from ..measurements.evidence import Calls
 from ..measurements.meter import RECENT_S
-from ..measurements.tally import Tally
+from .chance import CERTAIN, LIKELY, SUSPECT, Excess, over_expected, over_old
+from .checks import ERRORS, P99, Comparison, OldCalls, comparisons, limits, over_limit, worse_than_old
+from .trial import Measured
 
-P99 = 0.99
-LOOKS = 1_000_000
-"""Before the end of a step, one look of so many at most is wrong by chance, where the true share of bad calls
-is just what is allowed. It is looked at every second, so a few in a hundred would be far too many."""
+STRETCHED_INTERVALS = 100  # the default patience grows to this for a service with few calls
+IDLE_S = 5.0  # an old version without a call for so long is not waited for
+REPORT_SKEW_S = 2.0  # the two reports of one call arrive up to so far apart
+UNSEEN_SHARE = 0.02
+WAITING_FACTOR = 1.5
+WAITING_MIN = 0.1  # expected at least; so five calls that stay unanswered are beyond chance
+DOUBT = "in doubt, as one side alone says so: "
 
 
 class Action(Enum):
@@ -41,21 +48,14 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """What is known at one moment. Times are Unix milliseconds and seconds.
+    """What is known at one moment."""
 
-    `watched_s` is for how long the server that judges has heard of all calls since the step began: none but
-    the leader does, and it knows nothing of what its predecessor heard.
-    """
-
-    now_ms: int
-    since_ms: int  # when the step began
+    waited_s: float  # since the step began, under whichever leader
     splitter_index: int  # of the splitter now; 0: there is none
-    has_instances: bool  # one of the new version's is healthy; not looked at once the first step has begun
-    watched_s: float
-    step: Tally  # what is sure of the new version's calls since then
-    worst: Tally  # the same with all that one side alone says against it
-    recent: Tally  # what is sure of the last seconds
-    told: int  # calls since then by the callers' word alone
+    has_instances: bool  # one of the new version's is healthy
+    step: Measured
+    met: str = ""  # a stop condition that holds
+    blind: str = ""  # a stop condition that the leader cannot see
 
 
 def decide(canary: ServiceCanary, seen: Observation) -> Decision:
@@ -66,90 +66,169 @@ def decide(canary: ServiceCanary, seen: Observation) -> Decision:
         return Decision(Action.END, f"the service-splitter was {what} by somebody else; it is left as it is")
     if status.phase == PAUSED:
         return Decision(Action.HOLD, "paused")
-    if not status.step:
-        return _begin(canary, seen)
-    return _early(canary, seen) or _proceed(canary, seen)
+    if status.step and (harm := _harm(canary, seen)):
+        return Decision(Action.ROLL_BACK, harm)
+    if not seen.has_instances:
+        return _wait(canary, seen, f"{canary.subset} has no healthy instance", is_urgent=True)
+    return _proceed(canary, seen) if status.step else _begin(canary, seen)
 
 
 def _begin(canary: ServiceCanary, seen: Observation) -> Decision:
-    if seen.has_instances:
+    """A first step of 100 % leaves the old version no calls, so the leader measures them before."""
+    calls, interval_s = seen.step.old.confirmed, canary.interval_ms / 1000
+    is_measured = calls >= canary.min_requests or seen.waited_s >= min(
+        interval_s, math.inf if calls else IDLE_S
+    )
+    if canary.steps[0] < 100 or canary.no_compare or is_measured:
         return Decision(Action.ADVANCE, "begins")
-    return _wait(canary, seen, f"{canary.subset} has no healthy instance")
+    return Decision(Action.HOLD, f"measuring the old version, {calls} of {canary.min_requests} calls")
 
 
-def _early(canary: ServiceCanary, seen: Observation) -> Decision | None:
-    """What need not be watched to the end."""
-    for tally, span in ((seen.step, "since the step began"), (seen.recent, f"in the last {RECENT_S} s")):
-        calls = max(tally.ended, canary.min_requests)
-        if is_beyond_chance(tally.failed, calls, canary.max_error_percent / 100):
-            return Decision(Action.ROLL_BACK, f"{_errors(canary, tally)} {span}")
-        slow = tally.surely_slower(canary.max_p99_ms / 1000) if canary.max_p99_ms else 0
-        if is_beyond_chance(slow, calls, 1 - P99):
-            told = format_duration(canary.max_p99_ms / 1000)
-            return Decision(
-                Action.ROLL_BACK,
-                f"{slow} of {tally.ended} calls took longer than {told}, p99 is over it {span}",
-            )
-    return None
+def _harm(canary: ServiceCanary, seen: Observation) -> str:
+    """What need not be watched to the end; "" where there is nothing."""
+    step = seen.step
+    if seen.met:
+        return f"the stop condition {seen.met} is met"
+    if step.stuck and _waiting_surprise(step, step.stuck, WAITING_MIN) > CERTAIN:
+        return f"{step.stuck} or more calls waited unanswered throughout the last {RECENT_S} s"
+    if found := _beyond_chance(canary, step, step.new, comparisons(canary, step.baseline)):
+        return f"{found} since the step began"
+    if step.span_s > RECENT_S and (found := _beyond_chance(canary, step, step.recent_new, _lately(step))):
+        return f"{found} in the last {RECENT_S} s"
+    return ""
 
 
-def is_beyond_chance(bad: int, calls: int, share: float) -> bool:
-    """Whether so many bad ones among so many calls are less likely than one in LOOKS, where each is bad with
-    this probability: Chernoff's bound of the tail. It holds for few calls too, unlike standard deviations."""
-    expected = calls * share
-    if bad <= expected:
-        return False
-    return not expected or bad * math.log(bad / expected) - (bad - expected) > math.log(LOOKS)
+def _lately(step: Measured) -> Iterable[Comparison]:
+    """Only failures are compared for the last seconds, which halves the leader's work."""
+    first = next(comparisons(step.canary, step.baseline), None)
+    if first is None or first.measure is not ERRORS:
+        return ()
+    if step.has_baseline(step.recent_new, step.recent_old):
+        return (Comparison(ERRORS, OldCalls(step.recent_old.failures)),)
+    return (first,)
 
 
-def _errors(canary: ServiceCanary, tally: Tally) -> str:
-    told = f"{tally.failed} of {tally.ended} calls failed ({tally.error_rate:.2%})"
-    return f"{told}, allowed are {canary.max_error_percent:g} %"
+def _beyond_chance(canary: ServiceCanary, step: Measured, new: Calls, compared: Iterable[Comparison]) -> str:
+    """Calls that are still missing or unconfirmed count as good here. A cold start is then no reason."""
+    calls = max(new.told.calls, canary.min_requests)
+    for limit in limits(canary, step.baseline):
+        count = new.count(limit.measure.axis)
+        if over_expected(count.sure, calls * limit.share).surprise > CERTAIN:
+            return over_limit(limit, count.good, count.sure)
+    for it in compared:
+        if it.measure.axis(new.told)[1]:
+            count = new.count(it.measure.axis)
+            if _surprise(step, it, count.sure, calls, it.old.calls.sure) > CERTAIN:
+                return worse_than_old(it, count.good, count.sure, it.old.calls.sure)
+    return ""
+
+
+def _surprise(step: Measured, it: Comparison, bad: int, calls: int, old_bad: int) -> float:
+    """Of this step alone, or together with the earlier ones."""
+    excess = over_old(bad, calls, old_bad, it.old.calls.good + old_bad, it.measure.margin)
+    return max(excess.surprise, excess.plus(step.past.excess.get(it.measure.name, Excess())).surprise)
+
+
+def _waiting_surprise(step: Measured, waiting: int, least: float = 0.0) -> float:
+    return over_expected(waiting, max(least, step.expected_waiting * WAITING_FACTOR)).surprise
 
 
 def _proceed(canary: ServiceCanary, seen: Observation) -> Decision:
-    """Nothing is wrong so far: watch on, or judge."""
-    interval_s = canary.interval_ms / 1000
-    watched_s = min(seen.watched_s, (seen.now_ms - seen.since_ms) / 1000)
-    if seen.step.ended < canary.min_requests:
-        lacking = f"{seen.step.ended} of {canary.min_requests} calls that are needed"
-        if seen.told >= canary.min_requests:
-            lacking += f" (callers tell of {seen.told}, the sidecars of {canary.subset} do not)"
-        return _wait(canary, seen, f"{lacking}, {_shown(watched_s)} of {_shown(interval_s)}")
-    if watched_s < interval_s:
-        return _wait(canary, seen, f"good so far, {_shown(watched_s)} of {_shown(interval_s)}")
-    return _judge(canary, seen)
+    """Nothing is surely wrong so far: watch on, or judge."""
+    step, interval_s = seen.step, canary.interval_ms / 1000
+    if step.waiting and _waiting_surprise(step, step.waiting) > LIKELY:
+        return _wait(canary, seen, f"{step.waiting} calls wait unanswered", is_urgent=bool(step.stuck))
+    if seen.blind:
+        return _wait(canary, seen, f"the stop condition {seen.blind} cannot be judged")
+    watched_s, good = min(step.watched_s, seen.waited_s), step.new.failures.good
+    if good >= canary.min_requests and watched_s >= interval_s:
+        return _judge(canary, seen)
+    if watched_s >= interval_s and _is_too_small(canary, step):
+        few = f"{canary.weight:g} % of {_rate(step):.2g} calls a second is too little to judge"
+        return Decision(Action.ADVANCE, f"{few}: {good} of {canary.min_requests} calls")
+    progress = "good so far" if good >= canary.min_requests else _lacking(canary, step)
+    return _wait(canary, seen, f"{progress}, {_shown(watched_s)} of {_shown(interval_s)}")
+
+
+def _lacking(canary: ServiceCanary, step: Measured) -> str:
+    lacking = f"{step.new.failures.good} of {canary.min_requests} calls that are needed"
+    if step.new.told.calls >= canary.min_requests and step.new.unseen > step.new.confirmed:
+        return f"{lacking} (callers tell of {step.new.told.calls}, the sidecars of {canary.subset} do not)"
+    if canary.interval_ms / 1000 < (needed_s := _needed_s(canary, step)) < math.inf:
+        return f"{lacking} (they take about {_shown(needed_s)} at this rate)"
+    return lacking
+
+
+def _rate(step: Measured) -> float:
+    """Calls a second to both versions."""
+    return (step.new.confirmed + step.old.confirmed) / max(1.0, step.span_s)
+
+
+def _needed_s(canary: ServiceCanary, step: Measured) -> float:
+    """How long the step takes to collect its calls."""
+    rate = _rate(step) * step.share
+    return canary.min_requests / rate if rate else math.inf
+
+
+def _is_too_small(canary: ServiceCanary, step: Measured) -> bool:
+    """Whether the step gives way to the next one, for lack of calls. The step before 100 % never does."""
+    following = canary.steps[canary.state.step :]
+    return (
+        bool(following and following[0] < 100) and canary.patience / 2000 < _needed_s(canary, step) < math.inf
+    )
 
 
 def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
     """Of enough calls, at the end of a step."""
-    if trouble := _trouble(canary, seen.step):
-        return Decision(Action.ROLL_BACK, trouble)
-    if doubt := _trouble(canary, seen.worst):
-        return _wait(canary, seen, f"in doubt, as one side alone says so: {doubt}")
+    step, new, doubt = seen.step, seen.step.new, ""
+    for limit in limits(canary, step.baseline):
+        good, sure, *sides = new.count(limit.measure.axis)
+        if sure > (good + sure) * limit.share + 1e-9:
+            return Decision(Action.ROLL_BACK, over_limit(limit, good, sure))
+        if (worst := max(sides)) > (good + worst) * limit.share + 1e-9:
+            doubt = DOUBT + over_limit(limit, good, worst)
+    if new.unseen > (new.confirmed + new.unseen) * min(0.5, UNSEEN_SHARE + REPORT_SKEW_S / step.span_s):
+        doubt = doubt or f"{new.unseen} calls for {canary.subset} did not reach it"
+    if doubt:
+        return _wait(canary, seen, doubt)
+    surprise, finding = max(_findings(canary, step), key=lambda it: it[0], default=(0.0, ""))
+    if surprise > LIKELY or (surprise > SUSPECT and not _is_late(canary, seen)):
+        return _wait(canary, seen, finding)
     act = Action.FINISH if canary.state.step == len(canary.steps) else Action.ADVANCE
-    step, p99_ms = seen.step, seen.step.quantile_s(P99) * 1000
-    return Decision(act, f"good: {step.ended} calls, {step.error_rate:.2%} failed, p99 {p99_ms:.1f} ms")
+    calls, (p99_s,) = new.confirmed, new.told.quantiles_s(P99)
+    found = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
+    is_alone = not step.baseline and not canary.no_compare
+    return Decision(act, f"{found}; the old version had no calls to compare with" if is_alone else found)
 
 
-def _trouble(canary: ServiceCanary, calls: Tally) -> str:
-    """What is over the limits; "" where nothing is."""
-    if calls.error_rate * 100 > canary.max_error_percent:
-        return _errors(canary, calls)
-    p99_ms = calls.quantile_s(P99) * 1000
-    if canary.max_p99_ms and p99_ms > canary.max_p99_ms:
-        told = format_duration(canary.max_p99_ms / 1000)
-        return f"p99 is {p99_ms:.0f} ms of {calls.ended} calls, allowed are {told}"
-    return ""
+def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, str]]:
+    """Each side's word about the new version is compared with that side's word about the old one."""
+    for it in comparisons(canary, step.baseline):
+        good, *bad_calls = step.new.count(it.measure.axis)
+        words = "perhaps worse: "  # the first count is the sure one
+        for at, (bad, old_bad) in enumerate(zip(bad_calls, it.old.calls[1:], strict=True)):
+            if (surprise := _surprise(step, it, bad, good + bad, old_bad)) > SUSPECT:
+                yield surprise, words + worse_than_old(it, good, bad, old_bad)
+            elif not at:
+                words = DOUBT
 
 
-def _wait(canary: ServiceCanary, seen: Observation, why: str) -> Decision:
-    """Until patience is over; what is not proven is taken back."""
-    waited_ms = seen.now_ms - seen.since_ms
-    if waited_ms >= canary.patience:
-        return Decision(
-            Action.ROLL_BACK, f"{why}, and not proven good within {_shown(canary.patience / 1000)}"
-        )
+def _is_late(canary: ServiceCanary, seen: Observation, *, is_urgent: bool = False) -> bool:
+    """Whether patience is over. By default it stretches to twice the time that the step's calls take."""
+    if seen.waited_s < canary.patience / 1000:
+        return False
+    interval_s = canary.interval_ms / 1000
+    if is_urgent or canary.patience_ms or seen.waited_s >= STRETCHED_INTERVALS * interval_s:
+        return True
+    needed_s = _needed_s(canary, seen.step)
+    is_hopeless = needed_s > STRETCHED_INTERVALS * interval_s
+    return seen.step.span_s >= 2 * (interval_s if is_hopeless else max(interval_s, needed_s))
+
+
+def _wait(canary: ServiceCanary, seen: Observation, why: str, *, is_urgent: bool = False) -> Decision:
+    """Until patience is over; what is not proven is rolled back."""
+    if _is_late(canary, seen, is_urgent=is_urgent):
+        return Decision(Action.ROLL_BACK, f"{why}, and not proven good within {_shown(seen.waited_s)}")
     return Decision(Action.HOLD, why)
 
 

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 from ..config_entries.canary import (
     ABORTED,
+    ACTIVE,
     ENDED,
     HISTORY_MAX,
     PAUSED,
@@ -20,7 +21,7 @@ from ..config_entries.routing import ServiceResolver, ServiceSplitter
 from ..config_entries.schema import show
 from ..errors import Conflict
 from .decide import Action, Decision
-from .splitter import at_weight
+from .splitter import at_weight, old_side
 
 REASON_CHARS_MAX = 512
 
@@ -68,6 +69,23 @@ def aborted(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
     """The splitter as it was. Raises Conflict where the canary has ended."""
     _check_active(canary)
     return _restored(canary, ABORTED, reason, now_ms)
+
+
+def rolled_back(
+    canary: ServiceCanary,
+    reason: str,
+    now_ms: int,
+    splitter: ServiceSplitter | None,
+    resolver: ServiceResolver | None,
+) -> Move:
+    """All calls return to the old version, also after a promotion.
+
+    A splitter stays if the calls would not return without one, as after a change of the DefaultSubset.
+    """
+    move, old = _restored(canary, ROLLED_BACK, reason, now_ms), old_side(canary, splitter).subset
+    if move.drops and resolver and resolver.default_subset != old:
+        return Move(move.canary, encoded(at_weight(replace(canary, stable=old), None, resolver, 0)))
+    return move
 
 
 def paused(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
@@ -127,7 +145,8 @@ def _ended(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Servi
 
 
 def _phase(canary: ServiceCanary, phase: str) -> ServiceCanary:
-    return replace(canary, status=replace(canary.state, phase=phase))
+    baseline = canary.state.baseline if phase in ACTIVE else ()
+    return replace(canary, status=replace(canary.state, phase=phase, baseline=baseline))
 
 
 def _check_active(canary: ServiceCanary) -> None:

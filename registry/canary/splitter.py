@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from ..config_entries.canary import ServiceCanary
 from ..config_entries.errors import InvalidEntry
+from ..config_entries.kinds import entry_of
 from ..config_entries.routing import ServiceResolver, ServiceSplit, ServiceSplitter
 
 ALL = 10_000  # weights are hundredths of a percent
@@ -60,6 +61,14 @@ def _check_splitter(canary: ServiceCanary, splitter: ServiceSplitter) -> None:
         raise InvalidEntry(
             "Steps", f"{canary.subset!r} has {has / 100:g} % already: begin with a higher step"
         )
+
+
+def old_side(canary: ServiceCanary, splitter: ServiceSplitter | None) -> ServiceSplit:
+    """Where calls went before the canary. `splitter` is the present one. An empty subset is the default."""
+    before = entry_of(dict(canary.state.before)) if canary.state.before else splitter
+    splits = before.splits if isinstance(before, ServiceSplitter) else ()
+    others = [split for split in splits if not _is_new(split, canary)]
+    return max(others, key=lambda it: it.hundredths, default=ServiceSplit(subset=canary.stable))
 
 
 def _is_new(split: ServiceSplit, canary: ServiceCanary) -> bool:

@@ -1,4 +1,4 @@
-"""When an experiment is to stop: `error-rate>5%`, `p99>500ms`, or of another service `web error-rate>1%`.
+"""When an experiment or a canary stops: `error-rate>5%`, `p99>500ms`, or `web error-rate>1%`.
 
 Judged by what the sidecars of the called side measure. Failures that experiments themselves answered with do
 not count: what matters is what else goes wrong. Time does count, delays on purpose included.
@@ -27,6 +27,7 @@ REQUESTS_MIN = 20
 BLIND_S = 12.0
 """An experiment stops after so long without sight. Sidecars reconnect sooner, and callers report sooner."""
 
+UNANSWERED_MAX = 0.9  # hedging cannot explain a higher share of calls without an answer
 CHARS_MAX = 256
 LIMIT_S_MAX = 3600.0
 _TEXT = re.compile(r"(?:(?P<service>\S+) +)?(?P<metric>[a-z0-9-]+) *> *(?P<limit>\S+)")
@@ -99,9 +100,13 @@ def _reached(tally: Tally) -> int:
 
 
 def own_error_rate(tally: Tally) -> float:
-    """Share of the calls that failed and were not made to, of those that reached the application."""
+    """Share of the calls that failed or were given up, of those that reached the application.
+
+    Quick cancellations count too if nearly all calls end unanswered.
+    """
     ended = _reached(tally)
-    return max(0, tally.failed - tally.injected) / ended if ended > 0 else 0.0
+    unanswered = tally.unanswered if tally.unanswered > ended * UNANSWERED_MAX else tally.given_up
+    return (max(0, tally.failed - tally.injected) + unanswered) / ended if ended > 0 else 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +162,7 @@ def judge(condition: Condition, service: str, instances: Sequence[Tally]) -> Fin
     """`service` is the experiment's own. `instances` are those of the service that the condition is about, as
     each counted the calls that it answered in the last SPAN_S seconds."""
     whole = _finding(condition, service, instances)
-    others = sorted(instances, key=lambda it: it.ended - it.failed)[:-1]
+    others = sorted(instances, key=lambda it: it.ended - it.failed - it.unanswered)[:-1]
     rest = _finding(condition, service, others, WITHOUT_ONE)
     return rest if rest.is_met and not whole.is_met else whole
 

@@ -7,9 +7,23 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
+from ..chaos.conditions import Condition, parse
 from . import checks
 from .entry import Entry
-from .fields import duration, integer, nested, number, numbers, objects, opaque, text
+from .fields import (
+    duration,
+    flag,
+    integer,
+    nested,
+    number,
+    numbers,
+    objects,
+    opaque,
+    optional_number,
+    since_figures,
+    text,
+    texts,
+)
 from .matching import HashPolicy
 from .schema import refuse_unless
 
@@ -21,6 +35,10 @@ HISTORY_MAX = 64  # newest are kept; a canary with all its steps has half of tha
 INDEX_MAX = 2**63 - 1
 PATIENCE_INTERVALS = 10
 MIN_REQUESTS = 100  # so that one failure is not above one percent
+ERROR_PERCENT = 1.0
+"""The limit where failures are not compared. Servers before level 27 store it as an absent limit."""
+
+CONDITIONS_MAX = 8
 RUNNING, PAUSED = "running", "paused"
 PROMOTED, ROLLED_BACK, ABORTED, ENDED = "promoted", "rolled-back", "aborted", "ended"
 PHASES = (RUNNING, PAUSED, PROMOTED, ROLLED_BACK, ABORTED, ENDED)
@@ -38,6 +56,20 @@ class CanaryEvent:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CanaryBaseline:
+    """The old version's calls by one measure."""
+
+    measure: str = text("Measure", "What makes a call bad.")
+    seconds: float = number("Seconds", "For latency: a bad call took longer than this.", 0, 3600)
+    counts: tuple[float, ...] = numbers(
+        "Counts",
+        "Good calls; then bad calls as confirmed, as callers report and as instances report.",
+        0,
+        1e30,
+    )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class CanaryStatus:
     """How far it has come."""
 
@@ -50,6 +82,9 @@ class CanaryStatus:
     before: Mapping[str, object] = opaque("Before", "The original splitter. Empty if there was none.")
     history: tuple[CanaryEvent, ...] = objects(
         "History", CanaryEvent, "Events, oldest first.", most=HISTORY_MAX
+    )
+    baseline: tuple[CanaryBaseline, ...] = since_figures(
+        objects("Baseline", CanaryBaseline, "The old version's last window, for the next leader.")
     )
 
 
@@ -76,22 +111,31 @@ class ServiceCanary(Entry):
         "Steps", "The new version's percentage at each step. Values must rise, in multiples of 0.01.", 0, 100
     )
     interval_ms: int = duration("Interval", "How long each step is watched; at least 1s.", WEEK_MS)
-    max_error_percent: float = number(
-        "MaxErrorPercent", "Highest error rate allowed for the new version.", 0, 100, default=1.0
+    max_error_percent: float | None = optional_number(
+        "MaxErrorPercent", "Highest error rate allowed. Replaces the comparison of failures.", 0, 100
+    )
+    max_4xx_percent: float | None = since_figures(
+        optional_number("Max4xxPercent", "Highest share of 4xx allowed. Replaces their comparison.", 0, 100)
     )
     max_p99_ms: int = duration(
-        "MaxP99", "Highest p99 latency allowed for the new version; 0 is no limit.", P99_MS_MAX
+        "MaxP99", "Highest p99 latency allowed. Replaces the comparison of latency.", P99_MS_MAX
+    )
+    no_compare: bool = since_figures(
+        flag("NoCompare", "Do not compare with the old version. MaxErrorPercent then defaults to 1.")
+    )
+    stop_if: tuple[str, ...] = since_figures(
+        texts("StopIf", "Conditions that roll back, such as `web error-rate>1%`.", most=CONDITIONS_MAX)
     )
     min_requests: int = integer(
         "MinRequests",
-        "Calls that the new version must receive before a step passes.",
+        "Good calls that the new version must answer before a step passes.",
         1,
         1_000_000,
         default=MIN_REQUESTS,
     )
     patience_ms: int = duration(
         "Patience",
-        "Time limit for a step to pass. At least 2 intervals; 10 by default.",
+        "Time limit for a step to pass. At least 2 intervals; by default 10, and up to 100 if calls are few.",
         WEEK_MS,
     )
     sticky: tuple[HashPolicy, ...] = objects(
@@ -108,6 +152,12 @@ class ServiceCanary(Entry):
         refuse_unless(rising, path, "Steps", "must rise, from above 0 to 100 at most")
         refuse_unless(all(map(_in_hundredths, self.steps)), path, "Steps", "must be in steps of 0.01")
         refuse_unless(self.interval_ms >= INTERVAL_MS_MIN, path, "Interval", "must be 1s at least, as 1m")
+        _ = self.conditions
+
+    @property
+    def conditions(self) -> list[Condition]:
+        """Raises InvalidEntry."""
+        return [parse(it, f"StopIf[{at}]") for at, it in enumerate(self.stop_if)]
 
     @property
     def patience(self) -> int:

@@ -110,6 +110,11 @@ def number(name: str, doc: str, least: float, most: float, *, default: float = 0
     return field(Spec(name, f"{least:g} to {most:g}", doc, take, _plain), default)
 
 
+def optional_number(name: str, doc: str, least: float, most: float) -> Any:
+    """As `number`, but 0 differs from absent, which is None."""
+    return field(spec_of(number(name, doc, least, most)))
+
+
 def _number(value: object, path: str, least: float, most: float) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool):
         raise UnreadableEntry(path, "must be a number")

@@ -3,8 +3,9 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, cast
 
+from .canary import ERROR_PERCENT, ServiceCanary
 from .entry import Entry
-from .fields import PEERING_FIELDS_LEVEL
+from .fields import FIGURES_FIELDS_LEVEL, PEERING_FIELDS_LEVEL
 from .matching import InboundMatch
 from .schema import fields_of
 from .service_intentions import ServiceIntentions
@@ -18,6 +19,8 @@ def level_of(entry: Entry) -> int:
 def _levels(value: object, is_intention: bool) -> Iterator[int]:
     if isinstance(value, InboundMatch) and any("@" in it for it in value.sources):
         yield PEERING_FIELDS_LEVEL
+    if isinstance(value, ServiceCanary) and value.max_error_percent == ERROR_PERCENT:
+        yield FIGURES_FIELDS_LEVEL
     for attribute, spec, default in fields_of(cast(Any, type(value))).values():
         found = getattr(value, attribute)
         if found == default:

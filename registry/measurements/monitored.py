@@ -1,60 +1,74 @@
 """What is decided by measurements: canaries under way, and experiments that stop by themselves."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Any
 
+from ..canary.splitter import old_side
 from ..catalog.cross_table.canaries import routing_of
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.experiments import EXPERIMENTS
 from ..chaos.conditions import parse
 from ..config_entries.canary import ServiceCanary
+from ..config_entries.routing import Subset
 from ..discovery_chain.chain import TargetRef
-from ..filter.expression import Filter, filter_of
+from ..filter.expression import filter_of
 from ..filter.rows import HEALTH_ENTRY
 
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """The set of instances that a canary is about: its target id, and what keeps them."""
+    """One side of a canary: the instances of a service that a subset keeps, and their target id."""
 
+    service: str
+    subset: Subset | None  # None if the resolver lacks it
     target: str
-    keeps: Filter
+
+    def keeps(self, row: Any) -> bool:
+        return self.subset is not None and filter_of(self.subset.filter, HEALTH_ENTRY)(row)
 
 
 @dataclass(frozen=True, slots=True)
 class Monitored:
-    """`versions` are by service; `watched` are services whose own word stops an experiment."""
+    """`versions` are by service, new ones first. `watched` are the services of stop conditions."""
 
-    versions: Mapping[str, Version]
+    versions: Mapping[str, Sequence[Version]]
     targets: frozenset[str]
     watched: frozenset[str]
 
 
 def judged_by(state: State) -> Monitored:
     """Reads the config entries, the experiments and the cluster's name."""
-    versions = dict(_versions(state))
+    entries = (row.entry for row in state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)))
+    canaries = [it for it in entries if isinstance(it, ServiceCanary) and it.is_active]
+    pairs = [versions_of(state, it) for it in canaries]
+    versions: dict[str, list[Version]] = {}
+    for version in (*(new for new, _ in pairs), *(old for _, old in pairs)):
+        if version.subset is not None:
+            versions.setdefault(version.service, []).append(version)
     watched = {
         parse(text, "StopIf").about(row.service)
         for row in state[EXPERIMENTS].values()
         if row.runs
         for text in row.stop_if
     }
-    return Monitored(versions, frozenset(it.target for it in versions.values()), frozenset(watched))
+    watched |= {it.about(canary.name) for canary in canaries for it in canary.conditions}
+    targets = frozenset(it.target for found in versions.values() for it in found)
+    return Monitored(versions, targets, frozenset(watched))
 
 
-def _versions(state: State) -> Iterator[tuple[str, Version]]:
-    for row in state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)):
-        canary = row.entry
-        if isinstance(canary, ServiceCanary) and canary.is_active:
-            _, resolver = routing_of(state, canary.name)
-            subset = resolver.subsets.get(canary.subset) if resolver else None
-            if subset is not None:
-                keeps = filter_of(subset.filter, HEALTH_ENTRY)
-                yield canary.name, Version(target_of(state, canary), keeps)
+def versions_of(state: State, canary: ServiceCanary) -> tuple[Version, Version]:
+    """The new version and the old one."""
+    old = old_side(canary, routing_of(state, canary.name)[0])
+    return _version(state, canary.name, canary.subset), _version(
+        state, old.service or canary.name, old.subset
+    )
 
 
-def target_of(state: State, canary: ServiceCanary) -> str:
-    """The id of the new version's instances, as callers name them."""
+def _version(state: State, service: str, name: str) -> Version:
+    _, resolver = routing_of(state, service)
+    name = name or (resolver.default_subset if resolver else "")
+    subset = (resolver.subsets.get(name) if resolver else None) if name else Subset()
     datacenter = state.cluster.datacenter if state.cluster else ""
-    return TargetRef(canary.name, canary.subset, datacenter).id
+    return Version(service, subset, TargetRef(service, name, datacenter).id)

@@ -229,15 +229,15 @@ class Reporter:
 
     def _own_target(self, state: State, judged: Monitored) -> str:
         """That of the version on trial which the instance belongs to; "" where there is none."""
-        version = judged.versions.get(self.service)
-        if version is None:
+        versions = judged.versions.get(self.service)
+        if versions is None:
             return ""
         node = watch_node(self._row.node)
         stamp = judged, state.index_of(node), state.index_of(WATCH_EVERYTHING)
         if stamp != self._stamp:
             row = next(sidecars_of(state, self._row), self._row)  # what callers connect to
             entry = read_service(state, row.node, row.id).rows
-            self._target = version.target if entry and version.keeps(row_of(entry)) else ""
+            self._target = next((it.target for it in versions if entry and it.keeps(row_of(entry))), "")
             self._stamp = stamp
         return self._target
 

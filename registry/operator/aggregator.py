@@ -222,7 +222,7 @@ class Aggregator:
         for meter in self.meters:
             meter.is_blind |= edge.reporter == AN_EARLIER_SERVER
             if meter.target == edge.target:
-                meter.add(edge, tally)
+                meter.add(now, edge, tally)
 
     async def run(self) -> None:
         """For ever: records the history, or reports to the leader."""

@@ -18,25 +18,30 @@ from ..audit.log import Audit
 from ..canary.decide import Action, Decision, Observation, decide
 from ..canary.move import Move, carried_out
 from ..canary.splitter import check_start
+from ..canary.trial import Past, Trial
 from ..catalog.command import Stamp
-from ..catalog.cross_table.canaries import SPLITTER, move_canary, routing_of
+from ..catalog.cross_table.canaries import SPLITTER, as_judged, move_canary, routing_of
 from ..catalog.cross_table.entry_rules import modify_index
+from ..catalog.feature_level import all_servers_know
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ..catalog.tables.log_time import SKEW_MS, is_ahead
 from ..catalog.tables.services import SERVICES_BY_CONNECT
+from ..chaos.conditions import SPAN_S
 from ..config_entries.canary import ServiceCanary
 from ..config_entries.errors import InvalidEntry
+from ..config_entries.fields import FIGURES_FIELDS_LEVEL
 from ..config_entries.inbound import unix_ms
 from ..config_entries.kinds import encoded
-from ..config_entries.routing import Subset
-from ..measurements.evidence import ConfirmedCalls, Evidence
+from ..config_entries.levels import level_of
+from ..measurements.evidence import Trust
 from ..measurements.meter import Meter
-from ..measurements.monitored import target_of
+from ..measurements.monitored import Version, versions_of
 from ..mesh.endpoints import endpoints
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .aggregator import Aggregator
+from .experiments import finding
 
 log = structlog.get_logger(__name__)
 
@@ -59,7 +64,8 @@ class Canaries:
         self._aggregator = aggregator
         self._audit = audit
         self._monotonic = monotonic
-        self._meters: dict[tuple[str, str], Meter] = {}  # name, and since when it stands as it does
+        self._trials: dict[tuple[str, str], Trial] = {}  # name, and since when it stands as it does
+        self._pasts: dict[str, Past] = {}  # by name: what the finished steps have shown
 
     async def run(self) -> None:
         """For ever."""
@@ -80,66 +86,81 @@ class Canaries:
 
     def _follow(self, rows: "tuple[tuple[ConfigEntry, ServiceCanary], ...]") -> None:
         """Measures from now on what is not measured yet, and what has moved no longer as it was."""
-        wanted = {(canary.name, canary.state.since): canary for _, canary in rows}
         now, state = self._monotonic(), self._log.view()
-        self._meters = {
-            key: self._meters.get(key) or Meter(target_of(state, canary), now)
-            for key, canary in wanted.items()
-        }
-        for (name, _), meter in self._meters.items():
-            if meter.has_losses:
+        self._pasts = {it.name: self._past(it) for _, it in rows}
+        self._trials = {_key(it): self.trial(it) or self._new_trial(state, it) for _, it in rows}
+        for (name, _), trial in self._trials.items():
+            if trial.new.has_losses:
                 log.warning("measurements were lost, so a canary's interval begins anew", service=name)
-                meter.since_s, meter.has_losses = now, False
-        self._aggregator.meters = tuple(self._meters.values())
+                trial.since_s, trial.new.has_losses = now, False
+        self._aggregator.meters = tuple(meter for it in self._trials.values() for meter in (it.new, it.old))
+
+    def _past(self, canary: ServiceCanary) -> Past:
+        known = self._pasts.get(canary.name) if canary.state.step else None
+        return known or Past.of(canary.state.baseline)
+
+    def _new_trial(self, state: State, canary: ServiceCanary) -> Trial:
+        new, old = versions_of(state, canary)
+        return Trial(new.target, old.target, self._monotonic(), self._past(canary))
+
+    def trial(self, canary: ServiceCanary) -> Trial | None:
+        return self._trials.get(_key(canary))
 
     async def _look(self, row: ConfigEntry, canary: ServiceCanary) -> None:
         state = self._log.view()
-        decision = self.decision(state, canary)
-        splitter, resolver = routing_of(state, canary.name)
-        move = carried_out(canary, decision, self._writer.now_ms(), splitter, resolver)
+        seen = self.seen(state, canary)
+        decision = self.decision(state, canary, seen)
+        past, moved = seen.step.past, canary
+        if decision.act is Action.ADVANCE:
+            past = seen.step.passed()
+            if (past.baseline or past.waiting) and all_servers_know(state, FIGURES_FIELDS_LEVEL):
+                moved = replace(canary, status=replace(canary.state, baseline=past.stored))
+        move = carried_out(moved, decision, self._writer.now_ms(), *routing_of(state, canary.name))
         if move is None:
             return
         command = self._writer.stamped(lambda stamp: command_of(stamp, row, canary, move))
         result = await self._log.propose(command)
+        self._pasts[canary.name] = past
         self._tell(canary, decision, move, command, result.index)
 
-    def decision(self, state: State, canary: ServiceCanary) -> Decision:
+    def decision(self, state: State, canary: ServiceCanary, seen: Observation) -> Decision:
         """What would become of it now. Of meaning on the leader."""
-        splitter, resolver = routing_of(state, canary.name)
-        found = decide(canary, self.seen(state, canary))
+        found = decide(seen.step.canary, seen)
         if found.act is Action.ADVANCE and not canary.state.step:
             try:
-                check_start(canary, splitter, resolver)
+                check_start(canary, *routing_of(state, canary.name))
             except InvalidEntry as error:
                 return Decision(Action.END, f"it cannot begin any more: {error}")
-        if (meter := self.meter(canary)) and meter.peer_calls:
-            return replace(
-                found, reason=f"{found.reason}; judged without {meter.peer_calls} calls from peers"
-            )
+        if (trial := self.trial(canary)) and (peer_calls := trial.new.peer_calls):
+            return replace(found, reason=f"{found.reason}; judged without {peer_calls} calls from peers")
         return found
 
     def seen(self, state: State, canary: ServiceCanary) -> Observation:
-        now = self._monotonic()
-        meter = self.meter(canary) or Meter("", now)
-        step = _weighed(state, canary, meter, meter.whole)
+        trial = self.trial(canary) or self._new_trial(state, canary)
+        now, (new, old) = self._monotonic(), versions_of(state, canary)
+        is_up = has_instances(state, new)
+        trust = _trust(state, new, trial.new, is_up=is_up), _trust(state, old, trial.old, is_up=True)
+        return Observation(
+            self._waited_s(canary, now - trial.since_s),
+            modify_index(state, SPLITTER, canary.name),
+            is_up,
+            trial.measured(as_judged(state, canary), now, *trust),
+            *self._conditions(canary),
+        )
+
+    def _waited_s(self, canary: ServiceCanary, watched_s: float) -> float:
         now_ms, since_ms = self._writer.now_ms(), unix_ms(canary.state.since, "Since")
         settled_ms = self._writer.settled_ms()
         if settled_ms < now_ms - SKEW_MS or is_ahead(since_ms, now_ms):  # a jump is no time that was waited
-            since_ms = now_ms - max(settled_ms - since_ms, int((now - meter.since_s) * 1000))
-        return Observation(
-            now_ms=now_ms,
-            since_ms=since_ms,
-            splitter_index=modify_index(state, SPLITTER, canary.name),
-            has_instances=bool(canary.state.step) or _has_instances(state, canary),
-            watched_s=0.0 if meter.has_losses else now - meter.since_s,
-            step=step.sure,
-            worst=step.worst,
-            recent=_weighed(state, canary, meter, meter.recent(now)).sure,
-            told=meter.whole.told.ended,
-        )
+            return max((settled_ms - since_ms) / 1000, watched_s)
+        return (now_ms - since_ms) / 1000
 
-    def meter(self, canary: ServiceCanary) -> Meter | None:
-        return self._meters.get((canary.name, canary.state.since))
+    def _conditions(self, canary: ServiceCanary) -> tuple[str, str]:
+        """One that is met, and one that is blind. Their figures stay out: not every reader may see them."""
+        found = [finding(self._aggregator, it, canary.name) for it in canary.conditions]
+        met = (it for it in found if it.is_met)
+        blind = (it for it in found if self._aggregator.sight(it.service, SPAN_S).gap)
+        return next((str(it.condition) for it in met), ""), next((str(it.condition) for it in blind), "")
 
     def _tell(
         self, canary: ServiceCanary, decision: Decision, move: Move, command: Command, index: int
@@ -174,31 +195,28 @@ def command_of(stamp: Stamp, row: ConfigEntry, canary: ServiceCanary, move: Move
         encoded(move.canary),
         row.indexes.modify,
         splitter=move.splitter,
+        level=level_of(move.canary),
         drop_splitter=move.drops,
         expected_splitter_index=canary.state.splitter_index,
     )
 
 
-def _weighed(state: State, canary: ServiceCanary, meter: Meter, evidence: Evidence) -> ConfirmedCalls:
-    """Callers are taken at their word where the called side has none: while a server of an earlier version
-    passes measurements on, and without sidecars. Where the registry itself finds no healthy instance, the
-    word of one caller is enough."""
+def has_instances(state: State, version: Version) -> bool:
+    """Whether one of them is healthy."""
+    subset = version.subset
+    return subset is not None and any(
+        it.healthy for it in endpoints(state, version.service, subset).endpoints
+    )
+
+
+def _key(canary: ServiceCanary) -> tuple[str, str]:
+    return canary.name, canary.state.since
+
+
+def _trust(state: State, version: Version, meter: Meter, *, is_up: bool) -> Trust:
+    """Where the registry itself finds no healthy instance, the word of one caller is enough."""
     if meter.is_blind:
-        return ConfirmedCalls(evidence.told, evidence.told)
-    if not _has_sidecars(state, canary.name):
-        return ConfirmedCalls(evidence.told_by_several, evidence.told_by_several)
-    found = evidence.weighed()
-    if found.worst.failed > found.sure.failed and not _has_instances(state, canary):
-        return found._replace(sure=found.worst)
-    return found
-
-
-def _has_sidecars(state: State, service: str) -> bool:
-    rows = state[SERVICES_BY_CONNECT].prefix((service,))
-    return any(row.proxy is not None for row in rows)
-
-
-def _has_instances(state: State, canary: ServiceCanary) -> bool:
-    _, resolver = routing_of(state, canary.name)
-    subset: Subset | None = resolver.subsets.get(canary.subset) if resolver else None
-    return subset is not None and any(it.healthy for it in endpoints(state, canary.name, subset).endpoints)
+        return Trust.ANY_CALLER
+    if all(row.proxy is None for row in state[SERVICES_BY_CONNECT].prefix((version.service,))):
+        return Trust.SEVERAL_CALLERS
+    return Trust.BOTH_SIDES if is_up else Trust.ONE_CALLER

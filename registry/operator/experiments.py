@@ -26,10 +26,11 @@ CLOCK_WENT_BACK = "the clock was set back"  # its end would lie as much further 
 def findings(aggregator: Aggregator, row: Experiment) -> list[Finding]:
     """What its conditions say of the last seconds, as far as this server is told by sidecars."""
     conditions = (parse(it, f"StopIf[{at}]") for at, it in enumerate(row.stop_if))
-    return [_finding(aggregator, it, row.service) for it in conditions]
+    return [finding(aggregator, it, row.service) for it in conditions]
 
 
-def _finding(aggregator: Aggregator, condition: Condition, service: str) -> Finding:
+def finding(aggregator: Aggregator, condition: Condition, service: str) -> Finding:
+    """`service` is the one that the condition is about, unless it names another."""
     return judge(condition, service, aggregator.answers(condition.about(service), SPAN_S))
 
 

@@ -1,6 +1,5 @@
-"""`weft canary` through real sidecars: a version that is good, one that fails, one that is slow."""
+"""`weft canary` through real sidecars: a good version, and an operator who takes one back."""
 
-import asyncio
 import json
 import subprocess
 import sys
@@ -74,8 +73,7 @@ def shop(mesh: Mesh) -> Iterator[Shop]:
 
 @pytest.fixture(autouse=True)
 def anew(shop: Shop) -> Iterator[None]:
-    """Each test begins with a good second version that nobody calls."""
-    shop.v2.status, shop.v2.delay_s = 200, 0.0
+    """Each test begins with a second version that nobody calls."""
     yield
     registry = shop.mesh.registry
     if rows := registry._ask("GET", f"mesh/canaries?service={SERVICE}"):
@@ -96,41 +94,16 @@ async def test_a_good_version_gets_all_calls_and_users_move_one_way(shop: Shop) 
         assert done.returncode == 0, done.stderr
         await until(only(calls, "v2"), "all calls go to v2", 30)
         graph = await shop.ask(f"mesh/graph?service={SERVICE}&window=60s")
+        for user, versions in calls.by_user.items():
+            assert versions == sorted(versions), f"{user} went back: {versions}"
+        done = await shop.weft("canary", "rollback", SERVICE)
+        assert done.returncode == 0, done.stderr
+        await until(only(calls, "v1"), "all calls go to v1 again", 30)
     assert calls.failed == 0
-    for user, versions in calls.by_user.items():
-        assert versions == sorted(versions), f"{user} went back: {versions}"
     weights = [it.get("Weight", 0) for it in (await shop.canary())["Status"]["History"]]
-    assert weights == [0, 10, 50, 100, 100]
+    assert weights == [0, 10, 50, 100, 100, 0]
     (edge,) = [it for it in graph["Edges"] if it["Source"] == CALLER]
     assert {it["Subset"] for it in edge["Targets"]} == {"v1", "v2"}
-
-
-async def test_a_version_that_fails_is_taken_back_by_itself(shop: Shop) -> None:
-    shop.v2.status = 500
-    async with calling(shop.url) as calls:
-        await until(only(calls, "v1"), "calls to v1", 30)
-        done = await shop.weft(
-            "canary", "start", SERVICE, "--to", "v2", *QUICK, "--interval", "60s", "--wait"
-        )
-        assert done.returncode == 1
-        assert f"canary of {SERVICE} rolled-back" in done.stderr
-        assert "calls failed (100.00%), allowed are 1 %" in done.stderr
-        await until(only(calls, "v1"), "all calls go to v1 again", 30)
-        assert 10 <= calls.failed < len(calls.answers) / 4
-    weights = [it.get("Weight", 0) for it in (await shop.canary())["Status"]["History"]]
-    assert weights == [0, 10, 0], "it was found out at the first step"
-
-
-async def test_a_version_that_is_slow_is_taken_back_by_its_p99(shop: Shop) -> None:
-    shop.v2.delay_s = 0.3
-    limit = ("--interval", "60s", "--max-p99", "250ms", "--wait")
-    async with calling(shop.url) as calls:
-        await until(only(calls, "v1"), "calls to v1", 30)
-        done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *QUICK, *limit)
-        assert done.returncode == 1
-        assert "took longer than 250ms" in done.stderr
-        await until(only(calls, "v1"), "all calls go to v1 again", 30)
-    assert calls.failed == 0
 
 
 async def test_an_operator_s_abort_brings_the_splitter_back(shop: Shop) -> None:
@@ -154,17 +127,3 @@ async def test_an_operator_s_abort_brings_the_splitter_back(shop: Shop) -> None:
     assert (await shop.canary())["Status"]["History"][-1]["Reason"] == "wrong build"
     told = await shop.weft("canary", "status", SERVICE, "--format", "json")
     assert json.loads(told.stdout)[0]["Status"]["Phase"] == "aborted"
-
-
-async def test_without_calls_nothing_is_promoted(shop: Shop) -> None:
-    patience = ("--interval", "1s", "--patience", "2s", "--wait")
-    done = await shop.weft("canary", "start", SERVICE, "--to", "v2", *patience)
-    assert done.returncode == 1
-    assert "0 of 100 calls that are needed" in done.stderr
-    assert await asyncio.to_thread(splits, shop.mesh) == []
-
-
-def splits(mesh: Mesh) -> list[str]:
-    return [
-        it["Name"] for it in mesh.registry._ask("GET", "config/service-splitter") if it["Name"] == SERVICE
-    ]

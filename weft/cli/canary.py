@@ -1,15 +1,23 @@
 """`weft canary`: shifts traffic to a new version in steps while that version stays healthy."""
 
+import sys
 import time
+from collections.abc import Iterator
 from typing import Any
 
 import click
 
+from ..kernel.durations import format_duration, parse_duration_s
+from ..kernel.errors import Unavailable, WeftError
 from .api_client import ApiClient, ApiError, takes_address
-from .output import say, show, show_result, takes_format, tell_hidden
+from .chaos import watched_by
+from .near_names import PATIENCE_S, warn_of_unknown
+from .output import say, show, show_json, show_result, takes_format, tell_hidden
 
 KIND = "service-canary"
 LOOK_S = 1.0  # the registry looks as often
+OUTAGE_S = 120.0  # how long a watch outlasts a registry without a leader
+PROGRESS_S = 30.0  # between the lines of a log in which nothing else happens
 ACTIVE = ("running", "paused")
 COLUMNS = ("Service", "To", "Phase", "Weight", "Step", "Requests", "Errors", "p99", "Next")
 Row = dict[str, Any]
@@ -26,11 +34,13 @@ def command() -> None:
     \b
     weft canary start orders --to v2
     weft canary status orders --watch
-    weft canary abort orders
+    weft canary rollback orders
     """
 
 
-def _percent(_context: click.Context, option: click.Parameter, value: str) -> float:
+def _percent(_context: click.Context, option: click.Parameter, value: str | None) -> float | None:
+    if value is None:
+        return None
     try:
         found = float(value.strip().removesuffix("%"))
     except ValueError:
@@ -85,17 +95,35 @@ def _sticky(_context: click.Context, option: click.Parameter, value: str | None)
 @click.option(
     "--max-error-rate",
     "errors",
-    default="1%",
-    show_default=True,
     callback=_percent,
     metavar="PERCENT",
-    help="Roll back if the new version's error rate is higher.",
+    help="Roll back if the new version's error rate is higher.  [default: compare with the old version]",
+)
+@click.option(
+    "--max-4xx-rate",
+    "client_errors",
+    callback=_percent,
+    metavar="PERCENT",
+    help="Roll back if the new version's share of 4xx is higher.  [default: compare with the old version]",
 )
 @click.option(
     "--max-p99",
     default="",
     metavar="DURATION",
-    help="Roll back if the new version's p99 latency is higher. 10s at most.  [default: no limit]",
+    help="Roll back if the new version's p99 latency is higher. 10s at most.  [default: compare with the old "
+    "version]",
+)
+@click.option(
+    "--no-compare",
+    is_flag=True,
+    help="Do not compare with the old version. --max-error-rate then defaults to 1%.",
+)
+@click.option(
+    "--stop-if",
+    "conditions",
+    multiple=True,
+    metavar="CONDITION",
+    help="Roll back on this condition, such as 'web error-rate>1%' or 'web p99>500ms'. May be repeated.",
 )
 @click.option(
     "--min-requests",
@@ -103,13 +131,13 @@ def _sticky(_context: click.Context, option: click.Parameter, value: str | None)
     show_default=True,
     type=click.IntRange(1, 1_000_000),
     metavar="N",
-    help="A step passes only after the new version has received this many calls.",
+    help="A step passes only after the new version has answered this many calls without a failure.",
 )
 @click.option(
     "--patience",
     default="",
     metavar="DURATION",
-    help="Roll back if a step does not reach --min-requests in this time.  [default: 10 intervals]",
+    help="Roll back if a step does not pass in this time.  [default: 10 intervals; more if calls are few]",
 )
 @click.option(
     "--sticky",
@@ -132,8 +160,11 @@ def start(
     stable: str,
     steps: list[float],
     interval: str,
-    errors: float,
+    errors: float | None,
+    client_errors: float | None,
     max_p99: str,
+    no_compare: bool,
+    conditions: tuple[str, ...],
     min_requests: int,
     patience: str,
     sticky: list[Row],
@@ -141,17 +172,16 @@ def start(
 ) -> None:
     """Start a canary of SERVICE.
 
-    At the end of each step, the leader evaluates the new version's calls in that step. If the step passes,
-    the next one starts. After the last step, the leader promotes the canary.
+    At the end of each step, the leader compares the new version's failures, 4xx and latency with the old
+    version's. A limit replaces the comparison of its kind. If the step passes, the next one starts. After the
+    last step, the leader promotes the canary.
 
-    The leader rolls back at once if errors or latency exceed their limit by more than chance explains. It
-    also rolls back if a step does not get enough calls in time.
+    The leader rolls back at once if the new version is worse than chance explains. It also rolls back if a
+    step does not pass in time, as when calls hang or no instance is healthy.
 
     To change the limits of a running canary, run this command again.
     """
-    if wait and form == "json":
-        raise click.UsageError("--wait cannot print JSON; use: weft canary status --format json")
-    entry = {
+    entry: Row = {
         "Kind": KIND,
         "Name": service,
         "ServiceSubset": subset,
@@ -164,11 +194,48 @@ def start(
         "Patience": patience,
         "Sticky": sticky,
     }
+    if client_errors is not None:  # older servers refuse these keys, even if they are empty
+        entry["Max4xxPercent"] = client_errors
+    entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
     _asked(service, lambda: api.call("PUT", "/v1/config", {}, entry))
     text = f"Canary started: {service} to {subset}, {', '.join(f'{step:g} %' for step in steps)}"
-    show_result(form, entry, text)
+    if not (wait and form == "json"):
+        show_result(form, entry, text)
+    warn_of_unknown(api, *watched_by(conditions))
+    if note := needs(_rate(api, service), steps, min_requests, interval):
+        say(note, err=True)
     if wait:
-        _watch(api, service)
+        _watch(api, service, form)
+
+
+def _rate(api: ApiClient, service: str) -> float | None:
+    """Calls a second to the service; None if the registry does not say."""
+    try:
+        graph = api.anew(PATIENCE_S).get("/v1/mesh/graph", service=service)
+    except WeftError:
+        return None
+    return float(sum(it["RequestsPerSecond"] for it in graph["Services"] if it["Name"] == service))
+
+
+def needs(rate: float | None, steps: list[float], min_requests: int, interval: str) -> str:
+    """A note if the traffic is too thin for the step that must pass before the new version gets all calls."""
+    if rate is None:
+        return ""
+    if not rate:
+        return f"note: the service gets no calls now, and a step needs {min_requests} to pass"
+    step = max((it for it in steps if it < 100), default=100.0)
+    first_s, needed_s = (min_requests / rate / it * 100 for it in (steps[0], step))
+    if first_s <= parse_duration_s(interval):
+        return ""
+    took = f"{format_duration(round(first_s))} at {steps[0]:g} %"
+    if step == steps[0]:
+        return (
+            f"note: at {rate:.3g} calls a second, {min_requests} calls take {took}; --patience must allow it"
+        )
+    return (
+        f"note: at {rate:.3g} calls a second, {min_requests} calls take {took} and "
+        f"{format_duration(round(needed_s))} at {step:g} %; a step that is too small gives way to the next"
+    )
 
 
 def _asked(service: str, ask: Any) -> Any:
@@ -194,7 +261,7 @@ def status(api: ApiClient, form: str, service: str, watch: bool) -> None:
     if watch and not service:
         raise click.UsageError("--watch shows one canary; name its service")
     if watch:
-        _watch(api, service)
+        _watch(api, service, form)
         return
     found = _canaries(api, service)
     show(form, found, COLUMNS, [_cells(row) for row in found], "no canaries")
@@ -237,25 +304,67 @@ def _event(event: Row) -> tuple[str, ...]:
     return event["Time"], event["Event"], f"{event.get('Weight', 0):g} %", event.get("Reason", "")
 
 
-def _watch(api: ApiClient, service: str) -> None:
+def _watch(api: ApiClient, service: str, form: str) -> None:
     """Until the canary has ended. Raises ClickException unless it was promoted."""
-    from rich.console import Console
-    from rich.live import Live
+    rows = _looks(api, service)
+    if form == "json":
+        row = _logged(rows, err=True)
+        show_json(row)
+    elif sys.stdout.isatty():
+        from .canary_view import drawn
 
-    from .canary_view import picture
+        row = drawn(rows)
+    else:
+        row = _logged(rows, err=False)
+    if (phase := row.get("Status", {}).get("Phase")) != "promoted":
+        raise click.ClickException(f"canary of {service} {phase}: {_history(row)[-1].get('Reason', '')}")
 
-    row = _canaries(api, service)[0]
-    with Live(picture(row), console=Console(), auto_refresh=False) as live:
-        while row.get("Status", {}).get("Phase") in ACTIVE:
-            time.sleep(LOOK_S)
-            row = _canaries(api, service)[0]
-            live.update(picture(row), refresh=True)
-    if not live.console.is_terminal:
-        live.console.line()  # a live view ends its last line only on a terminal
-    state = row.get("Status", {})
-    if state.get("Phase") != "promoted":
-        reason = _history(row)[-1].get("Reason", "")
-        raise click.ClickException(f"canary of {service} {state.get('Phase')}: {reason}")
+
+def _looks(api: ApiClient, service: str) -> Iterator[Row]:
+    """The canary each second, until it has ended. An election or a restart of the registry is waited out."""
+    row, answered_at = _canaries(api, service)[0], time.monotonic()
+    yield row
+    while row.get("Status", {}).get("Phase") in ACTIVE:
+        time.sleep(LOOK_S)
+        try:
+            row, answered_at = _canaries(api, service)[0], time.monotonic()
+        except (Unavailable, ApiError) as error:
+            is_refused = isinstance(error, ApiError) and error.status < 500 and error.status != 429
+            if is_refused or time.monotonic() - answered_at > OUTAGE_S:
+                raise
+        else:
+            yield row
+
+
+def _logged(rows: Iterator[Row], *, err: bool) -> Row:
+    """For a pipeline's log: a line for each event as it happens, and some between. Returns the last row."""
+    row: Row = {}
+    told: list[Row] = []
+    told_at = time.monotonic()
+    for row in rows:
+        lines = ["  ".join(_event(it)) for it in _history(row) if it not in told]
+        if not lines and "Live" in row and time.monotonic() - told_at >= PROGRESS_S:
+            lines = [f"  at {row['Weight']:g} %: {row['Live']['Next']}"]
+        if lines:
+            say(*lines, err=err)
+            told, told_at = _history(row), time.monotonic()
+    return row
+
+
+@command.command()
+@click.argument("service")
+@click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
+@click.option("--force", is_flag=True, help="Roll back even if the old version has no healthy instance.")
+@takes_address
+@takes_format
+def rollback(api: ApiClient, form: str, service: str, reason: str, force: bool) -> None:
+    """Return all calls of SERVICE to the old version, also after a promotion.
+
+    The command succeeds if the canary is rolled back or aborted already.
+    """
+    body = {"Reason": reason, "Force": force}
+    found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body))
+    show_result(form, found, f"Canary rolled back: {service}, 0 %")
 
 
 def _says(verb: str, done: str, help_text: str) -> None:

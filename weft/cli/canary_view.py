@@ -1,8 +1,10 @@
 """Draws the progress of a canary in a terminal."""
 
+from collections.abc import Iterator
 from typing import Any
 
-from rich.console import Group
+from rich.console import Console, Group
+from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
@@ -10,6 +12,15 @@ BAR_CELLS = 40
 HISTORY_LINES = 12
 _STYLES = {"running": "cyan", "paused": "yellow", "promoted": "green"}  # else red
 Row = dict[str, Any]
+
+
+def drawn(rows: Iterator[Row]) -> Row:
+    """Draws each in place of the one before. Returns the last."""
+    row = next(rows)
+    with Live(picture(row), console=Console(), auto_refresh=False) as live:
+        for row in rows:
+            live.update(picture(row), refresh=True)
+    return row
 
 
 def picture(row: Row) -> Group:
@@ -41,12 +52,13 @@ def _live(row: Row) -> Text:
     live = row.get("Live")
     if not live:
         return Text("")
-    seen = (
-        f"{live['Requests']} calls, {live['ErrorRate'] * 100:.2f} % failed, p99 {live['P99Ms']:.1f} ms"
-        if live["Requests"]
-        else "no calls yet"
-    )
-    return Text(f"{seen}; {live['Next']}")
+    seen = _figures(live) if live["Requests"] else "no calls yet"
+    old = f"\nold version: {_figures(live['Old'])}" if live.get("Old", {}).get("Requests") else ""
+    return Text(f"{seen}; {live['Next']}{old}")
+
+
+def _figures(it: Row) -> str:
+    return f"{it['Requests']} calls, {it['ErrorRate'] * 100:.2f} % failed, p99 {it['P99Ms']:.1f} ms"
 
 
 def _history(events: list[Row]) -> Table:
@@ -54,6 +66,6 @@ def _history(events: list[Row]) -> Table:
     for event in events[-HISTORY_LINES:]:
         at = event["Time"].partition("T")[2][:8]
         table.add_row(
-            Text(at, "dim"), event["Event"], f"{event.get('Weight', 0):g} %", event.get("Reason", "")
+            Text(at, "dim"), event["Event"], f"{event.get('Weight', 0):g} %", Text(event.get("Reason", ""))
         )
     return table

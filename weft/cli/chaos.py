@@ -82,7 +82,8 @@ def start(
     on time even if the registry is down.
 
     The leader evaluates --stop-if every second, using the last 10 s of the sidecars' measurements. Injected
-    failures do not count as errors. Injected delays do count as latency. The token needs service:write.
+    failures do not count as errors, but calls that callers gave up do. Injected delays count as latency.
+    The token needs service:write.
 
       weft chaos start orders --abort 503 --percent 10 --from web --for 5m --stop-if 'error-rate>5%'
     """
@@ -94,10 +95,14 @@ def start(
         "Fault": _fault(**asked),
     }
     made: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
-    watched = (found[1] for it in conditions if (found := WATCHED.match(it)))
-    warn_of_unknown(api, service, *asked["sources"], *watched)
+    warn_of_unknown(api, service, *asked["sources"], *watched_by(conditions))
     text = f"Started: {made['Name']} on {service}, ends at {made['EndsAt']} by itself"
     show_result(form, made, text, f"Stop it with: weft chaos stop {made['Name']}")
+
+
+def watched_by(conditions: tuple[str, ...]) -> list[str]:
+    """The services that stop conditions name."""
+    return [found[1] for it in conditions if (found := WATCHED.match(it))]
 
 
 def _fault(

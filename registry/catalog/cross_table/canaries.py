@@ -7,12 +7,15 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...canary.move import begun
 from ...canary.splitter import check_start
-from ...config_entries.canary import ServiceCanary
+from ...config_entries.canary import ERROR_PERCENT, ServiceCanary
+from ...config_entries.entry import Entry
+from ...config_entries.fields import FIGURES_FIELDS_LEVEL
 from ...config_entries.kinds import decoded, encoded
 from ...config_entries.routing import ServiceResolver, ServiceSplitter
 from ...errors import InvalidCommand
 from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft
+from ..feature_level import all_servers_know
 from ..rules import refuse_unless
 from ..state import State
 from ..tables.config_entries import CONFIG_ENTRIES, ConfigEntry, get_config
@@ -21,6 +24,22 @@ from .entry_rules import check_routing, compare, modify_index
 CANARY_LEVEL = Level(14)
 
 SPLITTER = ServiceSplitter.KIND
+
+
+def as_storable(state: State, entry: Entry) -> Entry:
+    """Servers before level 27 take a canary's limit of 1 % only as an absent one."""
+    if not isinstance(entry, ServiceCanary) or all_servers_know(state, FIGURES_FIELDS_LEVEL):
+        return entry
+    if entry.max_error_percent == ERROR_PERCENT:
+        return replace(entry, max_error_percent=None)
+    return entry
+
+
+def as_judged(state: State, canary: ServiceCanary) -> ServiceCanary:
+    """Until all servers know level 27, an absent limit may stand for 1 %."""
+    if canary.max_error_percent is None and not all_servers_know(state, FIGURES_FIELDS_LEVEL):
+        return replace(canary, max_error_percent=ERROR_PERCENT)
+    return canary
 
 
 def put_canary(draft: Draft, entry: ServiceCanary) -> None:
@@ -74,11 +93,12 @@ def move_canary(
     expected_index: int,
     *,
     splitter: bytes = b"",
+    level: int = CANARY_LEVEL,
     drop_splitter: bool = False,
     expected_splitter_index: int = 0,
 ) -> Command:
     """A canary's next status with its splitter, or neither. Conflict if one has another modify index."""
-    command = new_command(stamp, CANARY_LEVEL)
+    command = new_command(stamp, level)
     command.move_canary.CopyFrom(
         command_pb2.MoveCanary(
             body=body,

@@ -436,6 +436,7 @@ MESH = (
     put("/v1/mesh/canary/pause/~-svc", SERVICE_WRITE),
     put("/v1/mesh/canary/abort/~-svc", SERVICE_WRITE),
     put("/v1/mesh/canary/promote/~-svc", SERVICE_WRITE, status=0),
+    put("/v1/mesh/canary/rollback/~-svc", SERVICE_WRITE, status=0),
     put("/v1/mesh/canary/resume/~-svc", SERVICE_WRITE, status=409),
     put("/v1/mesh/chaos/experiment", SERVICE_WRITE, {"Name": "~-new", "Service": "~-svc", **FAULT}),
     put(

@@ -191,6 +191,41 @@ async def test_operators_pause_resume_promote_and_abort(client: Client) -> None:
     assert (await client.call("PUT", "/v1/mesh/canary/abort/nobody"))[0] == 404
 
 
+async def rollback(client: Client, **body: Any) -> tuple[int, str]:
+    status, _, text = await client.call("PUT", "/v1/mesh/canary/rollback/orders", body)
+    return status, text.decode()
+
+
+async def promoted(client: Client, *, splitter: bool = True) -> None:
+    await prepared(client, splitter=splitter)
+    await write(client, CANARY, Interval="1h")
+    await client.put("/v1/mesh/canary/promote/orders")
+
+
+async def test_a_promoted_version_is_rolled_back_to_an_old_one_that_is_up(client: Client) -> None:
+    await promoted(client)
+    await client.put("/v1/agent/service/maintenance/orders?enable=true")
+    status, text = await rollback(client)
+    assert (status, "has no healthy instance" in text) == (409, True)
+    assert [(await rollback(client, Force=it))[0] for it in (True, False)] == [200, 200]
+    assert await weights(client) == {"v1": 100}
+    assert (await canary(client))["Status"]["Phase"] == "rolled-back"
+
+
+async def test_a_rollback_holds_after_the_default_subset_has_moved(client: Client) -> None:
+    await promoted(client, splitter=False)
+    await write(client, RESOLVER, DefaultSubset="v2")
+    assert (await rollback(client))[0] == 200
+    assert await weights(client) == {"v1": 100, "v2": 0}
+
+
+async def test_a_rollback_overwrites_no_edit(client: Client) -> None:
+    await promoted(client)
+    await write(client, SPLITTER, Splits=[{"Weight": 100, "ServiceSubset": "v2"}])
+    assert (await rollback(client))[0] == 409
+    assert await weights(client) == {"v2": 100}
+
+
 async def test_what_cannot_begin_is_refused_with_the_mend(client: Client) -> None:
     status, _, body = await client.call("PUT", "/v1/config", CANARY)
     assert status == 400

@@ -324,12 +324,12 @@ async def test_the_longest_name_does_not_keep_an_experiment_from_stopping(mesh):
 async def test_a_canary_watches_its_interval_anew_after_losses(mesh, monkeypatch, cause):
     canary, registry = await step_of(mesh.client), mesh.client.registry
     await mesh.passes(10)
-    registry.canaries.meter(canary).since_s -= 3600
+    registry.canaries.trial(canary).since_s -= 3600
     if cause == "a lost report":
         mesh.aggregator.take_request(ReportRequest(incomplete=["orders"]))
     else:
         monkeypatch.setattr(evidence, "ROWS_MAX", 0)
         mesh.aggregator.take(iter([(V2, tally({500: 9}))]))
     for _ in range(2):
-        assert registry.canaries.seen(registry.log.view(), canary).watched_s < 3600
+        assert registry.canaries.seen(registry.log.view(), canary).step.watched_s < 3600
         await registry.canaries.turn()

@@ -1,225 +1,179 @@
-"""Which step follows: tables of what is seen, and a simulated world that promotes nothing unproven."""
+"""Which step follows: tables of what is seen, and a sample of the simulation."""
 
 import math
-from bisect import bisect_left
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.canary.decide import LOOKS, Action, Observation, decide, is_beyond_chance
+from registry.canary.chance import CERTAIN, over_expected, over_old
+from registry.canary.decide import Action, Decision, Observation, decide
+from registry.canary.trial import Past, Trial
 from registry.config_entries.canary import PAUSED, RUNNING, CanaryStatus, ServiceCanary
-from registry.measurements.tally import BUCKETS, Tally
-from weft.kernel.histogram import BOUNDS_S
+from registry.measurements.evidence import Trust
+from registry.measurements.tally import Edge, Tally
+from tests.registry.canary.simulation import DEFAULTS, KINDS, OLD, RATES, cell, run, timed
 
-NOW = 1_800_000_000_000
-
-
-def canary(step: int = 1, phase: str = RUNNING, **fields: Any) -> ServiceCanary:
-    said: dict[str, Any] = {
-        "kind": ServiceCanary.KIND,
-        "name": "orders",
-        "subset": "v2",
-        "steps": (1.0, 50.0, 100.0),
-        "interval_ms": 60_000,
-        "max_p99_ms": 300,
-    }
-    status = CanaryStatus(phase=phase, step=step, since="", splitter_index=7)
-    return ServiceCanary(**(said | fields), status=status)
+TOLD = Edge(False, "web", "orders", reporter="web-1")
+SEEN = Edge(True, "web", "orders", reporter="orders-1")
+ON, LAST, HOLD, BACK, END = Action.ADVANCE, Action.FINISH, Action.HOLD, Action.ROLL_BACK, Action.END
 
 
-def calls(good: int, failed: int = 0, seconds: float = 0.002, slow: int = 0) -> Tally:
-    """`slow` of the good ones take 2 s."""
-    buckets = [0] * BUCKETS
-    buckets[bisect_left(BOUNDS_S, seconds)] += good + failed - slow
-    buckets[bisect_left(BOUNDS_S, 2.0)] += slow
-    return Tally(good + failed, failed, buckets, 0.0)
+def canary(step: int = 2, phase: str = RUNNING, **fields: Any) -> ServiceCanary:
+    status = CanaryStatus(phase=phase, step=step, splitter_index=7)
+    return replace(DEFAULTS, **({"steps": (1.0, 50.0, 100.0)} | fields), status=status)
 
 
-def seen(step: Tally | None = None, elapsed_s: float = 61.0, **changed: Any) -> Observation:
-    step = step or Tally()
-    whole = Observation(
-        now_ms=NOW,
-        since_ms=NOW - int(elapsed_s * 1000),
-        splitter_index=7,
-        has_instances=True,
-        watched_s=elapsed_s,
-        step=step,
-        worst=step,
-        recent=Tally(),
-        told=step.ended,
-    )
-    return replace(whole, **changed)
+def calls(ended: int, failed: int = 0, seconds: float = 0.02, slow: int = 0, **counts: int) -> Tally:
+    """`slow` of them take 2 s."""
+    tally = Tally(ended, failed)
+    tally.fine = (ended - slow) * timed(seconds) + slow * timed(2)
+    for name, count in counts.items():
+        setattr(tally, name, count)
+    return tally
 
 
-def hold(why: str) -> tuple[Action, str]:
-    return Action.HOLD, why
+def observed(
+    it: ServiceCanary,
+    new: Tally,
+    old: Tally | None = None,
+    at: float = 61,
+    *,
+    own: Tally | None = None,
+    began: float = 0,
+    past: Past | None = None,
+    **changed: Any,
+) -> Observation:
+    """`own` is what the new version reports, if that differs. The leader has measured since `began`."""
+    trial = Trial("v2", "v1", began, past or Past())
+    for edge, tally in ((TOLD, new), (SEEN, own or new)):
+        trial.new.add(at, edge, tally)
+        trial.old.add(at, edge, old or Tally())
+    measured = trial.measured(it, at, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
+    return replace(Observation(at, 7, True, measured), **changed)
 
 
-def back(why: str) -> tuple[Action, str]:
-    return Action.ROLL_BACK, why
+def case(it: ServiceCanary, *arguments: Any, **named: Any) -> Any:
+    return lambda: decide(it, observed(it, *arguments, **named))
 
 
-def end(why: str) -> tuple[Action, str]:
-    return Action.END, why
-
-
-ON, LAST = (Action.ADVANCE, "good: 1000 calls"), (Action.FINISH, "good: 1000 calls")
-PATIENT = canary(patience_ms=150_000)
-LATELY_BAD, LATELY_UNLUCKY = calls(180, 20), calls(95, 4)
-TABLE: dict[str, tuple[ServiceCanary, Observation, tuple[Action, str]]] = {
-    "enough good calls": (canary(), seen(calls(1000)), ON),
-    "in doubt": (
-        canary(),
-        seen(calls(1000), worst=calls(1000, 50)),
-        hold("in doubt, as one side"),
+HALF, FIRST, FULL, FINE = canary(), canary(1), canary(3), calls(1000)
+LIMITED = canary(max_error_percent=1.0, max_p99_ms=300)
+POLLED = Past.of(observed(HALF, FINE, calls(1000, waiting=20)).step.passed().stored)
+TABLE: dict[str, tuple[Any, Action, str]] = {
+    "alike": (case(HALF, calls(1000, 30), calls(1000, 28)), ON, "good: 1000 calls, 3.00% failed"),
+    "the last step": (case(FULL, FINE, past=POLLED), LAST, "good: 1000 calls"),
+    "before the end": (case(HALF, FINE, FINE, 30), HOLD, "good so far, 30s of 1m0s"),
+    "more failures": (case(HALF, calls(1000, 100), FINE, 5), BACK, "(10.00%), against 0.00% for the old"),
+    "perhaps more": (case(HALF, calls(200, 8), calls(200, 1)), HOLD, "perhaps worse: 8 of 200 calls failed"),
+    "perhaps, to the end": (case(HALF, calls(2000, 40), calls(2000, 20), 600), ON, "good"),
+    "likely, to the end": (case(HALF, calls(2000, 70), calls(2000, 20), 600), BACK, "not proven good"),
+    "too few more to matter": (case(HALF, calls(10**6, 4000), calls(10**6)), ON, "good"),
+    "given up": (
+        case(HALF, calls(200, unanswered=100, given_up=100), FINE, 5),
+        BACK,
+        "100 of 200 calls failed",
     ),
-    "in doubt for too long": (canary(), seen(calls(999), 600, worst=calls(9, 9)), back("not proven good")),
-    "slow, as one side says": (canary(), seen(calls(1000), worst=calls(1000, slow=50)), hold("in doubt")),
-    "borne out by nobody": (
-        canary(),
-        seen(calls(9), told=500),
-        hold("callers tell of 500, the"),
+    "short timeouts": (case(LIMITED, calls(400, unanswered=200), FINE), BACK, "were cancelled unanswered"),
+    "hedged like the old": (case(HALF, calls(400, unanswered=200), calls(400, unanswered=190)), ON, "good"),
+    "404": (case(HALF, calls(50, client_errors=50), FINE, 5), BACK, "got a 4xx answer"),
+    "404 at 100 %": (case(FULL, calls(50, client_errors=50), past=POLLED), BACK, "got a 4xx answer"),
+    "404 allowed": (case(canary(max_4xx_percent=60), calls(200, client_errors=100), FINE), ON, "good"),
+    "slower": (case(HALF, calls(100, seconds=0.06), FINE, 5), BACK, "100 of 100 calls took longer than"),
+    "a slow tail": (case(HALF, calls(1000, slow=80), FINE), BACK, "80 of 1000 calls took longer than"),
+    "a little slower": (case(HALF, calls(10**5, 0, 0.0006), calls(10**5, 0, 0.0003)), ON, "good"),
+    "not compared": (case(canary(no_compare=True), calls(200, 0, 0.5, client_errors=200), FINE), ON, "good"),
+    "nothing to compare": (case(HALF, calls(1000, 11)), BACK, "(1.10%), allowed are 1 %"),
+    "it says so": (case(HALF, FINE), ON, "the old version had no calls to compare with"),
+    "as dead as the old": (case(HALF, calls(500, 500), calls(500, 500)), HOLD, "0 of 100 calls"),
+    "just within the limits": (case(LIMITED, calls(1000, 10, 0.26, slow=10), FINE), ON, "good"),
+    "one failure more": (case(LIMITED, calls(1000, 11), calls(1000, 50)), BACK, "allowed are 1 %"),
+    "one more, before the end": (case(LIMITED, calls(1000, 11), FINE, 30), HOLD, "good so far"),
+    "ten failures": (case(LIMITED, calls(10, 10), FINE, 2), BACK, "10 of 10 calls failed"),
+    "nine may be chance": (case(LIMITED, calls(9, 9), FINE, 2), HOLD, "0 of 100 calls that are needed"),
+    "none is allowed": (case(canary(max_error_percent=0.0), calls(100, 1), FINE, 2), BACK, "1 of 100 calls"),
+    "over the p99": (case(LIMITED, calls(100, seconds=0.34), FINE), BACK, "took longer than 300ms"),
+    "one call hangs": (case(HALF, calls(1000, waiting=1), FINE), HOLD, "1 calls wait unanswered"),
+    "calls stay hung": (case(HALF, calls(1000, waiting=9), FINE), BACK, "waited unanswered throughout"),
+    "long polls": (case(HALF, calls(1000, waiting=25), calls(1000, waiting=20)), ON, "good"),
+    "long polls at 100 %": (case(FULL, calls(1000, waiting=45), past=POLLED), LAST, "good"),
+    "far more than polls": (case(FULL, calls(1000, waiting=400), past=POLLED), BACK, "waited unanswered"),
+    "slow but allowed": (case(canary(max_p99_ms=5000), calls(600, 0, 2, waiting=10), FINE), ON, "good"),
+    "retries hide failures": (case(HALF, FINE, FINE, own=calls(1300, 300)), HOLD, "in doubt, as one side"),
+    "a caller alone": (case(HALF, calls(1000, 300), FINE, own=FINE), HOLD, "in doubt, as one side"),
+    "in doubt for too long": (case(LIMITED, calls(1000, 300), FINE, 600, own=FINE), BACK, "not proven good"),
+    "a fail-over hides it": (
+        case(HALF, FINE, FINE, own=calls(300)),
+        HOLD,
+        "700 calls for v2 did not reach it",
     ),
-    "the last step": (canary(3), seen(calls(1000)), LAST),
-    "just as many failed as may": (canary(), seen(calls(990, 10)), ON),
-    "one more": (canary(), seen(calls(989, 11)), back("11 of 1000 calls failed (1.10%), allowed are 1 %")),
-    "one more, before the end": (canary(), seen(calls(989, 11), 30), hold("good so far, 30s of 1m0s")),
-    "beyond chance, before the end": (canary(), seen(calls(0, 10), 2), back("10 of 10 calls failed")),
-    "nine may be chance": (canary(), seen(calls(0, 9), 2), hold("9 of 100 calls that are needed, 2s of")),
-    "no failure is allowed": (canary(max_error_percent=0.0), seen(calls(99, 1), 2), back("1 of 100 calls")),
-    "slow at the end": (canary(), seen(calls(1000, slow=11)), back("p99 is")),
-    "surely slow": (canary(), seen(calls(10, slow=10), 2), back("10 of 10 calls took longer than 300ms")),
-    "nobody asked how slow": (canary(max_p99_ms=0), seen(calls(1000, slow=500)), ON),
-    "just quick enough": (canary(), seen(calls(1000, slow=10)), ON),
-    "too few calls at the end": (canary(), seen(calls(99)), hold("99 of 100 calls that are needed, 1m1s")),
-    "too few for too long": (canary(), seen(calls(99), 600), back("not proven good within 10m0s")),
-    "nothing measured": (canary(), seen(Tally(), 599), hold("0 of 100 calls")),
-    "nothing measured for too long": (canary(), seen(Tally(), 600), back("0 of 100 calls")),
-    "patience of one's own": (PATIENT, seen(Tally(), 151), back("within 2m30s")),
-    "patience is long enough to watch": (canary(patience_ms=1), seen(calls(99), 119), hold("99 of 100")),
-    "a new leader": (canary(), seen(calls(5000), 300, watched_s=10), hold("good so far, 10s of 1m0s")),
-    "a clock that is ahead": (canary(), seen(calls(5000), 10, watched_s=90), hold("10s of 1m0s")),
-    "leaders that come and go": (canary(), seen(calls(500), 600, watched_s=5), back("not proven good")),
-    "lately bad": (canary(), seen(calls(10**6), 30, recent=LATELY_BAD), back("in the last 30 s")),
-    "lately unlucky": (canary(), seen(calls(10**5), 30, recent=LATELY_UNLUCKY), hold("good so far")),
-    "edited": (canary(), seen(calls(1000), splitter_index=9), end("changed at index 9 by somebody else")),
-    "deleted": (canary(), seen(calls(1000), splitter_index=0), end("deleted by somebody else")),
-    "edited while paused": (canary(phase=PAUSED), seen(splitter_index=9), end("left as it is")),
-    "paused": (canary(phase=PAUSED), seen(calls(0, 500), 10**6), hold("paused")),
-    "the beginning": (canary(0), seen(), (Action.ADVANCE, "begins")),
-    "nobody there": (canary(0), seen(has_instances=False), hold("v2 has no healthy instance")),
-    "nobody comes": (canary(0), seen(None, 600, has_instances=False), back("v2 has no healthy instance")),
+    "borne out by nobody": (case(HALF, FINE, FINE, own=calls(9)), HOLD, "callers tell of 1000, the"),
+    "it has died": (case(HALF, FINE, FINE, has_instances=False), HOLD, "v2 has no healthy instance"),
+    "too small a step": (case(canary(1), calls(5), calls(480)), ON, "1 % of 8 calls a second is too little"),
+    "not before 100 %": (case(canary(1, steps=(1, 100)), calls(50), calls(4800), 601), HOLD, "about 20m"),
+    "patience of one's own": (
+        case(canary(patience_ms=150_000), calls(9), calls(9), 151),
+        BACK,
+        "within 2m31s",
+    ),
+    "patience is two intervals": (case(canary(patience_ms=1), calls(99), calls(99), 119), HOLD, "99 of 100"),
+    "no calls": (case(FIRST, Tally(), at=599), HOLD, "0 of 100 calls"),
+    "no calls for too long": (case(FIRST, Tally(), at=600), BACK, "not proven good within 10m0s"),
+    "a new leader": (case(HALF, FINE, FINE, 700, began=690), HOLD, "good so far, 10s of 1m0s"),
+    "leaders that come and go": (case(HALF, FINE, FINE, 6000, began=5995), BACK, "not proven good"),
+    "a clock that is ahead": (case(HALF, FINE, FINE, waited_s=10), HOLD, "10s of 1m0s"),
+    "edited": (case(HALF, FINE, splitter_index=9), END, "changed at index 9 by somebody else"),
+    "deleted while paused": (case(canary(phase=PAUSED), FINE, splitter_index=0), END, "deleted by somebody"),
+    "paused": (case(canary(phase=PAUSED), calls(500, 500), at=10**6), HOLD, "paused"),
+    "the beginning": (case(canary(0), Tally(), at=0), ON, "begins"),
+    "all at once": (case(canary(0, steps=(100,)), Tally(), calls(9), 9), HOLD, "measuring the old version"),
+    "nobody comes": (case(canary(0), Tally(), at=600, has_instances=False), BACK, "no healthy instance"),
 }
 
 
 @pytest.mark.parametrize("what", TABLE)
 def test_what_follows(what: str) -> None:
-    it, saw, (act, said) = TABLE[what]
-    decision = decide(it, saw)
+    decided, act, said = TABLE[what]
+    decision: Decision = decided()
     assert decision.act is act, decision
     assert said in decision.reason
 
 
-@dataclass
-class World:
-    """Time that passes for one canary, and what its leader measures."""
-
-    it: ServiceCanary
-    now_ms: int = NOW
-    since_ms: int = NOW
-    watched_s: float = 0.0
-    step: Tally = field(default_factory=Tally)
-    acts: list[Action] = field(default_factory=list)
-
-    def second(self, came: Tally, new_leader: bool) -> Action:
-        self.now_ms += 1000
-        self.watched_s += 1.0
-        if new_leader:
-            self.watched_s, self.step = 0.0, Tally()
-        self.step.add(came)
-        heard = self.step, self.step, came, self.step.ended
-        saw = Observation(self.now_ms, self.since_ms, 7, True, self.watched_s, *heard)
-        act = decide(self.it, saw).act
-        self.acts.append(act)
-        if act is Action.ADVANCE:
-            self.it = replace(self.it, status=replace(self.it.state, step=self.it.state.step + 1))
-            self.since_ms, self.watched_s, self.step = self.now_ms, 0.0, Tally()
-        return act
+def test_a_long_good_step_does_not_hide_the_last_seconds() -> None:
+    it, trial = canary(interval_ms=3_600_000), Trial("v2", "v1", 0, Past())
+    for second in range(1, 103):
+        for edge in (TOLD, SEEN):
+            trial.new.add(second, edge, calls(10**6) if second == 1 else calls(100, 100 * (second > 100)))
+            trial.old.add(second, edge, calls(100))
+        measured = trial.measured(it, second, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
+    assert decide(it, Observation(102, 7, True, measured)).reason.endswith("in the last 30 s")
 
 
-seconds = st.lists(
-    st.tuples(st.integers(0, 200), st.integers(0, 20), st.integers(0, 20), st.booleans()), max_size=150
-)
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_sample_of_the_simulation(kind: str) -> None:
+    assert [cell(kind, rate, range(4))[0] for rate in RATES] == [[], [], []]
 
 
-@settings(max_examples=200)
-@given(seconds, st.integers(0, 2))
-def test_no_step_is_taken_that_is_not_proven_good(
-    came: list[tuple[int, int, int, bool]], fewer_leaders: int
-) -> None:
-    """Whatever comes, whoever leads: each advance has enough calls, all limits kept, and its time."""
-    world = World(canary(0, steps=(10.0, 50.0, 100.0), interval_ms=5_000, max_error_percent=5.0))
-    for good, failed, slow, elected in came:
-        before = replace(world.it), world.since_ms
-        tally = calls(good, failed, slow=min(slow, good))
-        measured = Tally.of((*([] if elected and not fewer_leaders else [world.step]), tally))
-        act = world.second(tally, elected and not fewer_leaders)
-        if act in (Action.ADVANCE, Action.FINISH) and before[0].state.step:
-            assert measured.ended >= 100
-            assert measured.error_rate <= 0.05
-            assert measured.quantile_s(0.99) <= 0.3
-            assert world.now_ms - before[1] >= 5_000
-        if act in (Action.FINISH, Action.ROLL_BACK, Action.END):
-            break
-    weights = [act for act in world.acts if act is Action.ADVANCE]
-    assert len(weights) <= 3
-
-
-@given(st.integers(1, 200), st.integers(0, 3))
-def test_a_version_that_always_fails_is_taken_back_within_ten_calls(a_second: int, step: int) -> None:
-    world = World(canary(min(step, 2) or 1))
-    taken = 0
-    while (act := world.second(calls(0, a_second), new_leader=False)) is Action.HOLD:
-        taken += a_second
-        assert taken < 10
-    assert act is Action.ROLL_BACK
+@pytest.mark.parametrize("steps", [DEFAULTS.steps, (1, 100)])
+def test_a_healthy_version_at_8_calls_a_second_is_promoted(steps: tuple[float, ...]) -> None:
+    assert run(OLD, 8, 0, replace(DEFAULTS, steps=steps))[0]
 
 
 @given(st.integers(1, 500))
-def test_a_good_version_gets_everything_in_as_many_intervals_as_it_has_steps(a_second: int) -> None:
-    world = World(canary(0, interval_ms=10_000, min_requests=1))
-    for _ in range(4 * 11):
-        if world.second(calls(a_second), new_leader=False) is Action.FINISH:
-            break
-    assert world.acts[-1] is Action.FINISH
-    assert world.acts.count(Action.ADVANCE) == 3
-    assert len(world.acts) == 1 + 3 * 10
+def test_chance_is_bounded_against_a_limit(expected: int) -> None:
+    bad = next(it for it in range(10**4) if over_expected(it, expected).surprise > CERTAIN)
+    below = sum(math.exp(it * math.log(expected) - expected - math.lgamma(it + 1)) for it in range(bad))
+    assert 1 - below <= math.exp(-CERTAIN)
 
 
-@given(st.integers(0, 30))
-def test_without_traffic_it_ends_where_it_began(elections: int) -> None:
-    """Also when leaders come and go, each of which knows nothing."""
-    world = World(canary(1))
-    for second in range(601):
-        act = world.second(Tally(), new_leader=bool(elections) and second % elections == 0)
-        if act is Action.ROLL_BACK:
-            break
-        assert act is Action.HOLD
-    assert world.acts[-1] is Action.ROLL_BACK
-    assert len(world.acts) == 600
-
-
-@given(st.integers(1, 10**6), st.floats(0.0001, 0.5))
-def test_chance_is_bounded_for_few_calls_as_for_many(calls: int, share: float) -> None:
-    """The exact tail of the smallest number that counts, where that can be added up."""
-    expected = calls * share
-    bad = next(it for it in range(int(expected), int(expected) + 10**5) if is_beyond_chance(it, calls, share))
-    if expected < 500:
-        term, below = math.exp(-expected), 0.0
-        for number in range(bad):
-            below += term
-            term *= expected / (number + 1)
-        assert 1 - below <= 1 / LOOKS + 1e-9
+@given(st.integers(1, 200), st.integers(1, 200), st.integers(0, 200), st.integers(0, 200))
+def test_chance_is_bounded_against_the_old_version(new: int, old: int, bad: int, old_bad: int) -> None:
+    """Fisher's exact test never finds a result more likely than the bound says."""
+    bad, old_bad = min(bad, new), min(old_bad, old)
+    both = bad + old_bad
+    tail = sum(math.comb(new, it) * math.comb(old, both - it) for it in range(bad, both + 1))
+    assert (
+        tail / math.comb(new + old, both) <= math.exp(-over_old(bad, new, old_bad, old, 0).surprise) + 1e-12
+    )

@@ -62,6 +62,13 @@ def test_failures_on_purpose_do_not_count() -> None:
     assert finding("error-rate>3%", ended=100, failed=52, injected=50)[0]
 
 
+@pytest.mark.parametrize(("unanswered", "given_up", "is_met"), [(6, 6, True), (50, 0, False), (95, 0, True)])
+def test_given_up_calls_count_and_hedged_ones_do_not(unanswered: int, given_up: int, is_met: bool) -> None:
+    tally = Tally(100, unanswered=unanswered)
+    tally.given_up = given_up
+    assert judged("error-rate>5%", tally).is_met == is_met
+
+
 def test_too_few_calls_are_not_judged() -> None:
     met, told = finding("error-rate>5%", ended=19, failed=19)
     assert (met, told) == (False, "orders: 19 calls in 10 s are too few to judge")

@@ -1,13 +1,16 @@
 """What is believed of a version's calls: no single credential makes a bad one pass or a sound one fail."""
 
+from bisect import bisect_left
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from registry.measurements import evidence as module
-from registry.measurements.evidence import ConfirmedCalls, Evidence
+from registry.measurements.evidence import Calls, Evidence, Row, Trust, failures, slower_than
 from registry.measurements.meter import RECENT_S, Meter
-from registry.measurements.tally import BUCKETS, Edge, Tally
+from registry.measurements.tally import BUCKETS, FINE, Edge, Tally
+from weft.kernel.histogram import FINE_BOUNDS_S
 
 V2 = "v2.orders.default.default.dc1"
 
@@ -29,19 +32,17 @@ def calls(good: int, failed: int = 0, unanswered: int = 0, slow: int = 0) -> Tal
     return Tally(ended, failed, buckets, unanswered=unanswered)
 
 
-def weighed(*heard: tuple[Edge, Tally]) -> ConfirmedCalls:
+def weighed(*heard: tuple[Edge, Tally], trust: Trust = Trust.BOTH_SIDES) -> Calls:
     evidence = Evidence()
     for edge, tally in heard:
-        evidence.add(edge, tally)
-    return evidence.weighed()
+        evidence.add(edge, Row.of(tally))
+    return evidence.weighed(trust)
 
 
-def counts(tally: Tally) -> tuple[int, int, int]:
-    return tally.ended, tally.failed, tally.buckets[-1]
-
-
-def both(found: ConfirmedCalls) -> tuple[tuple[int, int, int], tuple[int, int, int]]:
-    return counts(found.sure), counts(found.worst)
+def both(found: Calls) -> tuple[tuple[int, int, int], tuple[int, int, int]]:
+    """Calls, failed ones and slow ones: what is sure, and the worst that one side says."""
+    (good, sure, *sides), (_, slow, *slow_sides) = found.failures, found.count(slower_than(10))
+    return (good + sure, sure, slow), (good + max(sides), max(sides), max(slow_sides))
 
 
 def test_calls_that_both_sides_tell_of_are_believed() -> None:
@@ -51,12 +52,12 @@ def test_calls_that_both_sides_tell_of_are_believed() -> None:
 
 def test_successes_count_only_where_the_called_side_saw_them() -> None:
     assert both(weighed((told("a"), calls(1000)))) == ((0, 0, 0), (0, 0, 0))
-    assert weighed((told("a"), calls(1000)), (seen(), calls(20))).sure.ended == 20
-    assert weighed((told("a"), calls(1000)), (seen(caller="shop"), calls(1000))).sure.ended == 0
+    assert weighed((told("a"), calls(1000)), (seen(), calls(20))).confirmed == 20
+    assert weighed((told("a"), calls(1000)), (seen(caller="shop"), calls(1000))).confirmed == 0
 
 
 def test_the_version_does_not_prove_itself() -> None:
-    assert weighed((seen(), calls(1000))).sure.ended == 0
+    assert weighed((seen(), calls(1000))).confirmed == 0
 
 
 def test_a_crashed_version_fails_by_the_word_of_several_callers() -> None:
@@ -72,7 +73,7 @@ def test_an_only_caller_is_heard_and_takes_nothing_back_alone() -> None:
 def test_calls_that_ran_out_of_time_are_seen_as_given_up() -> None:
     """The caller's side keeps the deadline: failures there, here calls without an answer."""
     found = weighed((told("a"), calls(0, 50)), (seen(), calls(0, unanswered=50)))
-    assert counts(found.sure) == (50, 50, 0)
+    assert both(found)[0] == (50, 50, 0)
 
 
 def test_calls_that_callers_gave_up_bear_out_no_failures() -> None:
@@ -84,8 +85,7 @@ def test_calls_that_callers_gave_up_bear_out_no_failures() -> None:
 def test_a_caller_that_passes_over_failures_proves_nothing() -> None:
     """Half of its calls failed, as the called side says; it tells of the others."""
     found = weighed((told("liar"), calls(500)), (seen(), calls(500, 500)))
-    assert found.sure.error_rate == 0
-    assert found.worst.error_rate == 0.5
+    assert both(found) == ((500, 0, 0), (1000, 500, 0))
 
 
 def test_one_instance_of_several_cannot_speak_ill_of_the_version() -> None:
@@ -110,12 +110,11 @@ honest = st.dictionaries(
 def test_no_caller_alone_stops_a_sound_version(
     callers: dict[tuple[str, str], Tally], liar: Edge, lies: Tally
 ) -> None:
-    evidence = Evidence()
+    heard = [(liar, lies)]
     for (instance, service), tally in callers.items():
-        evidence.add(told(f"{service}-{instance}", service), tally)
-        evidence.add(seen(caller=service), tally)
-    evidence.add(liar, lies)
-    found = evidence.weighed()
+        heard += [(told(f"{service}-{instance}", service), tally), (seen(caller=service), tally)]
+    found = weighed(*heard)
+    assert not found.unseen
     answered = sum(it.ended - it.unanswered for it in callers.values())
     assert both(found) == ((answered, 0, 0), (answered, 0, 0))
 
@@ -123,43 +122,62 @@ def test_no_caller_alone_stops_a_sound_version(
 @given(anything, whoever, anything)
 def test_no_caller_alone_makes_a_bad_version_pass(real: Tally, liar: Edge, lies: Tally) -> None:
     """Whatever it tells: no more goes well than the version saw, and all that it saw fail counts."""
-    found = weighed((seen(caller=liar.source), real), (liar, lies)).worst
-    assert found.ended - found.failed <= real.ended - real.failed - real.unanswered
-    assert found.failed >= real.failed
-    assert all(count >= 0 for count in found.buckets)
-    assert sum(found.buckets) == found.ended
+    good, *bad = weighed((seen(caller=liar.source), real), (liar, lies)).count(failures)
+    assert good <= real.ended - real.failed - real.unanswered
+    assert max(bad) >= real.failed
 
 
 def test_the_callers_word_alone_is_kept() -> None:
-    evidence = Evidence()
-    evidence.add(told(""), calls(10, 1, 2, slow=3))
-    evidence.add(told("?"), calls(10))
-    assert counts(evidence.told) == (23, 1, 3)
+    found = weighed((told(""), calls(10, 1, 2, slow=3)), (told("?"), calls(10)), trust=Trust.ANY_CALLER)
+    assert both(found)[0] == (21, 1, 3)
 
 
 def test_without_sidecars_of_the_version_several_callers_are_believed() -> None:
-    evidence = Evidence()
-    evidence.add(told("a"), calls(100))
-    assert counts(evidence.told_by_several) == (100, 0, 0), "there is no other"
-    evidence.add(told("b"), calls(90))
-    evidence.add(told("liar"), calls(10**6, 900, slow=800))
-    assert counts(evidence.told_by_several) == (190, 0, 0)
-    evidence.add(told("b"), calls(0, 5))
-    assert counts(evidence.told_by_several) == (195, 5, 0)
+    heard = []
+    for edge, tally, believed in (
+        (told("a"), calls(100), (100, 0, 0)),
+        (told("b"), calls(90), (90, 0, 0)),
+        (told("liar"), calls(10**6, 900, slow=800), (190, 0, 0)),
+        (told("b"), calls(0, 5), (195, 5, 0)),
+    ):
+        heard.append((edge, tally))
+        assert both(weighed(*heard, trust=Trust.SEVERAL_CALLERS))[0] == believed
+
+
+@pytest.mark.parametrize(("seconds", "slow"), [(0.26, 0), (0.29, 0), (0.31, 7), (0.34, 7)])
+def test_a_limit_reads_the_fine_buckets(seconds: float, slow: int) -> None:
+    row = Row(calls=7, fine=7 << FINE.bits * bisect_left(FINE_BOUNDS_S, seconds))
+    assert slower_than(0.3)(row) == (7 - slow, slow)
+
+
+def test_a_gauge_that_is_not_repeated_has_become_zero() -> None:
+    meter, tally = Meter(V2, 0.0), Tally()
+    tally.waiting = 3
+    for second in range(5):
+        meter.add(second, told("a"), tally)
+    assert [meter.waiting(it, Trust.BOTH_SIDES) for it in (4, 6, 7)] == [3, 3, 0]
+
+
+def test_one_caller_of_several_cannot_invent_waiting_calls() -> None:
+    meter, tally = Meter(V2, 0.0), Tally()
+    tally.waiting = 300
+    meter.add(0, told("a"), calls(5))
+    meter.add(0, told("liar"), tally)
+    assert meter.waiting(0, Trust.BOTH_SIDES) == 0
 
 
 def test_it_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """An instance of the version names callers that are not there."""
     monkeypatch.setattr(module, "ROWS_MAX", 2)
     heard = (told("a"), calls(1)), (seen(), calls(1)), (seen(caller="nobody"), calls(1))
-    assert weighed(*heard, *heard).sure.ended == 2
+    assert weighed(*heard, *heard).confirmed == 2
 
 
 def test_a_meter_tells_the_whole_from_what_came_lately() -> None:
     meter = Meter(V2, 0.0)
     for second in range(100):
         for edge in (told("a"), seen()):
-            meter.add(edge, calls(1))
-        lately = meter.recent(float(second)).weighed().sure.ended
+            meter.add(second, edge, calls(1))
+        lately = meter.recent(float(second)).weighed().confirmed
         assert min(second + 1, RECENT_S // 2) <= lately <= RECENT_S + 1
-    assert meter.whole.weighed().sure.ended == 100
+    assert meter.whole.weighed().confirmed == 100

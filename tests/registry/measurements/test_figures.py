@@ -9,7 +9,7 @@ import pytest
 from registry.chaos.conditions import own_error_rate
 from registry.measurements import history, window
 from registry.measurements.errors import InvalidMeasurement
-from registry.measurements.evidence import Evidence
+from registry.measurements.evidence import Row
 from registry.measurements.flows import Figures, Flow, LeftOut, Reports, Traffic, add_up, figures_of
 from registry.measurements.reasons import REASONS
 from registry.measurements.tally import Edge, Tally
@@ -77,9 +77,8 @@ def test_only_a_sidecars_refusals_are_refused():
 
 
 def test_refusals_are_no_successes_for_canaries_and_experiments():
-    calls, evidence = tally({200: 5, 500: 5, 429: 990}, rate_limited=990), Evidence()
-    evidence.add(WEB, calls)
-    assert (evidence.told.ended, evidence.told.error_rate, own_error_rate(calls)) == (10, 0.5, 0.5)
+    calls = tally({200: 5, 500: 5, 429: 990}, rate_limited=990)
+    assert (Row.of(calls).calls, Row.of(calls).failed, own_error_rate(calls)) == (10, 5, 0.5)
 
 
 def test_of_a_denied_pair_only_denials_count_even_without_reasons():

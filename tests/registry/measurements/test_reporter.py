@@ -74,7 +74,7 @@ class Sidecar:
 def test_callers_are_named_where_a_canary_is_judged_by_them(world: World, credential: str) -> None:
     web = Sidecar(world, credential)
     assert web.calls("orders", V2) == Edge(False, "web", "orders", "default", V2, "dc1/n1/web-1")
-    assert web.calls("orders", V1) == Edge(False, "web", "orders", "default", V1)
+    assert web.calls("orders", V1) == Edge(False, "web", "orders", "default", V1, "dc1/n1/web-1")
 
 
 @pytest.mark.parametrize("credential", ["orders-2", "orders-2-sidecar-proxy"])
@@ -82,14 +82,14 @@ def test_the_called_side_is_of_the_version_that_it_belongs_to(world: World, cred
     assert Sidecar(world, credential).called_by("web") == Edge(
         True, "web", "orders", "", V2, "dc1/n1/orders-2"
     )
-    assert Sidecar(world, "orders-1").called_by("web") == Edge(True, "web", "orders")
+    assert Sidecar(world, "orders-1").called_by("web").target == V1
 
 
 def test_who_belongs_to_the_version_may_change(world: World) -> None:
     sidecar = Sidecar(world, "orders-2")
     assert (sidecar.called_by("web") or Edge(True, "", "")).target == V2
     registered(world, "orders", "orders-2", "v1")
-    assert sidecar.called_by("web") == Edge(True, "web", "orders")
+    assert sidecar.called_by("web").target == V1
 
 
 def test_nobody_is_heard_about_calls_that_are_not_allowed(world: World) -> None:
@@ -176,12 +176,13 @@ def test_calls_out_of_the_mesh_are_no_matter_of_intentions(world: World) -> None
 def test_instances_are_named_where_an_experiment_stops_by_their_word(world: World) -> None:
     fault = canonical_json({"Name": "e", "Abort": {"HTTPStatus": 503}, "EndsAt": "1970-01-01T01:00:00Z"})
     row = Experiment("e", "orders", fault, 10**13, stop_if=("error-rate>5%", "stock p99>1s"))
+    registered(world, "orders", "orders-3", "v3")  # of neither side of the canary
     world.do(experiments.start_experiment(stamp(), row))
-    assert Sidecar(world, "orders-1").called_by("web") == Edge(
-        True, "web", "orders", "", "", "dc1/n1/orders-1"
+    assert Sidecar(world, "orders-3").called_by("web") == Edge(
+        True, "web", "orders", "", "", "dc1/n1/orders-3"
     )
     world.do(experiments.end_experiments(stamp(), [("e", 0)], "over"))
-    assert Sidecar(world, "orders-1").called_by("web") == Edge(True, "web", "orders")
+    assert Sidecar(world, "orders-3").called_by("web") == Edge(True, "web", "orders")
 
 
 def test_what_is_remembered_is_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:

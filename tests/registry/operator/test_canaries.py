@@ -1,16 +1,20 @@
 """Who moves a canary, what is told of it, and that a leader of a moment ago does nothing."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
 from registry.audit.event import Event, Outcome
 from registry.audit.log import Unaudited
-from registry.canary.decide import Action
+from registry.canary.decide import Action, Decision
+from registry.catalog.cross_table import canaries as cross_table
 from registry.catalog.tables.config_entries import read_config_entry
 from registry.config_entries.canary import ServiceCanary
+from registry.config_entries.levels import level_of
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import of_server, report
+from registry.operator import canaries as operator
 from tests.registry.api.test_canary import CANARY, V2, V2_ITSELF, bad, prepared, write
 from tests.support.clocks import DAY_S, moved_system_clock
 from tests.support.registry import Client, running_registry
@@ -41,6 +45,11 @@ def canary(client: Client) -> ServiceCanary:
     return row.entry
 
 
+def decided(client: Client) -> Decision:
+    canaries, state = client.registry.canaries, client.registry.log.view()
+    return canaries.decision(state, canary(client), canaries.seen(state, canary(client)))
+
+
 async def test_only_the_leader_moves_it_and_forgets_what_it_knew(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running_registry() as client:
         become, canaries = leads(client, monkeypatch), client.registry.canaries
@@ -54,13 +63,13 @@ async def test_only_the_leader_moves_it_and_forgets_what_it_knew(monkeypatch: py
         assert canary(client).state.step == 1
         await canaries.turn()
         client.registry.aggregator.take(iter([(V2, bad()), (V2_ITSELF, bad())]))
-        assert canaries.seen(client.registry.log.view(), canary(client)).step.failed == 3
+        assert canaries.seen(client.registry.log.view(), canary(client)).step.new.failures.sure == 3
         become(False)
         await canaries.turn()
         assert client.registry.aggregator.meters == ()
         become(True)
         await canaries.turn()
-        assert canaries.seen(client.registry.log.view(), canary(client)).step.failed == 0
+        assert canaries.seen(client.registry.log.view(), canary(client)).step.new.failures.sure == 0
 
 
 async def test_each_move_is_a_line_of_the_audit_log(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,20 +118,20 @@ async def test_during_an_upgrade_callers_are_taken_at_their_word() -> None:
         found, aggregator = await step_of(client), client.registry.aggregator
         aggregator.take(iter([(V2, Tally(50))]))
         seen = client.registry.canaries.seen(client.registry.log.view(), found)
-        assert (seen.step.ended, seen.told) == (0, 50)
+        assert (seen.step.new.confirmed, seen.step.new.told.calls) == (0, 50)
         aggregator.take_report(of_server(earlier(V2, Tally(100, 1))))
         seen = client.registry.canaries.seen(client.registry.log.view(), found)
-        assert (seen.step.ended, seen.step.failed, seen.worst.failed) == (150, 1, 1)
+        assert seen.step.new.failures == (149, 1, 1, 1)
 
 
 async def test_a_crashed_version_is_taken_back_by_the_word_of_its_only_caller() -> None:
     """Its own sidecars tell nothing any more, but the registry finds them sick."""
     async with running_registry() as client:
-        found = await step_of(client)
+        await step_of(client)
         client.registry.aggregator.take(iter([(V2, Tally(100, 100))]))
-        assert client.registry.canaries.decision(client.registry.log.view(), found).act is Action.HOLD
+        assert decided(client).act is Action.HOLD
         await client.put("/v1/agent/service/maintenance/orders?enable=true")
-        decision = client.registry.canaries.decision(client.registry.log.view(), found)
+        decision = decided(client)
         assert decision.act is Action.ROLL_BACK, decision
 
 
@@ -132,14 +141,14 @@ async def test_native_instances_are_judged_by_their_callers() -> None:
         await client.register({"Name": "orders", "Port": 1, "Connect": {"Native": True}})
         await client.put("/v1/agent/service/deregister/orders-sidecar-proxy")
         client.registry.aggregator.take(iter([(V2, Tally(50))]))
-        assert client.registry.canaries.seen(client.registry.log.view(), found).step.ended == 50
+        assert client.registry.canaries.seen(client.registry.log.view(), found).step.new.confirmed == 50
 
 
 async def test_trap_30_a_canary_says_that_it_is_judged_without_calls_from_peers() -> None:
     async with running_registry() as client:
-        found, canaries = await step_of(client), client.registry.canaries
+        await step_of(client)
         client.registry.aggregator.take(iter([(V2_ITSELF._replace(source="web@east"), Tally(100, 100))]))
-        decision = canaries.decision(client.registry.log.view(), found)
+        decision = decided(client)
         assert decision.act is Action.HOLD
         assert decision.reason.endswith("; judged without 100 calls from peers")
 
@@ -151,4 +160,58 @@ async def test_a_jump_of_the_clock_is_no_time_waited(monkeypatch: pytest.MonkeyP
         found = await step_of(client)
         clock.ahead_s, clock.passed_s = days * DAY_S, 1800
         seen = client.registry.canaries.seen(client.registry.log.view(), found)
-        assert round((seen.now_ms - seen.since_ms) / 600_000) == 3
+        assert round(seen.waited_s / 600) == 3
+
+
+def calls_of(client: Client, subset: str, tally: Tally) -> None:
+    edges = (it._replace(target=it.target.replace("v2", subset)) for it in (V2, V2_ITSELF))
+    client.registry.aggregator.take((it, tally) for it in edges)
+
+
+async def test_a_new_leader_compares_with_the_last_window_of_the_old_version(monkeypatch):
+    async with running_registry() as client:
+        become, canaries = leads(client, monkeypatch), client.registry.canaries
+        await prepared(client)
+        await write(client, CANARY, Interval="1h", Steps=[100])
+        await canaries.turn()
+        calls_of(client, "v1", Tally(200, 0, [200]))
+        await canaries.turn()
+        assert canary(client).state.step == 1
+        for is_leader in (False, True):
+            become(is_leader)
+            await canaries.turn()
+        not_found = Tally(50, 0, [50])
+        not_found.client_errors = 50
+        calls_of(client, "v2", not_found)
+        await canaries.turn()
+        assert (
+            "50 of 50 calls got a 4xx answer (100.00%), against 0.00%"
+            in canary(client).state.history[-1].reason
+        )
+        assert not canary(client).state.baseline
+
+
+async def test_trap_37_older_servers_get_no_command_of_level_27(monkeypatch):
+    for module in (cross_table, operator):
+        monkeypatch.setattr(module, "all_servers_know", lambda *_: False)
+    async with running_registry() as client:
+        await prepared(client)
+        await write(client, CANARY, Interval="1h", Steps=[100], MaxErrorPercent=1)
+        await client.registry.canaries.turn()
+        calls_of(client, "v1", Tally(200, 100, [200]))
+        for _ in range(2):
+            await client.registry.canaries.turn()
+        assert (canary(client).state.step, level_of(canary(client))) == (1, 14)
+        calls_of(client, "v2", Tally(200, 100, [200]))
+        assert "allowed are 1 %" in decided(client).reason
+    assert level_of(replace(canary(client), max_error_percent=1.0)) == 27
+
+
+async def test_a_condition_on_a_caller_rolls_back():
+    async with running_registry() as client:
+        await step_of(client)
+        await write(client, CANARY, Interval="1h", StopIf=["web error-rate>5%"])
+        assert "web" in client.registry.aggregator.rules.judged(client.registry.log.view()).watched
+        assert decided(client).reason == "the stop condition web error-rate>5% cannot be judged"
+        client.registry.aggregator.take(iter([(Edge(True, "shop", "web", reporter="web-1"), Tally(50, 10))]))
+        assert decided(client) == Decision(Action.ROLL_BACK, "the stop condition web error-rate>5% is met")

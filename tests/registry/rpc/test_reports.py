@@ -92,7 +92,7 @@ async def test_one_caller_and_one_instance_prove_a_version(sidecars: Sidecars) -
 async def test_one_caller_and_one_instance_take_a_bad_version_back(sidecars: Sidecars) -> None:
     await sidecars.tell("web", made(good=2, failed=3))
     await sidecars.tell("orders", answered(good=2, failed=3), version="v2")
-    await sidecars.canary(Interval="1h")
+    await sidecars.canary(Interval="1h", Steps=[50])
     status = await ended(sidecars.client, "rolled-back")
     assert "calls failed (60.00%), allowed are 1 %" in status["History"][-1]["Reason"]
 

@@ -4,12 +4,15 @@ import io
 import json
 from collections.abc import Callable, Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from rich.console import Console
 
 from tests.support.dev import Dev, running_dev
-from weft.cli import run
+from weft.cli import canary, run
+from weft.cli.api_client import ApiError
+from weft.cli.canary import needs
 from weft.cli.canary_view import picture
 
 Weft = Callable[..., str]
@@ -76,7 +79,28 @@ def test_the_verb_in_one_line_says_all_limits(weft: Weft, dev: Dev) -> None:
     assert "canary of orders aborted" in weft("canary", "status", "orders", "--watch", code=1)
     weft("canary", "start", "orders", "--to", "v2")
     assert weft("canary", "promote", "orders") == "Canary promoted: orders, 100 %\n"
-    assert "100 %" in weft("canary", "status", "orders", "--watch")
+    assert weft("canary", "status", "orders", "--watch").endswith("promote  100 %  promoted by an operator\n")
+    assert json.loads(weft("canary", "status", "orders", "--watch", "--format", "json"))["Weight"] == 100
+    assert weft("canary", "rollback", "orders") == "Canary rolled back: orders, 0 %\n"
+    more = ("--max-error-rate", "1%", "--max-4xx-rate", "0", "--no-compare", "--stop-if", "web p99>1s")
+    weft("canary", "start", "orders", "--to", "v2", *more)
+    entry = dev.ok("GET", "/v1/config/service-canary/orders")
+    said = {"MaxErrorPercent": 1, "Max4xxPercent": 0, "NoCompare": True, "StopIf": ["web p99>1s"]}
+    assert said.items() <= entry.items()
+    weft("canary", "rollback", "orders")
+
+
+def test_the_start_says_what_thin_traffic_needs() -> None:
+    assert "100 calls take 20m50s at 1 % and 25s at 50 %" in needs(8, [1, 50, 100], 100, "1m")
+    assert "--patience" in needs(8, [1, 100], 100, "1m")
+    assert not needs(200, [1, 100], 100, "1m")
+
+
+def test_a_watch_outlasts_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
+    running, promoted = ([{"Status": {"Phase": it}}] for it in ("running", "promoted"))
+    api = Mock(**{"call.side_effect": [running, ApiError(500, "No cluster leader"), promoted]})
+    monkeypatch.setattr(canary, "LOOK_S", 0)
+    assert list(canary._looks(api, "orders")) == running + promoted
 
 
 @pytest.mark.parametrize(
@@ -93,6 +117,7 @@ def test_the_verb_in_one_line_says_all_limits(weft: Weft, dev: Dev) -> None:
         (("start", "orders", "--to", "v2", "--max-error-rate", "101%"), 2, "write a percentage"),
         (("start", "orders", "--to", "v2", "--sticky", "x-user"), 2, "write header:NAME"),
         (("start", "orders", "--to", "v2", "--interval", "soon"), 1, "Interval: must be a duration"),
+        (("start", "orders", "--to", "v2", "--stop-if", "slow"), 1, "write error-rate>5%"),
         (("status", "nobody"), 1, "no canary of nobody"),
         (("abort", "nobody"), 1, "no canary of nobody"),
         (("status", "--watch"), 2, "name its service"),

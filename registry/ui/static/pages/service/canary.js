@@ -10,6 +10,7 @@ import { badge, button, card, empty, stats, time } from "../../lib/widgets.js";
 
 /** @import { Tab } from "../service.js" */
 /** @typedef {{Time: string, Event: string, Weight?: number, Reason?: string}} CanaryEvent */
+/** @typedef {{Requests: number, ErrorRate: number, P99Ms: number}} Figures */
 /**
  * @typedef {object} Canary
  * @property {string} ServiceSubset
@@ -18,7 +19,7 @@ import { badge, button, card, empty, stats, time } from "../../lib/widgets.js";
  * @property {number} [MaxErrorPercent]
  * @property {string} [MaxP99]
  * @property {{Phase?: string, History?: CanaryEvent[]}} [Status]
- * @property {{Requests: number, ErrorRate: number, P99Ms: number, Next: string}} [Live]
+ * @property {Figures & {Old?: Figures, Waiting?: number, Next: string}} [Live]
  */
 
 /** @type {Record<string, import("../../lib/widgets.js").Tone>} */
@@ -33,6 +34,7 @@ const ACTIONS = [
     effect: "The canary jumps to its last step without evidence.",
   },
   { label: "Abort", phases: ["running", "paused"], effect: "The original splitter returns." },
+  { label: "Roll back", phases: ["promoted"], effect: "All requests return to the old version." },
 ];
 
 /** @type {import("../../lib/table.js").Column<CanaryEvent>[]} */
@@ -64,7 +66,9 @@ export default async function canary(tab) {
  * @param {Tab} tab
  * @param {Canary} canary
  */
-function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent = 1, MaxP99 }) {
+function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent, MaxP99 }) {
+  const old = Live?.Old?.Requests ? Live.Old : undefined;
+  const errorLimit = MaxErrorPercent === undefined ? undefined : `${MaxErrorPercent}%`;
   const phase = Status?.Phase ?? "running";
   const actions = ACTIONS.filter((it) => tab.rights.write && it.phases.includes(phase));
   const steps = Steps.map((it) =>
@@ -94,11 +98,26 @@ function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent
     Live &&
       stats([
         ["Requests in this step", count(Live.Requests)],
-        [`Errors (limit ${MaxErrorPercent}%)`, Live.Requests ? percent(Live.ErrorRate) : "–"],
-        [MaxP99 ? `p99 (limit ${MaxP99})` : "p99", Live.Requests ? millis(Live.P99Ms) : "–"],
+        [
+          against("Errors", errorLimit, old && percent(old.ErrorRate)),
+          Live.Requests ? percent(Live.ErrorRate) : "–",
+        ],
+        [against("p99", MaxP99, old && millis(old.P99Ms)), Live.Requests ? millis(Live.P99Ms) : "–"],
+        ["Waiting for an answer", count(Live.Waiting ?? 0)],
       ]),
     grid("History", HISTORY, Status?.History?.toReversed() ?? []),
   ];
+}
+
+/**
+ * A figure's label, with what the figure is held against.
+ * @param {string} label
+ * @param {string | undefined} limit
+ * @param {string | undefined} old
+ */
+function against(label, limit, old) {
+  if (limit) return `${label} (limit ${limit})`;
+  return old ? `${label} (old version ${old})` : label;
 }
 
 /**
@@ -106,7 +125,7 @@ function view(tab, { ServiceSubset, Steps, Weight, Status, Live, MaxErrorPercent
  * @param {(typeof ACTIONS)[number]} action
  */
 async function act({ page, name }, { label, effect }) {
-  const route = path`mesh/canary/${label.toLowerCase()}/${name}`;
+  const route = path`mesh/canary/${label.toLowerCase().replace(" ", "")}/${name}`;
   await dialog(
     `${label} the canary of ${name}`,
     label,

@@ -1,0 +1,57 @@
+"""Whether chance explains a number of bad calls.
+
+A surprise of s says that chance gives such a result with a probability below exp(-s). The bounds hold for few
+calls too, unlike standard deviations.
+"""
+
+import math
+from typing import NamedTuple
+
+SUSPECT = 0.15
+"""A step with this surprise is watched for longer. It is about half a standard deviation."""
+
+LIKELY = math.log(100)
+"""Enough for a decision that is made once."""
+
+CERTAIN = math.log(1_000_000)
+"""Enough for a decision that is made every second."""
+
+RELATIVE_MARGIN = 0.1  # of the old version's share of bad calls
+
+
+class Excess(NamedTuple):
+    """Bad calls beyond those that are tolerated, and the variance that chance gives to their number.
+
+    The excesses of several windows add up, whatever the weights and the traffic in each (Mantel-Haenszel).
+    """
+
+    calls: float = 0.0
+    variance: float = 0.0
+
+    def plus(self, other: "Excess") -> "Excess":
+        return Excess(self.calls + other.calls, self.variance + other.variance)
+
+    @property
+    def surprise(self) -> float:
+        """Bennett's bound. For a Poisson count it is Chernoff's."""
+        calls, variance = self
+        if calls <= 0:
+            return 0.0
+        return (variance + calls) * math.log1p(calls / variance) - calls if variance else math.inf
+
+
+def over_expected(bad: int, expected: float) -> Excess:
+    return Excess(bad - expected, expected)
+
+
+def over_old(bad: int, calls: int, old_bad: int, old_calls: int, margin: float) -> Excess:
+    """If the versions are alike, the bad calls of both are spread over all calls at random.
+
+    The new version's share of bad calls may be higher by `margin`, and by RELATIVE_MARGIN.
+    """
+    if not calls or not old_calls:
+        return Excess()
+    total, old_share = calls + old_calls, old_bad / old_calls
+    weight, share = calls * old_calls / total, (bad + old_bad) / total
+    tolerated = old_share * (1 + RELATIVE_MARGIN) + margin
+    return Excess(weight * (bad / calls - tolerated), weight * share * (1 - share) * total / (total - 1))

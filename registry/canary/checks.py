@@ -1,0 +1,128 @@
+"""What the new version's calls are held against: the canary's limits, and else the old version's calls."""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from typing import NamedTuple
+
+from weft.kernel.durations import format_duration
+from weft.kernel.histogram import FINE_BOUNDS_S
+
+from ..chaos.conditions import UNANSWERED_MAX
+from ..config_entries.canary import ERROR_PERCENT, ServiceCanary
+from ..measurements.evidence import (
+    Axis,
+    Calls,
+    Count,
+    cancellations,
+    client_errors,
+    failures,
+    slower_than,
+)
+
+P99 = 0.99
+QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": P99}
+OWN_MEDIAN = "p50 at the instances"  # callers cannot move it, as they can the other quantiles
+SLOWER_FACTOR, SLOWER_S = 1.5, 0.005  # a call is slower than another if it exceeds both
+
+
+class Measure(NamedTuple):
+    """One way for a call to be bad. `margin` is a difference of shares that does not matter."""
+
+    name: str
+    words: str
+    axis: Axis
+    margin: float
+
+
+ERRORS = Measure("errors", "failed", failures, 0.005)
+CLIENT_ERRORS = Measure("4xx", "got a 4xx answer", client_errors, 0.02)
+CANCELLED = Measure("cancelled", "were cancelled unanswered", cancellations, 0.01)
+
+
+class OldCalls(NamedTuple):
+    """The old version's calls by one measure. For latency, the bad ones took longer than `seconds`."""
+
+    calls: Count
+    seconds: float = 0.0
+
+
+Baseline = Mapping[str, OldCalls]
+"""By the name of the measure. It is empty where the old version had too few calls."""
+
+
+class Limit(NamedTuple):
+    measure: Measure
+    share: float
+
+
+class Comparison(NamedTuple):
+    measure: Measure
+    old: OldCalls
+
+
+def baseline_of(old: Calls) -> Baseline:
+    found = {
+        it.name: OldCalls(old.count(it.axis, is_baseline=True)) for it in (ERRORS, CLIENT_ERRORS, CANCELLED)
+    }
+    quantiles = dict(zip(QUANTILES, old.told.quantiles_s(*QUANTILES.values()), strict=True))
+    quantiles[OWN_MEDIAN] = old.seen.quantiles_s(QUANTILES["p50"])[0] or quantiles["p50"]
+    for name, seconds in quantiles.items():
+        bound = FINE_BOUNDS_S[bisect_left(FINE_BOUNDS_S, seconds, hi=len(FINE_BOUNDS_S) - 1)]
+        found[name] = OldCalls(old.count(_slow(name, bound).axis, is_baseline=True), bound)
+    return found
+
+
+def comparisons(canary: ServiceCanary, baseline: Baseline) -> Iterator[Comparison]:
+    """A limit of the canary replaces the comparison of its kind."""
+    if canary.no_compare or not baseline:
+        return
+    if canary.max_error_percent is None:
+        yield Comparison(ERRORS, baseline[ERRORS.name])
+    if canary.max_4xx_percent is None:
+        yield Comparison(CLIENT_ERRORS, baseline[CLIENT_ERRORS.name])
+    yield Comparison(CANCELLED, baseline[CANCELLED.name])
+    if not canary.max_p99_ms:
+        for name in (*QUANTILES, OWN_MEDIAN):
+            old = baseline[name]
+            yield Comparison(_slow(name, max(old.seconds * SLOWER_FACTOR, old.seconds + SLOWER_S)), old)
+
+
+def limits(canary: ServiceCanary, baseline: Baseline) -> Iterator[Limit]:
+    """Failures and cancellations have a limit of their own where they are not compared."""
+    compares = baseline and not canary.no_compare
+    if canary.max_error_percent is not None:
+        yield Limit(ERRORS, canary.max_error_percent / 100)
+    elif not compares:
+        yield Limit(ERRORS, ERROR_PERCENT / 100)
+    if canary.max_4xx_percent is not None:
+        yield Limit(CLIENT_ERRORS, canary.max_4xx_percent / 100)
+    if canary.max_p99_ms:
+        yield Limit(_slow("p99", canary.max_p99_ms / 1000), 0.01)
+    if not compares:
+        yield Limit(CANCELLED, UNANSWERED_MAX)
+
+
+@lru_cache(maxsize=1024)
+def _slow(name: str, seconds: float) -> Measure:
+    return Measure(name, f"took longer than {_shown(seconds)}", slower_than(seconds), 0.01)
+
+
+def _shown(seconds: float) -> str:
+    return format_duration(round(seconds, 4 if seconds < 0.01 else 3))
+
+
+def over_limit(limit: Limit, good: int, bad: int) -> str:
+    """`11 of 1000 calls failed (1.10%), allowed are 1 %`."""
+    return f"{_finding(limit.measure, good, bad)}, allowed are {limit.share * 100:g} %"
+
+
+def worse_than_old(it: Comparison, good: int, bad: int, old_bad: int) -> str:
+    """`30 of 600 calls failed (5.00%), against 0.25% for the old version`."""
+    share = old_bad / max(1, it.old.calls.good + old_bad)
+    over = f" over {_shown(it.old.seconds)}" if it.old.seconds else ""
+    return f"{_finding(it.measure, good, bad)}, against {share:.2%}{over} for the old version"
+
+
+def _finding(measure: Measure, good: int, bad: int) -> str:
+    return f"{bad} of {good + bad} calls {measure.words} ({bad / max(1, good + bad):.2%})"
