@@ -80,7 +80,7 @@ def _instances(view: TrafficView, name: str, state: ServiceState) -> Iterator[_R
             "ID": place[1],
             "Status": status,
             "Why": reason,
-            "FailingSince": view.time(flow.onset_s) if sickness(flow.figures) else None,
+            "FailingSince": view.time(flow.onset_s) if callers or sickness(flow.figures) else None,
             "EjectedBy": callers,
         }
         yield _Row(health, flow.figures, fields)
@@ -105,11 +105,10 @@ def _routes(view: TrafficView, name: str, reports: Reports) -> Steps[list[_Row]]
         sorted(tallies), lambda _, it: view.may_read(it.source) and view.may_read(arrives_at(it))
     ):
         if (figures := figures_of(tallies[edge])) != NO_FIGURES:
-            arrival = arrives_at(edge), figures.requests, 0
-            health = view.judge.health(Flow(edge.source, name, figures, (arrival,)))
-            rows.append(
-                _Row(health, figures, {"Source": edge.source, "Route": edge.route, "Target": edge.target})
-            )
+            flow = Flow(edge.source, name, figures, ((arrives_at(edge), figures.requests, 0),))
+            health = view.judge.health(flow)
+            fields = {"Source": edge.source, "Route": edge.route, "Target": edge.target}
+            rows.append(_Row(health, figures, fields | {"Why": view.verdict(flow, health)["Why"]}))
         yield
     return rows
 

@@ -11,7 +11,7 @@ from ..catalog.health import ServiceEntry
 from ..catalog.tables.checks import PASSING
 from ..catalog.tables.services import split_instance_key
 from ..measurements.flows import Flow, Pair, Steps
-from ..measurements.verdict import Health, sickness
+from ..measurements.verdict import Health, sickness, was_denied
 from . import read_rights
 from .traffic_view import TrafficView
 from .views import Json
@@ -37,6 +37,8 @@ class ServiceState:
     def why(self, view: TrafficView) -> str:
         if self.worst is not None:
             return f"from {self.worst.source}: {view.verdict(self.worst, self.health)['Why']}"
+        if self.health is Health.OK and (denied := [it for it in self.inbound if was_denied(it.figures)]):
+            return f"from {denied[0].source}: {view.verdict(denied[0], self.health)['Why']}"
         if not self.instances:
             return "no instance is known"
         return f"{self.passing} of {self.instances} instances pass their checks"

@@ -108,6 +108,7 @@ class TrafficView:
 
     def verdict(self, flow: Flow, health: Health) -> Json:
         rule = self.judge.rule(flow, health)
+        is_allowed = rule is not None and rule.action == "allow"
         if rule is not None and not self._may_know(rule):
             rule = None
         details = [f"{it} is not in the mesh" for it in self.judge.dead_ends(flow) if self.may_read(it)]
@@ -116,7 +117,7 @@ class TrafficView:
             details.append(f"a route leads to {target}")
         return {
             "State": health.word,
-            "Why": "; ".join((why(flow.figures, health, rule), *details)),
+            "Why": "; ".join((why(flow.figures, health, rule, is_allowed=is_allowed), *details)),
             "Rule": _rule(rule) if rule else None,
         }
 
@@ -144,7 +145,8 @@ class TrafficView:
             return f"The history does not hold this time. {self._held()}"
         if not self.is_live and wanted_s <= STEP_S:
             return ""
-        if traffic.until_s - self._aggregator.hears_since_s < wanted_s:
+        start_s = self._aggregator.hears_since_s
+        if traffic.until_s - start_s < wanted_s and round(traffic.since_s - start_s, 3) < STEP_S:
             return start_note(self.call)
         if traffic.span_s >= wanted_s - (STEP_S if traffic.reports is None else 0):
             return ""

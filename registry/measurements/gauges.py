@@ -13,6 +13,7 @@ from .tally import Edge, Key, Part, Tally
 LATE_S = 3  # a sample holds so much longer than its period: a follower passes it on once a second
 STALL_S = 5  # calls hang if they wait so long, and their group gets no answer meanwhile
 MEMORY_S = 60  # so long an answer excuses the calls that waited beside it
+WATCH_S = 300  # a caller that waits so long does it on purpose, as for the first event of a watch
 SAMPLE_GAUGES_MAX = 1000  # of one sidecar, which thus fit into one report of its server
 GAUGES_MAX = 200_000  # of all sidecars, each some 150 bytes
 
@@ -50,13 +51,29 @@ class _Wait:
     excused: int = 0  # they waited while others were answered, as long polls do
     patience_s: float = STALL_S  # grows with the slowest answer
     is_sending: bool = False  # in this report; an upload gets its answer only at its end
+    watches: int = 0  # so many have waited for WATCH_S
+    lasting: int = 0  # so many have waited since `lasting_since_s`
+    lasting_since_s: float = 0.0
 
     @property
     def stalled(self) -> int:
         quiet_s = self.reported_s - self.quiet_since_s
         if quiet_s < self.patience_s:
             return 0
-        return self.waiting - (self.excused if quiet_s < MEMORY_S else 0)
+        return self.waiting - max(self.watches, self.excused if quiet_s < MEMORY_S else 0)
+
+    def change(self, now_s: float, gain: int) -> None:
+        begins_to_wait = gain > 0 and self.waiting <= max(self.excused, self.watches) and not self.stalled
+        if begins_to_wait or (self.is_sending and not gain):
+            self.quiet_since_s = now_s
+        self.is_sending, self.reported_s = False, now_s
+        self.waiting = max(0, self.waiting + gain)
+        self.excused = min(self.excused, self.waiting)
+        self.lasting = min(self.lasting, self.waiting)
+        is_watch = now_s - self.lasting_since_s >= WATCH_S
+        self.watches = self.lasting if is_watch else min(self.watches, self.waiting)
+        if self.lasting <= self.watches:
+            self.lasting, self.lasting_since_s = self.waiting, now_s
 
 
 class Gauges:
@@ -102,12 +119,7 @@ class Gauges:
             if gain <= 0 or len(self._waits) >= GAUGES_MAX:
                 return
             wait = self._waits[group] = _Wait(now_s, now_s)
-        begins_to_wait = gain > 0 and wait.waiting <= wait.excused and not wait.stalled
-        if begins_to_wait or (wait.is_sending and not gain):
-            wait.quiet_since_s = now_s
-        wait.is_sending = False
-        wait.waiting = max(0, wait.waiting + gain)
-        wait.excused, wait.reported_s = min(wait.excused, wait.waiting), now_s
+        wait.change(now_s, gain)
 
     def expire(self, now_s: float) -> None:
         for stream in [stream for stream, (until_s, _) in self._samples.items() if until_s <= now_s]:

@@ -1,20 +1,34 @@
 """When the failures of each flow began. Times are seconds of a clock that does not go back."""
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass
 
-from .flows import Flow, Pair, Steps
-from .history import HOUR_S, PAIRS_MAX
+from .flows import Figures, Flow, Pair, Steps
+from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .verdict import Health, sickness
 
-CALM_STEPS = 6  # with calls and without failures end a run. A rare failure misses many steps.
+CALM_STEPS = 6  # so many steps with calls below the run's level end it
+MISSED_FAILURES = 5  # it ends sooner if clean calls lack so many failures; chance does that once in 150 times
 
 
 @dataclass(slots=True)
 class _Run:
     since_s: float
-    last_s: float
+    last_s: float = 0.0  # when its last sick step began
+    calls: int = 0
+    bad: int = 0
     calm_steps: int = 0
+    clean_calls: int = 0  # since the last failure
+    is_over: bool = False  # it still dates the windows that hold its failures
+
+    def count(self, figures: Figures) -> None:
+        if figures.bad or figures.stalled:
+            self.calls += self.clean_calls + figures.requests + figures.stalled
+            self.bad += figures.bad + figures.stalled
+            self.clean_calls = 0
+        else:
+            self.clean_calls += figures.requests
+            self.is_over |= self.clean_calls * self.bad >= MISSED_FAILURES * self.calls
 
 
 class Onsets:
@@ -32,11 +46,14 @@ class Onsets:
             for flow in flows:
                 pair, sick = flow[:2], sickness(flow.figures)
                 run = runs.get(pair)
-                if sick and sick <= level:
-                    if run or len(runs) < PAIRS_MAX:
-                        runs[pair] = _Run(run.since_s if run else at_s, at_s)
+                if sick and sick <= level and (run or len(runs) < PAIRS_MAX):
+                    if run is None or run.is_over:
+                        run = runs[pair] = _Run(at_s)
+                    run.last_s, run.calm_steps = at_s, 0
+                    run.count(flow.figures)
                 elif run and (flow.figures.requests or flow.figures.open):
                     run.calm_steps += 1
+                    run.count(flow.figures)
             yield
             self._runs[level] = {
                 pair: it
@@ -44,11 +61,29 @@ class Onsets:
                 if it.calm_steps < CALM_STEPS and at_s - it.last_s < HOUR_S
             }
 
-    def dated(self, flows: Sequence[Flow], unrecorded_s: float) -> list[Flow]:
-        """The flows, the sick ones with their onset. Failures without a run began after `unrecorded_s`."""
-        return [self._dated(it, sick, unrecorded_s) if (sick := sickness(it.figures)) else it for it in flows]
+    def dated(
+        self, flows: Sequence[Flow], since_s: float, recorded_s: float, ejected: Container[Pair] = ()
+    ) -> list[Flow]:
+        """The flows of the span after `since_s`, the sick ones with their onset.
 
-    def _dated(self, flow: Flow, sick: Health, unrecorded_s: float) -> Flow:
-        if run := self._runs[sick].get(flow[:2]):
-            return flow._replace(onset_s=run.since_s)
-        return flow._replace(onset_s=unrecorded_s) if flow.onset_s is None else flow
+        Failures without a run began after `recorded_s`. An `ejected` instance keeps its onset, though it
+        gets no calls that could fail.
+        """
+        found = []
+        for flow in flows:
+            onset_s = None
+            if sick := sickness(flow.figures):
+                onset_s = self._onset_s(flow, since_s, sick)
+                if onset_s is None and flow.onset_s is None:
+                    onset_s = max(since_s, recorded_s)
+            elif flow[:2] in ejected:
+                onset_s = self._onset_s(flow, since_s, *self._runs)
+            found.append(flow if onset_s is None else flow._replace(onset_s=onset_s))
+        return found
+
+    def _onset_s(self, flow: Flow, since_s: float, *levels: Health) -> float | None:
+        for level in levels:
+            run = self._runs[level].get(flow[:2])
+            if run and not (run.is_over and run.last_s + STEP_S <= since_s):
+                return run.since_s
+        return None

@@ -140,25 +140,26 @@ def health_of(figures: Figures, *, is_allowed: bool = False) -> Health:
     if not figures.requests:
         return Health.OK if figures.open or figures.request_bytes or figures.response_bytes else Health.IDLE
     if figures.reasons or figures.refused:
-        denied, notable = _denied(figures), figures.requests * NOTABLE
-        if figures.refused - denied >= notable:
+        if figures.refused - _denied(figures) >= figures.requests * NOTABLE:
             return Health.REFUSED
-        if denied >= notable and not is_allowed:
+        if was_denied(figures) and not is_allowed:
             return Health.DENIED
     return Health.OK
 
 
-def why(figures: Figures, health: Health, rule: Rule | None = None) -> str:
-    """One line for people. It begins with the cause of the state."""
+def was_denied(figures: Figures) -> bool:
+    """Whether the denials are too many to pass over, even if the flow is OK now."""
+    return _denied(figures) >= max(1, figures.requests * NOTABLE)
+
+
+def why(figures: Figures, health: Health, rule: Rule | None = None, *, is_allowed: bool = False) -> str:
+    """One line for people. It begins with the cause of the state. `is_allowed` is as in `health_of`."""
     of_all, denied = f"of {figures.requests:,} calls", _denied(figures)
     counts = {
         "failed": (figures.errors, _main_reason(figures, _is_failure)),
         "were given up": (figures.given_up, " without an answer"),
         "were refused": (figures.refused - denied, _main_reason(figures, _is_other_refusal)),
-        "were denied": (
-            denied,
-            " earlier" if health is Health.OK and rule and rule.action == "allow" else "",
-        ),
+        "were denied": (denied, " earlier" if is_allowed and health is Health.OK else ""),
     }
     first = {Health.DENIED: "were denied", Health.REFUSED: "were refused"}.get(health)
     facts = []
@@ -171,9 +172,11 @@ def why(figures: Figures, health: Health, rule: Rule | None = None) -> str:
         if count > 0:
             facts.append(f"{count:,} {of_all} {verb}{detail}".replace("  ", " "))
             of_all = ""
-    if not facts:
-        is_open = figures.open and not figures.requests
-        facts.append(f"{_calls(figures.open)} open, and none has ended" if is_open else f"0 {of_all} failed")
+    if not facts and figures.open and not figures.requests:
+        has_not = "none has an answer yet" if figures.waiting == figures.open else "none has ended"
+        facts.append(f"{_calls(figures.open)} open, and {has_not}")
+    elif not facts:
+        facts.append(f"0 {of_all} failed")
     fact = ", ".join(facts)
     return f"{fact}; {rule}" if rule else fact
 

@@ -99,9 +99,10 @@ class TrafficStore:
         return flow._replace(dead_ends=found) if found else flow
 
     def _dated(self, traffic: Traffic) -> Traffic:
-        unrecorded_s = max(self._recorded_s, traffic.since_s)
-        flows = self._onsets[0].dated(traffic.flows, unrecorded_s)
-        return replace(traffic, flows=flows, instances=self._onsets[1].dated(traffic.instances, unrecorded_s))
+        times = traffic.since_s, self._recorded_s
+        flows = self._onsets[0].dated(traffic.flows, *times)
+        instances = self._onsets[1].dated(traffic.instances, *times, traffic.ejected)
+        return replace(traffic, flows=flows, instances=instances)
 
     async def live(self, now_s: float, wanted_s: float, known_s: float, period_s: int) -> Reading:
         """The last `wanted_s` seconds, as far as they are known.

@@ -2,19 +2,17 @@
 
 import json
 from functools import partial
-from types import SimpleNamespace
 from xml.etree import ElementTree
 
 import pytest
 
 from registry.api import traffic_view
-from registry.errors import NotReady
 from registry.measurements import evidence, pace, window
 from registry.measurements.tally import Edge
 from registry.operator import traffic
-from registry.operator.aggregator import Aggregator
 from registry.operator.experiments import Experiments
 from registry.processes.settings import AclSettings
+from tests.registry.api.reporting import Mesh, follower_of
 from tests.registry.api.test_acl import bootstrap, make
 from tests.registry.api.test_canary import V2
 from tests.registry.api.test_chaos import INBOUND, one, start
@@ -30,33 +28,6 @@ from weft.cli.figures_table import Page
 from weft.cli.top_view import screen
 from weft.pb.mesh.v1.observe_pb2 import Observation
 from weft.pb.server.v1.server_pb2 import ReportRequest
-
-
-class Mesh:
-    def __init__(self, client):
-        self.client, self.aggregator = client, client.registry.aggregator
-        self.now = self.aggregator.now()
-        self.aggregator._now = lambda: self.now
-
-    def calls(self, source, destination, statuses, target="", **reasons):
-        self.aggregator.take(
-            iter([(Edge(False, source, destination, "", target), tally(statuses, **reasons))])
-        )
-
-    async def passes(self, seconds):
-        self.now += seconds
-        await self.aggregator.turn()
-
-    async def intend(self, source, destination, action):
-        path = f"/v1/connect/intentions/exact?source={source}&destination={destination}"
-        await self.client.put(path, {"Action": action})
-
-    async def get(self, path):
-        return await self.client.get(f"/v1/mesh/{path}")
-
-    async def edge(self, query=""):
-        (found,) = (await self.get(f"picture?{query}"))["Edges"]
-        return found
 
 
 @pytest.fixture
@@ -257,16 +228,6 @@ async def test_an_idle_service_is_not_blind_but_one_that_hides_calls_is(mesh):
             mesh, 14, partial(mesh.calls, "web", "orders", {200: 50})
         )
         stream.cancel()
-
-
-def follower_of(mesh):
-    async def report(request, _metadata):
-        if link.is_cut:
-            raise NotReady("cut")
-        mesh.aggregator.take_request(request)
-
-    link = SimpleNamespace(is_elsewhere=True, is_cut=False, report=report)
-    return Aggregator(lambda: mesh.now, link, mesh.aggregator._proof, True), link
 
 
 async def test_a_lost_report_is_said_and_stops_the_experiment(mesh):
