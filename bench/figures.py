@@ -1,7 +1,7 @@
 """`python -m bench.figures`: what the measurements of a large mesh cost the leader.
 
 leader   CPU and memory of one server that receives all reports, without readers and with open tabs
-hour     memory of a full history
+hour     memory of a full history, and the time to write and read it
 serve    runs such a mesh to look at, and prints its address
 """
 
@@ -13,12 +13,14 @@ import resource
 import tempfile
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
+from itertools import count
 from pathlib import Path
 
 from registry.measurements.flows import Figures, Flow, LeftOut, Traffic
-from registry.measurements.history import HOUR_S, STEP_S, History
+from registry.measurements.history import HOUR_S, STEP_S, SUM_STEPS, History
 from weft.kernel.aio import Tasks
 from weft.kernel.histogram import FINE_BOUNDS_S
 
@@ -30,6 +32,7 @@ from .reporting_mesh import CALLS_PER_S, Plan, plan, reporting
 
 TABS, POLL_S = 20, 2.0
 PHASE_S = 30  # a multiple of the sidecars' period and of the history's step
+SUMMED_S = SUM_STEPS[-1] * STEP_S  # the history's work repeats after so long
 
 
 async def leader(pid: int, http: str, grpc: str, mesh: Plan) -> None:
@@ -55,8 +58,10 @@ async def _phase(pid: int, name: str, seconds: int = PHASE_S) -> None:
 async def _tab(http: str) -> None:
     lane = await Http.connect(http, "")
     try:
-        while True:
+        for turn in count():
             await lane.call("GET", "/v1/mesh/picture")
+            if turn * POLL_S % STEP_S == 0:
+                await lane.call("GET", "/v1/mesh/history")
             await asyncio.sleep(POLL_S)
     finally:
         lane.close()
@@ -69,6 +74,8 @@ async def _compare(http: str, mesh: Plan) -> None:
     edges, rate = sum(map(len, mesh.values())) // 2, sum(it["RequestsPerSecond"] for it in graph["Edges"])
     print(f"graph: {len(graph['Edges'])} of {edges} edges and {rate / edges / CALLS_PER_S:.1%} of the rate")
     print(f"left out: {graph['LeftOut']}")
+    print(f"open calls: {sum(it['Open'] for it in graph['Edges'])}")
+    print(f"ejected instances: {sum(it['Ejected'] for it in graph['Services'])}")
 
 
 def hour(mesh: Plan) -> None:
@@ -79,11 +86,25 @@ def hour(mesh: Plan) -> None:
         Flow(*edge[:2], Figures(rng.randrange(1, 10_000), rng.randrange(3), 0, time_us(), time_us(), {}))
         for edge in sorted({edge for edges in mesh.values() for edge in edges})
     ]
-    for at in range(0, HOUR_S + STEP_S, STEP_S):
-        began = time.process_time()
-        deque(history.record(Traffic(at, at + STEP_S, STEP_S, LeftOut(), flows)), 0)
+    instances = [Flow(f"dc1/node/{name}", name, it.figures) for name, it in zip(mesh, flows, strict=False)]
+
+    def record(first_s: int) -> None:
+        for at in range(first_s, first_s + SUMMED_S, STEP_S):
+            deque(history.record(Traffic(at, at + STEP_S, STEP_S, LeftOut(), flows, instances)), 0)
+
+    for at in range(0, HOUR_S, SUMMED_S):
+        record(at)
+    share = _cpu_s(partial(record, HOUR_S)) / SUMMED_S
     print(f"{len(flows)} edges, {len(history.steps)} steps: {history.bytes / 1e6:.0f} MB")
-    print(f"one step in and one out: {(time.process_time() - began) * 1000:.0f} ms")
+    print(f"keeping the history: {share:.2%} of a core")
+    reading_s = _cpu_s(lambda: deque(history.ending_with(history.steps[-1], HOUR_S // STEP_S), 0))
+    print(f"adding up a window of an hour: {reading_s * 1000:.0f} ms")
+
+
+def _cpu_s(work: Callable[[], object]) -> float:
+    began = time.process_time()
+    work()
+    return time.process_time() - began
 
 
 async def serve(http: str, grpc: str, mesh: Plan, seconds: float) -> None:

@@ -4,6 +4,7 @@
         ...  # the first figures arrive within ten seconds
 
 The services are svc-0000 and so on, in six tiers. Some edges fail, and intentions deny some.
+Calls spread over gRPC methods. Some edges hold streams or a long poll, and a failing edge ejects an instance.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ import grpc
 
 from sidecar.control_plane.load_reports import next_report
 from sidecar.control_plane.measurements import LoadMeter
-from sidecar.telemetry.stats import OUTCOME, Direction, Series, Telemetry
+from sidecar.telemetry.stats import OUTCOME, Direction, Gauges, Series, Telemetry
 from weft.kernel.aio import Tasks
 from weft.kernel.credential import Credential
 from weft.kernel.histogram import FINE_BOUNDS_S
@@ -29,12 +30,16 @@ from .registry_clients import Http
 TIERS = 6
 CALLS_PER_S = 10  # on each edge
 SICK_EVERY = 400  # of so many edges one fails, and one is denied
+METHODS = 5  # of each service that is called
+STREAMS_EVERY, LONG_POLL_EVERY = 5, 50  # edges
 
 
 class Edge(NamedTuple):
     source: str
     destination: str
     fate: str  # ok, failing or denied
+    streams: int = 0  # open all the time, and carrying bytes
+    long_polls: int = 0
 
 
 Plan = dict[str, list[Edge]]
@@ -51,8 +56,10 @@ def plan(services: int, edges: int) -> Plan:
     pairs = [(name, called[turn]) for turn in range(len(tiers[-1])) for name, called in callers]
     found: Plan = {name: [] for name in names}
     for number, pair in enumerate(pairs[:edges]):
+        fate = {1: "failing", 2: "denied"}.get(number % SICK_EVERY, "ok")
+        edge = Edge(*pair, fate, 3 * (number % STREAMS_EVERY == 0), int(number % LONG_POLL_EVERY == 3))
         for name in pair:
-            found[name].append(Edge(*pair, {1: "failing", 2: "denied"}.get(number % SICK_EVERY, "ok")))
+            found[name].append(edge)
     return found
 
 
@@ -95,25 +102,40 @@ async def _report(server: str, credential: Credential, name: str, edges: list[Ed
         stub: Any = mesh_pb2_grpc.MeshStub(channel)
         stream = stub.Observe(metadata=(credential.metadata(),))
         period_s = (await stream.read()).pace.period_ms // 1000
-        now = asyncio.get_running_loop().time
-        message, due = observation(name, edges, period_s), now()
+        now, place = asyncio.get_running_loop().time, credential.instance_key.rpartition("/")[0]
+        message, due = observation(name, edges, period_s, place), now()
         while True:
             await stream.write(message)
             due = next_report(due, period_s)
             await asyncio.sleep(due - now())
 
 
-def observation(name: str, edges: list[Edge], period_s: int) -> Observation:
-    """One report, as the sidecar's own code makes it."""
-    telemetry, rng = Telemetry(), random.Random(name)
-    meter = LoadMeter(telemetry)
-    for source, destination, fate in edges:
+def observation(name: str, edges: list[Edge], period_s: int, place: str) -> Observation:
+    """One report, as the sidecar's own code makes it. `place` is the datacenter and node of all instances."""
+    telemetry, rng, calls = Telemetry(), random.Random(name), CALLS_PER_S * period_s
+    meter, held = LoadMeter(telemetry), Gauges()
+    for source, destination, fate, streams, long_polls in edges:
         if source == name:
             target = f"{destination}.default.default.dc1"
             series = telemetry.series(Direction.OUTBOUND, source, destination, "default", target)
+            if fate == "failing":
+                instance = target, f"{place}/{destination}-sidecar-proxy"
+                telemetry.recent.fail(instance, calls // 5)
+                held.ejected.add(instance)
         else:
             series = telemetry.series(Direction.INBOUND, source, destination)
-        _count(series, fate, CALLS_PER_S * period_s, rng)
+        _count(series, fate, calls, rng)
+        if streams or long_polls:
+            held.add(series, streams + long_polls, long_polls)
+            series.request_bytes = series.response_bytes = streams * period_s * 1000
+    received = [it for it in edges if it.destination == name]
+    for number in range(METHODS if received else 0):
+        method = telemetry.recent.methods.of(f"/shop.v1.Service/Method{number}".encode(), may_add=True)
+        _count(method, "ok", calls * len(received) // METHODS, rng)
+        if number == 0:
+            long_polls = sum(it.long_polls for it in received)
+            held.add(method, long_polls + sum(it.streams for it in received), long_polls)
+    telemetry.gauge_sources.append(lambda gauges: vars(gauges).update(vars(held)))
     return Observation(measurements=meter.take())
 
 
