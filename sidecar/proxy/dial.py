@@ -17,6 +17,7 @@ from .upstream import Upstream
 # Peers are told apart by SPIFFE id, never by name. Only gateways read the SNI; this one names nobody.
 SERVER_NAME = "weft.internal"
 TLS_SHUTDOWN_S = 1.0
+EXPIRED = "the certificate of this sidecar has expired; check that it reaches a server"
 
 
 class Dialer(Protocol):
@@ -51,6 +52,8 @@ class MtlsDialer:
         self._clock = clock
 
     async def dial(self, address: Address, upstream: Upstream) -> None:
+        if self._tls().not_after <= self._clock.wall():
+            upstream.why = EXPIRED  # the peer refuses it after our handshake, and closes without an alert
         transport, _ = await asyncio.get_running_loop().create_connection(
             lambda: upstream,
             address.host,

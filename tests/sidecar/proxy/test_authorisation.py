@@ -233,3 +233,20 @@ async def test_an_instance_must_be_who_it_should_be(mesh: Mesh, app: App) -> Non
     assert "expected spiffe://dc1.weft/ns/default/dc/dc1/svc/orders" in heard.blocks[0]["grpc-message"]
     assert not app.wires
     caller.close()
+
+
+@pytest.mark.parametrize(
+    ("expired", "cause"),
+    [("orders", "certificate has expired"), ("web", "the certificate of this sidecar has expired")],
+)
+async def test_a_call_that_meets_an_expired_certificate_names_it(
+    mesh: Mesh, expired: str, cause: str
+) -> None:
+    tls = {name: mesh.tls(name) for name in ("orders", "web")}
+    mesh.domain.now -= timedelta(days=2)
+    tls[expired] = mesh.tls(expired)
+    orders = await mesh.engine(mesh.snapshot("orders"), tls["orders"])
+    web = await mesh.engine(mesh.snapshot("web", upstreams=[mesh.upstream("orders", [orders])]), tls["web"])
+    caller = await dial(outbound_port(web))
+    caller.headers(1)
+    assert cause in (await caller.over(1)).blocks[0]["grpc-message"]
