@@ -123,6 +123,7 @@ class Sidecar:
         self._tasks = Tasks()
         self._exporters = Exporters(self._sinks, self._telemetry, self._spawn)
         self._drain_reports = DrainReports(self._telemetry, self._session.tell)
+        self._reporter = LoadReporter(self._session, self._telemetry, self._tapped, rng, self._pages.scrape)
         self._asked = 0  # how often we were told to stop
 
     async def run(self, supervisor_pid: int = 0) -> None:
@@ -137,6 +138,7 @@ class Sidecar:
                 self._spawn(self._end_with(supervisor_pid), "supervisor")
             await self._ended
             await self._drain()
+            await self._reporter.finish()
             if self._writer:
                 await self._writer.flush()
         except CredentialRejected:
@@ -245,8 +247,7 @@ class Sidecar:
             await self._wait_then_serve(cached, patience_s=CACHE_PATIENCE_S if fresh else 0.0)
         await self._serving.started.wait()
         self._exporters.start()
-        reporter = LoadReporter(self._session, self._telemetry, self._tapped, self._rng, self._pages.scrape)
-        self._spawn(reporter.run(), "observation")
+        self._spawn(self._reporter.run(), "observation")
         key = self._credential.instance_key
         self._spawn(serve_agent(key, self._pages.metrics, self._admin.closed), "metrics for the agent")
         self._spawn(self._drain_reports.run(), "reports of a drain")

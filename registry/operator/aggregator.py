@@ -7,6 +7,7 @@ A report is never repeated, because it might count twice. The next one says how 
 import asyncio
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 import grpc
@@ -240,6 +241,13 @@ class Aggregator:
         else:
             self._incomplete = {name: at for name, at in self._incomplete.items() if now - at < SPAN_S}
             await self.store.record(now)
+
+    async def finish(self) -> None:
+        """A follower that stops passes on what it still holds."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(REPORT_S):
+                if self._to_leader is not None and self._untold:
+                    await self._report(self._to_leader)
 
     async def _report(self, to_leader: LeaderClient) -> None:
         untold, self._untold = self._untold, {}

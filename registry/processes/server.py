@@ -221,6 +221,7 @@ class Registry:
             self.settings.default_allow,
             lambda it: is_in_mesh(self.log.view(), it),
         )
+        self._closers.append(self.aggregator.finish)  # after the sidecars' streams have ended
         compiled, drains = (
             Compiler(certificate_keys.adding_to(compiler.resources), compiler.depends),
             Drains(self._writer),

@@ -1,6 +1,6 @@
 """The stream on which the registry is told what is measured here, for as long as the process lives.
 
-Calls do not depend on it: while the registry is away, or does not know the stream, nothing is kept for it.
+Calls do not depend on it. The counts outlast a move to another server, but no longer outage.
 """
 
 import asyncio
@@ -26,6 +26,8 @@ from .remote_taps import RemoteTaps
 PERIOD_S = 1.0  # until the registry says another
 PERIOD_MIN_S, PERIOD_MAX_S = 0.1, 60.0
 WAITING_MAX = 4  # messages that the stream has not taken yet
+GAP_MAX_S = 3.0  # between two streams; the calls of a longer gap would look like a burst
+LAST_REPORT_S = 1.0  # a sidecar that ends waits so long for the server to take its last report
 
 log = structlog.get_logger(__name__)
 
@@ -58,29 +60,42 @@ class LoadReporter:
     ) -> None:
         self._render = render
         self._session = session
-        self._telemetry = telemetry
+        self._meter = LoadMeter(telemetry)
         self._open_tap = open_tap
         self._rng = rng
         self._failures = 0
+        self._stream: _Stream | None = None  # that a server has answered
+        self._alone_since = 0.0
 
     async def run(self) -> None:
         """Connects again for ever. Raises CredentialRejected."""
+        self._alone_since = time.monotonic()
         while True:
-            stream = _Stream(self._telemetry, self._open_tap, self._render)
+            stream = _Stream(self._meter, self._open_tap, self._render)
             try:
                 await self._session.observe(stream.told(), self._answered(stream))
             except RegistryUnreachable as error:
                 self._failures += 1
                 wait_s = backoff_s(self._failures, self._rng.random())
                 log.debug("nobody observes", error=str(error), retry_in_s=round(wait_s, 2))
-                await stream.close()
-                await asyncio.sleep(wait_s)
             finally:
+                if self._stream:
+                    self._stream, self._alone_since = None, time.monotonic()
                 await stream.close()
+            await asyncio.sleep(wait_s)
+
+    async def finish(self) -> None:
+        """Reports the calls since the last report, which include those of the drain."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LAST_REPORT_S):
+                if self._stream:
+                    await self._stream.finish()
 
     def _answered(self, stream: "_Stream") -> Asked:
         def asked(request: ObservationRequest) -> None:
-            self._failures = 0
+            if not self._stream and time.monotonic() - self._alone_since > GAP_MAX_S:
+                self._meter.skip()
+            self._stream, self._failures = stream, 0
             stream.asked(request)
 
         return asked
@@ -89,34 +104,46 @@ class LoadReporter:
 class _Stream:
     """What goes to the registry while one stream lasts, and what it asks."""
 
-    def __init__(self, telemetry: Telemetry, open_tap: OpenTap, render: Render) -> None:
-        self._waiting: asyncio.Queue[Observation] = asyncio.Queue(WAITING_MAX)
+    def __init__(self, meter: LoadMeter, open_tap: OpenTap, render: Render) -> None:
+        self._meter = meter
+        self._waiting: asyncio.Queue[Observation | None] = asyncio.Queue(WAITING_MAX)  # None ends the stream
+        self._closed = asyncio.Event()
         self._taps = RemoteTaps(open_tap, self._waiting.put)
         self._tasks = Tasks()
         self._period_s = PERIOD_S
         self._paced = asyncio.Event()
-        self._tasks.spawn(self._measure(LoadMeter(telemetry)), "measurements")
+        self._tasks.spawn(self._measure(), "measurements")
         self._scrapes: asyncio.Queue[Scrape] = asyncio.Queue(WAITING_MAX)
         self._tasks.spawn(self._answer_scrapes(render), "scrapes")
 
+    async def finish(self) -> None:
+        """A server ends the stream when it has read the last message."""
+        await self._report()
+        await self._waiting.put(None)
+        await self._closed.wait()
+
     async def close(self) -> None:
+        self._closed.set()
         await self._taps.close()
         await self._tasks.close()
 
     async def told(self) -> AsyncIterator[Observation]:
-        while True:
-            yield await self._waiting.get()
+        while (message := await self._waiting.get()) is not None:
+            yield message
 
-    async def _measure(self, measure: LoadMeter) -> None:
+    async def _measure(self) -> None:
+        await self._paced.wait()  # until a server answers, the meter keeps the counts
         now = asyncio.get_running_loop().time
         due = now()
         while True:
+            await self._report()
             due = await self._period_after(due)
             if now() - due > self._period_s:  # the stream or the process stood still
                 due = now()
-            gained = measure.take()
-            if gained is not None:
-                await self._waiting.put(Observation(measurements=gained))
+
+    async def _report(self) -> None:
+        if (gained := self._meter.take()) is not None:
+            await self._waiting.put(Observation(measurements=gained))
 
     async def _period_after(self, start: float) -> float:
         """Waits for the end of the period, which the server may change meanwhile. Returns that time."""

@@ -16,10 +16,11 @@ import pytest
 from sidecar.app import Sidecar
 from sidecar.config.options import SidecarConfig
 from sidecar.config.snapshot import Snapshot
+from sidecar.control_plane import load_reports
 from sidecar.control_plane.identity import TlsContexts
 from sidecar.lifecycle.sockets import Binder
 from sidecar.telemetry.sinks import Sinks
-from sidecar.telemetry.stats import Telemetry
+from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from tests.support import resources as make
 from tests.support.fake_registry import FakeRegistry
 from tests.support.pki import Domain
@@ -136,6 +137,21 @@ async def test_it_starts_serves_and_drains(start: Callable[..., Any]) -> None:
         assert (status, json.loads(body)["reason"]) == (503, "draining")
         running.switch.finish.set()
         assert await running.task is None
+
+
+async def test_the_calls_of_its_drain_are_reported(
+    start: Callable[..., Any], registry: FakeRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(load_reports, "LAST_REPORT_S", 30)
+    registry.pace_ms = 60_000
+    async with start() as running:
+        await until(lambda: running.sidecar._reporter._stream, "a server observes")
+        running.sidecar.stop()
+        await running.told(("drain", 7.0))
+        running.sidecar._telemetry.series(Direction.OUTBOUND, "web", "orders").ended[OUTCOME[200] - 1] += 3
+        running.switch.finish.set()
+        await running.task
+    assert [it.measurements.calls[0].ended[0].requests for it in registry.heard.observations] == [3]
 
 
 async def test_a_second_signal_ends_the_drain(start: Callable[..., Any]) -> None:

@@ -123,7 +123,10 @@ class Session:
         told: AsyncIterator[observe_pb2.Observation],
         asked: Callable[[observe_pb2.ObservationRequest], None],
     ) -> NoReturn:
-        """Sends what `told` yields and hands each request to `asked`; returns never."""
+        """Sends what `told` yields and hands each request to `asked`; returns never.
+
+        When `told` ends, the server reads the rest and ends the stream.
+        """
         async with self._stream(self._stub().Observe, told) as stream:
             async for request in stream:
                 asked(request)
@@ -215,6 +218,7 @@ async def _send(stream: Any, told: AsyncIterator[Any]) -> None:
     with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
         async for each in told:
             await stream.write(each)
+        await stream.done_writing()
 
 
 async def _drained(

@@ -242,6 +242,14 @@ async def test_a_lost_report_is_said_and_stops_the_experiment(mesh):
     assert "measurements were lost" in await watched(mesh, 1)
 
 
+async def test_a_follower_that_stops_passes_on_its_last_calls(mesh):
+    follower, _ = follower_of(mesh)
+    await mesh.passes(10)
+    follower.take(iter([(INBOUND, tally({200: 40}))]))
+    await follower.finish()
+    assert (await mesh.get("graph"))["Edges"][0]["Requests"] == 40
+
+
 async def test_a_follower_passes_on_all_edges_and_forgets_them_when_it_leads(mesh):
     follower, link = follower_of(mesh)
     calls = tally({200: 1})

@@ -10,7 +10,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from sidecar.control_plane import load_reports
 from sidecar.control_plane.load_reports import LoadReporter, _Stream
+from sidecar.control_plane.measurements import LoadMeter
 from sidecar.telemetry.sinks import Sinks
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
 from sidecar.telemetry.tap_feed import tapped
@@ -45,7 +47,9 @@ class Running:
         return sum(end.requests for it in heard for call in it.measurements.calls for end in call.ended)
 
     async def observed(self, times: int) -> None:
-        await until(lambda: self.registry.heard.observed >= times, f"{times} streams")
+        await until(
+            lambda: self.registry.heard.observed >= times and self.observer._stream, f"{times} streams"
+        )
 
 
 @asynccontextmanager
@@ -69,16 +73,22 @@ async def test_calls_are_told_and_added_up(registry: FakeRegistry) -> None:
         await until(lambda: sidecar.told() == 3, "the others")
 
 
-async def test_it_comes_back_and_does_not_make_up_for_what_was_missed(registry: FakeRegistry) -> None:
+@pytest.mark.parametrize(("gap_max_s", "told"), [(0, 1), (3600, 3)])
+async def test_it_comes_back_and_makes_up_only_for_a_short_gap(
+    registry: FakeRegistry, monkeypatch: pytest.MonkeyPatch, gap_max_s: int, told: int
+) -> None:
+    monkeypatch.setattr(load_reports, "GAP_MAX_S", gap_max_s)
     async with running(registry) as sidecar:
         await sidecar.observed(1)
         await registry.stop()
+        await until(lambda: not sidecar.observer._stream, "the end of the stream")
+        sidecar.call()
         sidecar.call()
         await registry.start()
         await sidecar.observed(2)
         sidecar.call()
-        await until(sidecar.told, "a call")
-        assert sidecar.told() == 1
+        await until(lambda: sidecar.told() % 2, "the last call")
+        assert sidecar.told() == told
 
 
 async def test_it_outlives_the_change_to_another_address(registry: FakeRegistry) -> None:
@@ -101,11 +111,11 @@ async def test_trap_4_a_withdrawn_credential_is_final(registry: FakeRegistry) ->
 
 async def test_a_shorter_period_takes_effect_at_once() -> None:
     telemetry = Telemetry()
-    stream = _Stream(telemetry, None, None)
-    telemetry.series(Direction.OUTBOUND, "web", "orders").ended[OUTCOME[200]] += 1
+    stream = _Stream(LoadMeter(telemetry), None, None)
     for period_ms in (60_000, 100):
         stream.asked(ObservationRequest(pace=Pace(period_ms=period_ms)))
         await asyncio.sleep(0)
+    telemetry.series(Direction.OUTBOUND, "web", "orders").ended[OUTCOME[200]] += 1
     async with asyncio.timeout(30), aclosing(stream.told()) as told:
         assert (await anext(told)).measurements.calls
     await stream.close()
