@@ -9,6 +9,7 @@ import urllib.request
 from collections import Counter, defaultdict
 from contextlib import suppress
 from datetime import datetime
+from functools import partial
 
 import aiohttp
 import grpc
@@ -19,7 +20,7 @@ from tests.support.grpc_matrix import connect
 from tests.support.mesh import Mesh, in_thread
 from tests.support.peers import require
 from tests.support.processes import free_port
-from tests.support.released import released_weft
+from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.long
@@ -46,7 +47,7 @@ class Application(asyncio.Protocol):
             answer = b"HTTP/1.1 %b\r\ncontent-length: 0\r\n\r\n" % HEADS.get(path, b"200 x")
             if path == b"/slow":
                 asyncio.get_running_loop().call_later(SLOW_S, self.transport.write, answer)
-            else:
+            elif path != b"/hang":
                 self.transport.write(answer)
 
 
@@ -201,8 +202,7 @@ async def test_released_sidecars_on_either_side(mesh, app_port, tmp_path):
         write(mesh, "intentions", name, Sources=[{"Name": other, "Permissions": NO_ADMIN}])
     new = mesh.add("new", upstreams=["old"], app_port=app_port)
     old = mesh.add("old", upstreams=["new"], app_port=app_port, sidecar=False)
-    flags = "--credential", str(old.credential_path), "--admin-address", f"127.0.0.1:{old.admin_port}"
-    old.sidecar = mesh.processes.start("old-sidecar", [*released_weft(tmp_path), "sidecar", *flags])
+    mesh.start_sidecar(old, weft=released_weft(tmp_path))
     await in_thread(mesh.wait, old, new)
     for caller, called in ((old, "new"), (new, "old")):
         await in_thread(load, mesh, caller.to(called), 400, ["/", "/", "/admin", "/forbidden"])
@@ -213,6 +213,38 @@ async def test_released_sidecars_on_either_side(mesh, app_port, tmp_path):
             lambda it: it["Targets"] and (it["Requests"], it["Refused"]) == (400, 100),
         )
         assert (found["State"], found["Reasons"]) == ("denied", {"denied": 100})
+
+
+async def fail_and_give_up(mesh, app_port, **caller_runs):
+    """Returns the edge of 17 calls. Four fail, and the client gives up on five after a long wait."""
+    write(mesh, "defaults", "till", Protocol="http")
+    mesh.registry.intend("kiosk", "till", "allow")
+    called = mesh.add("till", app_port=app_port)
+    caller = mesh.add("kiosk", upstreams=["till"], app_port=app_port, sidecar=False)
+    mesh.start_sidecar(caller, **caller_runs)
+    await in_thread(mesh.wait, called, caller)
+    hung = [(await asyncio.open_connection(*caller.to("till").split(":")))[1] for _ in range(5)]
+    for writer in hung:
+        writer.write(b"GET /hang HTTP/1.1\r\nhost: till\r\n\r\n")
+    await asyncio.sleep(2)
+    # Not earlier: a released sidecar takes the time of its last traffic for that of a close.
+    await in_thread(load, mesh, caller.to("till"), 12, ["/", "/", "/fail"])
+    for writer in hung:
+        writer.close()
+    return await edge(mesh, "kiosk", "till", lambda it: it["Requests"] == 17 and it["Targets"])
+
+
+async def test_the_failed_and_given_up_calls_of_a_released_sidecar_reach_the_graph(mesh, app_port, tmp_path):
+    found = await fail_and_give_up(mesh, app_port, weft=released_weft(tmp_path, SECOND_RELEASE))
+    assert (found["State"], found["Errors"], found["GivenUp"]) == ("failing", 4, 5)
+
+
+async def test_a_released_server_takes_all_reports_of_this_sidecar(app_port, tmp_path):
+    old = await in_thread(partial(Mesh, tmp_path, weft=released_weft(tmp_path, SECOND_RELEASE)))
+    try:
+        assert (await fail_and_give_up(old, app_port))["Errors"] == 4
+    finally:
+        await in_thread(old.close)
 
 
 async def test_an_ingress_gateway_reports_what_its_backend_denies(mesh, app_port):

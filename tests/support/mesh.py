@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import sys
 import time
 import urllib.error
 import urllib.request
@@ -22,6 +23,7 @@ from weft.kernel.credential import Credential
 from weft.pb.registration.v1 import registration_pb2, registration_pb2_grpc
 
 HOST = "127.0.0.1"
+WEFT = (sys.executable, "-m", "weft")
 
 
 @dataclass
@@ -70,9 +72,10 @@ class Member:
 
 
 class Mesh:
-    """`flags` go to `weft dev`. Everything started ends with `close`."""
+    """`flags` go to `weft dev`, which `weft` runs. Everything started ends with `close`."""
 
-    def __init__(self, folder: Path, *flags: str) -> None:
+    def __init__(self, folder: Path, *flags: str, weft: Sequence[str] = WEFT) -> None:
+        self._weft = weft
         self.folder = folder
         self.processes = Processes(folder)
         self._ready = folder / "ready.json"
@@ -84,10 +87,8 @@ class Mesh:
         """Also starts it again, on the same ports."""
         self._ready.unlink(missing_ok=True)
         http, grpc_port = (str(port) for port in self.registry_ports)
-        self.dev = self.processes.start_weft(
-            "registry", "dev", "--http-port", http, "--grpc-port", grpc_port,
-            "--ready-file", str(self._ready), *self._flags,
-        )  # fmt: skip
+        options = "--http-port", http, "--grpc-port", grpc_port, "--ready-file", str(self._ready)
+        self.dev = self.processes.start("registry", [*self._weft, "dev", *options, *self._flags])
         wait_for(self._ready.exists, "weft dev is ready", self.dev)
         told = json.loads(self._ready.read_text())
         self.registry, self.grpc_address = Registry(told["http"]), told["grpc"]
@@ -166,11 +167,14 @@ class Mesh:
             "Connect": {"SidecarService": {"Port": member.public_port, "Proxy": proxy}},
         }
 
-    def start_sidecar(self, member: Member, *flags: str) -> None:
-        member.sidecar = self.processes.start_weft(
-            f"{member.id}-sidecar", "sidecar", "--credential", str(member.credential_path),
-            "--admin-address", f"{HOST}:{member.admin_port}", *flags,
-        )  # fmt: skip
+    def start_sidecar(self, member: Member, *flags: str, weft: Sequence[str] = WEFT) -> None:
+        options = (
+            "--credential",
+            str(member.credential_path),
+            "--admin-address",
+            f"{HOST}:{member.admin_port}",
+        )
+        member.sidecar = self.processes.start(f"{member.id}-sidecar", [*weft, "sidecar", *options, *flags])
 
     def wait(self, *members: Member) -> None:
         """Until the sidecars serve, the catalog says so, and those of `members` that call have heard."""
