@@ -10,7 +10,7 @@ SEEDS  ?= 200
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest sim sim-mutants sim-canary proving proving-agents chains states ci-long bench check fmt proto clean
+.PHONY: help setup demo demo-clusters test lowest sim sim-mutants sim-canary proving proving-figures proving-agents chains states ci-long bench check fmt proto clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -60,6 +60,13 @@ sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended 
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 	  --scenes '$(SCENES)' --steps '$(STEPS)'
+
+APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres
+RESTARTS := restart-called-sidecars,restart-calling-sidecar,restart-followers,restart-leader
+FIGURE_STEPS := $(APPLICATION_FAULTS),$(RESTARTS)
+proving-figures: ## the service graph beside the clients' own logs, through hangs, crashes, typos and restarts; needs root
+	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=figures \
+	  STEPS=$(or $(STEPS),$(FIGURE_STEPS))
 
 SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-power,follower-is-cut-off,leader-is-cut-off
 proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agents, while machines fail; needs root

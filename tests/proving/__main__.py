@@ -11,7 +11,7 @@ import tempfile
 from collections import Counter
 from pathlib import Path
 
-from tests.proving import chain, image, judges
+from tests.proving import chain, comparison, image, judges
 from tests.proving.mesh import Mesh
 from tests.proving.record import Record
 from tests.proving.scene import Scene, Step, load_all, with_needs
@@ -80,6 +80,7 @@ def report(record: Record) -> None:
         print(
             f"{client.name:22}", *(f"{counts[it]:11}" for it in kinds), f"{pause_s:12} s" if pause_s else ""
         )
+    print(*comparison.table(record), sep="\n")
 
 
 if __name__ == "__main__":

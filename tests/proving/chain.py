@@ -8,13 +8,14 @@ from pathlib import Path
 from random import Random
 
 from tests.proving import gauges, judges
-from tests.proving.mesh import CALLER, Mesh, each
-from tests.proving.record import Record, Taken
-from tests.proving.scene import CODE, Client, Scene, Step, load
+from tests.proving.mesh import Mesh, each
+from tests.proving.record import Graph, Record, Taken
+from tests.proving.scene import CALLER, CODE, Client, Scene, Step, load
 
 REST_S = 3.0  # between steps
 DOCTOR_S = 3.0  # between two runs of `weft doctor`
 ENDING_S = 120.0  # for the clients' last calls; longer than their units wait
+COMPARED_FOR_S = 3000.0  # after an hour the graph forgets calls, so two readings no longer subtract
 
 
 def draw(seed: int, steps: list[Step]) -> Iterator[Step]:
@@ -30,7 +31,8 @@ def fail(why: object) -> None:
 
 class Run:
     def __init__(self, mesh: Mesh, scenes: list[Scene], seed: int | str, rest_s: float = REST_S) -> None:
-        self.record = Record(began=time.monotonic(), restores=mesh.restores)
+        services = tuple(it.name for it in scenes if it.port)
+        self.record = Record(began=time.monotonic(), services=services, restores=mesh.restores)
         self._rest_s = rest_s
         self._mesh = mesh
         self._scenes = scenes
@@ -46,7 +48,10 @@ class Run:
         for step in steps:
             if self._rest() or (time.monotonic() > end and not is_fixed):
                 break
-            self._heal(self._take(step))
+            if step.compared and time.monotonic() < self.record.began + COMPARED_FOR_S:
+                self._compare(step)
+            else:
+                self._heal(self._take(step))
         while not self._rest() and time.monotonic() < end:
             pass
         self._take(Step("end-clients", self._end_clients))
@@ -84,7 +89,7 @@ class Run:
             self._mesh.until(lambda: self._mesh.is_passing(scene.name), f"{scene.name} is healthy")
 
     def _start_client(self, client: Client) -> None:
-        python = f"/opt/{client.scene}/bin/python" if load(client.scene).requirements else "python3"
+        python = f"/opt/{client.scene}/bin/python" if load(client.scene).requirements else client.python
         typed = f"env PYTHONPATH={CODE} {python} -m tests.proving.client {client.scene} {client.name}"
         host = self._mesh.machine(client.machine)
         self._mesh.start(host, f"client-{client.name}", f"{typed} >> {gauges.log_path(client)}")
@@ -102,6 +107,21 @@ class Run:
             taken.error = traceback.format_exc()
         taken.ended = time.monotonic()
         return taken
+
+    def _compare(self, step: Step) -> None:
+        """Takes the step between two readings of the graph. Neighbouring steps share one."""
+        last = self.record.steps[-1]
+        before = last.graphs[1] if last.graphs else self._read_graph(last)
+        self._heal(taken := self._take(step))
+        if before and not taken.error and (after := self._read_graph(taken)):
+            taken.graphs = before, after
+
+    def _read_graph(self, taken: Taken) -> Graph | None:
+        try:
+            return gauges.graph(self._mesh, [it for it in self._clients if self.record.edge_of(it)])
+        except AssertionError as error:
+            taken.ailments.append(str(error))
+            return None
 
     def _heal(self, taken: Taken) -> None:
         if taken.error:

@@ -6,31 +6,48 @@ import os
 import signal
 import subprocess
 import sys
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from tests.proving.scene import PAUSE_S, load
+from tests.proving.scene import HOLD, PAUSE_S, load
 
 CURL = ("curl", "--silent", "--show-error", "--fail")
+CALLS_PER_S, TIMEOUT_S = 8, 3  # of a client that keeps its pace
 
 
 class Log:
     """One JSON line for each event. All hosts share the monotonic clock."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        self._name = name
         self._is_ending = False
+        self._writing = threading.Lock()
         signal.signal(signal.SIGTERM, lambda *_: setattr(self, "_is_ending", True))
 
     def goes_on(self, after_s: float = 0.0) -> bool:
         """Waits, but not beyond the end of the run."""
         until = time.monotonic() + after_s
-        while not self._is_ending and (left_s := until - time.monotonic()) > 0:
-            time.sleep(min(left_s, 0.2))
-        return not self._is_ending
+        while not self._is_ending:
+            if self._is_held():
+                time.sleep(0.2)
+            elif (left_s := until - time.monotonic()) > 0:
+                time.sleep(min(left_s, 0.2))
+            else:
+                return True
+        return False
+
+    def _is_held(self) -> bool:
+        if is_held := Path(HOLD).exists():
+            Path(f"{HOLD}-{self._name}").touch()  # the run waits for this
+        return is_held
 
     def write(self, kind: str, text: str = "") -> None:
-        line = json.dumps({"at": time.monotonic(), "kind": kind, "text": text[:400]})
-        os.write(1, f"{line}\n".encode())  # whole, also from a library's thread
+        with self._writing:  # threads keep the order of time
+            line = json.dumps({"at": time.monotonic(), "kind": kind, "text": text[:400]})
+            os.write(1, f"{line}\n".encode())
 
     def connected(self) -> None:
         self.write("connection")
@@ -58,6 +75,19 @@ class Log:
             self.answered(tick := next(ticks), last + 1)
             last = tick
 
+    def keep_pace(self, call: Callable[[], None]) -> None:
+        """Calls at a steady rate, also while earlier calls wait or fail."""
+
+        def attempt() -> None:
+            try:
+                call()
+            except Exception as error:
+                self.failed(error)
+
+        with ThreadPoolExecutor(2 * CALLS_PER_S * TIMEOUT_S) as threads:
+            while self.goes_on(1 / CALLS_PER_S):
+                threads.submit(attempt)
+
     def run(self, *command: str, stdin: bytes = b"") -> bytes:
         """The output of a program that makes one connection."""
         done = subprocess.run(command, input=stdin, capture_output=True)
@@ -84,7 +114,7 @@ class Log:
 
 def main(scene: str, name: str) -> None:
     (function,) = (it for client, it in load(scene).clients.items() if client.name == name)
-    log = Log()
+    log = Log(name)
     log.write("start")
     while log.goes_on():
         try:

@@ -2,17 +2,23 @@
 
 import contextlib
 import json
+import time
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
+from typing import Any
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from tests.proving.mesh import CALLER, DATACENTER, Mesh
-from tests.proving.record import Event, Figures
-from tests.proving.scene import Client, Scene
+from tests.proving.mesh import Mesh
+from tests.proving.record import Edge, Event, Figures, Graph
+from tests.proving.scene import CALLER, DATACENTER, HOLD, Client, Scene
 from tests.support.hosts import Host
 from tests.support.logs import json_lines
+
+QUIET_S = 3.0  # a sidecar and then its server each keep a call for up to a second
 
 
 def log_path(client: Client) -> str:
@@ -42,6 +48,45 @@ def figures(mesh: Mesh, scenes: list[Scene]) -> dict[str, Figures]:
                 sums[sample.labels.get("destination", ""), sample.name] += int(sample.value)
     names = ("weft_requests_started_total", "weft_errors_total", "weft_active_streams")
     return {it.name: Figures(*(sums[it.name, name] for name in names)) for it in scenes}
+
+
+def graph(mesh: Mesh, clients: list[Client]) -> Graph:
+    """The clients hold still until their logs and the graph stop changing. Both then have the same calls."""
+
+    def look() -> tuple[object, ...]:
+        return [len(log(mesh, it)) for it in clients], _edges(_graph(mesh, "1h"))
+
+    def is_quiet() -> bool:
+        before = look()
+        time.sleep(QUIET_S)
+        return look() == before
+
+    signs = [mesh.front.path(f"{HOLD}-{it.name}") for it in clients]
+    for sign in signs:
+        sign.unlink(missing_ok=True)
+    mesh.front.path(HOLD).touch()
+    try:
+        mesh.until(lambda: all(it.exists() for it in signs), "the clients hold still")
+        mesh.until(is_quiet, "the graph stops changing")
+        whole, last = _graph(mesh, "1h"), _edges(_graph(mesh, "2s"))  # only open connections are in `last`
+        edges = {pair: replace(it, open=last.get(pair, Edge()).open) for pair, it in _edges(whole).items()}
+        since = datetime.fromisoformat(whole["Since"]).timestamp() - time.time() + time.monotonic()
+        return Graph(time.monotonic(), since, edges, " ".join(whole["Notes"]))
+    finally:
+        mesh.front.path(HOLD).unlink()
+
+
+def _graph(mesh: Mesh, window: str) -> dict[str, Any]:
+    return json.loads(mesh.get(f"/v1/mesh/graph?window={window}"))
+
+
+def _edges(answer: dict[str, Any]) -> dict[tuple[str, str], Edge]:
+    return {
+        (it["Source"], it["Destination"]): Edge(
+            it["Requests"], it["Errors"] + it["GivenUp"] + it["Refused"], it["Open"]
+        )
+        for it in answer["Edges"]
+    }
 
 
 def usage(host: Host) -> Iterator[tuple[tuple[str, str], int]]:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from itertools import combinations, groupby, pairwise
 
+from tests.proving import comparison
 from tests.proving.record import Event, Record
 from tests.proving.scene import EVERY_SCENE, PAUSE_S, Client
 
@@ -24,6 +25,12 @@ def clients_truth(record: Record) -> Iterator[str]:
 
 
 def figures_agree(record: Record) -> Iterator[str]:
+    """The service graph and the metrics of the clients' sidecar tell what the clients' logs tell."""
+    yield from comparison.differences(record)
+    yield from _metrics_differ(record)
+
+
+def _metrics_differ(record: Record) -> Iterator[str]:
     """A failed call may or may not have reached the sidecar. Every other one is counted once."""
     for scene, figures in record.figures.items():
         seen = [(client, it) for client, log in record.logs.items() if client.scene == scene for it in log]

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import shlex
 import time
 from collections.abc import Callable, Iterator
@@ -13,7 +14,6 @@ from typing import Any
 from tests.proving.scene import DATACENTER, KEYS, LEAF_S, WHEELS, Scene
 from tests.support.hosts import WALL_CLOCK, Host, Lan
 
-CALLER = "shop"  # the service of all clients
 SECRETS = ("operator.key", "management.token", "services.token", "agents.join", "ca.pem")
 WAIT_S = 90.0
 _UNIT = """
@@ -169,6 +169,9 @@ class Mesh:
 
     def main_pid(self, host: Host, unit: str) -> int:
         return int(host.run(f"systemctl show --value --property=MainPID {unit}"))
+
+    def listener_pid(self, host: Host, port: int) -> int:
+        return int(re.search(r"pid=(\d+)", host.run(f"ss --listening --tcp --processes sport = {port}"))[1])
 
     def kill(self, host: Host, unit: str) -> None:
         """Returns when systemd has started it again."""

@@ -12,7 +12,9 @@ from typing import Any
 CODE = "/opt/proving"  # where a host has tests/proving
 WHEELS = "/opt/upgrade"  # where a host of the last release has today's wheel and units
 KEYS = "/var/lib/private/weft-server/keys"
+HOLD = "/run/proving-hold"  # while a host has this file, its clients begin no call
 DATACENTER = "harbour"
+CALLER = "shop"  # the service of the clients
 LEAF_S = 60
 PAUSE_S = 300.0  # of a reader that pauses, unless the run ends before
 EVERY_SCENE = "*"
@@ -27,6 +29,7 @@ class Allowance:
     for_s: float = 0.0
     kept: bool = False  # also the connections that clients keep
     until_whole: bool = False  # the step ends only when the mesh has healed
+    no_sidecar: bool = False  # the clients' own sidecar is down for a while, and cannot count what fails then
 
 
 @dataclass(frozen=True)
@@ -38,6 +41,9 @@ class Client:
     counted: str = (
         "connection"  # the event that is one request to Weft; "call" if HTTP calls share a connection
     )
+    source: str = CALLER  # the service whose sidecar it calls through; "" if there is none
+    opaque: bool = False  # Weft cannot read the protocol, so the application's goodbye looks like any end
+    python: str = "python3"
     pauses: bool = False  # for PAUSE_S, in the middle of an answer
     steady: bool = False  # the mesh is whole only when it gets its answers again
     machine: str = "front"
@@ -49,6 +55,7 @@ class Step:
     name: str
     take: Function
     allowance: Allowance = field(default_factory=Allowance)
+    compared: bool = False  # the service graph is read before and after it, which takes some seconds
 
 
 @dataclass
@@ -101,11 +108,11 @@ class Scene:
             self.clients[Client(self.name, f"witness-{it}", keeps=True, machine=it, witness=True)] = function
         return function
 
-    def step(self, *costs: str, **terms: Any) -> Callable[[Function], Function]:
+    def step(self, *costs: str, compared: bool = False, **terms: Any) -> Callable[[Function], Function]:
         """`function(mesh)` is a procedure, or a fault and its end. It may cost calls of these scenes."""
 
         def add(function: Function) -> Function:
-            self.steps.append(Step(_named(function), function, Allowance(costs, **terms)))
+            self.steps.append(Step(_named(function), function, Allowance(costs, **terms), compared))
             return function
 
         return add

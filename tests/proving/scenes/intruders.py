@@ -66,20 +66,20 @@ def attempt(log, typed):
         log.write("miss", f"{done.stdout}, exit code {done.returncode}")
 
 
-@scene.client(barred=True)
+@scene.client(barred=True, source="stranger")
 def denied_caller(log):
     while log.goes_on(1):
         attempt(log, AS_STRANGER)
 
 
-@scene.client(barred=True)
+@scene.client(barred=True, source="")
 def deleted_token(log):
     for api in apis(Path("servers").read_text()):
         if log.goes_on(0.5):
             attempt(log, with_token("loot", api))
 
 
-@scene.client(barred=True)
+@scene.client(barred=True, source="")
 def revoked_certificate(log):
     while log.goes_on(1):
         attempt(log, with_certificate("loot"))

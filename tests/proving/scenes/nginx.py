@@ -39,7 +39,7 @@ def start(mesh):
     mesh.run(scene, "nginx")
 
 
-@scene.step()
+@scene.step(compared=True)
 def reload_nginx(mesh):
     edition = f"{mesh.chance.getrandbits(64):x}"
     mesh.back.write("/etc/nginx/nginx.conf", CONFIGURATION % (scene.port, edition))

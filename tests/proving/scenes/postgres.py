@@ -33,14 +33,14 @@ def stop(mesh):
     assert mesh.back.run("systemctl show --value -p Result postgres") == "success\n"
 
 
-@scene.step("postgres", for_s=20, kept=True)
+@scene.step("postgres", for_s=20, kept=True, compared=True)
 def restart_postgres(mesh):
     stop(mesh)
     mesh.back.run("systemctl start postgres")
     mesh.until(lambda: mesh.is_passing(scene.name), "PostgreSQL is healthy")
 
 
-@scene.client(keeps=True)
+@scene.client(keeps=True, opaque=True)
 def postgres_pool(log):
     import psycopg
     from psycopg_pool import ConnectionPool
@@ -66,7 +66,7 @@ def postgres_pool(log):
             log.answered(got, sent)
 
 
-@scene.client(keeps=True)
+@scene.client(keeps=True, opaque=True)
 def postgres_listen(log):
     import psycopg
 

@@ -14,7 +14,7 @@ def start(mesh):
     mesh.start(mesh.back, "redis-ticks", f'redis-cli -r -1 -i 1 eval "{TICK}" 0 > /dev/null')
 
 
-@scene.client(keeps=True)
+@scene.client(keeps=True, opaque=True)
 def redis_subscribe(log):
     import redis
 

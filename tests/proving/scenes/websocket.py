@@ -13,7 +13,7 @@ def start(mesh):
     mesh.enable(scene, f"websocketd --address 127.0.0.1 --port {scene.port} cat")
 
 
-@scene.client(keeps=True)
+@scene.client(keeps=True, opaque=True)
 def websocket_echo(log):
     import websockets
 

@@ -1,7 +1,8 @@
-// The health service of grpc-go, and two clients of it: `grpc_go serve|check|watch ADDRESS`.
+// The health service of grpc-go, and three clients of it: `grpc_go serve|check|watch|hurry ADDRESS`.
 //
 // A client prints "connected" for each connection and "ok" for each answer. Its first failure ends it.
 // After each answer it reads a line, and it ends with its input.
+// `hurry` differs: each line of its input is a timeout and begins a call, and each call prints how it ended.
 package main
 
 import (
@@ -22,6 +23,7 @@ import (
 )
 
 var input = bufio.NewScanner(os.Stdin)
+var plain = grpc.WithTransportCredentials(insecure.NewCredentials())
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -50,7 +52,6 @@ func connect(address string) pb.HealthClient {
 		}
 		return connection, err
 	}
-	plain := grpc.WithTransportCredentials(insecure.NewCredentials())
 	return pb.NewHealthClient(must(grpc.NewClient(address, plain, grpc.WithContextDialer(dial))))
 }
 
@@ -79,6 +80,17 @@ func watch(client pb.HealthClient) {
 	}
 }
 
+func hurry(client pb.HealthClient) {
+	for input.Scan() {
+		ctx, cancel := context.WithTimeout(context.Background(), must(time.ParseDuration(input.Text())))
+		go func() {
+			defer cancel()
+			answer, err := client.Check(ctx, &pb.HealthCheckRequest{})
+			fmt.Printf("%v %q\n", answer.GetStatus(), fmt.Sprint(err))
+		}()
+	}
+}
+
 func main() {
 	switch address := os.Args[2]; os.Args[1] {
 	case "serve":
@@ -87,5 +99,7 @@ func main() {
 		check(connect(address))
 	case "watch":
 		watch(connect(address))
+	case "hurry":
+		hurry(pb.NewHealthClient(must(grpc.NewClient(address, plain))))
 	}
 }
