@@ -35,8 +35,10 @@ def count(exchange: Exchange, seconds: float) -> None:
         if plan.grpc:
             methods = exchange.conn.manager.telemetry.recent.methods
             _add(_method(methods, exchange, result), exchange, result, seconds)
-    elif result.is_bad and (tried := endpoint or (exchange.notes and exchange.notes.waited_for)):
-        tried.pool.count_failure(tried)
+    elif result.is_bad:
+        notes = exchange.notes
+        if (tried := endpoint or (notes and notes.waited_for)) and not (notes and notes.is_drained):
+            tried.pool.count_failure(tried)
 
 
 def statuses_of(exchange: Exchange) -> tuple[int, int]:

@@ -30,7 +30,7 @@ from .dial import MtlsDialer, PlainDialer
 from .downstream import Downstream
 from .egress import DESTINATION, EgressManager
 from .endpoint import Endpoint
-from .exchange import Exchange
+from .exchange import Exchange, note_end_of_drain
 from .health_checker import HealthChecker
 from .inbound import InboundManager
 from .internal_downstream import InternalDownstream
@@ -149,6 +149,8 @@ class Engine:
                     await manager.empty()
         if streams := sum(len(conn.streams) for conn in self._downstreams()):
             report_cut(self.telemetry, "drain_timeout", streams=streams, setting="--drain-timeout")
+        for exchange in self._calls():
+            note_end_of_drain(exchange)
         await self.close()
 
     async def close(self) -> None:

@@ -69,10 +69,11 @@ class Plan:
 class Notes:
     """What the figures need to know of a call that lasts long or ends badly."""
 
-    __slots__ = ("is_cut", "request_bytes", "response_bytes", "sent_at", "waited_for")
+    __slots__ = ("is_cut", "is_drained", "request_bytes", "response_bytes", "sent_at", "waited_for")
 
     def __init__(self) -> None:
         self.is_cut = False  # the caller got a reset in place of an answer, or of its end
+        self.is_drained = False  # our own drain cut it, so no instance is to blame
         self.waited_for: Endpoint | None = None  # it ended before there was a connection to this instance
         self.request_bytes = self.response_bytes = 0  # counted so far
         self.sent_at = -NEVER  # when the request's bytes were last seen to grow
@@ -157,6 +158,13 @@ def cut_off(exchange: Exchange, code: int, grpc_status: int) -> None:
         exchange.grpc_status = grpc_status
         notes_of(exchange).is_cut = True
     exchange.conn.reset_stream(exchange, code)
+
+
+def note_end_of_drain(exchange: Exchange) -> None:
+    """The sidecar will close the caller's connection. The call has failed; nobody cancelled it."""
+    if not exchange.state & SENT_DONE:
+        notes = notes_of(exchange)
+        notes.is_cut = notes.is_drained = True
 
 
 def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: str = "") -> None:

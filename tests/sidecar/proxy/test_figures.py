@@ -222,6 +222,15 @@ async def test_a_call_that_ends_at_its_deadline_has_exceeded_it(world: World, en
     assert (await world.agree_on("failed"))["grpc_status"] == 4
 
 
+@pytest.mark.parametrize("app", [silent, begins], ids=["unanswered", "answered"])
+async def test_a_call_that_a_drain_cuts_has_failed_and_blames_no_instance(world: World, app: Answer):
+    (await world.start(app)).begin()
+    await world.arrived()
+    await world.web.drain(0.05)
+    told = await world.caller.ended()
+    assert (outcomes(*told.calls), list(told.instances)) == ({"failed": 1}, [])
+
+
 async def test_a_grpc_answer_without_trailers_has_failed(world: World):
     await (await world.start(answers(200, b"body"))).make()
     await world.agree_on("failed")
