@@ -124,9 +124,8 @@ def _row(step: Taken, pair: tuple[str, str], logs: list[tuple[Client, list[Event
                 unless = Unknown.BEFORE_THE_LEADER if call.ended <= sure_from else _unseen(step, client, call)
                 row.calls.expect(unless)
                 if call.has_failed:
-                    row.failures.expect(
-                        unless or (Unknown.OPAQUE if client.opaque and call.was_open else None)
-                    )
+                    looks_usual = client.opaque and call.was_open and not step.allowance.no_sidecar
+                    row.failures.expect(unless or (Unknown.OPAQUE if looks_usual else None))
         if client.pauses:
             row.open.expect(Unknown.PAUSED)
             if step.allowance.kept and {client.scene, EVERY_SCENE} & {*step.allowance.scenes}:

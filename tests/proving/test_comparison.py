@@ -84,7 +84,10 @@ def test_a_new_leader_may_miss_only_earlier_calls(edge: Edge, notes: str, findin
     expect(run(CURL, HANG, graph(300, edge, since=200, notes=notes)), finding)
 
 
-@pytest.mark.parametrize(("edge", "finding"), [(Edge(1, open=1), None), (Edge(open=1), "is missing")])
+@pytest.mark.parametrize(
+    ("edge", "finding"),
+    [(Edge(1, 1, 1), None), (Edge(1, 0, 1), "failures are off"), (Edge(open=1), "is missing")],
+)
 def test_a_sidecar_that_stops_must_report_what_it_cuts(edge: Edge, finding: str | None) -> None:
     expect(run(POOL, CUT, graph(300, edge), no_sidecar=True), finding)
 
