@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 from weft.kernel.durations import format_duration
 from weft.kernel.histogram import FINE_BOUNDS_S
+from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 
-from ..chaos.conditions import UNANSWERED_MAX
 from ..config_entries.canary import ERROR_PERCENT, ServiceCanary
 from ..measurements.evidence import (
     Axis,
@@ -100,7 +100,7 @@ def limits(canary: ServiceCanary, baseline: Baseline) -> Iterator[Limit]:
     if canary.max_p99_ms:
         yield Limit(_slow("p99", canary.max_p99_ms / 1000), 0.01)
     if not compares:
-        yield Limit(CANCELLED, UNANSWERED_MAX)
+        yield Limit(CANCELLED, UNANSWERED_SHARE_MAX)
 
 
 @lru_cache(maxsize=1024)

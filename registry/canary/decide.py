@@ -89,8 +89,8 @@ def _harm(canary: ServiceCanary, seen: Observation) -> str:
     step = seen.step
     if seen.met:
         return f"the stop condition {seen.met} is met"
-    if step.stuck and _waiting_surprise(step, step.stuck, WAITING_MIN) > CERTAIN:
-        return f"{step.stuck} or more calls waited unanswered throughout the last {RECENT_S} s"
+    if step.hung and _waiting_surprise(step, step.hung, WAITING_MIN) > CERTAIN:
+        return _unanswered(step)
     if found := _beyond_chance(canary, step, step.new, comparisons(canary, step.baseline)):
         return f"{found} since the step began"
     if step.span_s > RECENT_S and (found := _beyond_chance(canary, step, step.recent_new, _lately(step))):
@@ -133,11 +133,16 @@ def _waiting_surprise(step: Measured, waiting: int, least: float = 0.0) -> float
     return over_expected(waiting, max(least, step.expected_waiting * WAITING_FACTOR)).surprise
 
 
+def _unanswered(step: Measured) -> str:
+    calls = "1 call waits" if step.waiting == 1 else f"{step.waiting} calls wait"
+    return f"{calls} unanswered, where about {step.expected_waiting:.0f} would be normal"
+
+
 def _proceed(canary: ServiceCanary, seen: Observation) -> Decision:
     """Nothing is surely wrong so far: watch on, or judge."""
     step, interval_s = seen.step, canary.interval_ms / 1000
     if step.waiting and _waiting_surprise(step, step.waiting) > LIKELY:
-        return _wait(canary, seen, f"{step.waiting} calls wait unanswered", is_urgent=bool(step.stuck))
+        return _wait(canary, seen, _unanswered(step), is_urgent=bool(step.hung))
     if seen.blind:
         return _wait(canary, seen, f"the stop condition {seen.blind} cannot be judged")
     watched_s, good = min(step.watched_s, seen.waited_s), step.new.failures.good
@@ -187,8 +192,8 @@ def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
             return Decision(Action.ROLL_BACK, over_limit(limit, good, sure))
         if (worst := max(sides)) > (good + worst) * limit.share + 1e-9:
             doubt = DOUBT + over_limit(limit, good, worst)
-    if new.unseen > (new.confirmed + new.unseen) * min(0.5, UNSEEN_SHARE + REPORT_SKEW_S / step.span_s):
-        doubt = doubt or f"{new.unseen} calls for {canary.subset} did not reach it"
+    if unseen := _unseen(new, step.span_s) or _unseen(step.recent_new, min(step.span_s, RECENT_S / 2)):
+        doubt = doubt or f"{unseen} calls for {canary.subset} did not reach it"
     if doubt:
         return _wait(canary, seen, doubt)
     surprise, finding = max(_findings(canary, step), key=lambda it: it[0], default=(0.0, ""))
@@ -199,6 +204,12 @@ def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
     found = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
     is_alone = not step.baseline and not canary.no_compare
     return Decision(act, f"{found}; the old version had no calls to compare with" if is_alone else found)
+
+
+def _unseen(calls: Calls, span_s: float) -> int:
+    """Calls that went elsewhere, as after a fail-over; 0 if late reports explain them."""
+    share = min(0.5, UNSEEN_SHARE + REPORT_SKEW_S / span_s)
+    return calls.unseen if calls.unseen > (calls.confirmed + calls.unseen) * share else 0
 
 
 def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, str]]:

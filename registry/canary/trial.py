@@ -57,7 +57,7 @@ class Measured:
     span_s: float  # since this leader began to measure the step
     watched_s: float  # the same, or since it last lost calls
     waiting: int  # at the new version now
-    stuck: int  # the fewest that waited in the last RECENT_S
+    hung: int  # of those: the stalled ones, or the fewest that waited in the last RECENT_S
     old_waiting: int  # the most that waited at the old version
     past: Past
 
@@ -114,8 +114,8 @@ class Trial:
 
     def measured(self, canary: ServiceCanary, now_s: float, trust: Trust, old_trust: Trust) -> Measured:
         """It must be asked about once a second."""
-        waiting = self.new.waiting(now_s, trust)
-        self._old_waiting = max(self._old_waiting, self.old.waiting(now_s, old_trust))
+        waiting, stalled = self.new.waiting(now_s, trust)
+        self._old_waiting = max(self._old_waiting, self.old.waiting(now_s, old_trust)[0])
         return Measured(
             canary,
             self.new.whole.weighed(trust),
@@ -125,13 +125,13 @@ class Trial:
             now_s - self._began_s,
             0.0 if self.new.has_losses else now_s - self.since_s,
             waiting,
-            self._stuck(now_s, waiting),
+            max(stalled, self._fewest(now_s, waiting)),
             self._old_waiting,
             self.past,
         )
 
-    def _stuck(self, now_s: float, waiting: int) -> int:
-        """A sliding minimum."""
+    def _fewest(self, now_s: float, waiting: int) -> int:
+        """A sliding minimum. It finds a version that answers only some calls, which never stalls."""
         waited = self._waited
         while waited and waited[-1][1] >= waiting:
             waited.pop()

@@ -8,13 +8,17 @@ without it too. One that tells of failures which it never had stops an experimen
 """
 
 import re
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
+from weft.kernel.histogram import FINE_BOUNDS_S
+from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 
 from ..config_entries.errors import InvalidEntry
-from ..measurements.tally import Tally
+from ..measurements.gauges import STALL_S
+from ..measurements.tally import FINE, Tally
 
 ERROR_RATE = "error-rate"
 QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99}
@@ -27,7 +31,6 @@ REQUESTS_MIN = 20
 BLIND_S = 12.0
 """An experiment stops after so long without sight. Sidecars reconnect sooner, and callers report sooner."""
 
-UNANSWERED_MAX = 0.9  # hedging cannot explain a higher share of calls without an answer
 CHARS_MAX = 256
 LIMIT_S_MAX = 3600.0
 _TEXT = re.compile(r"(?:(?P<service>\S+) +)?(?P<metric>[a-z0-9-]+) *> *(?P<limit>\S+)")
@@ -105,7 +108,7 @@ def own_error_rate(tally: Tally) -> float:
     Quick cancellations count too if nearly all calls end unanswered.
     """
     ended = _reached(tally)
-    unanswered = tally.unanswered if tally.unanswered > ended * UNANSWERED_MAX else tally.given_up
+    unanswered = tally.unanswered if tally.unanswered > ended * UNANSWERED_SHARE_MAX else tally.given_up
     return (max(0, tally.failed - tally.injected) + unanswered) / ended if ended > 0 else 0.0
 
 
@@ -158,13 +161,23 @@ class Sight:
 WITHOUT_ONE = " without the instance that tells of most successes"
 
 
-def judge(condition: Condition, service: str, instances: Sequence[Tally]) -> Finding:
+def judge(condition: Condition, service: str, instances: Sequence[Tally], *, delays: bool = False) -> Finding:
     """`service` is the experiment's own. `instances` are those of the service that the condition is about, as
-    each counted the calls that it answered in the last SPAN_S seconds."""
+    each counted its calls in the last SPAN_S seconds. `delays` is whether the experiment injects delays."""
+    is_on_purpose = delays and condition.about(service) == service
+    instances = [_with_stalled(it, is_on_purpose=is_on_purpose) for it in instances]
     whole = _finding(condition, service, instances)
     others = sorted(instances, key=lambda it: it.ended - it.failed - it.unanswered)[:-1]
     rest = _finding(condition, service, others, WITHOUT_ONE)
     return rest if rest.is_met and not whole.is_met else whole
+
+
+def _with_stalled(tally: Tally, *, is_on_purpose: bool) -> Tally:
+    """A client without a timeout never gives up. Its stalled call counts as if it had, and as a slow call."""
+    stalled = Tally(tally.stalled)
+    stalled.fine = tally.stalled << FINE.bits * bisect_left(FINE_BOUNDS_S, STALL_S)
+    stalled.unanswered = stalled.given_up = 0 if is_on_purpose else tally.stalled
+    return Tally.of((tally, stalled))
 
 
 def _finding(condition: Condition, service: str, parts: Iterable[Tally], without: str = "") -> Finding:

@@ -2,11 +2,12 @@
 
 from weft.kernel.peers import split_qualified
 
-from .evidence import ROWS_MAX, Evidence, Row, Trust, waiting
-from .tally import Edge, Tally
+from .evidence import Evidence, Row, Trust, waiting
+from .gauges import Gauges, Sample
+from .pace import PERIODS_S
+from .tally import Edge, Key, Tally
 
 RECENT_S = 30  # what counts as lately, however long the whole is
-GAUGE_S = 2.5  # sidecars repeat a gauge each second, and a follower holds it back for up to another
 
 
 class Meter:
@@ -26,17 +27,17 @@ class Meter:
         self.peer_calls = 0
         self.whole = Evidence()
         self._marks = [(since_s, Evidence())] * 2  # the whole as it was, half of RECENT_S apart
-        self._gauges: dict[Edge, tuple[float, int]] = {}  # when it was reported, and how many calls wait
+        self._gauges = Gauges()  # each edge is a stream of its own, so that its reporter stays known
 
     def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
         if split_qualified(edge.source)[1]:
             self.peer_calls += tally.ended
         elif not self.whole.add(edge, Row.of(tally)):
             self.has_losses = True
-        elif not tally.waiting:
-            self._gauges.pop(edge, None)
-        elif edge in self._gauges or len(self._gauges) < ROWS_MAX:
-            self._gauges[edge] = now_s, tally.waiting
+        elif tally.waiting or self._gauges.changes:
+            gauges: dict[Key, tuple[int, int]] = {edge: (tally.waiting,) * 2} if tally.waiting else {}
+            self._gauges.note_answers(now_s, ((edge, tally),))
+            self._gauges.put(now_s, Sample(hash(edge), PERIODS_S[0], gauges))
 
     def recent(self, now_s: float) -> Evidence:
         """What came in the last seconds: about RECENT_S at most and half of that at least, if it is asked for
@@ -45,12 +46,19 @@ class Meter:
             self._marks = [self._marks[1], (now_s, self.whole.copy())]
         return self.whole.since(self._marks[0][1])
 
-    def waiting(self, now_s: float, trust: Trust) -> int:
-        """Calls that have waited for a second or more, and still have no answer."""
-        self._gauges = {edge: it for edge, it in self._gauges.items() if now_s - it[0] < GAUGE_S}
-        if not self._gauges:
+    def waiting(self, now_s: float, trust: Trust) -> tuple[int, int]:
+        """The calls that wait for an answer, and those of them that are stalled. `gauges.py` defines both."""
+        if not self._gauges.changes:
+            return 0, 0
+        self._gauges.expire(now_s)
+        levels, _ = self._gauges.levels()
+        waits, stalls = ({edge: it[at] for edge, it in levels.items() if it[at]} for at in (1, 2))
+        return self._believed(waits, trust), self._believed(stalls, trust)
+
+    def _believed(self, counts: dict[Edge, int], trust: Trust) -> int:
+        if not counts:
             return 0
         evidence = self.whole.copy()  # it knows the reporters for which nothing waits
-        for edge, (_, count) in self._gauges.items():
+        for edge, count in counts.items():
             evidence.add(edge, Row(waiting=count))
         return max(evidence.weighed(trust).count(waiting))

@@ -22,7 +22,7 @@ from ..measurements.gauges import Sample
 from ..measurements.graph import arrives_at, service_and_subset
 from ..measurements.meter import Meter
 from ..measurements.reporter import Report, Rules
-from ..measurements.tally import Edge, Part, Tally
+from ..measurements.tally import INSTANCE, Edge, Part, Tally
 from ..measurements.window import SPAN_S, Batch, Window
 from ..measurements.wire import (
     AN_EARLIER_SERVER,
@@ -131,9 +131,16 @@ class Aggregator:
         return await self.store.live(now, span_s, now - self._hears_since, period_s)
 
     def answers(self, service: str, span_s: float) -> tuple[Tally, ...]:
-        """How each instance of a service says that it has answered calls in the last `span_s` seconds."""
-        now = self.now()
-        return tuple(self._answers.edges(now, span_s, lambda edge: edge.destination == service).values())
+        """How each instance of a service says that it has answered calls in the last `span_s` seconds.
+
+        `stalled` has the calls that hang there now.
+        """
+        found = self._answers.edges(self.now(), span_s, lambda edge: edge.destination == service)
+        if any(it.waiting for it in found.values()):
+            _, levels = self.store.gauges.levels()
+            for edge, tally in found.items():
+                _, _, tally.stalled = levels.get(Part(INSTANCE, service, edge.reporter), (0, 0, 0))
+        return tuple(found.values())
 
     def sight(self, service: str, span_s: float) -> Sight:
         """How much of a watched service's calls `answers` has."""

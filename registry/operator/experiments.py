@@ -6,6 +6,7 @@ Sidecars end faults by themselves at the time that they were told; this only tid
 
 from functools import partial
 
+import orjson
 import structlog
 
 from ..audit.event import Event, Outcome
@@ -26,12 +27,13 @@ CLOCK_WENT_BACK = "the clock was set back"  # its end would lie as much further 
 def findings(aggregator: Aggregator, row: Experiment) -> list[Finding]:
     """What its conditions say of the last seconds, as far as this server is told by sidecars."""
     conditions = (parse(it, f"StopIf[{at}]") for at, it in enumerate(row.stop_if))
-    return [finding(aggregator, it, row.service) for it in conditions]
+    delays = "Delay" in orjson.loads(row.fault)
+    return [finding(aggregator, it, row.service, delays=delays) for it in conditions]
 
 
-def finding(aggregator: Aggregator, condition: Condition, service: str) -> Finding:
+def finding(aggregator: Aggregator, condition: Condition, service: str, *, delays: bool = False) -> Finding:
     """`service` is the one that the condition is about, unless it names another."""
-    return judge(condition, service, aggregator.answers(condition.about(service), SPAN_S))
+    return judge(condition, service, aggregator.answers(condition.about(service), SPAN_S), delays=delays)
 
 
 class Experiments:

@@ -3,12 +3,17 @@
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from registry.audit.settings import AuditSettings
 from registry.catalog.tables.experiments import EXPERIMENTS
-from registry.measurements.tally import Edge, Tally
+from registry.measurements.gauges import STALL_S, sample_of
+from registry.measurements.reporter import Report
+from registry.measurements.tally import INSTANCE, Edge, Part, Tally
 from registry.processes.settings import AclSettings
 from tests.registry.api.test_acl import bootstrap, make
 from tests.support.registry import Client, running_registry, until
@@ -153,3 +158,18 @@ async def test_harm_ends_it_before_and_failures_on_purpose_are_no_harm(client: C
     found = await one(client)
     assert found["Reason"].startswith("error-rate of orders is 10%"), found
     assert (await one(client, "exp2"))["Status"] == "running"
+
+
+async def test_trap_47_a_condition_sees_calls_that_never_end(client: Client, monkeypatch) -> None:
+    aggregator, hung = client.registry.aggregator, Tally()
+    hung.waiting = 30
+    await start(client, StopIf=["error-rate>100%"])
+    await start(client, name="exp2", Fault={"Delay": {"Fixed": "9s"}}, StopIf=["error-rate>100%", "p50>1m"])
+    told = Report([(INBOUND, hung)], [(Part(INSTANCE, "orders", INBOUND.reporter), hung)])
+    now = aggregator.now()
+    for second, error_rate in ((0, None), (STALL_S + 1, 1.0)):
+        monkeypatch.setattr(aggregator, "_now", partial(float, now + second))
+        aggregator.take_message(told, sample_of(1, 10, *told))
+        assert (await one(client))["Observed"][0]["Value"] == error_rate
+    delayed = [it["Value"] for it in (await one(client, "exp2"))["Observed"]]
+    assert delayed == [0.0, pytest.approx(STALL_S, rel=0.1)]

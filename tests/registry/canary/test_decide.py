@@ -13,6 +13,8 @@ from registry.canary.decide import Action, Decision, Observation, decide
 from registry.canary.trial import Past, Trial
 from registry.config_entries.canary import PAUSED, RUNNING, CanaryStatus, ServiceCanary
 from registry.measurements.evidence import Trust
+from registry.measurements.gauges import STALL_S
+from registry.measurements.meter import RECENT_S
 from registry.measurements.tally import Edge, Tally
 from tests.registry.canary.simulation import DEFAULTS, KINDS, OLD, RATES, cell, run, timed
 
@@ -95,11 +97,11 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "nine may be chance": (case(LIMITED, calls(9, 9), FINE, 2), HOLD, "0 of 100 calls that are needed"),
     "none is allowed": (case(canary(max_error_percent=0.0), calls(100, 1), FINE, 2), BACK, "1 of 100 calls"),
     "over the p99": (case(LIMITED, calls(100, seconds=0.34), FINE), BACK, "took longer than 300ms"),
-    "one call hangs": (case(HALF, calls(1000, waiting=1), FINE), HOLD, "1 calls wait unanswered"),
-    "calls stay hung": (case(HALF, calls(1000, waiting=9), FINE), BACK, "waited unanswered throughout"),
+    "one call hangs": (case(HALF, calls(1000, waiting=1), FINE), HOLD, "1 call waits unanswered"),
+    "calls stay hung": (case(HALF, calls(1000, waiting=9), FINE), BACK, "9 calls wait unanswered"),
     "long polls": (case(HALF, calls(1000, waiting=25), calls(1000, waiting=20)), ON, "good"),
     "long polls at 100 %": (case(FULL, calls(1000, waiting=45), past=POLLED), LAST, "good"),
-    "far more than polls": (case(FULL, calls(1000, waiting=400), past=POLLED), BACK, "waited unanswered"),
+    "far more than polls": (case(FULL, calls(1000, waiting=400), past=POLLED), BACK, "where about 40"),
     "slow but allowed": (case(canary(max_p99_ms=5000), calls(600, 0, 2, waiting=10), FINE), ON, "good"),
     "retries hide failures": (case(HALF, FINE, FINE, own=calls(1300, 300)), HOLD, "in doubt, as one side"),
     "a caller alone": (case(HALF, calls(1000, 300), FINE, own=FINE), HOLD, "in doubt, as one side"),
@@ -149,6 +151,38 @@ def test_a_long_good_step_does_not_hide_the_last_seconds() -> None:
             trial.old.add(second, edge, calls(100))
         measured = trial.measured(it, second, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
     assert decide(it, Observation(102, 7, True, measured)).reason.endswith("in the last 30 s")
+
+
+def followed(it: ServiceCanary, told: Any, own: Any, old: Tally) -> tuple[int, Decision]:
+    """The first move, and its second. `told` and `own` give each second's reports about the new version."""
+    trial = Trial("v2", "v1", 0, Past())
+    for second in range(1, 10_000):
+        for edge, tally in ((TOLD, told(second)), (SEEN, own(second))):
+            trial.new.add(second, edge, tally)
+            trial.old.add(second, edge, old)
+        measured = trial.measured(it, second, Trust.BOTH_SIDES, Trust.BOTH_SIDES)
+        if (decision := decide(it, Observation(second, 7, True, measured))).act is not HOLD:
+            break
+    return second, decision
+
+
+@pytest.mark.parametrize(
+    ("answered", "old_waiting", "end"),
+    [(0, 0, (1 + STALL_S, BACK)), (10, 0, (1 + RECENT_S, BACK)), (10, 20, (60, ON))],
+    ids=["stalled", "some calls hang", "watches without headers"],
+)
+def test_calls_that_wait_for_ever(answered: int, old_waiting: int, end: tuple[int, Action]) -> None:
+    def new(_: int) -> Tally:
+        return calls(answered, waiting=20)
+
+    second, decision = followed(HALF, new, new, calls(10, waiting=old_waiting))
+    assert (second, decision.act) == end, decision
+
+
+def test_a_fail_over_at_the_end_of_a_long_step_is_no_pass() -> None:
+    it = canary(interval_ms=1_000_000, patience_ms=1)
+    _, decision = followed(it, lambda _: calls(10), lambda second: calls(10 * (second < 990)), calls(10))
+    assert (decision.act, "did not reach it" in decision.reason) == (BACK, True)
 
 
 @pytest.mark.parametrize("kind", KINDS)
