@@ -211,7 +211,7 @@ def start(
 def _rate(api: ApiClient, service: str) -> float | None:
     """Calls a second to the service; None if the registry does not say."""
     try:
-        graph = api.anew(PATIENCE_S).get("/v1/mesh/graph", service=service)
+        graph = api.anew(PATIENCE_S).get("/v1/mesh/graph", service=service, window="10s")
     except WeftError:
         return None
     return float(sum(it["RequestsPerSecond"] for it in graph["Services"] if it["Name"] == service))
