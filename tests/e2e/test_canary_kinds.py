@@ -3,8 +3,9 @@
 import asyncio
 import itertools
 import logging
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
@@ -41,6 +42,14 @@ KINDS = {
     "missing": Kind("got a 4xx answer", 404),
     "slow": Kind("took longer than", delay_s=3 * OLD_S),
 }
+
+
+@pytest.fixture
+def mesh(tmp_path: Path) -> Iterator[Mesh]:
+    """Not the shared one, where its many sidecars would outlive the test."""
+    running = Mesh(tmp_path)
+    yield running
+    assert running.close() == []
 
 
 @asynccontextmanager
