@@ -130,6 +130,18 @@ def test_a_hostile_name_in_the_graph_stays_text(tab, dev, ui):
     tab.unroute_all(behavior="wait")
 
 
+def test_an_instance_whose_failures_retries_hide_ranks_above_a_denial(tab, dev, ui):
+    picture = dev.ok("GET", "/v1/mesh/picture?idle")
+    denied, retried = picture["Boxes"] = picture["Boxes"][:2]
+    denied |= {"State": "denied", "Instances": 2, "Passing": 1}
+    retried |= {"State": "ok", "SickInstances": [{"Node": "vm-1", "ID": "stock-2", "State": "failing"}]}
+    tab.route("**/v1/mesh/picture*", lambda route: route.fulfill(json=picture))
+    visit(tab, ui + "mesh?idle=true")
+    findings = tab.get_by_label("Details").get_by_role("listitem")
+    expect(findings).to_contain_text(["stock-2 is failing", "denied"])
+    tab.unroute_all(behavior="wait")
+
+
 def test_the_chart_leaves_a_gap_open_and_the_slider_reads_each_step(tab, dev, ui):
     def moment(seconds):
         return datetime.fromtimestamp(1_800_000_000 + seconds, UTC).isoformat()
@@ -149,7 +161,7 @@ def test_the_chart_leaves_a_gap_open_and_the_slider_reads_each_step(tab, dev, ui
     tab.route("**/v1/mesh/history*", lambda route: route.fulfill(json=history))
     tab.route("**/v1/mesh/graph*", lambda route: route.fulfill(json=graph))
     visit(tab, ui + "service?name=a")
-    expect(tab.get_by_text("the leader has only 60 s; shaded times have no figures")).to_be_visible()
+    expect(tab.get_by_text("in the last 60 s; shaded times have no figures")).to_be_visible()
     failures = tab.get_by_role("img", name="Failures: at most 40%")
     spans = "(shapes) => shapes.map((it) => [it.getBBox().x, it.getBBox().width])"
     assert failures.locator(".gap").evaluate_all(spans) == [[20, 20]]

@@ -1,4 +1,4 @@
-"""A user's tasks in Chromium, on a running mesh. `--rewrite` also writes a screenshot in docs/images."""
+"""A user's tasks in Chromium, on a running mesh. `--rewrite` also writes screenshots in docs/images."""
 
 import re
 import time
@@ -126,6 +126,9 @@ def test_every_page_is_accessible_and_small(tab, shop, enter, canary, request, t
         assert 4.5 <= tab.locator(".graph text").evaluate_all(LEAST_CONTRAST) <= 21
     visit(tab, shop.ui + "intentions")
     tab.screenshot(path=images / "ui-intentions.png")
+    tab.set_viewport_size({"width": 1440, "height": 720})
+    visit(tab, shop.ui + "service?name=orders&tab=canary")
+    tab.screenshot(path=images / "ui-canary.png")
 
 
 def test_an_edit_in_the_matrix_has_a_preview_and_changes_the_edge(tab, shop, enter):

@@ -25,8 +25,10 @@ def svg(picture: dict[str, Any]) -> str:
     root = Element("svg", xmlns="http://www.w3.org/2000/svg", viewBox=f"0 0 {width} {height}")
     _add(root, "title", f"Calls from {picture['Since']} to {picture['Until']}")
     _add(root, "rect", width=width, height=height, fill="white")
-    arrow = _add(root, "marker", id="arrow", markerWidth=6, markerHeight=6, refX=6, refY=3, orient="auto")
-    _add(arrow, "path", d="M0 0L6 3L0 6Z", fill=_PLAIN[0])
+    for colour in sorted({it for it, _ in (_PLAIN, *_STYLES.values())}):
+        size = {"markerUnits": "userSpaceOnUse", "markerWidth": 10, "markerHeight": 10}
+        arrow = _add(root, "marker", "", **size, id=f"arrow-{colour[1:]}", refX=9, refY=5, orient="auto")
+        _add(arrow, "path", d="M0 0L10 5L0 10Z", fill=colour)
     canvas = _add(root, "g", font_family="monospace", font_size=12, text_anchor="middle")
     edges = picture["Edges"]
     plain = [it for it in edges if len(edges) > LABELS_MAX and it["State"] not in _STYLES]
@@ -61,7 +63,7 @@ def _edge(canvas: Element, edge: dict[str, Any], *, is_faint: bool) -> None:
         stroke_width=2 if edge["State"] in _STYLES else 1.2,
         stroke_dasharray=dashes,
         opacity=0.35 if is_faint else 1,
-        marker_end="url(#arrow)",
+        marker_end=f"url(#arrow-{colour[1:]})",
     )
     _add(line, "title", edge["Why"])
 
@@ -100,11 +102,14 @@ def _box(canvas: Element, box: dict[str, Any]) -> None:
         rx=6,
         fill="white",
         stroke=colour,
-        stroke_dasharray=dashes,
+        stroke_width=3 if box.get("Origin") else 1,
+        stroke_dasharray="none" if box.get("Origin") else dashes,
     )
     short = name if len(name) <= NAME_CHARS_MAX else f"{name[: NAME_CHARS_MAX - 1]}…"
     _add(group, "text", short, x=width // 2, y=19, font_weight="bold")
-    _add(group, "text", _summary(box), x=width // 2, y=35, fill=colour)
+    summary = _summary(box)
+    size = min(12, round(12 * (width - 8) / (len(summary) * CHAR_WIDTH), 1))
+    _add(group, "text", summary, x=width // 2, y=35, fill=colour, font_size=size)
 
 
 def _summary(box: dict[str, Any]) -> str:
@@ -112,7 +117,8 @@ def _summary(box: dict[str, Any]) -> str:
         return "failures begin here"
     if not box["Instances"] or box["Kind"] == "folded":
         return str(box["State"])
-    return f"{box['State']}, {box['Passing'] - len(box.get('SickInstances', ()))}/{box['Instances']} up"
+    healthy = box["Passing"] - len(box.get("SickInstances", ()))
+    return f"{box['State']}, {healthy}/{box['Instances']} healthy"
 
 
 def _add(parent: Element, tag: str, text: str = "", **attributes: object) -> Element:

@@ -50,5 +50,8 @@ export function relative(moment) {
  */
 export const clock = (moment) => new Date(moment).toLocaleTimeString("en-GB");
 
+/** @param {string} text A sentence of the server, which writes times in UTC. */
+export const withLocalTimes = (text) => text.replace(/\d{4}-\d\d-\d\dT[\d:]{8}Z/g, clock);
+
 /** @param {unknown} error */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));

@@ -2,11 +2,12 @@
 
 import { get, unless } from "./api.js";
 import { h, redraw, stateful, svg } from "./dom.js";
-import { clock, duration, millis, percent, rate } from "./format.js";
+import { clock, count, duration, millis, percent, rate } from "./format.js";
 
 /** @import { Coverage } from "./traffic.js" */
 
-/** @typedef {Record<"Requests" | "Errors" | "GivenUp" | "P50Ms" | "P99Ms", number> & {Time: string}} Point */
+/** @typedef {"Requests" | "Errors" | "GivenUp" | "P99Ms" | "Open" | "Waiting"} Figure */
+/** @typedef {Record<Figure, number> & {Time: string}} Point */
 /** @typedef {Point & {start: number, end: number, perSecond: number}} Step Times are Unix seconds. */
 /**
  * @typedef {object} Series
@@ -15,6 +16,7 @@ import { clock, duration, millis, percent, rate } from "./format.js";
  * @property {(step: Step) => number | null} value Null where the step has none.
  * @property {(value: number) => string} format
  * @property {number} scale The least value at the top, so that a trifle draws no mountain.
+ * @property {boolean} [optional] It shows only if it has a value in a step where no call ended.
  */
 
 const STEP_S = 10;
@@ -32,6 +34,8 @@ const SERIES = [
     scale: 0.05,
   },
   { title: "p99", tone: "idle", value: (it) => it.P99Ms || null, format: millis, scale: 1 },
+  { title: "Open", tone: "info", value: (it) => it.Open, format: count, scale: 1, optional: true },
+  { title: "Waiting", tone: "warn", value: (it) => it.Waiting, format: count, scale: 1, optional: true },
 ];
 
 /** @param {string | null} moment */
@@ -57,7 +61,9 @@ export function historyChart(pick) {
   function draw(hovered) {
     const at = hovered ?? Number(chosen || until);
     const step = steps?.find((it) => it.start <= at && at < it.end + Number(it.end >= until - 1));
-    const values = SERIES.map((it) => reading(it, step));
+    const shown = steps ?? [];
+    const series = SERIES.filter((it) => !it.optional || shown.some((one) => !one.Requests && it.value(one)));
+    const values = series.map((it) => reading(it, step));
     const pointer = {
       onpointermove: (/** @type {MouseEvent} */ event) => draw(momentAt(event)),
       onpointerleave: () => draw(),
@@ -66,12 +72,11 @@ export function historyChart(pick) {
         slider.dispatchEvent(new Event("input"));
       },
     };
-    const shown = steps ?? [];
     const cursor = at < until && svg("path", { class: "cursor", d: `M${at - since} 0V${HEIGHT}` });
     redraw(
       rows,
       steps &&
-        SERIES.map((it, row) => [
+        series.map((it, row) => [
           h("span", { class: "muted" }, it.title),
           h("strong", { class: "numeric" }, values[row]),
           plot(it, shown, [since, until], pointer, cursor),
@@ -87,7 +92,7 @@ export function historyChart(pick) {
       ),
       h("span", {}, until > 0 && clock(until * 1000)),
     );
-    const spoken = step ? SERIES.map((it, row) => `${it.title} ${values[row]}`).join(", ") : "no figures";
+    const spoken = step ? series.map((it, row) => `${it.title} ${values[row]}`).join(", ") : "no figures";
     if (!hovered) slider.ariaValueText = `${chosen ? clock(at * 1000) : "Live"}: ${spoken}`;
   }
 
@@ -144,8 +149,8 @@ function reading(series, step) {
 function caption(subject, steps, seconds) {
   if (!steps) return "";
   if (!steps.length) return "The leader has no history yet";
-  const span = seconds < HOUR_S - 60 ? `: the leader has only ${duration(seconds)}` : " in the last hour";
-  return subject + span + (runs(steps).length > 1 ? "; shaded times have no figures" : "");
+  const span = seconds < HOUR_S - 60 ? duration(seconds) : "hour";
+  return `${subject} in the last ${span}${runs(steps).length > 1 ? "; shaded times have no figures" : ""}`;
 }
 
 /**

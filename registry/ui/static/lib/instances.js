@@ -3,13 +3,13 @@
 import { get, path, unless } from "./api.js";
 import { LIST_POLL_MS } from "./catalog.js";
 import { h } from "./dom.js";
-import { clock, plural } from "./format.js";
+import { clock } from "./format.js";
 import { isSick, stateBadge } from "./traffic.js";
-import { badge, health } from "./widgets.js";
+import { health } from "./widgets.js";
 
 /** @import { Coverage, Figures, Graph, Onset, SickInstance, Verdict } from "./traffic.js" */
 
-/** @typedef {Figures & Verdict & Onset & {Node: string, ID: string, Status: string, EjectedBy: number}} Measured */
+/** @typedef {Figures & Verdict & Onset & {Node: string, ID: string, Status: string}} Measured */
 /** @typedef {Figures & {Source: string, Route: string, Target: string, State: string}} Route */
 /** @typedef {Figures & {Method: string, State: string}} Method */
 /** @typedef {Coverage & Figures & {Instances: Measured[], Routes: Route[], Methods: Method[]}} Detail */
@@ -21,6 +21,9 @@ import { badge, health } from "./widgets.js";
  * @returns {Promise<Detail | null>}
  */
 export const serviceDetail = (name, query) => unless([403, 404], get(path`mesh/service/${name}`, query));
+
+/** @param {Route} it A TCP connection takes no route. */
+export const routeName = (it) => it.Route || "direct";
 
 /**
  * Follows the instances whose checks pass and whose calls fail. The catalog's pages also work without a leader.
@@ -43,11 +46,7 @@ export async function watchSick(page) {
  * @param {Measured | SickInstance | undefined} calls
  */
 export function instanceBadge(status, calls) {
-  if (status !== "critical" && calls) {
-    if (isSick(calls)) return stateBadge(calls);
-    if (!("EjectedBy" in calls) || calls.EjectedBy) return badge("warn", "ejected");
-  }
-  return health(status || "gone");
+  return status !== "critical" && calls && isSick(calls) ? stateBadge(calls) : health(status || "gone");
 }
 
 /**
@@ -58,7 +57,6 @@ export function trouble(it) {
   const lines = it && [
     it.FailingSince && h("strong", {}, `Failing since ${clock(it.FailingSince)}`),
     isSick(it) && it.Why,
-    it.EjectedBy > 0 && `Ejected by ${plural(it.EjectedBy, "caller")}`,
   ];
   return lines?.filter(Boolean).map((line) => h("small", { class: "remark" }, line));
 }

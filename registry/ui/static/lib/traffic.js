@@ -1,7 +1,7 @@
 /** The API's figures and verdicts about calls, shown alike on every page. */
 
 import { h } from "./dom.js";
-import { bytes, clock, count, millis, percent, rate } from "./format.js";
+import { bytes, clock, count, millis, percent, rate, withLocalTimes } from "./format.js";
 import { link } from "./router.js";
 import { badge, notice } from "./widgets.js";
 
@@ -91,7 +91,7 @@ export const stateBadge = (it) => badge(TONES[it.State], it.State);
  * What the server says about gaps in its figures.
  * @param {{Notes: string[]} | null} response
  */
-export const notes = (response) => response?.Notes.map((it) => notice("info", it));
+export const notes = (response) => response?.Notes.map((it) => notice("info", withLocalTimes(it)));
 
 /** @param {string} name */
 export const serviceLink = (name) => link("service", { name }, name);
@@ -115,14 +115,16 @@ function figure(title, key, format, optional = false) {
   };
 }
 
-/** @type {Required<Column<Partial<Figures>>>} */
+/**
+ * Sidecars count no bytes of short calls, so a row without open connections shows none.
+ * @type {Required<Column<Partial<Figures>>>}
+ */
 const BYTES = {
   title: "Bytes",
   numeric: true,
   optional: true,
-  // Only bytes tell how busy an open connection is.
   value: (it) => (it.Open ? (it.RequestBytes ?? 0) + (it.ResponseBytes ?? 0) : 0),
-  cell: (it) => bytes((it.RequestBytes ?? 0) + (it.ResponseBytes ?? 0)),
+  cell: (it) => (it.Open ? bytes(Number(BYTES.value(it))) : h("span", { class: "muted" }, "–")),
 };
 
 export const FIGURES = [
@@ -141,11 +143,14 @@ export const FIGURES = [
 ];
 
 /**
- * For `facts` and `stats`.
+ * For `facts` and `stats`. Connections without ended calls have no rate and no latency.
  * @param {Partial<Figures>} figures
  */
-export const figurePairs = (figures) =>
-  FIGURES.filter((it) => !it.optional || it.value(figures)).map((it) => [it.title, it.cell(figures)]);
+export function figurePairs(figures) {
+  const isOnlyOpen = figures.Open && !figures.Requests;
+  const shown = FIGURES.filter((it) => it.value(figures) || !(it.optional || isOnlyOpen));
+  return shown.map((it) => [it.title, it.cell(figures)]);
+}
 
 /**
  * The rule behind an edge's state, as a link to its page.

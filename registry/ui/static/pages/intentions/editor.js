@@ -4,9 +4,8 @@ import { get, send, unless } from "../../lib/api.js";
 import { dialog, inform } from "../../lib/dialog.js";
 import { h, redraw } from "../../lib/dom.js";
 import { field, valuesOf } from "../../lib/form.js";
-import { clock, messageOf, plural } from "../../lib/format.js";
+import { clock, messageOf, plural, withLocalTimes } from "../../lib/format.js";
 import { may } from "../../lib/rights.js";
-import { notes } from "../../lib/traffic.js";
 import { code, facts, notice, toast } from "../../lib/widgets.js";
 import { actionBadge, actionOf, pairName } from "./rules.js";
 
@@ -152,7 +151,16 @@ async function preview(query) {
       h("p", {}, `Based on the calls since ${clock(found.Since)}.`),
       (effects.length > 1 || cuts) && h("ul", {}, effects),
     ),
-    notes(found),
+    h(
+      "div",
+      { class: "caveats muted" },
+      h("strong", {}, "What this preview cannot see"),
+      h(
+        "ul",
+        {},
+        found.Notes.map((it) => h("li", {}, withLocalTimes(it))),
+      ),
+    ),
   ];
 }
 

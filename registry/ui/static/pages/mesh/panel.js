@@ -2,7 +2,7 @@
 
 import { h, redraw } from "../../lib/dom.js";
 import { count, millis, percent, plural, rate } from "../../lib/format.js";
-import { instanceBadge, serviceDetail, trouble } from "../../lib/instances.js";
+import { instanceBadge, routeName, serviceDetail, trouble } from "../../lib/instances.js";
 import { may } from "../../lib/rights.js";
 import { link } from "../../lib/router.js";
 import {
@@ -52,6 +52,7 @@ export function panel(page, select) {
           { "data-key": it.ID },
           h("div", { class: "row spread" }, selector(it), stateBadge(it)),
           "Kind" in it && it.Origin && h("strong", { class: "onset bad" }, onset(it)),
+          "Kind" in it && sickInstances(it),
           isSick(it) && h("small", { class: "muted" }, it.Why),
         ),
       );
@@ -65,7 +66,7 @@ export function panel(page, select) {
   /** @param {Picture} picture */
   function attention({ Boxes, Edges }) {
     const boxes = Boxes.filter((it) => it.Origin || it.State === "down" || healthy(it) < it.Instances);
-    const parts = [...boxes, ...Edges.filter(isSick)].sort((a, b) => rank(a) - rank(b));
+    const parts = [...boxes, ...Edges.filter(isSick)].sort((a, b) => urgency(a) - urgency(b));
     const calm = Edges.length
       ? notice("good", "No edge is failing or denied.")
       : notice("idle", "There are no calls to judge.");
@@ -104,7 +105,7 @@ export function panel(page, select) {
     );
     const routes = detail?.Methods.length
       ? detail.Methods.map((it) => brief(it.Method, stateBadge(it), it))
-      : detail?.Routes.map((it) => brief(`${it.Route} from ${it.Source}`, stateBadge(it), it));
+      : detail?.Routes.map((it) => brief(`${routeName(it)} from ${it.Source}`, stateBadge(it), it));
     return [
       onset(box) && h("strong", { class: "onset bad" }, onset(box)),
       section("Instances", instances),
@@ -169,6 +170,18 @@ export function panel(page, select) {
   }
 
   return { element, update, selector };
+}
+
+/**
+ * Retries can hide a sick instance from its service's state.
+ * @param {Box | Arrow} part
+ */
+const urgency = (part) => Math.min(rank(part), ...(("Kind" in part && part.SickInstances) || []).map(rank));
+
+/** @param {Box} box */
+function sickInstances({ SickInstances: sick = [] }) {
+  const named = sick.slice(0, BRIEF_MAX).map((it) => `${it.ID} is ${it.State}`);
+  return sick.length > 0 && h("small", {}, named.join(", "), sick.length > BRIEF_MAX && ", and more");
 }
 
 /**

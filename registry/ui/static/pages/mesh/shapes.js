@@ -106,7 +106,8 @@ export function boxShapes(box) {
   const { X: x, Y: y, Width: width, Height: height } = box;
   const middle = y + height / 2;
   const room = width - 44;
-  const instances = box.Instances && box.Kind !== "folded" ? ` · ${healthy(box)} of ${box.Instances} up` : "";
+  const instances =
+    box.Instances && box.Kind !== "folded" ? ` · ${healthy(box)}/${box.Instances} healthy` : "";
   return [
     svg("rect", { x, y, width, height, rx: 10 }),
     svg("circle", { cx: x + 20, cy: middle, r: 12 }),

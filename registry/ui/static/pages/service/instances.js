@@ -85,7 +85,7 @@ function order({ Status, calls }) {
   if (Status === "critical") return rank({ State: "down" });
   if (calls && isSick(calls)) return rank(calls);
   if (!Status) return rank({ State: "idle" });
-  return rank({ State: Status === "warning" || calls?.EjectedBy ? "degraded" : "ok" });
+  return rank({ State: Status === "warning" ? "degraded" : "ok" });
 }
 
 /**

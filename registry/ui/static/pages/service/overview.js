@@ -3,7 +3,7 @@
 import { get, path } from "../../lib/api.js";
 import { h, redraw, stateful } from "../../lib/dom.js";
 import { historyChart } from "../../lib/history.js";
-import { serviceDetail } from "../../lib/instances.js";
+import { routeName, serviceDetail } from "../../lib/instances.js";
 import { link } from "../../lib/router.js";
 import { table } from "../../lib/table.js";
 import {
@@ -30,11 +30,11 @@ import { instanceTable } from "./instances.js";
 
 /** @type {Column<Route>[]} */
 const ROUTE_COLUMNS = [
-  { title: "Route", value: (it) => `${it.Route} ${it.Source} ${it.Target}`, cell: (it) => it.Route },
+  { title: "Route", value: (it) => `${it.Route} ${it.Source} ${it.Target}`, cell: routeName },
+  { title: "Caller", value: (it) => it.Source, cell: (it) => serviceLink(it.Source) },
   STATE_COLUMN,
   ...FIGURES,
-  { title: "Caller", value: (it) => it.Source, cell: (it) => serviceLink(it.Source) },
-  { title: "Target", value: (it) => it.Target },
+  { title: "Target", value: (it) => it.Target, cell: (it) => h("small", { class: "target" }, it.Target) },
 ];
 /** @type {Column<Method>[]} */
 const METHOD_COLUMNS = [{ title: "Method", value: (it) => it.Method }, STATE_COLUMN, ...FIGURES];

@@ -1,0 +1,122 @@
+"""Where calls fail, and since when, in Chromium on a running mesh. `--rewrite` also writes screenshots."""
+
+import itertools
+import re
+import time
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.browser import assert_accessible, visit
+from tests.support.mesh import wait_for
+from tests.support.sources import PROJECT
+from tests.ui.chain import running_chain
+
+pytestmark = pytest.mark.long
+
+STEP_S = 10  # of the history
+SCREENSHOT_S = 40  # of calls before and after the fault begins, so that the charts have a shape
+
+
+@pytest.fixture(scope="module")
+def chain(tmp_path_factory):
+    with running_chain(tmp_path_factory.mktemp("chain")) as running:
+        yield running
+
+
+def in_graph(tab, name):
+    return tab.get_by_role("application").get_by_role("button", name=re.compile(f"^{name}"))
+
+
+def steps(chain, service):
+    return chain.api("GET", f"mesh/history?service={service}")["Points"]
+
+
+def cell(table, row, column):
+    expect(table).to_be_visible()
+    titles = table.get_by_role("columnheader").all_text_contents()
+    return table.get_by_role("row", name=row).get_by_role("cell").nth(titles.index(column))
+
+
+def test_a_pooled_connection_is_an_edge_and_the_preview_names_it(tab, chain):
+    visit(tab, chain.ui + "mesh?window=10s")
+    label = in_graph(tab, "orders → db: ok").locator(".label")
+    expect(label).to_have_text(re.compile(r"1 connection[1-9][\d.]* k?B"))
+    label.click()
+    expect(tab.get_by_label("Details")).to_contain_text(re.compile(r"allowOpen1Bytes[1-9]"))
+    wait_for(lambda: any(it["Open"] for it in steps(chain, "db")), "the history has the connection")
+    expect(tab.get_by_role("img", name="Open: at most 1,")).to_be_visible()
+    tab.get_by_role("button", name="Edit intention").click()
+    tab.get_by_label("Action").select_option("deny")
+    expect(tab.locator(".preview .warn li")).to_contain_text("orders → db: 1 open connection")
+    expect(tab.locator(".caveats li")).to_contain_text(
+        [re.compile(r"begin at \d\d:\d\d:\d\d,"), "Only Weft's sidecars report"]
+    )
+
+
+def test_the_failing_instance_and_its_minute_are_one_click_away(tab, chain, request, tmp_path):
+    is_rewrite = request.config.getoption("--rewrite")
+    images = PROJECT / "docs/images" if is_rewrite else tmp_path
+    time.sleep(SCREENSHOT_S * is_rewrite)
+    wait_for(
+        lambda: sum(it["Requests"] > 0 for it in steps(chain, "payments")) >= 2, "the history has good steps"
+    )
+    began = int(time.time())
+    chain.payments_2 = itertools.cycle([500, 200, 500, 200, 200])
+    time.sleep(SCREENSHOT_S * is_rewrite)
+
+    visit(tab, chain.ui)
+    expect(tab.locator(".box.bad .name")).to_have_text(["web", "orders", "payments"])
+    expect(tab.locator(".box.origin")).to_have_text([re.compile("paymentsfailures begin here$")])
+    expect(tab.locator(".graph [tabindex='0']")).to_have_accessible_name(re.compile("→ .*: failing"))
+    findings = tab.get_by_label("Details").get_by_role("list").first
+    expect(findings.locator(".badge").last).to_have_text("denied")
+    expect(findings.get_by_role("listitem").first).to_contain_text(
+        re.compile("^payments.*Failures begin here.*payments-2 is failing")
+    )
+    findings.get_by_role("button").first.click()  # the only click
+    instances = tab.get_by_role("list", name="Instances").get_by_role("listitem")
+    expect(instances).to_have_text(
+        [re.compile("^payments-2failingFailing since"), re.compile("^payments-1passing")]
+    )
+    since = re.search(r"since (\d\d:\d\d:\d\d)", instances.first.inner_text())[1]
+    possible = range(began - STEP_S - 1, int(time.time()) + 1)
+    assert since in [time.strftime("%H:%M:%S", time.localtime(it)) for it in possible]
+    assert chain.mesh.registry.passing("payments") == ["payments-1", "payments-2"]
+    expect(tab.get_by_role("img", name=re.compile("^Failures: at most"))).to_be_visible()
+    assert_accessible(tab)
+    tab.screenshot(path=images / "ui-mesh.png")
+
+    tab.get_by_role("link", name="payments", exact=True).click()
+    expect(tab.locator(".stats")).to_contain_text("Healthy instances1 of 2")
+    health = cell(tab.get_by_role("table", name="Instances"), "payments-2", "Health")
+    expect(health).to_contain_text("Failing since")
+    expect(tab.get_by_role("table", name="Routes").locator(".badge")).to_have_text(["failing"])
+    assert_accessible(tab)
+    tab.set_viewport_size({"width": 1440, "height": tab.evaluate("() => document.body.scrollHeight")})
+    tab.screenshot(path=images / "ui-service.png")
+    for page, row, text in (
+        ("services", "payments", "1 of 2"),
+        ("node?name=vm-1", "payments-2", "failing"),
+        ("nodes", "vm-1", "12 of 15"),  # with the sidecars and the server
+    ):
+        visit(tab, chain.ui + page)
+        expect(tab.get_by_role("row", name=row).first).to_contain_text(text)
+
+    tab.set_viewport_size({"width": 390, "height": 844})
+    for page in "", "service?name=payments":
+        visit(tab, chain.ui + page)
+        assert tab.evaluate("() => document.documentElement.scrollWidth") <= 390
+
+
+def test_calls_to_a_hung_service_show_as_given_up(tab, chain):
+    chain.search_answers.clear()
+    visit(tab, chain.ui + "service?name=search&tab=tap")
+    tab.get_by_role("button", name="Start tap").click()
+    expect(tab.get_by_role("row", name="web → search").locator(".bad").first).to_have_text("given up")
+    visit(tab, chain.ui + "mesh?window=10s")
+    expect(in_graph(tab, "web → search: failing")).to_have_class(re.compile("bad"))
+    tab.get_by_label("As a table").check()
+    edges = tab.get_by_role("table", name="Edges")
+    expect(cell(edges, "web → search", "Given up")).to_have_text(re.compile(r"^[1-9][\d.]*%"))
+    expect(cell(edges, "web → search", "Errors")).to_have_text("0%")
