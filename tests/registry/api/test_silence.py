@@ -55,7 +55,7 @@ async def test_given_up_calls_colour_an_edge_and_quick_cancellations_only_if_nea
         assert found["hung"]["Why"] == "100 of 100 calls were given up without an answer"
 
 
-async def test_calls_that_wait_without_any_answer_fail_an_edge_until_one_comes(mesh, web):
+async def test_trap_47_calls_that_wait_fail_an_edge_until_an_answer_comes(mesh, web):
     await mesh.runs(3, (web, told(to("orders", waiting=8))))
     found = await mesh.edge()
     assert found["State"] == "ok" and found["Why"].startswith("8 calls are open, and none has an answer yet")
@@ -187,6 +187,13 @@ async def test_an_older_sidecar_gives_up_by_its_histogram_and_the_called_side_kn
     await mesh.runs(1, (web, told(*calls)), (db, told(by("web", ok=1, open=2, response_bytes=9))))
     assert await states(mesh) == {"hung": "failing", "hedged": "ok", "db": "ok"}
     assert pick((await edges(mesh))["db"], "Requests", "Open", "ResponseBytes") == (1, 2, 9)
+
+
+async def test_the_called_side_names_the_refusals_of_an_older_caller(mesh):
+    call = to("orders", ok=5, denied=5, reasons={}, fine_latency=b"")
+    web, orders = await mesh.sidecar("web"), await mesh.sidecar("orders")
+    await mesh.runs(1, (web, told(call)), (orders, told(by("web", ok=5, denied=5))))
+    assert pick(await mesh.edge(), "Requests", "Refused") == (10, 5)
 
 
 async def test_an_older_follower_still_reports_given_up_calls(mesh):
