@@ -134,7 +134,7 @@ class MirrorSender:
 
     def _ended(self, copy: Exchange, body: bytes) -> None:
         series, counters = self._copies.pop(copy)
-        if outcome_of(copy, 0.0).is_bad:
+        if copy.reason or outcome_of(copy, 0.0).is_bad:  # a copy that a sidecar refuses never arrives
             status = STATUSES[copy.grpc_status] if copy.grpc_status > 0 else copy.http_status
             self._fail(series, counters.failed, copy.reason or f"status {status}")
         else:

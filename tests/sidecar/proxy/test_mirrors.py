@@ -135,6 +135,18 @@ async def test_what_becomes_of_copies_is_no_caller_s_business(mirrored: Mirrored
     assert mirrored.engine.outbox.held == 0
 
 
+async def test_a_copy_that_the_called_sidecar_denies_has_failed(mirrored: Mirrored) -> None:
+    calls = await mirrored.calls()
+    mirrored.shadow.answer = answers(403)
+    await calls.many(2)
+    await until(lambda: mirrored.counted() == {"answered": 2}, "the application has answered")
+    denial = (":status", "403"), ("x-weft-reason", "denied")
+    mirrored.shadow.answer = lambda wire, sid: wire.headers(sid, denial, end=True)
+    await calls.many(3)
+    await until(lambda: sum(mirrored.counted().values()) == 5, "the sidecar has answered")
+    assert mirrored.counted() == {"answered": 2, "failed": 3}
+
+
 async def test_copies_end_when_nobody_answers_them(
     mirrored: Mirrored, monkeypatch: pytest.MonkeyPatch
 ) -> None:
