@@ -127,7 +127,7 @@ class Reporter:
     def read(self, state: State, message: Measurements) -> Report:
         """Raises InvalidMeasurement."""
         found = Report(list(self.count(state, message)), list(parts_of_sidecar(message, self.service)))
-        if received := [tally for edge, tally in found.calls if edge.inbound]:
+        if received := [tally for edge, tally in found.calls if edge.inbound and not _is_refused(tally)]:
             found.parts.append((Part(INSTANCE, self.service, self.instance), Tally.of(received)))
         if message.instances:
             found.parts.extend(self._troubles(state, message, found.calls))
@@ -240,6 +240,11 @@ class Reporter:
             self._target = next((it.target for it in versions if entry and it.keeps(row_of(entry))), "")
             self._stamp = stamp
         return self._target
+
+
+def _is_refused(tally: Tally) -> bool:
+    """The calls of a denied caller never reach the instance, and must not thin out its failures."""
+    return 0 < tally.ended == tally.refused and not tally.open
 
 
 def is_in_mesh(state: State, service: str) -> bool:

@@ -101,6 +101,14 @@ async def test_one_failing_instance_is_found_with_the_time_when_it_began(mesh):
     assert unix((await mesh.get("service/stock"))["FailingSince"]) == onset + 300
 
 
+async def test_a_denied_caller_does_not_hide_the_failures_of_an_instance(mesh):
+    stock = await mesh.sidecar("stock")
+    await mesh.intend("batch", "stock", "deny")
+    await mesh.runs(30, (stock, told(by("web", failed=2), by("batch", denied=98))))
+    (instance,) = (await mesh.get("service/stock"))["Instances"]
+    assert pick(instance, "State", "ErrorRate") == ("failing", 1)
+
+
 async def test_old_noise_does_not_date_an_outage(mesh):
     web = await mesh.sidecar("web")
     await mesh.runs(100, (web, told(to("orders", ok=98, failed=2))), period_s=10)
