@@ -72,7 +72,8 @@ FILES = {
     "storefront.json": guides.file("traefik", "storefront.json"),
     "corp.json": json.dumps({"JWTValidationPubKeys": [_KEY.decode()], "ClaimMappings": {"name": "name"}}),
 }
-EXAMPLES = [line for line in examples() if line.split()[1] not in ELSEWHERE]
+EXAMPLES = [line for line in examples() if line.split()[1] not in ELSEWHERE and "<<" not in line]
+"""A here-document needs a shell. `test_getting_started.py` pastes the page that has one."""
 
 
 @pytest.fixture(scope="module")

@@ -1,4 +1,4 @@
-"""The commands of docs/getting-started.md work when pasted in one go; only ports are this test's."""
+"""The commands of the first steps and of the canary guide work when pasted in one go, on other ports."""
 
 import os
 import re
@@ -7,24 +7,37 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.sources import PROJECT
 
-PAGE = PROJECT / "docs" / "getting-started.md"
 DEADLINE_S = 180
-PORTS = ("9080", "9081", "9082")
+
+
+def commands_of(page: str, *ports: str) -> str:
+    text = (PROJECT / "docs" / page).read_text()
+    typed = "".join(re.findall(r"^```(?:ba)?sh\n(.*?)^```", text, re.M | re.S))
+    for port in ports:
+        typed = re.sub(rf"\b{port}\b", str(free_port()), typed)
+    return re.sub("weft run", lambda it: f"{it[0]} {sidecar_port_flag()}", typed)
 
 
 def test_what_the_page_says_to_type_works(tmp_path: Path) -> None:
-    typed = "".join(re.findall(r"^```bash\n(.*?)^```", PAGE.read_text(), re.M | re.S))
-    for port in PORTS:
-        typed = typed.replace(port, str(free_port()))
-    typed = re.sub("weft run", lambda it: f"{it[0]} {sidecar_port_flag()}", typed)
+    typed = commands_of("getting-started.md", "9080", "9081", "9082")
     code, out, err = pasted(typed, checkout(tmp_path))
     assert code == 0, out + err
     assert 'instance: "orders"' in out or 'instance: "orders-1"' in out, out + err
     assert "PERMISSION_DENIED" in out, out + err
     assert out.rstrip().endswith("passing"), out + err
+
+
+@pytest.mark.long
+def test_the_canary_guide_works_from_the_command_line_alone(tmp_path: Path) -> None:
+    typed = commands_of("guides/canaries.md", "9001", "9002", "9100")
+    code, out, err = pasted(f". .venv/bin/activate\n{typed}", checkout(tmp_path))
+    assert code == 0, out + err
+    assert re.search("promoted.*rolled back.*wrong prices", out, re.S), out + err
 
 
 def checkout(folder: Path) -> Path:
