@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING
 
 from ..errors import NotParsed
 from ..policy.local_replies import LOCAL_REPLIES
-from .detect import Choose, detect_protocol, hand_over
+from .detect import Choose, DetectedProtocol, detect_protocol, hand_over
 from .http1_downstream import Http1Downstream
 from .tcp import TcpDownstream
 
@@ -34,15 +34,30 @@ class AwaitedRequest(Http1Downstream):
 
 
 class PresumedTcp(TcpDownstream):
-    """A silent caller that may wait for a server's greeting. Only the called sidecar knows whether rules
-    there read requests. If it says so, the caller's request is awaited after all."""
+    """A silent caller that may wait for a server's greeting.
+
+    It is served as HTTP after all if it speaks HTTP before the server greets. The same holds if the called
+    sidecar says that its rules read requests.
+    """
 
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
         super().__init__(outbox, manager)
         self._choose = choose
         self._said = b""  # before the stream was opened; its window bounds this
+        self._is_silent = True  # in both directions
+
+    def write(self, data: bytes) -> None:
+        self._is_silent &= not data
+        super().write(data)
 
     def data_received(self, data: bytes) -> None:
+        if self._is_silent and not self.closing and (transport := self.aio) is not None:
+            self._is_silent = False
+            if (found := detect_protocol(data)) in (DetectedProtocol.HTTP1, DetectedProtocol.HTTP2):
+                self.aio = None
+                self.connection_lost(None)
+                hand_over(transport, self._choose(found), data)
+                return
         if not self.answering:
             self._said += data
         super().data_received(data)

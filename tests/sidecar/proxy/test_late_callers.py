@@ -14,6 +14,7 @@ from sidecar.config.traffic import Route
 from sidecar.h2.frames import PREFACE
 from sidecar.proxy import detect
 from sidecar.proxy.late_callers import AwaitedRequest
+from sidecar.telemetry.stats import OUTCOME
 from tests.sidecar.proxy.test_http1_upgrade import OK, Seen
 from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
 from tests.support.ingress import gateway, listener, route, running_edge
@@ -23,6 +24,7 @@ from tests.support.service import allow, prefix, rule
 from tests.support.switch import cuts, seconds_pass, with_rules
 from tests.support.waiting import until
 from tests.support.wire import dial, settings
+from weft.kernel.outcomes import NO_GRPC_STATUS
 
 MKCOL = b"MKCOL /dav HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n"
 ONLY_HTTP = ("a router", "permissions", "http", "grpc")
@@ -88,6 +90,27 @@ async def test_trap_14_late_bytes_that_do_not_parse_are_refused(why: str) -> Non
             assert await reader.read() == b""
         assert not there.orders.apps.tcp.connections()
         assert why != "a router" or cuts(there.web) == {"not_parsed": 1}
+
+
+@pytest.mark.parametrize("greeting", [b"", b"220 ready\r\n"])
+async def test_a_late_request_counts_as_one_unless_the_server_spoke_first(greeting: bytes) -> None:
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(greeting)
+        with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 500 Oops\r\nContent-Length: 0\r\n\r\n")
+
+    async with (
+        raw_app(serve) as app,
+        pair(app, protocol=Protocol.UNKNOWN, app_protocol=Protocol.UNKNOWN) as there,
+        calling(there.port) as (reader, writer),
+    ):
+        await until(there.orders.apps.tcp.connections, "the connection passes as TCP")
+        await reader.readexactly(len(greeting))
+        writer.write(MKCOL)
+        assert (await reader.read()).startswith(b"HTTP/1.1 500 ")
+        counted = there.web.telemetry.all_series.values()
+        assert sum(it.ended[OUTCOME[500] + NO_GRPC_STATUS] for it in counted) == (0 if greeting else 1)
 
 
 async def test_a_late_client_of_an_ingress_may_speak_http2(tmp_path: Path) -> None:
