@@ -336,6 +336,7 @@ class Connection:
                     self.abuse.dribbled()
                 if stream.left >= 0:
                     stream.left -= passed
+                    stream.grew_at = self.outbox.now
                     if stream.left < 0 or (end and stream.left):
                         self.on_stream_fault(
                             stream, ErrorCode.PROTOCOL_ERROR, "content-length differs from the DATA sent"

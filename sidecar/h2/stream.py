@@ -42,7 +42,7 @@ class Stream:
 
     # Slots: -0.2 µs per request against a dict, and the fields read together lie together.
     __slots__ = (
-        "conn", "credited", "headed", "left", "owed", "parked", "parked_bytes", "peer", "prepaid",
+        "conn", "credited", "grew_at", "headed", "left", "owed", "parked", "parked_bytes", "peer", "prepaid",
         "recv_window", "replay", "replay_bytes", "sid", "state", "window",
     )  # fmt: skip
 
@@ -50,6 +50,7 @@ class Stream:
     peer: "Stream"
     parked: "deque[Parked] | None"
     replay: list[bytes] | None
+    grew_at: float  # when the last part of a message of a declared length came; unset for other messages
 
     def __init__(self, conn: "Connection", sid: int, window: int) -> None:
         self.conn = conn

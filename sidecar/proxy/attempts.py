@@ -20,7 +20,7 @@ from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.retry import NO_POLICY, PUSHBACK, backoff_s
 from ..policy.timeouts import has_run_out, of_request
 from .cuts import log_rarely, report_cut
-from .exchange import Exchange, answer, cut_off, needs_half, waiting_half
+from .exchange import DENIAL_CODE, DENIED, Exchange, answer, cut_off, needs_half, waiting_half
 from .failover import has_refuge
 from .request_state import RequestState, request_state_of, schedule, wait
 
@@ -141,8 +141,12 @@ def wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
 
 def reset(upstream: "Upstream", stream: Stream, code: int) -> None:
     """The instance reset the stream before the response was whole."""
-    kind = failures.kind_of_reset(code, cast(Exchange, stream.peer).answered)
-    _stream_failed(upstream, stream, kind, code)
+    exchange = cast(Exchange, stream.peer)
+    if code == DENIAL_CODE and exchange.answered and upstream.proven is not None and not exchange.plan.grpc:
+        upstream.take_back(stream)
+        answer(exchange, DENIED)
+    else:
+        _stream_failed(upstream, stream, failures.kind_of_reset(code, exchange.answered), code)
 
 
 def above_goaway(upstream: "Upstream", stream: Stream) -> None:

@@ -27,8 +27,8 @@ from ..policy.timeouts import read as read_timeout
 from ..telemetry.stats import OUTCOME
 from . import endings
 from .cuts import report_cut
-from .exchange import Exchange, Plan, answer, cut_off, end_upstream, release_replay
-from .open_streams import LONG_S
+from .exchange import Exchange, Plan, answer, cut_off, end_upstream, notes_of, release_replay
+from .open_streams import LONG_S, has_stalled
 from .refusals import TOO_LARGE, refuse_unplanned
 
 if TYPE_CHECKING:
@@ -460,6 +460,8 @@ class Downstream(Connection, asyncio.Protocol):
 
     def _cancelled(self, exchange: Exchange, code: int) -> None:
         """The caller does not want it any more, or went away."""
+        if has_stalled(exchange, self.outbox.now):
+            notes_of(exchange).is_stalled = True
         discard(exchange, self.outbox)
         exchange.state = CLOSED
         if exchange.grpc_status < 0 and exchange.http_status < 400:  # an error that was answered stands

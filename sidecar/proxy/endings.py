@@ -13,12 +13,13 @@ from weft.kernel.outcomes import CANCELLED, NO_GRPC_STATUS, NO_STATUS_CLASS, OK,
 
 from ..telemetry.stats import CLASSES, OUTCOME, Direction, Series
 from . import attempts, open_streams
-from .exchange import Exchange
+from .exchange import DENIED, Exchange
 
 if TYPE_CHECKING:
     from ..telemetry.stats import Methods
 
 _CUT_OFF = NO_STATUS_CLASS, NO_GRPC_STATUS
+_DENIED = outcomes.CLIENT_ERRORS, NO_GRPC_STATUS
 _UNIMPLEMENTED = STATUSES.index("UNIMPLEMENTED")
 
 
@@ -44,8 +45,11 @@ def count(exchange: Exchange, seconds: float) -> None:
 def statuses_of(exchange: Exchange) -> tuple[int, int]:
     """The status class and the gRPC status that the call is counted with."""
     http_status, grpc_status, is_grpc = exchange.http_status, exchange.grpc_status, exchange.plan.grpc
-    if exchange.notes is not None and exchange.notes.is_cut and not (is_grpc and grpc_status in FAILED):
-        return _CUT_OFF
+    if (notes := exchange.notes) is not None:
+        if notes.is_cut and not (is_grpc and grpc_status in FAILED):
+            return _DENIED if exchange.reason == DENIED.reason else _CUT_OFF
+        if notes.is_stalled and grpc_status == CANCELLED:
+            return NO_STATUS_CLASS, CANCELLED
     if is_grpc and http_status == 200 and grpc_status == NO_GRPC_STATUS:  # the trailers are missing
         return _CUT_OFF
     return outcomes.class_of(http_status), grpc_status

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import quote
 
 from ..config.traffic import RetryPolicy
+from ..errors import CallerDenied
 from ..h2 import frames
 from ..h2.block import Block, Field
 from ..h2.connection import REPLAY_BYTES_MAX
@@ -16,7 +17,7 @@ from ..h2.outbox import NEVER
 from ..h2.settings import STREAM_WINDOW_BYTES
 from ..h2.stream import CLOSED, GONE, RECV_DONE, SENT_DONE, Stream, no_connection
 from ..policy.header_edits import HeaderEditor
-from ..policy.local_replies import DEADLINE_EXCEEDED, NOT_RESET, LocalReply
+from ..policy.local_replies import DEADLINE_EXCEEDED, LOCAL_REPLIES, NOT_RESET, LocalReply
 from ..policy.retry import RetryBudget
 from ..telemetry.stats import Series
 
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
 
 # gRPC's PROTOCOL-HTTP2: grpc-message is percent-encoded, printable ASCII stays but for "%".
 _PRINTABLE = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
+DENIED = LOCAL_REPLIES[CallerDenied]
+DENIAL_CODE = ErrorCode.INADEQUATE_SECURITY  # resets an answered stream; gRPC reads it as PERMISSION_DENIED
 _NO_SHADOWS: Mapping["Pool", "Plan"] = {}
 _CONNECT = b":method", b"CONNECT"
 NEVER_USUAL = -2  # no call ends with this gRPC status
@@ -69,11 +72,14 @@ class Plan:
 class Notes:
     """What the figures need to know of a call that lasts long or ends badly."""
 
-    __slots__ = ("is_cut", "is_drained", "request_bytes", "response_bytes", "sent_at", "waited_for")
+    __slots__ = (
+        "is_cut", "is_drained", "is_stalled", "request_bytes", "response_bytes", "sent_at", "waited_for",
+    )  # fmt: skip
 
     def __init__(self) -> None:
         self.is_cut = False  # the caller got a reset in place of an answer, or of its end
         self.is_drained = False  # our own drain cut it, so no instance is to blame
+        self.is_stalled = False  # the caller left while an answer of a declared length stood still
         self.waited_for: Endpoint | None = None  # it ended before there was a connection to this instance
         self.request_bytes = self.response_bytes = 0  # counted so far
         self.sent_at = -NEVER  # when the request's bytes were last seen to grow
@@ -198,7 +204,8 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: s
         else:  # RFC 9113 section 8.1: the caller may stop sending without having failed
             exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
     else:
-        cut_off(exchange, ErrorCode.INTERNAL_ERROR, how.grpc_status)
+        code = DENIAL_CODE if how.reason == DENIED.reason else ErrorCode.INTERNAL_ERROR
+        cut_off(exchange, code, how.grpc_status)
 
 
 def _ending(exchange: Exchange, how: LocalReply, message: str) -> tuple[Field, ...]:

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+from weft.kernel.outcomes import GIVEN_UP_S
+
 from ..h2.settings import STREAM_WINDOW_BYTES
 from ..h2.stream import RECV_DONE
 from ..telemetry.stats import Direction, Gauges, Methods
@@ -20,11 +22,26 @@ def look(exchanges: Iterable[Exchange], now: float, methods: Methods, gauges: Ga
         count_bytes(exchange)
         if notes.request_bytes > sent:
             notes.sent_at = now
-        is_uploading = not (plan.is_tunnel or exchange.state & RECV_DONE) and now - notes.sent_at < LONG_S
-        waiting = int(not exchange.answered and not is_uploading)
+        waiting = int(has_stalled(exchange, now) or _awaits_answer(exchange, now - notes.sent_at))
         gauges.add(plan.series, 1, waiting)
         if plan.grpc and plan.series.call.direction is Direction.INBOUND:
             gauges.add(methods.of(exchange.block.head.path, may_add=True), 1, waiting)
+
+
+def _awaits_answer(exchange: Exchange, since_sent_s: float) -> bool:
+    has_sent_all = bool(exchange.state & RECV_DONE)
+    if not exchange.answered:
+        return exchange.plan.is_tunnel or has_sent_all or since_sent_s >= LONG_S
+    # The kernel accepts connections for a frozen server. A live one closes once its client has closed.
+    return exchange.plan.is_tunnel and has_sent_all and not notes_of(exchange).response_bytes
+
+
+def has_stalled(exchange: Exchange, now: float) -> bool:
+    """Whether an answer stands still short of its declared length, though the caller reads what comes."""
+    half = exchange.peer
+    if not exchange.answered or half.left <= 0 or half.recv_window <= 0 or exchange.parked is not None:
+        return False
+    return now - half.grew_at >= max(GIVEN_UP_S, min(LONG_S, (now - exchange.started) / 2))
 
 
 def count_bytes(exchange: Exchange) -> None:

@@ -288,7 +288,7 @@ class Upstream(Connection, asyncio.Protocol):
             if head.status in NO_CONTENT or plan.head_only:
                 stream.left = 0  # RFC 9110 section 6.4.1: whatever content-length says, no content
             elif head.content_length >= 0:
-                stream.left = head.content_length
+                stream.left, stream.grew_at = head.content_length, self.outbox.now
                 if end and stream.left:
                     self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "content-length without DATA")
                     return

@@ -231,6 +231,54 @@ async def test_a_call_that_a_drain_cuts_has_failed_and_blames_no_instance(world:
     assert (outcomes(*told.calls), list(told.instances)) == ({"failed": 1}, [])
 
 
+@pytest.mark.parametrize(
+    ("length", "waits_s", "goes_on", "word"),
+    [
+        ("99", 1, False, "given_up"),
+        ("99", 0.16, False, "given_up"),
+        ("99", 0.14, False, "cancelled"),
+        ("99", 1, True, "cancelled"),
+        ("", 1, False, "cancelled"),
+    ],
+)
+async def test_a_body_that_stalls_short_of_its_length_is_no_answer(world, length, waits_s, goes_on, word):
+    def app(wire: Wire, sid: int) -> None:
+        wire.headers(sid, [(":status", "200"), *[("content-length", length)] * bool(length)])
+        wire.data(sid, b"some")
+
+    calls = await world.start(app)
+    sid = calls.begin(get(), b"")
+    await until(lambda: calls.wire.heard(sid).data, "the body has begun")
+    world.clock.now += waits_s
+    for side in (world.caller, world.callee):
+        assert sum(it.waiting for it in side.take().calls) == (waits_s == 1 and length != "")
+    if goes_on:
+        world.app.wires[-1].data(1, b"more")
+        await until(lambda: calls.wire.heard(sid).data == b"somemore", "the body goes on")
+    calls.wire.reset(sid)
+    await world.agree_on(word)
+
+
+async def test_a_download_that_its_caller_does_not_read_is_not_waiting(world: World):
+    async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 99000000\r\n\r\n" + bytes(30_000_000))
+        await reader.read()
+
+    async with raw_app(app) as address:
+        await world.start(address, Protocol.HTTP)
+        async with calling(world.port) as (reader, writer):
+            writer.write(GET)
+            await reader.readuntil(b"\r\n\r\n")
+            still = 0
+            while still < 3:
+                await asyncio.sleep(0.02)
+                world.clock.now += 1
+                told = [it for side in (world.caller, world.callee) for it in side.take().calls]
+                assert [it.waiting for it in told] == [0, 0]
+                still = 0 if any(it.response_bytes for it in told) else still + 1
+
+
 async def test_a_grpc_answer_without_trailers_has_failed(world: World):
     await (await world.start(answers(200, b"body"))).make()
     await world.agree_on("failed")
@@ -308,7 +356,7 @@ async def test_an_upload_waits_only_once_it_stands_still(world: World):
 
 
 @pytest.mark.parametrize("is_pooled", [True, False])
-async def test_a_tcp_connection_is_open_and_never_waits(world: World, is_pooled: bool):
+async def test_a_tcp_connection_is_open_and_does_not_wait(world: World, is_pooled: bool):
     async def doubles(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(99):
             writer.write(data * 2)
@@ -351,6 +399,37 @@ async def test_a_tcp_reset_is_a_failure_only_if_the_caller_sees_it(world: World,
             told = await world.caller.ended()
         assert (outcomes(*told.calls), len(told.instances)) == ({word: 1}, word == "failed")
         assert outcomes(*(await world.callee.ended()).calls) == {"ok": 1}
+
+
+async def test_a_tcp_connection_waits_if_its_client_left_and_its_server_is_frozen(world: World):
+    listener = world.closing.enter_context(socket.create_server(("127.0.0.1", 0)))
+    await world.start(Address(*listener.getsockname()), Protocol.TCP)
+    async with calling(world.port) as (_, writer):
+        writer.write(b"\0\1\2")
+        await until(world.orders.apps.tcp.connections, "the kernel has accepted")
+        world.clock.now += 1
+        await until(lambda: [it.waiting for it in world.caller.take().calls] == [0], "the stream is open")
+    for side in (world.caller, world.callee):
+        await until(lambda: [it.waiting for it in side.take().calls] == [1], "it waits")  # noqa: B023
+
+
+async def test_a_connection_that_a_new_denial_cuts_is_denied_and_blames_no_instance(world: World):
+    async def echoes(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while data := await reader.read(99):
+            writer.write(data)
+
+    async with raw_app(echoes) as app:
+        await world.start(app, Protocol.TCP)
+        async with calling(world.port) as (reader, writer):
+            writer.write(b"\0\1\2")
+            await reader.readexactly(3)
+            world.orders.swap(with_rules(world.orders.snapshot, Rule("deny", "web", "dc1.weft", "", False)))
+            with pytest.raises(ConnectionResetError):
+                await reader.read()
+    for side in (world.caller, world.callee):
+        told = await side.ended()
+        (call,) = told.calls
+        assert (outcomes(call), call.reasons) == ({"client_error": 1}, {"denied": 1}) and not told.instances
 
 
 async def test_a_websocket_is_open_and_its_bytes_count(world: World):
