@@ -15,7 +15,7 @@ EDGES_MAX = 100
 BLIND_NOTES = (
     "Only Weft's sidecars report: calls that pass none are missing, as from Envoy or a proxyless application "
     "to another.",
-    "Sidecars and servers up to 0.2.0 report no open connections.",
+    "Sidecars and servers of an older version may report no open connections.",
     "Calls from a peer count as the called sidecar reports them. A peer's intentions decide calls to it.",
 )
 

@@ -14,6 +14,7 @@ LATE_S = 3  # a sample holds so much longer than its period: a follower passes i
 STALL_S = 5  # calls hang if they wait so long, and their group gets no answer meanwhile
 MEMORY_S = 60  # so long an answer excuses the calls that waited beside it
 WATCH_S = 300  # a caller that waits so long does it on purpose, as for the first event of a watch
+PILE_RISES = 10  # calls hang beside answered ones if so many reports show more of them, and none fewer
 SAMPLE_GAUGES_MAX = 1000  # of one sidecar, which thus fit into one report of its server
 GAUGES_MAX = 200_000  # of all sidecars, each some 150 bytes
 
@@ -54,15 +55,24 @@ class _Wait:
     watches: int = 0  # so many have waited for WATCH_S
     lasting: int = 0  # so many have waited since `lasting_since_s`
     lasting_since_s: float = 0.0
+    rises: int = 0  # since a waiting call last ended
+    risen_s: float = 0.0
 
     @property
     def stalled(self) -> int:
+        has_slow_answers = self.patience_s > STALL_S
+        if self.rises >= PILE_RISES and self.reported_s - self.risen_s < MEMORY_S and not has_slow_answers:
+            return self.waiting - self.watches
         quiet_s = self.reported_s - self.quiet_since_s
         if quiet_s < self.patience_s:
             return 0
         return self.waiting - max(self.watches, self.excused if quiet_s < MEMORY_S else 0)
 
-    def change(self, now_s: float, gain: int) -> None:
+    def change(self, now_s: float, gain: int, *, is_rise: bool) -> None:
+        if is_rise:
+            self.rises, self.risen_s = self.rises + 1 if now_s - self.risen_s < MEMORY_S else 1, now_s
+        elif gain < 0:
+            self.rises = 0
         begins_to_wait = gain > 0 and self.waiting <= max(self.excused, self.watches) and not self.stalled
         if begins_to_wait or (self.is_sending and not gain):
             self.quiet_since_s = now_s
@@ -110,16 +120,18 @@ class Gauges:
             for key, (_, waiting) in gauges.items():
                 if waiting:
                     gains[key.group] = gains.get(key.group, 0) + sign * waiting
+        # Callers that start one by one, each with its watch, make no pile.
+        waited = {key.group for key, it in old.items() if it[1] and isinstance(key, Edge) and not key.inbound}
         for group, gain in gains.items():
-            self._change(now_s, group, gain)
+            self._change(now_s, group, gain, is_rise=gain > 0 and group in waited)
 
-    def _change(self, now_s: float, group: Hashable, gain: int) -> None:
+    def _change(self, now_s: float, group: Hashable, gain: int, *, is_rise: bool) -> None:
         wait = self._waits.get(group)
         if wait is None:
             if gain <= 0 or len(self._waits) >= GAUGES_MAX:
                 return
             wait = self._waits[group] = _Wait(now_s, now_s)
-        wait.change(now_s, gain)
+        wait.change(now_s, gain, is_rise=is_rise)
 
     def expire(self, now_s: float) -> None:
         for stream in [stream for stream, (until_s, _) in self._samples.items() if until_s <= now_s]:

@@ -7,7 +7,7 @@ from .flows import Figures, Flow, Pair, Steps
 from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .verdict import Health, sickness
 
-CALM_STEPS = 6  # so many steps with calls below the run's level end it
+CALM_STEPS = 6  # so many steps below the run's level end it
 MISSED_FAILURES = 5  # it ends sooner if clean calls lack so many failures; chance does that once in 150 times
 
 
@@ -34,15 +34,17 @@ class _Run:
 class Onsets:
     """A flow has one run for being at least degraded, and one for failing: old noise must not date an outage.
 
-    Steps without calls do not end a run, because an ejected instance gets none.
+    The time of an ejection does not end a run, because an ejected instance gets no calls.
     """
 
     def __init__(self) -> None:
         self._runs: dict[Health, dict[Pair, _Run]] = {Health.FAILING: {}, Health.DEGRADED: {}}
 
-    def record(self, flows: Sequence[Flow], at_s: float) -> Steps[None]:
+    def record(self, flows: Sequence[Flow], at_s: float, ejected: Container[Pair] = ()) -> Steps[None]:
         """Takes the step that begins at `at_s`."""
         for level, runs in self._runs.items():
+            for pair, it in runs.items():
+                it.calm_steps += pair not in ejected
             for flow in flows:
                 pair, sick = flow[:2], sickness(flow.figures)
                 run = runs.get(pair)
@@ -52,7 +54,6 @@ class Onsets:
                     run.last_s, run.calm_steps = at_s, 0
                     run.count(flow.figures)
                 elif run and (flow.figures.requests or flow.figures.open):
-                    run.calm_steps += 1
                     run.count(flow.figures)
             yield
             self._runs[level] = {

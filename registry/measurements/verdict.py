@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import orjson
 
+from weft.kernel.outcomes import GIVEN_UP_S
 from weft.kernel.peers import split_qualified
 
 from ..catalog.state import State
@@ -155,9 +156,10 @@ def was_denied(figures: Figures) -> bool:
 def why(figures: Figures, health: Health, rule: Rule | None = None, *, is_allowed: bool = False) -> str:
     """One line for people. It begins with the cause of the state. `is_allowed` is as in `health_of`."""
     of_all, denied = f"of {figures.requests:,} calls", _denied(figures)
+    is_quick = 2 * figures.given_up > figures.requests and figures.p50_us < GIVEN_UP_S * 1e6
     counts = {
         "failed": (figures.errors, _main_reason(figures, _is_failure)),
-        "were given up": (figures.given_up, " without an answer"),
+        "were cancelled quickly," if is_quick else "were given up": (figures.given_up, " without an answer"),
         "were refused": (figures.refused - denied, _main_reason(figures, _is_other_refusal)),
         "were denied": (denied, " earlier" if is_allowed and health is Health.OK else ""),
     }

@@ -89,7 +89,7 @@ class TrafficStore:
     def _record(self, until_s: float) -> Steps[None]:
         step = yield from self._traffic(self._recorded_s, until_s, STEP_S)
         yield from self._onsets[0].record(step.flows, step.since_s)
-        yield from self._onsets[1].record(step.instances, step.since_s)
+        yield from self._onsets[1].record(step.instances, step.since_s, step.ejected)
         step = replace(step, flows=[self._with_dead_ends(it) for it in step.flows])
         yield from self.history.record(self._dated(step))
 

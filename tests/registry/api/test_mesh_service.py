@@ -109,6 +109,14 @@ async def test_a_denied_caller_does_not_hide_the_failures_of_an_instance(mesh):
     assert pick(instance, "State", "ErrorRate") == ("failing", 1)
 
 
+async def test_an_old_failure_does_not_date_an_outage_after_minutes_without_calls(mesh):
+    failing = await mesh.sidecar("web"), told(to("orders", failed=10))
+    await mesh.runs(10, failing, period_s=10)
+    await mesh.runs(290, period_s=10)
+    await mesh.runs(20, failing, period_s=10)
+    assert unix((await mesh.get("service/orders"))["FailingSince"]) == await begin(mesh) + 300
+
+
 async def test_old_noise_does_not_date_an_outage(mesh):
     web = await mesh.sidecar("web")
     await mesh.runs(100, (web, told(to("orders", ok=98, failed=2))), period_s=10)

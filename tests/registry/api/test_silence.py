@@ -53,6 +53,7 @@ async def test_given_up_calls_colour_an_edge_and_quick_cancellations_only_if_nea
             "rare": ("ok", 0, 0),
         }
         assert found["hung"]["Why"] == "100 of 100 calls were given up without an answer"
+        assert found["hasty"]["Why"] == "91 of 100 calls were cancelled quickly, without an answer"
 
 
 async def test_trap_47_calls_that_wait_fail_an_edge_until_an_answer_comes(mesh, web):
@@ -75,6 +76,24 @@ async def test_a_service_that_hangs_after_slow_answers_fails(mesh, web):
     assert await states(mesh) == {"pool": "failing", "lone": "ok"}
     await mesh.runs(gauges.MEMORY_S, hung)
     assert await states(mesh) == {"pool": "failing", "lone": "failing"}
+
+
+async def test_calls_that_pile_up_beside_answered_ones_hang(mesh, web):
+    for second in range(1, 13):
+        piles = to("half", ok=2, waiting=2 * second)
+        varies = to("busy", ok=2, waiting=second + second % 2 * 3)
+        await mesh.runs(1, (web, told(piles, varies, to("polls", ok=2, seconds=9, waiting=second))))
+    assert await states(mesh) == {"half": "failing", "busy": "ok", "polls": "ok"}
+    await mesh.runs(1, (web, told(to("half", ok=9, waiting=20))))
+    assert (await states(mesh))["half"] == "ok"
+
+
+async def test_callers_that_each_begin_one_watch_make_no_pile(mesh):
+    db, started = await mesh.sidecar("db"), []
+    for number in range(1, 13):
+        started.append((await mesh.sidecar("web", f"web-{number}"), told(to("db", ok=1, waiting=1))))
+        await mesh.runs(1, *started, (db, told(by("web", ok=number, waiting=number))))
+    assert pick(await mesh.get("service/db"), "State", "Waiting", "SickInstances") == ("ok", 12, [])
 
 
 async def test_an_answered_long_poll_and_a_moving_upload_do_not_hang(mesh, web):
