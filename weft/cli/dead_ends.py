@@ -44,6 +44,15 @@ def findings(rows: list[Row], known: Iterable[str], remedies: Remedies) -> Itera
     yield from bounded(found, remedies.reader("graph"))
 
 
+def misspelt(services: Iterable[Row], known: Iterable[str]) -> Iterator[Finding]:
+    """Upstreams that name no service, but nearly one. Notes, because a service may exist only as a route."""
+    for proxy in (it.get("Proxy") or {} for it in services):
+        for upstream in proxy.get("Upstreams") or ():
+            name, caller = upstream["DestinationName"], proxy["DestinationServiceName"]
+            if not upstream.get("DestinationPeer") and (near := hint(name, known)):
+                yield Finding("note", f"{caller} has the upstream {name}, which is not registered{near}")
+
+
 def _remedy(row: Row, remedies: Remedies) -> tuple[Step, ...]:
     if _is_denied(row):
         return tuple(remedies.operator(_allowing(it, row)) for it in row["Callers"][:SHOWN_MAX])

@@ -65,8 +65,9 @@ def look(
             yield from mesh.out_of_reach(services.values(), node["Addr"], [it["Address"] for it in nodes])
         yield from _mesh(questions, members or [], explained, remedies)
         if (rows := questions.get(dead_ends.PATH, "routes")) is not None:
-            known = questions.get("/v1/catalog/services", "services") if rows else None
+            known = questions.get("/v1/catalog/services", "services") if rows or services else None
             yield from dead_ends.findings(rows, known or (), remedies)
+            yield from bounded(dead_ends.misspelt(services.values(), known or ()), remedies.reader("graph"))
         yield from _peers(questions, services, remedies)
     else:
         questions.why_missing = questions.asked.why_missing(is_empty=True)

@@ -73,16 +73,21 @@ def activity(figures: Figures) -> str:
 def origins(graph: Graph) -> Iterator[str]:
     """A line for each service where failures begin."""
     for service in sorted((it for it in graph["Services"] if it.get("Origin")), key=lambda it: -bad_rate(it)):
-        began = since(service, graph["Until"])
+        began = since(service, graph)
         yield f"failures begin at {service['Name']}{began and ', '}{began}"
 
 
-def since(figures: Figures, until: str) -> str:
-    """As in "since 18:25:10Z (4m10s)". `--at` reads that time. Empty if nothing fails."""
+def since(figures: Figures, graph: Graph) -> str:
+    """As in "since 18:25:10Z (4m10s)". `--at` reads that time. Empty if nothing fails.
+
+    The failures of a long window may have ended, so they get no duration.
+    """
     if not figures.get("FailingSince"):
         return ""
     began = datetime.fromisoformat(figures["FailingSince"])
-    lasts_s = max(0, round((datetime.fromisoformat(until) - began).total_seconds()))
+    if parse_duration_s(graph["Window"]) > 60:
+        return f"from {began:%H:%M:%S}Z, perhaps no longer"
+    lasts_s = max(0, round((datetime.fromisoformat(graph["Until"]) - began).total_seconds()))
     return f"since {began:%H:%M:%S}Z ({format_duration(lasts_s)})"
 
 

@@ -6,6 +6,7 @@ import click
 
 from ..kernel.peers import qualified, split_qualified
 from .api_client import ApiClient, ApiError, takes_address
+from .near_names import warn_of_unknown
 from .output import show, show_result, takes_format
 
 EXACT = "/v1/connect/intentions/exact"
@@ -40,6 +41,7 @@ def create(
         )
     body = {"Action": action, "Description": description}
     api.call("PUT", EXACT, {"source": source, "destination": destination}, body)
+    warn_of_unknown(api, source, destination, only_near=True)
     document = {**_source_fields(source), "DestinationName": destination, "Action": action}
     show_result(form, document, f"Created: {source} => {destination} ({action})")
 

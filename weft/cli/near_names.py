@@ -12,8 +12,11 @@ PATIENCE_S = 2.0
 SIDECAR = "-sidecar-proxy"
 
 
-def warn_of_unknown(api: ApiClient, *names: str | None) -> None:
-    """Never fails: a service may be registered later, or exist only as a route."""
+def warn_of_unknown(api: ApiClient, *names: str | None, only_near: bool = False) -> None:
+    """Never fails: a service may be registered later, or exist only as a route.
+
+    `only_near` is for commands that usually come before their services.
+    """
     own = [it for it in dict.fromkeys(names) if it and it != "*" and not split_qualified(it)[1]]
     if not own:
         return
@@ -24,7 +27,7 @@ def warn_of_unknown(api: ApiClient, *names: str | None) -> None:
         return
     hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
     for name in own:
-        if name not in known:
+        if name not in known and (hint(name, known) or not only_near):
             say(f"warning: no service {name} is registered{hides}{hint(name, known)}", err=True)
 
 

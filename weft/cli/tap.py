@@ -10,6 +10,7 @@ import orjson
 
 from ..kernel.escape import printable_json
 from .api_client import ApiClient, takes_address
+from .figures import counted
 from .near_names import warn_of_unknown
 from .options import seconds
 from .output import say
@@ -120,7 +121,7 @@ class _Shown:
 
     def end(self) -> None:
         lost = f", {self._lost} more came too fast" if self._lost else ""
-        say(f"{self._count} requests{lost}", err=True)
+        say(f"{counted(self._count, 'request', 'requests')}{lost}", err=True)
 
 
 def _unusual_end(told: dict[str, Any], grpc_status: str) -> str:

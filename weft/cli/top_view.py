@@ -93,7 +93,7 @@ def screen(graph: Graph, sort: str, by_service: bool, height: int, page: Page, t
     for kind, found in tables:
         if found:
             order = kind.names if sort == "name" else _ORDERS[sort]
-            sections.append(_table(page, kind, sorted(found, key=order), graph["Until"], height))
+            sections.append(_table(page, kind, sorted(found, key=order), graph, height))
     sections.append(_sentences(page, refused_hosts(graph), STATE_COLOURS["denied"]))
     return joined([*lines, *_shared([it for it in sections if it.total], height - len(lines))])
 
@@ -115,17 +115,17 @@ def _sentences(page: Page, texts: Sequence[str], style: str) -> _Section:
     return _Section([], [page.prose(it, style) for it in texts], len(texts))
 
 
-def _table(page: Page, kind: _Kind, found: Sequence[Figures], until: str, height: int) -> _Section:
+def _table(page: Page, kind: _Kind, found: Sequence[Figures], graph: Graph, height: int) -> _Section:
     has_refusals = any(it["Refused"] for it in found)
     columns = [it for it in _FIGURES if has_refusals or it != "refused"]
-    rows = [_row(kind, it, until) for it in found[: max(2, height)]]
+    rows = [_row(kind, it, graph) for it in found[: max(2, height)]]
     header, *blocks = table(page, (*kind.headings, "state"), columns, rows, spare="p50")
     return _Section(header, blocks, len(found))
 
 
-def _row(kind: _Kind, figures: Figures, until: str) -> Row:
+def _row(kind: _Kind, figures: Figures, graph: Graph) -> Row:
     facts = []
-    if began := since(figures, until):
+    if began := since(figures, graph):
         facts.append(f"failing {began}")
     if is_sick(figures) and figures.get("Why"):
         facts.append(figures["Why"])

@@ -144,6 +144,9 @@ async def test_doctor_finds_it_and_names_the_mend(client, write, capsys):
     assert f"problem {UNALLOWED}" in said and "weft intention create web stock" in said
     await intend(client, "web", "stock", "allow")
     assert "ok each route leads to instances" in await doctor()
+    assert "has the upstream" not in await doctor()
+    await client.register(service("till", "stcok"))
+    assert "till has the upstream stcok, which is not registered; did you mean stock?" in await doctor()
 
 
 async def test_a_token_learns_nothing_of_services_that_it_may_not_read():

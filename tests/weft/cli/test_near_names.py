@@ -25,6 +25,7 @@ WARNING = "warning: no service {} is registered; did you mean orders?"
         ("chaos start ordres --reset", "ordres"),
         ("chaos start orders --reset --from oders", "oders"),
         ("chaos start orders --reset --stop-if 'ordres p99 > 1s' --stop-if 'p99 >2s'", "ordres"),
+        ("intention create --deny web odrers", "odrers"),
         ("graph orders", ""),
         ("top orders@west --once", ""),
     ],

@@ -62,6 +62,11 @@ def top(fake: FakeRegistry, capsys: pytest.CaptureFixture[str], monkeypatch: pyt
     return typed
 
 
+def test_the_failures_of_a_long_window_get_no_duration(top: Any, fake: FakeRegistry) -> None:
+    fake.answers(mesh() | {"Window": "3600s"})
+    assert "failures begin at orders, from 09:55:50Z, perhaps no longer" in top("--window", "1h")
+
+
 def test_a_service_shows_its_instances_routes_and_methods_worst_first(top: Any) -> None:
     assert top("orders").splitlines() == [
         "30s until 2026-03-01T10:00:00Z: 1 failing, 1 denied, 1 ok",
