@@ -163,7 +163,7 @@ WITHOUT_ONE = " without the instance that tells of most successes"
 
 def judge(condition: Condition, service: str, instances: Sequence[Tally], *, delays: bool = False) -> Finding:
     """`service` is the experiment's own. `instances` are those of the service that the condition is about, as
-    each counted its calls in the last SPAN_S seconds. `delays` is whether the experiment injects delays."""
+    each counted its calls in the last SPAN_S seconds. `delays` is whether the experiment has long delays."""
     is_on_purpose = delays and condition.about(service) == service
     instances = [_with_stalled(it, is_on_purpose=is_on_purpose) for it in instances]
     whole = _finding(condition, service, instances)

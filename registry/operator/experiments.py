@@ -6,7 +6,6 @@ Sidecars end faults by themselves at the time that they were told; this only tid
 
 from functools import partial
 
-import orjson
 import structlog
 
 from ..audit.event import Event, Outcome
@@ -22,12 +21,15 @@ log = structlog.get_logger(__name__)
 
 OVER = "its time was over"
 CLOCK_WENT_BACK = "the clock was set back"  # its end would lie as much further away
+LONG_DELAY_MS = 1000  # a shorter delay explains no stalled call
 
 
 def findings(aggregator: Aggregator, row: Experiment) -> list[Finding]:
     """What its conditions say of the last seconds, as far as this server is told by sidecars."""
     conditions = (parse(it, f"StopIf[{at}]") for at, it in enumerate(row.stop_if))
-    delays = "Delay" in orjson.loads(row.fault)
+    delay = experiments.rule_of(row.fault).delay
+    longest_ms = max(delay.fixed_ms, delay.mean_ms + delay.deviation_ms, delay.most_ms) if delay else 0
+    delays = longest_ms >= LONG_DELAY_MS
     return [finding(aggregator, it, row.service, delays=delays) for it in conditions]
 
 

@@ -163,7 +163,7 @@ async def test_harm_ends_it_before_and_failures_on_purpose_are_no_harm(client: C
 async def test_trap_47_a_condition_sees_calls_that_never_end(client: Client, monkeypatch) -> None:
     aggregator, hung = client.registry.aggregator, Tally()
     hung.waiting = 30
-    await start(client, StopIf=["error-rate>100%"])
+    await start(client, Fault={"Delay": {"Fixed": "100ms"}}, StopIf=["error-rate>100%"])
     await start(client, name="exp2", Fault={"Delay": {"Fixed": "9s"}}, StopIf=["error-rate>100%", "p50>1m"])
     told = Report([(INBOUND, hung)], [(Part(INSTANCE, "orders", INBOUND.reporter), hung)])
     now = aggregator.now()
