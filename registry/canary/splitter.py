@@ -44,8 +44,10 @@ def _check_stable(stable: str, canary: ServiceCanary, resolver: ServiceResolver)
 
 def _check_splitter(canary: ServiceCanary, splitter: ServiceSplitter) -> None:
     used = [split for split in splitter.splits if split.hundredths and not _is_new(split, canary)]
-    if len(used) != 1:
-        sides = ", ".join(_side(split, canary.name) for split in used) or "nobody else"
+    if not used:
+        raise InvalidEntry("ServiceSubset", f"{canary.subset!r} has all calls of {canary.name!r} already")
+    if len(used) > 1:
+        sides = ", ".join(_side(split, canary.name) for split in used)
         raise InvalidEntry(
             "Name",
             f"the service-splitter of {canary.name!r} divides calls among {sides}: a canary needs exactly "

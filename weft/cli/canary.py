@@ -197,11 +197,11 @@ def start(
     if client_errors is not None:  # older servers refuse these keys, even if they are empty
         entry["Max4xxPercent"] = client_errors
     entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
+    warn_of_unknown(api, service, *watched_by(conditions))
     _asked(service, lambda: api.call("PUT", "/v1/config", {}, entry))
     text = f"Canary started: {service} to {subset}, {', '.join(f'{step:g} %' for step in steps)}"
     if not (wait and form == "json"):
         show_result(form, entry, text)
-    warn_of_unknown(api, *watched_by(conditions))
     if note := needs(_rate(api, service), steps, min_requests, interval):
         say(note, err=True)
     if wait:
@@ -227,15 +227,14 @@ def needs(rate: float | None, steps: list[float], min_requests: int, interval: s
     first_s, needed_s = (min_requests / rate / it * 100 for it in (steps[0], step))
     if first_s <= parse_duration_s(interval):
         return ""
-    took = f"{format_duration(round(first_s))} at {steps[0]:g} %"
-    if step == steps[0]:
-        return (
-            f"note: at {rate:.3g} calls a second, {min_requests} calls take {took}; --patience must allow it"
-        )
-    return (
-        f"note: at {rate:.3g} calls a second, {min_requests} calls take {took} and "
-        f"{format_duration(round(needed_s))} at {step:g} %; a step that is too small gives way to the next"
+    note = (
+        f"note: the last 10s had {rate:.3g} calls a second; at that rate, {min_requests} calls take "
+        f"{format_duration(round(first_s))} at {steps[0]:g} %"
     )
+    if step == steps[0]:
+        return f"{note}; --patience must allow it"
+    later = f"{format_duration(round(needed_s))} at {step:g} %"
+    return f"{note} and {later}; a step that is too small gives way to the next"
 
 
 def _asked(service: str, ask: Any) -> Any:
@@ -354,17 +353,27 @@ def _logged(rows: Iterator[Row], *, err: bool) -> Row:
 @command.command()
 @click.argument("service")
 @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
+@click.option(
+    "--only", default="", metavar="SUBSET", help="Do nothing unless the last canary was for this version."
+)
 @click.option("--force", is_flag=True, help="Roll back even if the old version has no healthy instance.")
 @takes_address
 @takes_format
-def rollback(api: ApiClient, form: str, service: str, reason: str, force: bool) -> None:
+def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, force: bool) -> None:
     """Return all calls of SERVICE to the old version, also after a promotion.
 
     The command succeeds if the canary is rolled back or aborted already.
     """
+    if only:
+        rows = api.call("GET", "/v1/mesh/canaries", {"service": service})
+        if not rows and (hidden := api.why_missing(is_empty=True)):
+            raise click.ClickException(f"no canary of {service} is visible: {hidden}")
+        if not rows or rows[0]["ServiceSubset"] != only:
+            show_result(form, {}, f"Nothing to roll back: {service} has no canary of {only}")
+            return
     body = {"Reason": reason, "Force": force}
     found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body))
-    show_result(form, found, f"Canary rolled back: {service}, 0 %")
+    show_result(form, found, f"Canary rolled back: {service}, {found['ServiceSubset']} has 0 %")
 
 
 def _says(verb: str, done: str, help_text: str) -> None:

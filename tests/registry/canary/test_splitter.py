@@ -72,7 +72,7 @@ def test_a_canary_can_begin(
         (None, resolver(), {"StableSubset": "v9"}, "has no subset 'v9'"),
         (None, resolver("v2"), {}, "all calls go there already"),
         (splitter(leg(60, "v1"), leg(40, "v3")), resolver(), {}, "divides calls among v1, v3"),
-        (splitter(leg(100, "v2")), resolver(), {}, "divides calls among nobody else"),
+        (splitter(leg(100, "v2")), resolver(), {}, "'v2' has all calls of 'orders' already"),
         (splitter(leg(99, "v1"), leg(1, "v2")), resolver(), {}, "'v2' has 1 % already"),
         (V1, resolver(), {"StableSubset": "v3"}, "the splitter's calls go to v1, not 'v3'"),
     ],

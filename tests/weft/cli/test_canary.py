@@ -81,7 +81,10 @@ def test_the_verb_in_one_line_says_all_limits(weft: Weft, dev: Dev) -> None:
     assert weft("canary", "promote", "orders") == "Canary promoted: orders, 100 %\n"
     assert weft("canary", "status", "orders", "--watch").endswith("promote  100 %  promoted by an operator\n")
     assert json.loads(weft("canary", "status", "orders", "--watch", "--format", "json"))["Weight"] == 100
-    assert weft("canary", "rollback", "orders") == "Canary rolled back: orders, 0 %\n"
+    assert "'v2' has all calls of 'orders' already" in weft("canary", "start", "orders", "--to", "v2", code=1)
+    assert weft("canary", "rollback", "orders", "--only", "v3").startswith("Nothing to roll back")
+    assert dev.ok("GET", "/v1/config/service-canary/orders")["Status"]["Phase"] == "promoted"
+    assert weft("canary", "rollback", "orders", "--only", "v2") == "Canary rolled back: orders, v2 has 0 %\n"
     more = ("--max-error-rate", "1%", "--max-4xx-rate", "0", "--no-compare", "--stop-if", "web p99>1s")
     weft("canary", "start", "orders", "--to", "v2", *more)
     entry = dev.ok("GET", "/v1/config/service-canary/orders")
