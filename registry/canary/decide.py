@@ -27,6 +27,9 @@ REPORT_SKEW_S = 2.0  # the two reports of one call arrive up to so far apart
 UNSEEN_SHARE = 0.02
 WAITING_FACTOR = 1.5
 WAITING_MIN = 0.1  # expected at least; so five calls that stay unanswered are beyond chance
+OPEN_MIN = 1.0  # likewise ten calls that stay open
+LOST_MIN = 3  # calls that fail or wait at a version without a healthy instance
+BROKEN_SHARE = 0.01  # of failed calls, which any instance is expected to have
 DOUBT = "in doubt, as one side alone says so: "
 
 
@@ -89,8 +92,12 @@ def _harm(canary: ServiceCanary, seen: Observation) -> str:
     step = seen.step
     if seen.met:
         return f"the stop condition {seen.met} is met"
+    if not seen.has_instances and (lost := step.waiting + step.recent_new.failures.sure) >= LOST_MIN:
+        return f"{canary.subset} has no healthy instance, and {lost} calls have failed or wait"
     if step.hung and _waiting_surprise(step, step.hung, WAITING_MIN) > CERTAIN:
         return _unanswered(step)
+    if step.span_s > RECENT_S and (found := _unfinished(canary, step)):
+        return found
     if found := _beyond_chance(canary, step, step.new, comparisons(canary, step.baseline)):
         return f"{found} since the step began"
     if step.span_s > RECENT_S and (found := _beyond_chance(canary, step, step.recent_new, _lately(step))):
@@ -138,11 +145,31 @@ def _unanswered(step: Measured) -> str:
     return f"{calls} unanswered, where about {step.expected_waiting:.0f} would be normal"
 
 
+def _unfinished(canary: ServiceCanary, step: Measured) -> str:
+    """Answers that begin and never end look like streams. Only the old version tells them apart."""
+    if not step.open or canary.no_compare or not step.baseline:
+        return ""
+    if over_expected(step.open, max(OPEN_MIN, step.expected_open * WAITING_FACTOR)).surprise <= CERTAIN:
+        return ""
+    return f"{step.open} calls stay open, where about {step.expected_open:.0f} would be normal"
+
+
+def _broken_instance(name: str, new: Calls) -> str:
+    """Callers eject such an instance, so it gets too few calls to move the version's share of failures."""
+    good, bad = new.worst_instance
+    share = max(BROKEN_SHARE, new.told.failed / max(1, new.told.calls))
+    if not bad or over_expected(bad, (good + bad) * share).surprise <= LIKELY:
+        return ""
+    return f"one instance failed {bad} of its {good + bad} calls (see: weft top {name})"
+
+
 def _proceed(canary: ServiceCanary, seen: Observation) -> Decision:
     """Nothing is surely wrong so far: watch on, or judge."""
     step, interval_s = seen.step, canary.interval_ms / 1000
     if step.waiting and _waiting_surprise(step, step.waiting) > LIKELY:
         return _wait(canary, seen, _unanswered(step), is_urgent=bool(step.hung))
+    if found := _unfinished(canary, step):
+        return _wait(canary, seen, found)
     if seen.blind:
         return _wait(canary, seen, f"the stop condition {seen.blind} cannot be judged")
     watched_s, good = min(step.watched_s, seen.waited_s), step.new.failures.good
@@ -192,9 +219,11 @@ def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
             return Decision(Action.ROLL_BACK, over_limit(limit, good, sure))
         if (worst := max(sides)) > (good + worst) * limit.share + 1e-9:
             doubt = DOUBT + over_limit(limit, good, worst)
-    if unseen := _unseen(new, step.span_s) or _unseen(step.recent_new, min(step.span_s, RECENT_S / 2)):
+    recent, interval_s = step.recent_new, canary.interval_ms / 1000
+    unseen = _unseen(*step.last_interval, min(step.span_s, interval_s))
+    if unseen := unseen or _unseen(recent.confirmed, recent.unseen, min(step.span_s, RECENT_S / 2)):
         doubt = doubt or f"{unseen} calls for {canary.subset} did not reach it"
-    if doubt:
+    if doubt := doubt or _broken_instance(canary.name, new):
         return _wait(canary, seen, doubt)
     surprise, finding = max(_findings(canary, step), key=lambda it: it[0], default=(0.0, ""))
     if surprise > LIKELY or (surprise > SUSPECT and not _is_late(canary, seen)):
@@ -202,14 +231,16 @@ def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
     act = Action.FINISH if canary.state.step == len(canary.steps) else Action.ADVANCE
     calls, (p99_s,) = new.confirmed, new.told.quantiles_s(P99)
     found = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
+    if new.told.cancelled:
+        found += f", {new.told.cancelled} more were cancelled unanswered"
     is_alone = not step.baseline and not canary.no_compare
     return Decision(act, f"{found}; the old version had no calls to compare with" if is_alone else found)
 
 
-def _unseen(calls: Calls, span_s: float) -> int:
+def _unseen(confirmed: int, unseen: int, span_s: float) -> int:
     """Calls that went elsewhere, as after a fail-over; 0 if late reports explain them."""
     share = min(0.5, UNSEEN_SHARE + REPORT_SKEW_S / span_s)
-    return calls.unseen if calls.unseen > (calls.confirmed + calls.unseen) * share else 0
+    return unseen if unseen > (confirmed + unseen) * share else 0
 
 
 def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, str]]:

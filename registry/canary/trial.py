@@ -14,7 +14,7 @@ from .chance import Excess, over_old
 from .checks import Baseline, OldCalls, baseline_of, comparisons
 
 BASELINE_PART = 4  # the old version needs a quarter of the new one's calls, or of MinRequests
-WAITING = "waiting"
+WAITING, OPEN = "waiting", "open"
 WAIT_BOUNDS_S = (1.0, 1.5, 2.5, 5.0, 10.0, 25.0, 100.0, 600.0)
 
 
@@ -22,17 +22,19 @@ WAIT_BOUNDS_S = (1.0, 1.5, 2.5, 5.0, 10.0, 25.0, 100.0, 600.0)
 class Past:
     """The old version's last window, and the new version's excess in all finished steps, by measure.
 
-    `waiting` is how many calls would wait at the old version if it had all the traffic.
+    `waiting` and `open` are how many such calls the old version would have with all the traffic.
     """
 
     baseline: Baseline = field(default_factory=dict)
     waiting: int = 0
     excess: Mapping[str, Excess] = field(default_factory=dict)
+    open: int = 0
 
     @property
     def stored(self) -> tuple[CanaryBaseline, ...]:
         """What the next leader needs of it, if the old version gets no more calls."""
-        rows = {**self.baseline, WAITING: OldCalls(Count(sure=self.waiting))}
+        gauges = {WAITING: self.waiting, OPEN: self.open}
+        rows = {**self.baseline, **{name: OldCalls(Count(sure=it)) for name, it in gauges.items()}}
         return tuple(
             CanaryBaseline(measure=name, seconds=it.seconds, counts=tuple(map(float, it.calls)))
             for name, it in rows.items()
@@ -41,8 +43,8 @@ class Past:
     @classmethod
     def of(cls, stored: tuple[CanaryBaseline, ...]) -> "Past":
         rows = {it.measure: OldCalls(Count(*map(int, it.counts)), it.seconds) for it in stored}
-        waiting = rows.pop(WAITING, OldCalls(Count())).calls.sure
-        return cls(rows, waiting)
+        waiting, open_calls = (rows.pop(it, OldCalls(Count())).calls.sure for it in (WAITING, OPEN))
+        return cls(rows, waiting, open=open_calls)
 
 
 @dataclass(frozen=True)
@@ -59,6 +61,9 @@ class Measured:
     waiting: int  # at the new version now
     hung: int  # of those: the stalled ones, or the fewest that waited in the last RECENT_S
     old_waiting: int  # the most that waited at the old version
+    open: int  # like `waiting`, with the calls whose answer has begun
+    old_open: int
+    last_interval: tuple[int, int]  # the new version's confirmed and unseen calls
     past: Past
 
     @property
@@ -76,20 +81,24 @@ class Measured:
     def baseline(self) -> Baseline:
         return baseline_of(self.old) if self.has_baseline(self.new, self.old) else self.past.baseline
 
+    def _at_full(self, old: int, past: int) -> int:
+        return max(past, math.ceil(old / (1 - self.share)) if self.share < 1 else 0)
+
     @property
-    def old_waiting_at_full(self) -> int:
-        now = math.ceil(self.old_waiting / (1 - self.share)) if self.share < 1 else 0
-        return max(now, self.past.waiting)
+    def expected_waiting(self) -> float:
+        """Calls that wait for a good reason: the old version has them too, or the new one ends such calls."""
+        return max(self._at_full(self.old_waiting, self.past.waiting) * self.share, self._long_calls)
+
+    @property
+    def expected_open(self) -> float:
+        return max(self._at_full(self.old_open, self.past.open) * self.share, self._long_calls)
 
     @cached_property
-    def expected_waiting(self) -> float:
-        """Calls that wait for a good reason: the old version has them too, or the new one answers such calls.
-
-        By Little's law, the time that answered calls waited gives the number that wait at any moment.
-        """
+    def _long_calls(self) -> float:
+        """By Little's law, the time that ended calls took gives the number that are open at any moment."""
         spans = pairwise(WAIT_BOUNDS_S)
         waited_s = sum(self.new.count(slower_than(low)).sure * (high - low) for low, high in spans)
-        return max(self.old_waiting_at_full * self.share, waited_s / max(1.0, self.span_s))
+        return waited_s / max(1.0, self.span_s)
 
     def passed(self) -> Past:
         """What the next step inherits."""
@@ -99,7 +108,12 @@ class Measured:
             found = over_old(new.sure, new.good + new.sure, old.sure, old.good + old.sure, measure.margin)
             excess[measure.name] = found.plus(excess.get(measure.name, Excess()))
         is_enough = self.old.confirmed >= self.canary.min_requests / BASELINE_PART
-        return Past(self.baseline if is_enough else self.past.baseline, self.old_waiting_at_full, excess)
+        return Past(
+            self.baseline if is_enough else self.past.baseline,
+            self._at_full(self.old_waiting, self.past.waiting),
+            excess,
+            self._at_full(self.old_open, self.past.open),
+        )
 
 
 class Trial:
@@ -110,15 +124,18 @@ class Trial:
         self.since_s = self._began_s = now_s  # `since_s` moves when calls are lost
         self.past = past
         self._waited: deque[tuple[float, int]] = deque([(now_s, 0)])  # rising in time and in number
-        self._old_waiting = 0
+        self._old_waiting = self._old_open = 0
+        self._counted = deque([(now_s, 0, 0)])  # confirmed and unseen calls, as they were at each look
 
     def measured(self, canary: ServiceCanary, now_s: float, trust: Trust, old_trust: Trust) -> Measured:
         """It must be asked about once a second."""
-        waiting, stalled = self.new.waiting(now_s, trust)
-        self._old_waiting = max(self._old_waiting, self.old.waiting(now_s, old_trust)[0])
+        open_calls, waiting, stalled = self.new.level(now_s, trust)
+        old_open, old_waiting, _ = self.old.level(now_s, old_trust)
+        self._old_open, self._old_waiting = max(self._old_open, old_open), max(self._old_waiting, old_waiting)
+        new = self.new.whole.weighed(trust)
         return Measured(
             canary,
-            self.new.whole.weighed(trust),
+            new,
             self.old.whole.weighed(old_trust),
             self.new.recent(now_s).weighed(trust),
             self.old.recent(now_s).weighed(old_trust),
@@ -127,8 +144,23 @@ class Trial:
             waiting,
             max(stalled, self._fewest(now_s, waiting)),
             self._old_waiting,
+            open_calls,
+            self._old_open,
+            self._since(now_s - canary.interval_ms / 1000, now_s, new),
             self.past,
         )
+
+    def _since(self, since_s: float, now_s: float, new: Calls) -> tuple[int, int]:
+        """After a restart of the leader, callers and instances reconnect at different times.
+
+        The calls in between stay unseen for ever, so only the last interval counts.
+        """
+        counted, confirmed, unseen = self._counted, new.confirmed, new.unseen
+        if now_s - counted[-1][0] >= 1:
+            counted.append((now_s, confirmed, unseen))
+        while len(counted) > 1 and counted[1][0] <= since_s:
+            counted.popleft()
+        return max(0, confirmed - counted[0][1]), max(0, unseen - counted[0][2])
 
     def _fewest(self, now_s: float, waiting: int) -> int:
         """A sliding minimum. It finds a version that answers only some calls, which never stalls."""

@@ -211,6 +211,16 @@ class Calls:
         return Count(good, bad, bad, bad)
 
     @property
+    def worst_instance(self) -> tuple[int, int]:
+        """The good and bad calls of the instance with most failures, of those that fail over half.
+
+        Its word counts only if callers report as many failures.
+        """
+        counts = (failures(_sum(rows)) for rows in self._instances.values())
+        broken = ((good, bad) for good, bad in counts if good < bad <= self.told.failed)
+        return max(broken, key=lambda it: it[1], default=(0, 0))
+
+    @property
     def unseen(self) -> int:
         """Calls that callers sent to the version and that it did not get, as after a fail-over."""
         if self._trust in (Trust.SEVERAL_CALLERS, Trust.ANY_CALLER):

@@ -1,9 +1,9 @@
-"""Calls to one target from a moment on, those of its last seconds, and those that wait now."""
+"""Calls to one target from a moment on, those of its last seconds, and those that are open now."""
 
 from weft.kernel.peers import split_qualified
 
 from .evidence import Evidence, Row, Trust, waiting
-from .gauges import Gauges, Sample
+from .gauges import Gauges, Level, Sample
 from .pace import PERIODS_S
 from .tally import Edge, Key, Tally
 
@@ -34,8 +34,8 @@ class Meter:
             self.peer_calls += tally.ended
         elif not self.whole.add(edge, Row.of(tally)):
             self.has_losses = True
-        elif tally.waiting or self._gauges.changes:
-            gauges: dict[Key, tuple[int, int]] = {edge: (tally.waiting,) * 2} if tally.waiting else {}
+        elif (open_calls := max(tally.open, tally.waiting)) or self._gauges.changes:
+            gauges: dict[Key, tuple[int, int]] = {edge: (open_calls, tally.waiting)} if open_calls else {}
             self._gauges.note_answers(now_s, ((edge, tally),))
             self._gauges.put(now_s, Sample(hash(edge), PERIODS_S[0], gauges))
 
@@ -46,14 +46,13 @@ class Meter:
             self._marks = [self._marks[1], (now_s, self.whole.copy())]
         return self.whole.since(self._marks[0][1])
 
-    def waiting(self, now_s: float, trust: Trust) -> tuple[int, int]:
-        """The calls that wait for an answer, and those of them that are stalled. `gauges.py` defines both."""
+    def level(self, now_s: float, trust: Trust) -> Level:
         if not self._gauges.changes:
-            return 0, 0
+            return 0, 0, 0
         self._gauges.expire(now_s)
         levels, _ = self._gauges.levels()
-        waits, stalls = ({edge: it[at] for edge, it in levels.items() if it[at]} for at in (1, 2))
-        return self._believed(waits, trust), self._believed(stalls, trust)
+        opens, waits, stalls = ({edge: it[at] for edge, it in levels.items() if it[at]} for at in range(3))
+        return self._believed(opens, trust), self._believed(waits, trust), self._believed(stalls, trust)
 
     def _believed(self, counts: dict[Edge, int], trust: Trust) -> int:
         if not counts:

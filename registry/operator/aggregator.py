@@ -164,14 +164,14 @@ class Aggregator:
             if edge in self._untold or len(self._untold) < UNTOLD_MAX:
                 untold = self._untold.setdefault(edge, Tally())
                 untold.add(tally)
-                if edge.reporter and tally.waiting:
-                    untold.waiting = tally.waiting  # two reports of one sidecar name the same calls
+                if edge.reporter:  # two reports of one sidecar name the same open calls
+                    untold.open, untold.waiting = tally.open, tally.waiting
             else:
                 self._not_told([(edge, tally)])
 
     def take_message(self, told: Report, sample: Sample) -> None:
         """All that one message of a sidecar of this server holds."""
-        self.take(it for it in told.calls if it[1].has_news)
+        self.take(it for it in told.calls if it[1].has_news or it[0].reporter)
         parts = [it for it in told.parts if it[1].has_news]
         self._count_parts(parts, (sample,))
         if self.leads:
@@ -204,11 +204,12 @@ class Aggregator:
         for edge, tally in tallies:
             if edge is NOT_ALLOWED:
                 self.store.leave_out(now, not_allowed=tally.ended)
-            elif tally.has_news:
+                continue
+            if has_news := tally.has_news:
                 edges.append(edge.shown)
                 rows.append(tally.row)
-                if edge.reporter or self.meters:
-                    self._count_judged(now, edge, tally)
+            if edge.reporter or (has_news and self.meters):
+                self._count_judged(now, edge, tally)
         if rows and not self.window.add_batch(Batch(now, tuple(edges), tuple(rows))):
             self.store.leave_out(now, lost=Tally.of_rows(rows).ended)
         self.store.gauges.note_answers(now, tallies)

@@ -113,7 +113,7 @@ class Canaries:
         past, moved = seen.step.past, canary
         if decision.act is Action.ADVANCE:
             past = seen.step.passed()
-            if (past.baseline or past.waiting) and all_servers_know(state, FIGURES_FIELDS_LEVEL):
+            if (past.baseline or past.waiting or past.open) and all_servers_know(state, FIGURES_FIELDS_LEVEL):
                 moved = replace(canary, status=replace(canary.state, baseline=past.stored))
         move = carried_out(moved, decision, self._writer.now_ms(), *routing_of(state, canary.name))
         if move is None:

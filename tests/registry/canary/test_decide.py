@@ -79,7 +79,7 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
         "100 of 200 calls failed",
     ),
     "short timeouts": (case(LIMITED, calls(400, unanswered=200), FINE), BACK, "were cancelled unanswered"),
-    "hedged like the old": (case(HALF, calls(400, unanswered=200), calls(400, unanswered=190)), ON, "good"),
+    "both hedged": (case(HALF, calls(400, unanswered=200), calls(400, unanswered=190)), ON, "200 more"),
     "404": (case(HALF, calls(50, client_errors=50), FINE, 5), BACK, "got a 4xx answer"),
     "404 at 100 %": (case(FULL, calls(50, client_errors=50), past=POLLED), BACK, "got a 4xx answer"),
     "404 allowed": (case(canary(max_4xx_percent=60), calls(200, client_errors=100), FINE), ON, "good"),
@@ -102,6 +102,12 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     "long polls": (case(HALF, calls(1000, waiting=25), calls(1000, waiting=20)), ON, "good"),
     "long polls at 100 %": (case(FULL, calls(1000, waiting=45), past=POLLED), LAST, "good"),
     "far more than polls": (case(FULL, calls(1000, waiting=400), past=POLLED), BACK, "where about 40"),
+    "answers never end": (case(HALF, calls(1000, open=30), FINE), BACK, "30 calls stay open"),
+    "they begin to pile up": (case(HALF, calls(200, open=30), FINE, 9), HOLD, "30 calls stay open"),
+    "a few streams": (case(HALF, calls(1000, open=5), FINE), ON, "good"),
+    "streams like the old": (case(HALF, calls(1000, open=30), calls(1000, open=25)), ON, "good"),
+    "streams at 100 %": (case(FULL, calls(1000, open=45), past=POLLED), LAST, "good"),
+    "streams, not compared": (case(canary(no_compare=True), calls(1000, open=30), FINE), ON, "good"),
     "slow but allowed": (case(canary(max_p99_ms=5000), calls(600, 0, 2, waiting=10), FINE), ON, "good"),
     "retries hide failures": (case(HALF, FINE, FINE, own=calls(1300, 300)), HOLD, "in doubt, as one side"),
     "a caller alone": (case(HALF, calls(1000, 300), FINE, own=FINE), HOLD, "in doubt, as one side"),
@@ -113,6 +119,11 @@ TABLE: dict[str, tuple[Any, Action, str]] = {
     ),
     "borne out by nobody": (case(HALF, FINE, FINE, own=calls(9)), HOLD, "callers tell of 1000, the"),
     "it has died": (case(HALF, FINE, FINE, has_instances=False), HOLD, "v2 has no healthy instance"),
+    "calls wait for the dead": (
+        case(HALF, calls(50, waiting=3), FINE, 5, has_instances=False),
+        BACK,
+        "v2 has no healthy instance, and 3 calls",
+    ),
     "too small a step": (case(canary(1), calls(5), calls(480)), ON, "1 % of 8 calls a second is too little"),
     "not before 100 %": (case(canary(1, steps=(1, 100)), calls(50), calls(4800), 601), HOLD, "about 20m"),
     "patience of one's own": (
@@ -183,6 +194,24 @@ def test_a_fail_over_at_the_end_of_a_long_step_is_no_pass() -> None:
     it = canary(interval_ms=1_000_000, patience_ms=1)
     _, decision = followed(it, lambda _: calls(10), lambda second: calls(10 * (second < 990)), calls(10))
     assert (decision.act, "did not reach it" in decision.reason) == (BACK, True)
+
+
+def test_an_instance_that_reconnects_after_its_caller_only_delays_the_step() -> None:
+    it = canary(interval_ms=10_000, min_requests=30)
+    _, decision = followed(it, lambda _: calls(3), lambda second: calls(3 * (second > 9)), calls(3))
+    assert decision.act is ON, decision
+
+
+@pytest.mark.parametrize(("own", "told", "act"), [((5, 5), 5, HOLD), ((50, 5), 5, ON), ((5, 5), 0, ON)])
+def test_an_ejected_instance_holds_the_step_if_callers_saw_it_fail(own, told: int, act: Action) -> None:
+    trial = Trial("v2", "v1", 0, Past())
+    trial.new.add(61, TOLD, calls(2000 + own[0], told))
+    trial.new.add(61, SEEN, calls(2000))
+    trial.new.add(61, SEEN._replace(reporter="orders-2"), calls(*own))
+    for edge in (TOLD, SEEN):
+        trial.old.add(61, edge, calls(2000))
+    decision = decide(HALF, Observation(61, 7, True, trial.measured(HALF, 61, *[Trust.BOTH_SIDES] * 2)))
+    assert (decision.act, "one instance failed 5 of its 5" in decision.reason) == (act, act is HOLD)
 
 
 @pytest.mark.parametrize("kind", KINDS)

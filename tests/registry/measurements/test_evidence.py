@@ -155,7 +155,7 @@ def test_a_gauge_that_is_not_repeated_has_become_zero() -> None:
     tally.waiting = 3
     for second in range(5):
         meter.add(second, told("a"), tally)
-    assert [meter.waiting(it, Trust.BOTH_SIDES)[0] for it in (4, 7, 8)] == [3, 3, 0]
+    assert [meter.level(it, Trust.BOTH_SIDES)[1] for it in (4, 7, 8)] == [3, 3, 0]
 
 
 def test_one_caller_of_several_cannot_invent_waiting_calls() -> None:
@@ -163,7 +163,7 @@ def test_one_caller_of_several_cannot_invent_waiting_calls() -> None:
     tally.waiting = 300
     meter.add(0, told("a"), calls(5))
     meter.add(0, told("liar"), tally)
-    assert meter.waiting(0, Trust.BOTH_SIDES) == (0, 0)
+    assert meter.level(0, Trust.BOTH_SIDES) == (0, 0, 0)
 
 
 def test_it_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

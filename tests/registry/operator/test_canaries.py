@@ -12,9 +12,12 @@ from registry.catalog.cross_table import canaries as cross_table
 from registry.catalog.tables.config_entries import read_config_entry
 from registry.config_entries.canary import ServiceCanary
 from registry.config_entries.levels import level_of
+from registry.measurements.gauges import Sample
+from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import of_server, report
 from registry.operator import canaries as operator
+from tests.registry.api.reporting import Mesh, follower_of
 from tests.registry.api.test_canary import CANARY, V2, V2_ITSELF, bad, prepared, write
 from tests.support.clocks import DAY_S, moved_system_clock
 from tests.support.registry import Client, running_registry
@@ -122,6 +125,17 @@ async def test_during_an_upgrade_callers_are_taken_at_their_word() -> None:
         aggregator.take_report(of_server(earlier(V2, Tally(100, 1))))
         seen = client.registry.canaries.seen(client.registry.log.view(), found)
         assert seen.step.new.failures == (149, 1, 1, 1)
+
+
+async def test_a_follower_passes_on_the_calls_that_only_stay_open() -> None:
+    async with running_registry() as client:
+        found, (follower, _) = await step_of(client), follower_of(Mesh(client))
+        streams = Tally()
+        streams.open = 12
+        for _ in range(2):
+            follower.take_message(Report([(V2, streams), (V2_ITSELF, streams)], []), Sample(1, 1, {}))
+        await follower.turn()
+        assert client.registry.canaries.seen(client.registry.log.view(), found).step.open == 12
 
 
 async def test_a_crashed_version_is_taken_back_by_the_word_of_its_only_caller() -> None:
