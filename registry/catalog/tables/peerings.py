@@ -9,6 +9,7 @@ from ..state import State, WatchKey
 from ..table import Table
 
 PEERING_LEVEL = Level(20)
+SITES_LEVEL = Level(28)  # sameness groups in intentions, peering through mesh gateways
 """Every command that names a peer or a gateway (trap 37)."""
 
 
