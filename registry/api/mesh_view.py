@@ -1,6 +1,10 @@
 """`/v1/mesh/proxy/:service`: what the sidecar of a service is told, and why. Weft's own; Consul has none."""
 
+from collections.abc import Sequence
+
 from google.protobuf.json_format import MessageToDict
+
+from weft.pb.mesh.v1.mesh_pb2 import GatewayAddress
 
 from ..acl.access import Access
 from ..acl.caller import Caller
@@ -85,10 +89,13 @@ def _crossing(reading: ReadRequest, it: Crossing) -> Json:
         "AgeSeconds": import_age_ms(reading.state, it.peer, reading.parts.writer.now_ms()) / 1000,
         "Mode": it.way.mode,
         "TryDirect": it.way.try_direct,
-        "Gateways": [
-            {"Address": at.address, "Port": at.port, "Healthy": at.healthy} for at in it.way.gateways
-        ],
+        "Gateways": _gateways(it.way.gateways),
+        "OnwardGateways": _gateways(it.way.onward),
     }
+
+
+def _gateways(rows: Sequence[GatewayAddress]) -> list[Json]:
+    return [{"Address": it.address, "Port": it.port, "Healthy": it.healthy} for it in rows]
 
 
 def _standing(it: EndpointHealth) -> Json:

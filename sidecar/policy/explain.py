@@ -81,7 +81,7 @@ class OutboundExplanation:
     tried: tuple[TriedRoute, ...]
     route: Route | None
     splits: tuple[ExplainedSplit, ...] = ()
-    statuses: Mapping[str, TargetStatus] | None = None  # by target id, fail-over targets too
+    statuses: Mapping[str, TargetStatus] | None = None  # by target id, also of fail-overs and mirrors
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +116,8 @@ def outward(
         tried.append(TriedRoute(rule.route.name, rule.matcher.asks, lacks))
         if not lacks:
             splits = tuple(_splits(rule, head, source))
-            statuses = _target_statuses(snapshot, [it.target for it in splits], head, source)
+            wanted = [*(it.target for it in splits), *(it.target for it in rule.route.mirrors)]
+            statuses = _target_statuses(snapshot, wanted, head, source)
             return OutboundExplanation(tuple(tried), rule.route, splits, statuses)
     return OutboundExplanation(tuple(tried), None)
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from weft.kernel.errors import UsageError
-from weft.kernel.peers import PEERING, split_qualified
+from weft.kernel.peers import PEERING, qualified, split_qualified
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
 
@@ -18,9 +18,6 @@ from .compile import compile_snapshot
 from .explain import inward, outward, request
 from .explain_document import Json, inward_document, outward_document
 
-_DECIDED_THERE = (
-    "run `weft explain {source}@PEER {service}` in that cluster, with its name for this one as PEER"
-)
 _NO_APPLICATION = (
     "the sidecar of {service} has no port of its application, so nothing answers: register it with "
     "Proxy.LocalServicePort, or with Proxy.DestinationServiceID of an instance that has a port"
@@ -90,6 +87,9 @@ class Explainer:
         found = outward(caller.snapshot, upstream, asked.head(split_qualified(destination)[0]))
         document = outward_document(destination, found, caller.said["Origins"])
         _add_left_out(document, caller.said["Standings"])
+        for it in document["Targets"].values():
+            if it["Peer"]:
+                it["Arrival"] = _decided_there(source, it["Service"], it["Peer"])
         sent = {it.target: it.sent for it in found.splits}
         crossings = caller.said.get("Crossings", {}).get(destination, [])
         abroad = {it["Target"] for it in crossings}
@@ -98,12 +98,12 @@ class Explainer:
             spread = (found.statuses or {})[target]
             to = (found.statuses or {})[spread.instead].target if spread.instead else spread.target
             if to.id in abroad or to.peer:
-                said = {"Unknown": _DECIDED_THERE.format(source=source, service=to.service)}
+                said = _decided_there(source, to.service, to.peer)
             elif to.spiffe_id.service != to.service:
                 said = {"Unknown": f"its gateway decides; run `weft intention check {source} {to.service}`"}
             else:
                 said = self._arrival(caller.snapshot.identity, to.service, fields)
-            arrivals[target] = {"Service": to.destination, **said}
+            arrivals[target] = said | {"Service": to.destination}
         return {
             "Source": source,
             "Destination": destination,
@@ -147,6 +147,11 @@ class Explainer:
             return {"Unknown": _NO_APPLICATION.format(service=service)}
         found = inward(called.snapshot, caller, fields, self.now_unix_s)
         return inward_document(found, called.said["Origins"])
+
+
+def _decided_there(source: str, service: str, peer: str) -> Json:
+    mend = f"run `weft explain {source}@PEER {service}` in that cluster, with its name for this one as PEER"
+    return {"Service": qualified(service, peer), "Unknown": mend}
 
 
 def _needs_peering(view: ProxyView) -> bool:

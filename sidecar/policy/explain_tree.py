@@ -46,12 +46,19 @@ def _crossing(it: Json) -> Node:
     if it["Trouble"]:
         return f"{name} cannot be called: {it['Trouble']}", []
     age = f"{it['AgeSeconds']:.0f} s old, because the stream is down" if it["AgeSeconds"] else "current"
-    gateways: list[Node] = [
-        (f"{at['Address']} port {at['Port']}: {'healthy' if at['Healthy'] else 'critical'}", [])
-        for at in it["Gateways"]
-    ]
+    gateways = _gateways(it["Gateways"])
+    if it["Mode"] == "local" and (onward := it.get("OnwardGateways")) is not None:  # old servers omit it
+        down = f"{it['Peer']} has no healthy mesh gateway; run `weft gateway mesh` there"
+        gateways.append((f"then through those of {it['Peer']}" if onward else down, _gateways(onward)))
     way = _WAYS[it["Mode"]] + (", or directly once a handshake proves the peer" if it["TryDirect"] else "")
     return f"{name} is imported, and the data is {age}", [(f"calls go {way}", gateways)]
+
+
+def _gateways(rows: Sequence[Json]) -> list[Node]:
+    return [
+        (f"{it['Address']} port {it['Port']}: {'healthy' if it['Healthy'] else 'critical'}", [])
+        for it in rows
+    ]
 
 
 def _routing(document: Json) -> Iterator[Node]:
@@ -65,10 +72,10 @@ def _routing(document: Json) -> Iterator[Node]:
     asks: list[str] = next((it["Asks"] for it in document["Tried"] if it["Matches"]), [])
     why = f"because {' and '.join(asks)}" if asks else "it takes every request"
     name = f"route {route['Name']}: yes, {why}" if route["Name"] else "a stream of bytes: no routes"
-    yield f"{name}{_from(route['From'])}", [*_of_route(route)]
+    yield f"{name}{_from(route['From'])}", [*_of_route(document, route)]
 
 
-def _of_route(route: Json) -> Iterator[Node]:
+def _of_route(document: Json, route: Json) -> Iterator[Node]:
     if route["TimeoutS"]:
         yield f"time-out {route['TimeoutS']:g} s for all attempts", []
     if route["IdleTimeoutS"]:
@@ -80,7 +87,10 @@ def _of_route(route: Json) -> Iterator[Node]:
     if route["PrefixRewrite"]:
         yield f"prefix rewritten to {route['PrefixRewrite']}", []
     for mirror in route["Mirrors"]:
-        yield f"mirrored to {mirror['Target']}: {mirror['Percent']:g} %", []
+        yield (
+            f"mirrored to {mirror['Target']}: {mirror['Percent']:g} %",
+            _of_other(document, mirror["Target"]),
+        )
 
 
 def _sides(document: Json) -> Iterator[Node]:
@@ -98,22 +108,40 @@ def _target(document: Json, target: Json) -> Iterator[Node]:
     told = f"{target['Balance']}, connect within {policy['ConnectTimeoutS']:g} s, out for "
     told += f"{policy['EjectedForS']:g} s after {policy['EjectedAfterFailures']} failures in a row"
     yield f"balance {told}{_from(target['PolicyFrom'])}", [(it, []) for it in limits]
-    rows: list[Node] = [(_instance(it, target["ChosenByHash"]), []) for it in target["Instances"]]
-    taking = sum(it["Takes"] for it in target["Instances"])
-    yield f"instances: {taking} of {len(rows)} take requests", rows
+    yield _instances(target)
     if target["Shares"]:
-        yield (
-            "fails over in proportion to health",
-            [(f"{percent:g} % to {name}", []) for name, percent in target["Shares"].items()],
-        )
-    elif target["Instead"]:
-        other = document["Targets"][target["Instead"]]
-        under: list[Node] = [(_instance(it, ""), []) for it in other["Instances"]]
-        yield f"fails over to {target['Instead']}{_from(target['From'])}", under
-    elif not taking:
+        shares = [
+            (f"{percent:g} % to {name}", _of_other(document, name, target))
+            for name, percent in target["Shares"].items()
+        ]
+        yield "fails over in proportion to health", shares
+    elif not target["Instead"] and not _taking(target):
         yield "no instance is available: 503, or UNAVAILABLE", []
-    elif any(document["Targets"][it]["Peer"] for it in target["Failover"]):
-        yield f"would fail over to {', then '.join(target['Failover'])}", []
+    for name in target["Failover"]:
+        other = document["Targets"][name]
+        if name in target["Shares"]:
+            continue
+        if name == target["Instead"]:  # its arrival is that of the split
+            yield f"fails over to {name}{_from(target['From'])}", [_instances(other)]
+        else:
+            yield f"{'would' if _taking(other) else 'cannot'} fail over to {name}", _of_other(document, name)
+
+
+def _of_other(document: Json, name: str, shown: Json | None = None) -> list[Node]:
+    """The steps of a fail-over's or a mirror's target, unless that is the one `shown` above."""
+    target = document["Targets"][name]
+    if target is shown:
+        return []
+    return [_instances(target), *([_arrival(target["Arrival"])] if "Arrival" in target else [])]
+
+
+def _instances(target: Json) -> Node:
+    rows: list[Node] = [(_instance(it, target["ChosenByHash"]), []) for it in target["Instances"]]
+    return f"instances: {_taking(target)} of {len(rows)} take requests", rows
+
+
+def _taking(target: Json) -> int:
+    return sum(it["Takes"] for it in target["Instances"])
 
 
 _LIMITS = {"MaxConnections": "connections:", "MaxPendingRequests": "waiting:", "MaxRequests": "under way:"}

@@ -1,13 +1,15 @@
 """`weft explain` across the border, against two peered registries."""
 
 import asyncio
+import json
 from collections.abc import AsyncIterator
 
 import pytest
 
 from registry.catalog.tables.peer_health import health_of
+from tests.support import waiting
 from tests.support.peering import export, imported, join, peered
-from tests.support.registry import Client, running_registry, until
+from tests.support.registry import TIMEOUT_S, Client, running_registry, until
 from weft.cli import run
 
 UPSTREAMS = [
@@ -27,6 +29,22 @@ async def register(client: Client, service_id: str, status: str = "passing") -> 
         "/v1/agent/service/register",
         {"ID": service_id, "Name": name, "Port": 8080, "Connect": {"SidecarService": sidecar}},
     )
+
+
+async def register_mesh_gateway(client: Client, wan: str, status: str = "passing") -> None:
+    gateway = {"Kind": "mesh-gateway", "Name": "border", "Port": 8443, "Check": {"TTL": "1h"}}
+    outside = {"TaggedAddresses": {"wan": {"Address": wan, "Port": 8444}}} if wan else {}
+    await client.put("/v1/agent/service/register", gateway | outside)
+    await client.put("/v1/agent/check/update/service:border", {"Status": status})
+
+
+async def says(explain, line: str, client: Client, *arguments: str) -> None:
+    """Waits for what has to cross the stream."""
+
+    async def look() -> bool:
+        return line in await explain(client, *arguments)
+
+    await waiting.until(look, line, TIMEOUT_S)
 
 
 @pytest.fixture
@@ -88,6 +106,66 @@ async def test_shares_of_failover_and_the_age_of_imports(explain) -> None:
         told = await explain(east, "web", "orders")
     assert "66.67 % to orders.default.default.external.west" in told
     assert "old, because the stream is down" in told
+
+
+WEST, NORTH = (f"orders.default.default.external.{it}" for it in ("west", "north"))
+BOTH = [{"Peer": "west"}, {"Peer": "north"}]
+ABROAD = [{"Service": f"orders-{it}"} for it in ("west", "north")]
+
+
+@pytest.mark.parametrize(
+    ("entry", "lines"),
+    [
+        (
+            {"Kind": "service-resolver", "Failover": {"*": {"Targets": BOTH}}},
+            [f"fails over to {WEST}", f"would fail over to {NORTH}"],
+        ),
+        (
+            {"Kind": "service-splitter", "Splits": [it | {"Weight": 50} for it in ABROAD]},
+            [f"50 % of requests to {WEST}", f"50 % of requests to {NORTH}"],
+        ),
+        (
+            {
+                "Kind": "service-router",
+                "Routes": [{"Destination": {"Mirrors": [it | {"Percent": 10} for it in ABROAD]}}],
+            },
+            [f"mirrored to {WEST}", f"mirrored to {NORTH}"],
+        ),
+    ],
+)
+async def test_every_peer_has_its_steps(pair: Pair, explain, entry: dict, lines: list[str]) -> None:
+    east, west = pair
+    await east.put("/v1/config", {"Kind": "proxy-defaults", "Config": {"protocol": "http"}})
+    async with running_registry() as north:
+        await register(north, "orders-north")
+        await join(east, north, ("east", "north"))
+        for name, owner in (("west", west), ("north", north)):
+            await export(owner, "east", "orders")
+            await imported(east, name, "orders")
+            redirect = {"Redirect": {"Service": "orders", "Peer": name}}
+            await east.put("/v1/config", {"Kind": "service-resolver", "Name": f"orders-{name}", **redirect})
+        await east.put("/v1/config", entry | {"Name": "orders"})
+        told = await explain(east, "web", "orders")
+        document = json.loads(await explain(east, "web", "orders", "--format=json"))
+    for line in (*lines, "- orders at ", "- orders-north at "):
+        assert line in told
+    for peer, target in (("west", WEST), ("north", NORTH)):
+        assert f"orders@{peer} is imported, and the data is current" in told
+        assert told.count(f"the decision of orders@{peer} is not known") == 1
+        assert [it["Takes"] for it in document["Targets"][target]["Instances"]] == [True]
+    assert {it["Peer"] for it in document["Crossings"]} == {"west", "north"}
+
+
+async def test_the_gateways_of_both_clusters_are_shown(pair: Pair, explain) -> None:
+    east, west = pair
+    await export(west, "east", "orders")
+    await register_mesh_gateway(east, "192.0.2.1")
+    for status, line in (
+        ("critical", "west has no healthy mesh gateway"),
+        ("passing", "192.0.2.2 port 8444"),
+    ):
+        await register_mesh_gateway(west, "192.0.2.2", status)
+        await says(explain, line, east, "web", "orders@west")
 
 
 async def test_trap_41_the_servers_cannot_be_exported() -> None:
