@@ -21,8 +21,9 @@ _TOO_LARGE = "this is too large for the server to explain; run `weft explain`"
 
 
 def explain(reading: ReadRequest) -> Answer:
-    """Explains a request: `{"Source", "Destination", "Method", "Path", "Headers"}`. Changes nothing.
+    """Explains a request: `{"Source", "Destination", "Method", "Path", "Headers", "Host", "Port"}`.
 
+    It changes nothing.
     The response is that of `weft explain --format json`. `Steps` adds its tree as `[text, steps]` pairs.
     The token needs the rights of `/v1/mesh/proxy/:service`. Headers may hold secrets, so the method is POST.
     """
@@ -31,7 +32,7 @@ def explain(reading: ReadRequest) -> Answer:
 
     if len(reading.body) > BODY_BYTES_MAX:
         raise BadRequest(_TOO_LARGE)
-    source, destination, method, path, headers = read_whole(decode_object(reading.body), "", _read)
+    source, destination, asked = read_whole(decode_object(reading.body), "", _read)
     first = destination if split_qualified(source)[1] else source
     sizes: list[int] = []
     keys: set[WatchKey] = set()
@@ -53,15 +54,16 @@ def explain(reading: ReadRequest) -> Answer:
     view(first, "", "")  # fails with its own status, 403 or 404
     explainer = Explainer(view, is_old=lambda _: False, now_unix_s=reading.parts.writer.now_ms() / 1000)
     try:
-        document = explainer.explain(source, destination, Request(method, path, headers))
+        document = explainer.explain(source, destination, Request(*asked))
     except UsageError as error:
         raise BadRequest(str(error)) from None
     return answer(reading.state.read(None, *sorted(keys)), document | {"Steps": steps(document)})
 
 
-def _read(fields: Fields) -> tuple[str, str, str, str, list[tuple[str, str]]]:
+def _read(fields: Fields) -> tuple[str, str, tuple[str, str, list[tuple[str, str]], str, int]]:
     source, destination = fields.text("Source"), fields.text("Destination")
     if not source or not destination:
         raise BadRequest("Source and Destination: give both")
     headers = list(fields.text_mapping("Headers").items())
-    return source, destination, fields.text("Method") or "GET", fields.text("Path") or "/", headers
+    method, path = fields.text("Method") or "GET", fields.text("Path") or "/"
+    return source, destination, (method, path, headers, fields.text("Host"), fields.integer("Port"))

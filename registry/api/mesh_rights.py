@@ -10,6 +10,7 @@ from dataclasses import replace
 from weft.kernel.peers import qualified
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
+from ..acl.access import Access
 from ..acl.authorizer import Authorizer
 from ..acl.caller import ReadFilter
 from ..acl.imports import may_read_imported
@@ -27,9 +28,9 @@ def readable(found: View, read_filter: ReadFilter) -> View:
     shown = {
         name: _endpoints(resource, targets[name.partition("/")[2]], read_filter)
         if resource.HasField("endpoints")
-        else resource
+        else _linked(resource, read_filter)
         for name, resource in found.resources.items()
-        if _is_kept(name, upstreams, targets)
+        if _is_kept(name, upstreams, targets) and read_filter.keep([name], _may_read_routes)
     }
     return replace(
         found,
@@ -40,6 +41,7 @@ def readable(found: View, read_filter: ReadFilter) -> View:
             for name, rows in found.crossings.items()
             if name in upstreams
         },
+        exports=read_filter.keep(found.exports, lambda may, _: may_read_imported(may, "service", "node")),
         standings={
             target: _standings(rows, targets[target], read_filter)
             for target, rows in found.standings.items()
@@ -97,6 +99,37 @@ def _endpoints(resource: pb.Resource, service: str, read_filter: ReadFilter) -> 
     if not made.endpoints.endpoints:
         del made.endpoints.gateways[:]
     return made
+
+
+def _linked(resource: pb.Resource, read_filter: ReadFilter) -> pb.Resource:
+    """An egress gateway has the intentions and the instances of each linked service."""
+    if not resource.HasField("terminating_gateway"):
+        return resource
+
+    def may_read(may: Authorizer, it: pb.TerminatingGateway.Service) -> bool:
+        name = it.target.service
+        return read_rights.service_name(may, name) and may.allows_intention(name, Access.READ)
+
+    made = pb.Resource(name=resource.name, terminating_gateway=resource.terminating_gateway)
+    del made.terminating_gateway.services[:]
+    made.terminating_gateway.services.extend(
+        read_filter.keep(resource.terminating_gateway.services, may_read)
+    )
+    for it in made.terminating_gateway.services:
+        kept = read_filter.keep(
+            it.endpoints, lambda may, row: read_rights.instance_key(may, row.instance_key)
+        )
+        it.ClearField("endpoints")
+        it.endpoints.extend(kept)
+    return made
+
+
+def _may_read_routes(may: Authorizer, name: str) -> bool:
+    """A mesh gateway's routes to a service do not say on which nodes they end."""
+    kind, _, service = name.partition("/")
+    return kind != "sni-routes" or (
+        read_rights.service_name(may, service) and may.allows_all("node", Access.READ)
+    )
 
 
 def _standings(rows: list[EndpointHealth], service: str, read_filter: ReadFilter) -> list[EndpointHealth]:

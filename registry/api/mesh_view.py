@@ -12,7 +12,7 @@ from ..catalog.tables.peer_health import WATCH_PEER_HEALTH, import_age_ms
 from ..catalog.tables.services import watch_connect
 from ..errors import NotFound
 from ..mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
-from ..mesh.crossings import Crossing
+from ..mesh.crossings import Crossing, Export
 from ..mesh.endpoints import EndpointHealth
 from ..mesh.view import View, view
 from . import read_rights
@@ -51,6 +51,7 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
         return bool(reading.read_filter.keep([node], read_rights.node_name))
 
     found = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
+    _check(reading.caller, found.resources["proxy"].proxy.service)  # the gateway of a linked service
     return readable(found, reading.read_filter)
 
 
@@ -67,6 +68,7 @@ def described(reading: ReadRequest, service: str, found: View) -> Json:
         "Crossings": {
             name: [_crossing(reading, it) for it in rows] for name, rows in found.crossings.items()
         },
+        "Exports": {it.peer: _export(it) for it in found.exports},
         "FilteredByACLs": reading.read_filter.left_out,
     }
 
@@ -91,6 +93,15 @@ def _crossing(reading: ReadRequest, it: Crossing) -> Json:
         "TryDirect": it.way.try_direct,
         "Gateways": _gateways(it.way.gateways),
         "OnwardGateways": _gateways(it.way.onward),
+    }
+
+
+def _export(it: Export) -> Json:
+    return {
+        "Peer": it.peer,
+        "Exported": it.is_exported,
+        "Gateways": _gateways(it.gateways),
+        "Trouble": it.trouble,
     }
 
 

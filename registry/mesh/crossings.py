@@ -1,13 +1,17 @@
-"""For people: each step between a caller and the service of a peer, and the first one that is missing."""
+"""For people: each step between a caller and a service of another cluster, and the first that is missing."""
 
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from weft.kernel.peers import qualified
+from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.budget import IMPORTS_BUDGET
 
+from ..catalog.state import State
 from ..catalog.tables.imported_services import IMPORTED_SERVICES
 from ..catalog.tables.peerings import PEERINGS
 from ..discovery_chain.chain import ResolverNode, TargetRef
+from .exports import export_gateways, is_exported
 from .imports import Way, way_to
 from .linking import LinkedChain
 from .outbound import Caller
@@ -20,6 +24,31 @@ class Crossing(NamedTuple):
     peer: str
     way: Way
     trouble: str  # why no call gets there, and the remedy; "" where calls do
+
+
+class Export(NamedTuple):
+    """The way of a peer's callers to one of our services."""
+
+    peer: str
+    is_exported: bool
+    gateways: Sequence[pb.GatewayAddress]  # as the peer is told of them
+    trouble: str
+
+
+def exports(state: State, service: str, peers: Iterable[str], has_instance: bool) -> list[Export]:
+    """`has_instance` says whether a healthy instance takes the service's calls."""
+    gateways = export_gateways(state).rows.gateways
+
+    def export(peer: str) -> Export:
+        if not is_exported(state, peer, service):
+            return Export(peer, False, gateways, f"add {service} to exported-services for {peer}")
+        if gateways and not any(it.healthy for it in gateways):
+            return Export(peer, True, gateways, "no mesh gateway is healthy; run `weft gateway mesh`")
+        return Export(
+            peer, True, gateways, "" if has_instance else f"no instance of {service} is healthy; start one"
+        )
+
+    return [*map(export, peers)]
 
 
 def crossings(caller: Caller, upstream: str, linked: LinkedChain, told: UpstreamSettings) -> list[Crossing]:

@@ -84,8 +84,14 @@ class EndpointHealth(NamedTuple):
 
 def standings(state: State, service: str, subset: Subset = ALL_INSTANCES) -> list[EndpointHealth]:
     """All instances of the service, as `endpoints` judges them."""
+    return standings_among(state, read_connect_nodes(state, service).rows, subset)
+
+
+def standings_among(
+    state: State, entries: Iterable[ServiceEntry], subset: Subset = ALL_INSTANCES
+) -> list[EndpointHealth]:
     keeps = _keeps(subset)
-    found = (_instance(state, entry) for entry in read_connect_nodes(state, service).rows)
+    found = (_instance(state, entry) for entry in entries)
     return [_standing(it, subset, keeps(it.entry)) for it in found]
 
 

@@ -7,12 +7,21 @@ from weft.kernel.peers import PEERING
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import State, WatchKey
-from ..catalog.tables.services import SERVICES_BY_CONNECT
+from ..catalog.tables.config_entries import get_config
+from ..catalog.tables.services import (
+    GATEWAY_KINDS,
+    SERVICES_BY_CONNECT,
+    SERVICES_BY_NAME,
+    Service,
+    watch_service,
+)
 from ..errors import NotFound
 from .compile import ALL_FEATURES, Features, ProxyCompiler
-from .crossings import Crossing, crossings
-from .endpoints import EndpointHealth, standings, subset_of
-from .gateways.links import link_of
+from .crossings import Crossing, Export, crossings, exports
+from .endpoints import EndpointHealth, endpoints, standings, standings_among, subset_of
+from .gateway_addresses import WATCH_MESH_GATEWAYS
+from .gateways.links import Link, is_well_outside, link_keys, link_of, replicas_of
+from .gateways.roles import as_proxy
 from .origins import Origins, add_imported_origins, denial_origins, inbound_origins, outbound_origins
 from .outbound import Caller
 from .settings import UpstreamSettings
@@ -29,6 +38,7 @@ class View:
     standings: dict[str, list[EndpointHealth]]  # by target id
     keys: frozenset[WatchKey]  # all that it was made of
     crossings: dict[str, list[Crossing]] = field(default_factory=dict)  # by upstream
+    exports: list[Export] = field(default_factory=list)  # one for each peer
 
 
 def view(
@@ -40,13 +50,15 @@ def view(
     features: Features = ALL_FEATURES,
 ) -> View:
     """`instance` is the id of the service's instance or of its proxy; "" is the first. `reads` says which
-    nodes may be told of: an instance on another one is as if it were not there. Raises NotFound."""
-    rows = (row for row in state[SERVICES_BY_CONNECT].prefix((service,)) if reads(row.node))
+    nodes may be told of: an instance on another one is as if it were not there. Raises NotFound.
+
+    A gateway is its own proxy. The proxy of a linked service is its egress gateway.
+    """
+    rows = (row for row in _proxy_rows(state, service) if reads(row.node))
     proxies = [(row, row.proxy) for row in rows if row.proxy]
     wanted = [it for it in proxies if instance in ("", it[0].id, it[1].destination_service_id)]
     if not wanted:
-        which = f"instance {instance[:128]!r} of service" if instance else "service"
-        raise NotFound(f"{which} {service[:128]!r} has no sidecar; register it with Connect.SidecarService")
+        raise NotFound(_why_none(state, service, instance, reads))
     row, proxy = wanted[0]
     made = View(
         row.instance_key,
@@ -54,16 +66,65 @@ def view(
         compiler.resources(state, row.instance_key, features),
         inbound_origins(state, service),
         {},
-        compiler.depends(state, row.instance_key),
+        compiler.depends(state, row.instance_key)
+        | {WATCH_MESH_GATEWAYS, watch_service(service), *link_keys(state)},
     )
-    made.origins.update(denial_origins(made.resources["intentions"].intentions, service))
+    intentions = made.resources["intentions"].intentions
+    if proxy.destination_service != service:
+        only = made.resources["terminating-gateway"] = _only(made.resources["terminating-gateway"], service)
+        intentions = next((it.intentions for it in only.terminating_gateway.services), pb.Intentions())
+    made.origins.update(denial_origins(intentions, service))
     if state.cluster:
         proxy = compiler.effective(state, row.instance_key, proxy, features)
         peers = compiler.peers(state, features)
+        if peers:
+            made.exports.extend(exports(state, service, peers, _has_instance(state, service)))
         _trace(
             made, compiler, Caller(state, state.cluster, row.instance_key, proxy, peers, PEERING in features)
         )
     return made
+
+
+def _proxy_rows(state: State, service: str) -> list[Service]:
+    gateways = [it for it in state[SERVICES_BY_NAME].prefix((service,)) if it.is_gateway]
+    if not gateways and (link := link_of(state, service)):
+        gateways = [it.service for it in replicas_of(state, link)]
+    return [*state[SERVICES_BY_CONNECT].prefix((service,))] or [as_proxy(state, it) for it in gateways]
+
+
+def _why_none(state: State, service: str, instance: str, reads: Callable[[str], bool]) -> str:
+    name = repr(service[:128])
+    replica = f"replica {instance[:128]!r}" if instance else "replica"
+    if link := link_of(state, service):
+        mend = f"run `weft gateway egress --service {link.gateway}`"
+        return f"egress gateway {link.gateway} of service {name} has no {replica}; {mend}"
+    if any(get_config(state, kind, service) for kind in GATEWAY_KINDS):
+        return f"gateway {name} has no {replica}; start one with `weft gateway`"
+    which = f"instance {instance[:128]!r} of service" if instance else "service"
+    is_plain = not instance and any(reads(it.node) for it in state[SERVICES_BY_NAME].prefix((service,)))
+    or_link = ", or list it in a terminating-gateway entry" if is_plain else ""
+    return f"{which} {name} has no sidecar; register it with Connect.SidecarService{or_link}"
+
+
+def _only(egress: pb.Resource, service: str) -> pb.Resource:
+    """An egress gateway without its other services."""
+    said = egress.terminating_gateway
+    kept = [it for it in said.services if it.target.service == service]
+    made = pb.TerminatingGateway(allow_list=said.allow_list, services=kept)
+    return pb.Resource(name=egress.name, terminating_gateway=made)
+
+
+def _has_instance(state: State, service: str) -> bool:
+    if link := link_of(state, service):
+        return any(not it.out for it in _replicas(state, link, service, ""))
+    return any(it.healthy for it in endpoints(state, service).endpoints)
+
+
+def _replicas(state: State, link: Link, service: str, subset: str) -> list[EndpointHealth]:
+    """Callers take a linked service's replicas for its instances."""
+    is_well = is_well_outside(state, service, subset)
+    behind = "" if is_well else f"{service} has no healthy instance behind it"
+    return [it._replace(out=it.out or behind) for it in standings_among(state, replicas_of(state, link))]
 
 
 def _trace(made: View, compiler: ProxyCompiler, caller: Caller) -> None:
@@ -80,5 +141,6 @@ def _trace(made: View, compiler: ProxyCompiler, caller: Caller) -> None:
             if target.leg.datacenter == caller.cluster.datacenter:
                 made.standings[target_id] = standings(state, target.leg.service, subset_of(target))
                 if link := link_of(state, target.leg.service):
+                    made.standings[target_id] = _replicas(state, link, target.leg.service, target.leg.subset)
                     too_old = "" if caller.knows_peering else ", which this sidecar is too old to use"
                     made.origins[f"target/{target_id}"].append(f"terminating-gateway/{link.gateway}{too_old}")

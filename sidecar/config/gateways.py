@@ -48,6 +48,11 @@ class LinkedService:
     tls: OutsideTls | None
     authority: bytes  # b"": that of the request
 
+    @property
+    def is_forbidden(self) -> bool:
+        """Whether the allow-list leaves no instance."""
+        return bool(self.forbidden) and not self.target.instances
+
 
 @dataclass(frozen=True, slots=True)
 class EgressGateway(Role):

@@ -70,7 +70,7 @@ class LinkedManager(InboundManager):
         plan = super().decide_at(conn, head, wall)
         assert self.linked is not None
         plan.fields = tuple(_outside(plan.fields, self.linked))
-        if self.linked.forbidden and not self.linked.target.instances:
+        if self.linked.is_forbidden:
             plan.refusal = plan.refusal or _FORBIDDEN
         return plan
 

@@ -11,7 +11,7 @@ from typing import Any
 from weft.kernel.peers import qualified
 from weft.kernel.spiffe import SpiffeId
 
-from ..config.admission import Fault, RateLimit
+from ..config.admission import Admission, Fault, RateLimit
 from ..config.snapshot import Snapshot
 from ..config.traffic import Instance, Locality, Protocol, Route, Target, Upstream
 from ..h2.block import NO_EXTRA, Block, Field, Head
@@ -235,10 +235,13 @@ def inward(called: Snapshot, caller: SpiffeId, fields: Sequence[Field], wall: fl
     path = found.head.path.decode("latin-1")
     if found.refused is not None:
         return InboundExplanation(found.refused, found.reason, path)
-    limits = those_for(_matched(admission.limits, OnAmbiguity.HOLDS), found.head, name)
     faults = those_for(_matched(admission.faults, OnAmbiguity.JOINED), found.head, name)
     ahead = tuple(it for it in faults if it.ends_s > wall and it.ppm)
-    return InboundExplanation(None, found.reason, path, tuple(limits), ahead)
+    return InboundExplanation(None, found.reason, path, limits_for(admission, found.head, name), ahead)
+
+
+def limits_for(admission: Admission, head: Head, caller: str) -> tuple[RateLimit, ...]:
+    return tuple(those_for(_matched(admission.limits, OnAmbiguity.HOLDS), head, caller))
 
 
 def _matched(rules: Sequence[Any], on_ambiguity: OnAmbiguity) -> list[tuple[Any, Matcher]]:

@@ -121,12 +121,12 @@ def inward_document(found: InboundExplanation, origins: Origins) -> Json:
         "Reason": found.reason,
         "From": _said(origins, name),
         "Path": found.path,
-        "RateLimits": [_limit(it, origins) for it in found.limits],
+        "RateLimits": [limit_document(it, origins) for it in found.limits],
         "Faults": [_fault(it, origins) for it in found.faults],
     }
 
 
-def _limit(limit: RateLimit, origins: Origins) -> Json:
+def limit_document(limit: RateLimit, origins: Origins) -> Json:
     return {
         "Name": limit.name,
         "Asks": list(asks_of(limit)),

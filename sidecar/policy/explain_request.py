@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from weft.kernel.errors import UsageError
@@ -12,12 +12,23 @@ from weft.kernel.peers import PEERING, qualified, split_qualified
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
 
+from ..config.gateways import EgressGateway, MeshGateway
+from ..config.ingress import Ingress
+from ..config.traffic import Upstream
 from ..h2.block import Head
 from ..h2.errors import StreamFault
+from .admit import RefusalKind
 from .compile import compile_snapshot
-from .explain import inward, outward, request
+from .explain import InboundExplanation, inward, outward, request
 from .explain_document import Json, inward_document, outward_document
+from .explain_gateways import NO_RULE, Entered, egress_document, enter, entrances, relay_document
 
+WAYS_MAX = 16  # ports and hosts of an ingress gateway to try; each costs a router
+_HIDDEN = ", or your token may not read it: the token needs service:read on it"
+_ONLY_CARRIES = (
+    "{source} makes no calls of its own: egress gateway {gateway} only takes calls out of the mesh; "
+    "run `weft explain CALLER SERVICE`"
+)
 _NO_APPLICATION = (
     "the sidecar of {service} has no port of its application, so nothing answers: register it with "
     "Proxy.LocalServicePort, or with Proxy.DestinationServiceID of an instance that has a port"
@@ -35,6 +46,8 @@ class Request:
     method: str
     path: str
     headers: Sequence[tuple[str, str]]
+    host: str = ""  # this and the port are those of an ingress gateway
+    port: int = 0
 
     def shown(self) -> Json:
         return {"Method": self.method, "Path": self.path, "Headers": [*map(list, self.headers)]}
@@ -76,15 +89,59 @@ class Explainer:
         caller = self.view(source, instance, "")
         if _needs_peering(caller) and self.is_old(caller):
             caller = self.view(source, instance, PEERING)
+        document = {
+            "Source": source,
+            "Destination": destination,
+            "Instance": caller.said["Instance"],
+            "Index": caller.said["Index"],
+            "Request": asked.shown(),
+            "Arrivals": {},
+        }
+        role = caller.snapshot.role
+        if isinstance(role, EgressGateway):
+            raise Unexplained(_ONLY_CARRIES.format(source=source, gateway=caller.snapshot.identity.service))
+        if isinstance(role, Ingress):
+            entered, onward = self._enter(caller, role, destination, asked)
+            document["Ingress"] = _with_rights(entered, caller)
+            return document | (self._onward(caller, destination, *onward) if onward else {})
+        if asked.host or asked.port:
+            raise UsageError(f"--host and --port are for an ingress gateway, and {source} is none")
+        if isinstance(role, MeshGateway):
+            return document | {"Relay": _with_rights(relay_document(role, destination), caller)}
         upstream = caller.snapshot.upstreams.get(destination)
         if upstream is None:
             known = ", ".join(sorted(caller.snapshot.upstreams)) or "none"
-            hidden = ", or your token may not read it: the token needs service:read on it"
             raise Unexplained(
-                f"{source} has no upstream {destination}: add it to Proxy.Upstreams of its registration "
-                f"(there are: {known}){hidden if caller.said.get('FilteredByACLs') else ''}"
+                self._as_gateway(destination)
+                or f"{source} has no upstream {destination}: add it to Proxy.Upstreams of its registration "
+                f"(there are: {known}){_hidden(caller)}"
             )
-        found = outward(caller.snapshot, upstream, asked.head(split_qualified(destination)[0]))
+        head = asked.head(split_qualified(destination)[0])
+        return document | self._onward(caller, destination, upstream, head)
+
+    def _enter(self, gateway: ProxyView, role: Ingress, destination: str, asked: Request) -> Entered:
+        """Of the ports and hosts that the request leaves open, the first that leads to the destination."""
+        name, ports = gateway.snapshot.identity.service, {it.listen.port: it for it in role.ports}
+        if asked.port and asked.port not in ports:
+            known = ", ".join(map(str, ports)) or "none"
+            raise Unexplained(f"{name} has no listener on port {asked.port} (there are: {known})")
+        ways = [it for it in entrances(role, destination) if asked.port in (0, it[0])]
+        if asked.host and not ways:
+            ways = [(it, asked.host) for it in ports if asked.port in (0, it)]
+        if not ways:
+            where = f" on port {asked.port}" if asked.port else ""
+            raise Unexplained(f"no rule of {name}{where} leads to {destination}: {NO_RULE}{_hidden(gateway)}")
+        tried = []
+        for port, host in [*dict.fromkeys((port, asked.host or host) for port, host in ways)][:WAYS_MAX]:
+            head, origins = asked.head(host), gateway.said["Origins"]
+            tried.append(enter(gateway.snapshot, origins, ports[port], head, destination, self.now_unix_s))
+            if tried[-1].onward:
+                return tried[-1]
+        return tried[0]
+
+    def _onward(self, caller: ProxyView, destination: str, upstream: Upstream, head: Head) -> Json:
+        """From the routes of the destination to the decisions of those that they lead to."""
+        source, found = caller.snapshot.identity.service, outward(caller.snapshot, upstream, head)
         document = outward_document(destination, found, caller.said["Origins"])
         _add_left_out(document, caller.said["Standings"])
         for it in document["Targets"].values():
@@ -99,21 +156,10 @@ class Explainer:
             to = (found.statuses or {})[spread.instead].target if spread.instead else spread.target
             if to.id in abroad or to.peer:
                 said = _decided_there(source, to.service, to.peer)
-            elif to.spiffe_id.service != to.service:
-                said = {"Unknown": f"its gateway decides; run `weft intention check {source} {to.service}`"}
             else:
-                said = self._arrival(caller.snapshot.identity, to.service, fields)
+                said = self._arrival(caller.snapshot.identity, to.service, fields, to.subset)
             arrivals[target] = said | {"Service": to.destination}
-        return {
-            "Source": source,
-            "Destination": destination,
-            "Instance": caller.said["Instance"],
-            "Index": caller.said["Index"],
-            "Request": asked.shown(),
-            **document,
-            "Crossings": crossings,
-            "Arrivals": arrivals,
-        }
+        return document | {"Crossings": crossings, "Arrivals": arrivals}
 
     def _from_peer(self, source: str, destination: str, asked: Request) -> Json:
         """Only the arrival: the caller's sidecar in the other cluster chooses the route."""
@@ -121,6 +167,8 @@ class Explainer:
         if split_qualified(destination)[1]:
             raise UsageError("SOURCE and DESTINATION both name a peer; one must be a service of this cluster")
         called = self.view(destination, "", "")
+        if why := _takes_no_calls(called):
+            raise Unexplained(why)
         domain = next((key for key, it in called.snapshot.peers.items() if it.peer == peer), None)
         if domain is None:
             raise Unexplained(f"there is no established peering {peer}; see `weft peering status`")
@@ -133,20 +181,63 @@ class Explainer:
             "Destination": destination,
             "Index": called.said["Index"],
             "Request": asked.shown(),
+            "Export": called.said.get("Exports", {}).get(peer),
             "Arrivals": {destination: {"Service": destination, **found}},
         }
 
-    def _arrival(self, caller: SpiffeId, service: str, fields: Any) -> Json:
-        """The decision of the called sidecar."""
+    def _arrival(self, caller: SpiffeId, service: str, fields: Any, subset: str = "") -> Json:
+        """The decision of the called sidecar, or of the egress gateway that stands for it."""
         try:
             called = self.view(service, "", "")
         except Unexplained as error:
             return {"Unknown": str(error)}
-        application = called.snapshot.inbound.app
-        if not (application.port or application.path):
-            return {"Unknown": _NO_APPLICATION.format(service=service)}
-        found = inward(called.snapshot, caller, fields, self.now_unix_s)
-        return inward_document(found, called.said["Origins"])
+        if why := _takes_no_calls(called):
+            return {"Unknown": why}
+        snapshot, origins = called.snapshot, called.said["Origins"]
+        if not isinstance(snapshot.role, EgressGateway):
+            if not (snapshot.inbound.app.port or snapshot.inbound.app.path):
+                return {"Unknown": _NO_APPLICATION.format(service=service)}
+            return inward_document(inward(snapshot, caller, fields, self.now_unix_s), origins)
+        gateway, services = snapshot.identity.service, snapshot.role.services.values()
+        linked = next(
+            (it for it in services if (it.target.service, it.target.subset) == (service, subset)), None
+        )
+        if linked is None:
+            return {"Unknown": f"egress gateway {gateway} leaves it out; see `weft proxies`"}
+        found = inward(replace(snapshot, inbound=linked.inbound), caller, fields, self.now_unix_s)
+        if linked.is_forbidden and not found.refused:
+            found = InboundExplanation(
+                RefusalKind.DENIED, f"{found.reason}, but not the allow-list", found.path
+            )
+        egress = _with_rights(egress_document(gateway, linked), called)
+        return inward_document(found, origins) | {"Egress": egress}
+
+    def _as_gateway(self, service: str) -> str:
+        """Why nobody can call the service; "" unless it is known to be a gateway."""
+        try:
+            return _takes_no_calls(self.view(service, "", ""))
+        except UsageError:
+            return ""
+
+
+def _takes_no_calls(view: ProxyView) -> str:
+    """Says so of a gateway that was asked for by its own name."""
+    name = view.snapshot.identity.service
+    if view.snapshot.role is None or view.said["Service"] != name:
+        return ""
+    source = "CALLER" if isinstance(view.snapshot.role, EgressGateway) else name
+    return f"{name} is a gateway, and only passes calls on; run `weft explain {source} SERVICE`"
+
+
+def _hidden(view: ProxyView) -> str:
+    return _HIDDEN if view.said.get("FilteredByACLs") else ""
+
+
+def _with_rights(part: Json, view: ProxyView) -> Json:
+    """A step may only seem to be missing."""
+    if part["Trouble"] and view.said.get("FilteredByACLs"):
+        return part | {"Trouble": f"{part['Trouble']} (your token may not read all services and nodes)"}
+    return part
 
 
 def _decided_there(source: str, service: str, peer: str) -> Json:

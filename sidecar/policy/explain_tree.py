@@ -25,9 +25,10 @@ def tree(document: Json) -> Iterator[str]:
 
 def steps(document: Json) -> list[Node]:
     """What happens to the request, in order."""
-    if "Route" not in document:  # the caller is in a peer
-        return [*map(_arrival, document["Arrivals"].values())]
-    return [*map(_crossing, document["Crossings"]), *_routing(document), *_sides(document)]
+    gateways = [draw(document[part]) for part, draw in _GATEWAYS.items() if document.get(part)]
+    if "Route" not in document:  # the caller is in a peer, or a gateway does not route the request
+        return [*gateways, *(step for it in document["Arrivals"].values() for step in _arrival(it))]
+    return [*gateways, *map(_crossing, document["Crossings"]), *_routing(document), *_sides(document)]
 
 
 def _drawn(nodes: Sequence[Node], lead: str = "") -> Iterator[str]:
@@ -59,6 +60,56 @@ def _gateways(rows: Sequence[Json]) -> list[Node]:
         (f"{it['Address']} port {it['Port']}: {'healthy' if it['Healthy'] else 'critical'}", [])
         for it in rows
     ]
+
+
+def _trouble(part: Json) -> list[Node]:
+    return [(f"stops here: {part['Trouble']}", [])] if part["Trouble"] else []
+
+
+def _ingress(it: Json) -> Node:
+    under: list[Node] = []
+    if it["Listener"] and it["Protocol"] != "tcp":
+        under.append((f"host {it['Host']} goes to listener {it['Listener']}, host {it['VirtualHost']}", []))
+    if rule := it["Rule"]:
+        name = f"rule {rule['Name']}" if rule["Name"] else "its rule"
+        why = f", because {' and '.join(rule['Asks'])}" if rule["Asks"] else ""
+        under.append(
+            (f"{name} takes it{why}", [(f"{to['Percent']:g} % to {to['Name']}", []) for to in it["Services"]])
+        )
+    under += [(_limit(limit), []) for limit in it["RateLimits"]]
+    return (
+        f"enters at port {it['Port']}: {it['Protocol']}{' over TLS' if it['TLS'] else ''}",
+        under + _trouble(it),
+    )
+
+
+def _relay(it: Json) -> Node:
+    hops = _gateways(it["Hops"])
+    if it["Listener"] == "outside":  # the caller judges an instance's health
+        hops = [(f"{at['Address']} port {at['Port']}", []) for at in it["Hops"]]
+    return f"the {it['Listener']} listener relays the connection, and never decrypts it", hops + _trouble(it)
+
+
+def _export(it: Json) -> Node:
+    way = "calls come through this cluster's mesh gateways"
+    if not it["Gateways"]:
+        way = "no mesh gateway has an outside listener, so calls come directly; see `weft gateway mesh`"
+    under: list[Node] = [(way, _gateways(it["Gateways"]))]
+    return f"{'exported' if it['Exported'] else 'not exported'} to {it['Peer']}", under + _trouble(it)
+
+
+def _egress(it: Json) -> Node:
+    rows: list[Node] = [
+        (f"{at['Address']}: {'left out, ' + at['Out'] if at['Out'] else 'takes requests'}", [])
+        for at in it["Instances"]
+    ]
+    return (
+        f"leaves through egress gateway {it['Gateway']}{' over TLS' if it['TLS'] else ''}",
+        rows + _trouble(it),
+    )
+
+
+_GATEWAYS = {"Ingress": _ingress, "Relay": _relay, "Export": _export}
 
 
 def _routing(document: Json) -> Iterator[Node]:
@@ -98,7 +149,7 @@ def _sides(document: Json) -> Iterator[Node]:
         target = document["Targets"][side["Target"]]
         share = "by its hash" if side["ByHash"] else f"{side['Percent']:g} % of requests"
         origin = [*document["SplitFrom"], *target["From"]]
-        under = [*_target(document, target), _arrival(document["Arrivals"][side["Target"]])]
+        under = [*_target(document, target), *_arrival(document["Arrivals"][side["Target"]])]
         yield f"{share} to {side['Target']}{_from(origin)}", under
 
 
@@ -132,7 +183,7 @@ def _of_other(document: Json, name: str, shown: Json | None = None) -> list[Node
     target = document["Targets"][name]
     if target is shown:
         return []
-    return [_instances(target), *([_arrival(target["Arrival"])] if "Arrival" in target else [])]
+    return [_instances(target), *(_arrival(target["Arrival"]) if "Arrival" in target else [])]
 
 
 def _instances(target: Json) -> Node:
@@ -154,7 +205,11 @@ def _instance(it: Json, chosen: str) -> str:
     return f"{told}: chosen by hash" if chosen == it["Instance"] else f"{told}: takes requests"
 
 
-def _arrival(found: Json) -> Node:
+def _arrival(found: Json) -> list[Node]:
+    return [_decision(found), *([_egress(found["Egress"])] if "Egress" in found else [])]
+
+
+def _decision(found: Json) -> Node:
     if "Unknown" in found:
         return f"the decision of {found['Service']} is not known: {found['Unknown']}", []
     if not found["Allowed"]:

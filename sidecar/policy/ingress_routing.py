@@ -8,7 +8,7 @@ from typing import Generic, NamedTuple, TypeVar
 from weft.proxy_rules.headers import REBASING, vouched_for
 
 from ..config.admission import Admission, TokenSource
-from ..config.ingress import IngressPort, IngressRule
+from ..config.ingress import IngressListener, IngressPort, IngressRule
 from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, TextKind, Upstream
 from ..errors import AmbiguousRequest, NoRoute, RequestRefused, TokenRefused
 from ..h2.block import Field, Head
@@ -79,6 +79,8 @@ class Routed(NamedTuple):
 
 
 class _VirtualHost(NamedTuple):
+    listener: str  # the pattern of its listener
+    pattern: str
     rules: list[Rule]
     strict: bool  # it matters how a path is spelled
 
@@ -100,29 +102,35 @@ class IngressRouter:
         self._detours = {name: DetourFinder(it) for name, it in detours.items()}
         self.vouched = vouched_for(it.forward_header for it in admission.providers.values())
         self.reads = self.vouched.union(REBASING, *(it.reads for it in verifiers.values()))
-        listeners = {it.host: self._hosts(it.rules, is_strict(admission)) for it in port.listeners}
+        listeners = {it.host: self._hosts(it, is_strict(admission)) for it in port.listeners}
         self._listeners = HostTable(listeners)
 
-    def _hosts(self, rules: tuple[IngressRule, ...], strict: bool) -> HostTable[_VirtualHost]:
+    def _hosts(self, listener: IngressListener, strict: bool) -> HostTable[_VirtualHost]:
         by_host: dict[str, list[Rule]] = {}
-        for said in rules:
+        for said in listener.rules:
             rule = Rule(said)
             rule.keeps_slashes |= self._all_keep
             self.reads |= rule.reads
             for host in said.hosts:
                 by_host.setdefault(host, []).append(rule)
         return HostTable(
-            {host: _VirtualHost(own, strict or any(map(_limits_paths, own))) for host, own in by_host.items()}
+            {
+                host: _VirtualHost(listener.host, host, own, strict or any(map(_limits_paths, own)))
+                for host, own in by_host.items()
+            }
         )
+
+    def virtual_host(self, head: Head) -> _VirtualHost | None:
+        host = host_of(head)
+        hosts = None if host is None else self._listeners.find(host)
+        return hosts.find(host or "") if hosts else None
 
     def route(self, head: Head, wall: float, client: tuple[Field, ...]) -> Routed:
         """`wall` is Unix seconds, and `client` the fields that name the client. A request never falls through
         to a less specific listener or host."""
-        host = host_of(head)
-        if host is None:
+        found = self.virtual_host(head)
+        if found is None and host_of(head) is None:
             return Routed(head, refusal=_because(AmbiguousRequest, "the host is malformed"))
-        hosts = self._listeners.find(host)
-        found = hosts.find(host) if hosts else None
         if found is None:
             return Routed(head, refusal=_because(NoRoute, "the gateway does not serve this host"))
         try:

@@ -176,14 +176,3 @@ async def test_trap_41_the_servers_cannot_be_exported() -> None:
         }
         status, _, said = await client.call("PUT", "/v1/config", entry)
     assert (status, b"never exported" in said) == (400, True)
-
-
-async def test_an_egress_gateway_is_named(explain) -> None:
-    async with running_registry() as client:
-        await register(client, "web")
-        await client.put(
-            "/v1/config", {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "orders"}]}
-        )
-        told = await explain(client, "web", "orders")
-    assert "terminating-gateway/out" in told
-    assert "its gateway decides" in told

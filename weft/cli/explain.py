@@ -31,6 +31,10 @@ GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
 @click.option(
     "--instance", default="", metavar="ID", help="The calling instance of SOURCE.  [default: the first]"
 )
+@click.option(
+    "--host", default="", metavar="HOST", help="The host that a client asks an ingress gateway for."
+)
+@click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The port of an ingress gateway.")
 @takes_address
 @click.option("--format", "form", type=click.Choice(["tree", "json"]), default="tree", show_default=True)
 def command(
@@ -42,6 +46,8 @@ def command(
     headers: tuple[str, ...],
     grpc: str | None,
     instance: str,
+    host: str,
+    port: int | None,
     form: str,
 ) -> None:
     """Show how the mesh would handle a request from SOURCE to its upstream DESTINATION.
@@ -55,7 +61,11 @@ def command(
     load. If an instance runs Envoy or proxyless gRPC, the output ends with what that does differently.
 
     NAME@PEER is a service of a peered cluster. As DESTINATION, the output adds the peering, the export, its
-    age and the gateways, and names the step that is missing. As SOURCE, it shows this cluster's decision.
+    age and the gateways, and names the step that is missing. As SOURCE, it shows this cluster's export,
+    mesh gateways and decision.
+
+    SOURCE may be an ingress gateway or a mesh gateway. Without --host and --port, the command takes the first
+    host and port that lead to DESTINATION. DESTINATION may be a service behind an egress gateway.
 
     The token needs service:write on SOURCE and on the called service, or operator:read with service:read. An
     instance appears only if the token may read its service and its node.
@@ -69,7 +79,9 @@ def command(
     if grpc:
         method, path, fields = "POST", f"/{grpc.lstrip('/')}", [*GRPC_FIELDS, *fields]
     explainer = Explainer(partial(_view, api), partial(_is_old, api), time.time())
-    document = explainer.explain(source, destination, Request(method, path, fields), instance)
+    document = explainer.explain(
+        source, destination, Request(method, path, fields, host, port or 0), instance
+    )
     called = {it["Service"] for it in document["Arrivals"].values()}
     if gaps := _gaps(api, {source, *called}):
         document["Gaps"] = gaps

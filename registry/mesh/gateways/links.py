@@ -8,7 +8,7 @@ from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ...catalog.feature_level import SERVER_SERVICE
-from ...catalog.health import read_service_nodes
+from ...catalog.health import ServiceEntry, read_service_nodes
 from ...catalog.rules import NAME
 from ...catalog.state import Read, State, WatchKey
 from ...catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_kind
@@ -88,6 +88,16 @@ def outside_endpoints(state: State, service: str, subset: str) -> list[pb.Endpoi
     return list(filter(is_dialable, endpoints_among(state, entries, wanted).endpoints))
 
 
+def is_well_outside(state: State, service: str, subset: str) -> bool:
+    return any(it.healthy for it in outside_endpoints(state, service, subset))
+
+
+def replicas_of(state: State, link: Link) -> list[ServiceEntry]:
+    return [
+        it for it in read_service_nodes(state, link.gateway).rows if it.service.kind == TERMINATING_GATEWAY
+    ]
+
+
 def through_gateway(state: State, target: pb.Target) -> tuple[pb.Target, pb.Endpoints] | None:
     """A target as its callers use it; None where it is not linked.
 
@@ -100,9 +110,8 @@ def through_gateway(state: State, target: pb.Target) -> tuple[pb.Target, pb.Endp
     made = pb.Target()
     made.CopyFrom(target)
     made.spiffe_id = SpiffeId(target.trust_domain, target.datacenter, link.gateway).uri
-    named = read_service_nodes(state, link.gateway).rows
-    replicas = endpoints_among(state, (it for it in named if it.service.kind == TERMINATING_GATEWAY))
-    is_well = any(it.healthy for it in outside_endpoints(state, target.service, target.subset))
+    replicas = endpoints_among(state, replicas_of(state, link))
+    is_well = is_well_outside(state, target.service, target.subset)
     for it in replicas.endpoints:
         it.sni = linked_sni(target, it.instance_key)
         it.healthy = it.healthy and is_well

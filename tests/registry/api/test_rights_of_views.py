@@ -20,6 +20,7 @@ from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings
 from sidecar.policy.compile import compile_snapshot
 from tests.registry.api.test_acl import bootstrap, make
+from tests.support.peering import join
 from tests.support.registry import Client, running_registry
 from weft.pb.mesh.v1 import mesh_pb2
 
@@ -120,6 +121,45 @@ async def test_the_view_of_a_sidecar_shows_what_the_token_may_read(admin: Person
     assert found["FilteredByACLs"]
     resources = {it["name"]: ParseDict(it, mesh_pb2.Resource()) for it in found["Resources"]}
     assert set(compile_snapshot(resources, found["Index"]).upstreams) == {"orders"}, "weft explain reads it"
+
+
+async def test_the_view_of_a_gateway_shows_what_the_token_may_read(admin: Person) -> None:
+    async def put(path: str, body: object) -> None:
+        assert (await admin.call("PUT", path, body))[0] == 200
+
+    async def person_with(name: str, rules: str) -> Person:
+        await make(admin.client, admin.secret, "/v1/acl/policy", {"Name": name, "Rules": rules})
+        token = await make(admin.client, admin.secret, "/v1/acl/token", {"Policies": [{"Name": name}]})
+        return Person(admin.client, token["SecretID"])
+
+    linked = ("bank", "payments-abroad")
+    for name in linked:
+        await put(
+            "/v1/catalog/register",
+            {"Node": "vault", "Address": "10.9.9.9", "Service": {"Service": name, "Port": 1}},
+        )
+    await put(
+        "/v1/config",
+        {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": it} for it in linked]},
+    )
+    for kind, name, port in (("terminating-gateway", "out", 8445), ("mesh-gateway", "border", 8443)):
+        await put("/v1/agent/service/register", {"Kind": kind, "Name": name, "Port": port})
+    async with running_registry() as east:
+        await join(east, admin.client, acl_token=admin.secret)
+    exported = [{"Name": it, "Consumers": [{"Peer": "east"}]} for it in ("orders", "payments")]
+    await put("/v1/config", {"Kind": "exported-services", "Name": "default", "Services": exported})
+
+    bank = RULES + 'service "bank" { policy = "write" }'
+    assert (await (await person_with("bank", bank)).call("GET", "/v1/mesh/proxy/bank"))[0] == 403
+    person = await person_with(
+        "all", bank + ' service "out" { policy = "write" } service "border" { policy = "write" }'
+    )
+    for name in ("out", "bank", "border"):
+        assert "10.9.9.9" in json.dumps(await whole_of(admin, f"/v1/mesh/proxy/{name}"))
+        found = await person.get(f"/v1/mesh/proxy/{name}")
+        assert found["FilteredByACLs"]
+        assert "10.9.9.9" not in json.dumps(found)
+    assert "payments" not in json.dumps(await whole_of(admin, "/v1/mesh/proxy/bank"))
 
 
 async def test_an_upstream_is_shown_with_all_that_its_routes_lead_to(admin: Person, person: Person) -> None:

@@ -1,0 +1,119 @@
+"""Sans-IO. What a gateway does with a request, as parts of an explanation. The gateway's own objects decide.
+
+In each part, `Trouble` names the missing step and its mend. It is "" where the request goes on.
+"""
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import NamedTuple
+
+from weft.kernel.peers import split_qualified
+
+from ..config.gateways import LinkedService, MeshGateway
+from ..config.ingress import Ingress, IngressPort
+from ..config.snapshot import Snapshot
+from ..config.traffic import Protocol, Upstream
+from ..h2.block import Head
+from .authorize import Authorizer
+from .detours import detours_of
+from .explain import LOOPBACK, limits_for
+from .explain_document import Json, Origins, limit_document
+from .forwarded import client_of
+from .ingress_routing import IngressRouter, as_used_by
+
+NO_RULE = "add the service to the ingress-gateway entry, or read the Status of the gateway's routes"
+
+
+class Entered(NamedTuple):
+    """`onward` is the service's routes and the request as they get it; None where it ends at the gateway."""
+
+    document: Json
+    onward: tuple[Upstream, Head] | None = None
+
+
+def entrances(role: Ingress, destination: str) -> Iterator[tuple[int, str]]:
+    """The port and a host of each rule that leads to the service."""
+    for port in role.ports:
+        for rule in (rule for listener in port.listeners for rule in listener.rules):
+            if any(it.target == destination for it in rule.route.splits):
+                yield from ((port.listen.port, it.replace("*", "any")) for it in rule.hosts)
+
+
+def enter(
+    snapshot: Snapshot, origins: Origins, port: IngressPort, head: Head, destination: str, wall: float
+) -> Entered:
+    """Of a request from outside to a port of an ingress gateway. `wall` is Unix seconds."""
+    assert isinstance(snapshot.role, Ingress)
+    admission = snapshot.inbound.admission
+    detours = detours_of(snapshot.role.ports, snapshot.upstreams, snapshot.targets)
+    router = IngressRouter(port, admission, Authorizer((), False, admission).verifiers, detours)
+    client = client_of(head, LOOPBACK, port.tls is not None, port.trusted_proxies)
+    routed, host = router.route(head, wall, client.fields), router.virtual_host(head)
+    rule, splits = routed.rule, routed.rule.splits if routed.rule else ()
+    total = sum(it.weight for it in splits)
+    document = {
+        "Port": port.listen.port,
+        "Protocol": "tcp" if port.is_tcp else "http",
+        "TLS": port.tls is not None,
+        "Host": head.authority.decode("latin-1"),
+        "Listener": host.listener if host else None,
+        "VirtualHost": host.pattern if host else None,
+        "Rule": {"Name": rule.route.name, "Asks": list(rule.matcher.asks)} if rule else None,
+        "Services": [
+            {"Name": it.target, "Percent": round(100 * it.weight / total, 2)} for it in splits if total
+        ],
+        "RateLimits": [limit_document(it, origins) for it in limits_for(admission, routed.head, "")],
+        "Trouble": "",
+    }
+    at = next((at for at, it in enumerate(splits) if it.target == destination), None)
+    if port.tls and port.tls.certificates and not any(it.chain_pem for it in port.tls.certificates):
+        trouble = f"certificate {port.tls.certificates[0].name} is missing; run `weft gateway certificate`"
+    elif refusal := routed.refusal:
+        trouble = f"it answers {refusal.http_status}, {refusal.grpc_message.removeprefix('weft: ')}"
+        trouble += f"; {NO_RULE}" if refusal.reason == "no_route" else ""
+    elif rule is None or at is None:
+        trouble = f"this rule does not lead to {destination}; give another --port, --host or --path"
+    else:
+        upstream = as_used_by(snapshot.upstreams[destination], rule.route, splits[at], router.vouched)
+        upstream = replace(upstream, protocol=Protocol.TCP) if port.is_tcp else upstream
+        return Entered(document, (upstream, routed.onward[at]))
+    return Entered(document | {"Trouble": trouble})
+
+
+def egress_document(gateway: str, linked: LinkedService) -> Json:
+    """Of the way from an egress gateway to the instances outside."""
+    service, instances = linked.target.service, linked.target.instances
+    rows = [{"Address": str(it.address), "Out": "" if it.healthy else "not healthy"} for it in instances]
+    rows += [{"Address": it, "Out": "not on the allow-list"} for it in sorted(map(str, linked.forbidden))]
+    trouble = ""
+    if linked.is_forbidden:
+        trouble = f"the allow-list admits no instance of {service}; add a rule to egress/global"
+    elif not instances:
+        trouble = f"{service} has no instance; register one with its address and port"
+    elif not any(it.healthy for it in instances):
+        trouble = f"no instance of {service} is healthy; mend its checks"
+    return {"Gateway": gateway, "TLS": linked.tls is not None, "Instances": rows, "Trouble": trouble}
+
+
+def relay_document(role: MeshGateway, destination: str) -> Json:
+    """Of a connection to a mesh gateway: from inside for a peer's service, and from outside for ours."""
+    peer = split_qualified(destination)[1]
+    routes = role.peers if peer else role.instances
+    ours = [it for it in routes.values() if it.destination == (peer or destination)]
+    hops = sorted({(hop.address.host, hop.address.port, hop.healthy) for it in ours for hop in it.hops})
+    trouble = ""
+    if peer and not ours:
+        trouble = f"there is no established peering {peer}; see `weft peering status`"
+    elif peer and not hops:
+        trouble = f"{peer} has no mesh gateway; run `weft gateway mesh` there"
+    elif not peer and role.outside is None:
+        trouble = "it has no outside listener; start it with --wan-address"
+    elif not peer and destination not in role.exported:
+        trouble = f"{destination} is not exported to an established peer; add it to exported-services"
+    elif not hops:
+        trouble = f"{destination} has no instance in the mesh; register one"
+    return {
+        "Listener": "inside" if peer else "outside",
+        "Hops": [{"Address": host, "Port": port, "Healthy": healthy} for host, port, healthy in hops],
+        "Trouble": trouble,
+    }
