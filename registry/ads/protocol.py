@@ -1,6 +1,7 @@
 """Sans-IO. One ADS stream, state of the world or delta: what the client wants, holds and has refused.
 
-Each type has at most one unanswered response. Later changes are folded into the next one.
+The rules are those of Envoy's document "xDS REST and gRPC protocol".
+Each type has at most one unanswered response. Later changes and subscriptions are folded into the next one.
 """
 
 import hashlib
@@ -13,6 +14,7 @@ from typing import NamedTuple
 from weft.kernel.errors import UsageError
 
 from ..xds.names import CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET
+from .secrets import is_mesh_secret
 
 NAMES_MAX = 10_000  # of one type on one stream; a proxy has a few for each upstream
 LISTENERS_MAX = 1024  # by name, on one stream: gRPC has one for each target, and each is compiled
@@ -22,7 +24,7 @@ REASON_CHARS_MAX = 500  # of a client's NACK
 WILDCARD = "*"
 KINDS = {CLUSTER: "cluster", ENDPOINTS: "endpoints", SECRET: "secret", LISTENER: "listener", ROUTE: "route"}
 """The types in the order of sending, with their names in messages."""
-_ROOT_TYPES = (CLUSTER, LISTENER)  # the server deletes only these; the client drops what they no longer name
+_ROOT_TYPES = (CLUSTER, LISTENER)  # no other resource names these; state of the world can delete only these
 
 Snapshot = Mapping[str, Mapping[str, bytes]]
 """Type URL -> name -> the encoded resource."""
@@ -45,7 +47,8 @@ class Response(NamedTuple):
     type_url: str
     nonce: str
     resources: Mapping[str, bytes]
-    removed: tuple[str, ...] = ()
+    removed: tuple[str, ...]
+    version: str  # of all that the client holds of this type
 
 
 def version_of(content: bytes) -> str:
@@ -59,7 +62,8 @@ class _Watch:
 
     names: set[str] = field(default_factory=set)
     has_named: bool = False  # until then, no names means the wildcard
-    is_new: bool = True  # no response was sent yet
+    nonce: str = ""  # of the newest response
+    owed: set[str] = field(default_factory=set)  # the client awaits word of these, also if nothing changed
     sent: dict[str, bytes] = field(default_factory=dict)  # also what was refused
     unanswered: Response | None = None
     suspects: set[str] = field(default_factory=set)  # refused together; each is sent again alone
@@ -75,6 +79,10 @@ class _Watch:
             self.sent.pop(name, None)
             self.refused.pop(name, None)
             self.suspects.discard(name)
+            self.owed.discard(name)
+
+    def stored_names(self) -> set[str]:
+        return self.names.union(self.owed, self.unanswered.removed if self.unanswered else ())
 
 
 class Discovery:
@@ -84,7 +92,8 @@ class Discovery:
         self._is_delta = is_delta
         self._urgent = urgent
         self._watches: dict[str, _Watch] = {}
-        self._snapshot: Snapshot = {}
+        self._newest: Snapshot = {}
+        self._snapshot: Snapshot = {}  # the newest, and what `use` has kept
         self._nonce = 0
 
     @property
@@ -95,7 +104,7 @@ class Discovery:
     def held_bytes(self) -> int:
         """The memory that the client's names and words take."""
         return sum(
-            _bytes(it.names) * (LISTENER_WEIGHT if type_url == LISTENER else 1)
+            _bytes(it.stored_names()) * (LISTENER_WEIGHT if type_url == LISTENER else 1)
             + _bytes(it.refused.values())
             + it.held_bytes
             for type_url, it in self._watches.items()
@@ -128,7 +137,7 @@ class Discovery:
         """An unanswered response may name resources that `snapshot` lacks, so those stay available."""
         old = self._snapshot if self.is_waiting else {}
         kept = {it: {**old[it], **snapshot.get(it, {})} for it in old if it not in _ROOT_TYPES}
-        self._snapshot = {**snapshot, **kept}
+        self._newest, self._snapshot = snapshot, {**snapshot, **kept}
 
     def receive(self, request: Request) -> None:
         """Ignores unknown types. Raises TooManyNames."""
@@ -137,36 +146,54 @@ class Discovery:
         _check_names(request)
         watch = self._watches.get(request.type_url)
         if watch is None:
-            # A cluster may have changed between two streams, so endpoints never count as held.
-            held = {} if request.type_url == ENDPOINTS else dict(request.held)
-            watch = self._watches[request.type_url] = _Watch(
-                held=held, held_bytes=_bytes(chain(*held.items()))
-            )
-        if watch.unanswered and watch.unanswered.nonce == request.nonce:
-            self._answered(watch, watch.unanswered, request.error)
-        self._subscribe(watch, request)
+            watch = self._watches[request.type_url] = _Watch()
+            self._subscribe(watch, request)
+            if request.type_url != ENDPOINTS:  # a cluster may have changed between two streams
+                watch.held = {name: it for name, it in request.held.items() if watch.wants(name)}
+                watch.held_bytes = _bytes(chain(*watch.held.items()))
+                watch.owed -= watch.held.keys() - {WILDCARD}
+        elif watch.unanswered:
+            # A stale request has crossed the response. It gets no response, and the client's answer will
+            # replace its names. But the client has dropped what it leaves out, and may ask for that again.
+            if request.nonce == watch.nonce:
+                self._answered(watch, watch.unanswered, request.error)
+            self._subscribe(watch, request)
+        elif not self._is_stale(watch, request):
+            self._subscribe(watch, request)
 
     def responses(self) -> Iterator[Response]:
         """What to send now. New clusters go before the routes to them, and old ones are removed last."""
+        if self._is_delta and not self.is_waiting:
+            self._snapshot = self._newest
         for type_url in KINDS:
             watch = self._watches.get(type_url)
             if watch is None or watch.unanswered or type_url not in self._snapshot:
                 continue
             if response := self._response(type_url, watch):
-                watch.unanswered, watch.is_new = response, False
+                watch.unanswered, watch.nonce = response, response.nonce
                 yield response
 
+    def _is_stale(self, watch: _Watch, request: Request) -> bool:
+        """A delta request never is. Until the first response, a client may repeat an old stream's nonce."""
+        return not self._is_delta and bool(watch.nonce) and request.nonce not in ("", watch.nonce)
+
     def _subscribe(self, watch: _Watch, request: Request) -> None:
-        if self._is_delta:
-            watch.names = watch.names.difference(request.unsubscribe).union(request.subscribe)
-            watch.forget(request.subscribe)  # the client may have dropped what it asks for again
-        else:
-            watch.names = set(request.subscribe)
+        old, asked = watch.names, set(request.subscribe)
+        watch.names = old.difference(request.unsubscribe) | asked if self._is_delta else set(asked)
         watch.has_named |= bool(request.subscribe or request.unsubscribe)
         if not watch.has_named and request.type_url in _ROOT_TYPES:
             watch.names.add(WILDCARD)
         _check_count(watch.names, LISTENERS_MAX if request.type_url == LISTENER else NAMES_MAX)
-        watch.forget([name for name in watch.sent if not watch.wants(name)])
+        owed = watch.names - old
+        if self._is_delta:
+            # The client may have dropped what it asks for again. It cannot know what its wildcard covers.
+            owed |= asked | (old - watch.names)
+        else:
+            watch.owed -= old - watch.names
+        if WILDCARD in owed and WILDCARD in watch.names:
+            owed.update(watch.sent, watch.held)
+        watch.owed |= owed
+        watch.forget([name for name in chain(watch.sent, watch.owed) if not watch.wants(name)])
 
     def _answered(self, watch: _Watch, response: Response, error: str | None) -> None:
         watch.unanswered = None
@@ -186,6 +213,8 @@ class Discovery:
 
     def _response(self, type_url: str, watch: _Watch) -> Response | None:
         changed, removed = self._changed(type_url, watch), self._removed(type_url, watch)
+        outgoing = watch.owed.difference(changed, removed)  # the snapshot lacks these, but they must stay
+        changed |= {name: it for name in outgoing if (it := watch.sent.get(name))}
         if type_url in (LISTENER, ROUTE) and self._clusters_are_warming():
             changed = {name: it for name, it in changed.items() if type_url == ROUTE and name in self._urgent}
             if not changed:
@@ -193,35 +222,58 @@ class Discovery:
         if watch.suspects and not changed and not removed:
             name = min(watch.suspects)
             changed = {name: watch.sent[name]}
-        if not (changed or removed or (watch.is_new and WILDCARD in watch.names)):
+        if not (changed or removed or WILDCARD in watch.owed):
             return None
         watch.forget(removed)
         watch.sent |= changed
         watch.suspects -= changed.keys()
+        watch.owed -= {WILDCARD, *changed}
         if type_url == CLUSTER and (endpoints := self._watches.get(ENDPOINTS)):
-            endpoints.forget(changed)  # or Envoy warms the changed cluster for 15 s
+            endpoints.owed.update(filter(endpoints.wants, changed))  # or Envoy warms the cluster for 15 s
         self._nonce += 1
         resources = dict(watch.sent) if self._is_complete(type_url) else changed
-        return Response(type_url, str(self._nonce), resources, removed)
+        version = version_of(b"".join(it for _, it in sorted(watch.sent.items())))
+        return Response(type_url, str(self._nonce), resources, removed, version)
 
     def _changed(self, type_url: str, watch: _Watch) -> dict[str, bytes]:
         resources = self._snapshot.get(type_url, {})
         while watch.held:
             name, version = watch.held.popitem()
             content = resources.get(name, b"")
-            watch.sent[name] = content if version == version_of(content) else b""
+            if watch.wants(name):
+                watch.sent[name] = content if version == version_of(content) else b""
         return {
-            name: it for name, it in resources.items() if watch.wants(name) and watch.sent.get(name) != it
+            name: it
+            for name, it in resources.items()
+            if watch.wants(name) and (name in watch.owed or watch.sent.get(name) != it)
         }
 
     def _removed(self, type_url: str, watch: _Watch) -> tuple[str, ...]:
-        if type_url not in _ROOT_TYPES:
-            return ()
-        gone = watch.sent.keys() - self._snapshot[type_url].keys()
-        if gone and type_url == CLUSTER:
-            # gRPC names a cluster for as long as a call uses it.
-            gone = gone - watch.names if self._is_in_force(LISTENER) and self._is_in_force(ROUTE) else set()
-        return tuple(sorted(gone))
+        """What was deleted. Delta also names what the client asks for in vain."""
+        if self._is_delta:
+            names = watch.owed.union(watch.sent)
+        else:
+            names = set(watch.sent if type_url in _ROOT_TYPES else ())
+        missing = names.difference(self._snapshot[type_url], [WILDCARD])
+        return tuple(sorted(missing.difference(self._spared(type_url, watch)))) if missing else ()
+
+    def _spared(self, type_url: str, watch: _Watch) -> Iterable[str]:
+        """The names that are not called missing now: something may still use them, or they will come."""
+        if type_url == SECRET:  # told that one is missing, Envoy listens and resets every handshake
+            return filter(is_mesh_secret, watch.owed.difference(watch.sent))
+        if type_url == ENDPOINTS:
+            clusters = self._watches.get(CLUSTER, _Watch())
+            leaving = clusters.unanswered.removed if clusters.unanswered else ()
+            return chain(self._snapshot.get(CLUSTER, ()), clusters.sent, leaving)
+        if type_url == ROUTE:
+            return () if self._is_in_force(LISTENER) else watch.sent
+        if type_url == CLUSTER:
+            # A client that connects again has named its listeners and routes before it answers for clusters.
+            if WILDCARD in watch.owed or not (self._is_in_force(LISTENER) and self._is_in_force(ROUTE)):
+                return watch.sent
+            if not self._is_delta and LISTENER in self._watches:
+                return watch.names  # gRPC names a cluster for as long as a call uses it
+        return ()
 
     def _clusters_are_warming(self) -> bool:
         """Envoy acknowledges clusters once they are warm. Until then, a route to a new one answers 503."""
@@ -232,7 +284,7 @@ class Discovery:
         """Whether the client has accepted the newest resources of this type."""
         watch = self._watches.get(type_url)
         if watch is None:
-            return not self._snapshot.get(type_url)
+            return True
         return not (watch.unanswered or watch.suspects or watch.refused or self._changed(type_url, watch))
 
 

@@ -30,6 +30,11 @@ def secrets_of(
     return {it.name: it.SerializeToString() for it in made}
 
 
+def is_mesh_secret(name: str) -> bool:
+    """Whether `secrets_of` can make a secret of this name."""
+    return name in (LEAF_SECRET, ROOTS_SECRET, OWN_ROOTS_SECRET) or name.startswith(roots_secret(""))
+
+
 def stamped(clusters: dict[str, bytes], generation: str) -> dict[str, bytes]:
     """Envoy keeps its connections for a new leaf, but replaces them for a changed cluster. So clusters change
     when the old leaf is revoked. Protobuf merges concatenated messages."""

@@ -55,9 +55,8 @@ def request_of(message: RequestMessage) -> Request:
 
 
 def encode(response: Response, *, is_delta: bool) -> bytes:
-    type_url, nonce, resources, removed = response
+    type_url, nonce, resources, removed, version = response
     packed = {name: Packed(type_url=type_url, value=it) for name, it in sorted(resources.items())}
-    version = version_of(b"".join(it.value for it in packed.values()))
     if not is_delta:
         return pb.DiscoveryResponse(
             type_url=type_url, nonce=nonce, version_info=version, resources=packed.values()

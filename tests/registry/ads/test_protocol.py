@@ -14,6 +14,9 @@ OLD = {
 }
 MOVED = OLD | {CLUSTER: {"b": b"b"}, ENDPOINTS: {"b": b"at b"}, ROUTE: {"in": b"allow", "out": b"to b"}}
 
+only_delta = pytest.mark.parametrize("client", ["delta"], indirect=True)
+only_state_of_the_world = pytest.mark.parametrize("client", ["state of the world"], indirect=True)
+
 
 class Client:
     def __init__(self, is_delta):
@@ -21,16 +24,18 @@ class Client:
         self.server = Discovery(is_delta=is_delta, urgent=["in"])
         self.names, self.last = {}, {}
 
-    def ask(self, kind, *names):
+    def ask(self, kind, *names, nonce=""):
         old, new = self.names.get(kind, set()), set(names)
         self.names[kind] = new
-        self.server.receive(Request(kind, "", None, *((new - old, old - new) if self.is_delta else (new,))))
+        return self.send(Request(kind, nonce, None, *((new - old, old - new) if self.is_delta else (new,))))
+
+    def send(self, request):
+        self.server.receive(request)
         return self.read()
 
     def answer(self, kind, error=None, nonce=""):
         names = () if self.is_delta else self.names[kind]
-        self.server.receive(Request(kind, nonce or self.last[kind].nonce, error, names))
-        return self.read()
+        return self.send(Request(kind, nonce or self.last[kind].nonce, error, names))
 
     def change(self, snapshot):
         self.server.use(snapshot)
@@ -130,8 +135,8 @@ def test_no_names_means_none_after_a_name(client):
 
 
 def test_the_wildcard_survives_a_name(envoy):
-    if envoy.ask(LISTENER, "*", "l"):
-        envoy.answer(LISTENER)
+    envoy.ask(LISTENER, "*", "l")
+    envoy.answer(LISTENER)
     assert "m" in envoy.change(OLD | {LISTENER: {"l": b"l", "m": b"m"}})[LISTENER]
 
 
@@ -148,3 +153,196 @@ def test_names_are_bounded(client):
     client.ask(ROUTE, *map(str, range(NAMES_MAX)))
     with pytest.raises(TooManyNames):
         client.ask(ROUTE, *map(str, range(NAMES_MAX + 1)))
+
+
+@only_delta
+@pytest.mark.parametrize("kind", OLD)
+def test_a_missing_resource_is_called_removed_once_and_sent_when_it_comes(envoy, kind):
+    assert envoy.ask(kind, *envoy.names[kind], "x") == {kind: {}} and envoy.last[kind].removed == ("x",)
+    assert envoy.answer(kind) == {}
+    assert envoy.change(OLD | {kind: OLD[kind] | {"x": b"x"}}) == {kind: {"x": b"x"}}
+
+
+@only_delta
+def test_a_missing_resource_is_called_removed_after_the_first_snapshot(client):
+    assert client.ask(CLUSTER, "x") == {}
+    assert client.change(OLD) == {CLUSTER: {}} and client.last[CLUSTER].removed == ("x",)
+
+
+@only_state_of_the_world
+@pytest.mark.parametrize("kind", OLD)
+def test_a_missing_resource_gets_silence_and_is_sent_when_it_comes(client, kind):
+    client.change(OLD)
+    assert client.ask(kind, "x") == {}
+    assert client.change(OLD | {kind: {"x": b"x"}}) == {kind: {"x": b"x"}}
+
+
+@pytest.mark.parametrize(("kind", "name"), [(ENDPOINTS, "a"), (SECRET, "leaf"), (SECRET, "roots/west")])
+def test_the_endpoints_of_a_cluster_and_the_secrets_of_the_mesh_are_awaited(client, kind, name):
+    client.change(OLD | {kind: {}})
+    assert client.ask(kind, name) == {}
+    assert client.change(OLD | {kind: {name: b"x"}}) == {kind: {name: b"x"}}
+
+
+@only_delta
+@pytest.mark.parametrize(("name", "sent", "removed"), [("a", {"a": b"a"}, ()), ("x", {}, ("x",))])
+def test_an_unsubscription_under_the_wildcard_is_answered(envoy, name, sent, removed):
+    envoy.ask(CLUSTER, name)
+    envoy.answer(CLUSTER)
+    assert envoy.ask(CLUSTER) == {CLUSTER: sent} and envoy.last[CLUSTER].removed == removed
+
+
+@only_delta
+def test_other_unsubscriptions_get_silence(envoy):
+    assert envoy.send(Request(LISTENER, unsubscribe=["l", "x"])) == envoy.ask(ROUTE, "in") == {}
+    assert envoy.send(Request(CLUSTER, unsubscribe=["*"])) == {}
+    assert envoy.change(OLD | {CLUSTER: {"a": b"new"}, ROUTE: MOVED[ROUTE]}) == {}
+
+
+def test_a_name_beside_the_wildcard_is_sent_again(envoy):
+    assert envoy.ask(LISTENER, "*", "l") == {LISTENER: {"l": b"l"}}
+    assert envoy.answer(LISTENER) == {}
+
+
+@only_state_of_the_world
+def test_no_names_and_the_wildcard_are_one_subscription_that_can_end(envoy):
+    assert envoy.ask(LISTENER, "*") == envoy.ask(LISTENER) == {}
+    assert envoy.change(OLD | {LISTENER: {"l": b"new"}}) == {}
+
+
+def test_a_late_wildcard_is_answered_although_it_covers_nothing(client):
+    client.change(OLD)
+    client.ask(LISTENER, "l")
+    client.answer(LISTENER)
+    client.ask(LISTENER)
+    client.change(OLD | {LISTENER: {}})
+    assert client.ask(LISTENER, "*") == {LISTENER: {}}
+
+
+@only_delta
+@pytest.mark.parametrize(("kind", "name"), [(SECRET, "leaf"), (LISTENER, "*")])
+def test_a_repeated_subscription_is_answered_again(envoy, kind, name):
+    assert envoy.send(Request(kind, subscribe=[name])) == {kind: OLD[kind]}
+
+
+@only_delta
+@pytest.mark.parametrize(("kind", "name"), [(SECRET, "leaf"), (LISTENER, "*")])
+def test_a_repeated_subscription_outweighs_the_versions_of_an_old_stream(client, kind, name):
+    client.send(Request(kind, subscribe=[name], held={key: version_of(it) for key, it in OLD[kind].items()}))
+    client.send(Request(kind, subscribe=[name]))
+    assert client.change(OLD) == {kind: OLD[kind]}
+
+
+@only_delta
+def test_a_reconnect_hears_only_of_what_it_subscribes_to(client):
+    held = {"in": version_of(b"allow"), "gone": "1", "dropped": "1"}
+    client.send(Request(ROUTE, subscribe=["in", "gone"], held=held))
+    assert client.change(OLD) == {ROUTE: {}} and client.last[ROUTE].removed == ("gone",)
+
+
+@only_delta
+def test_a_reconnect_keeps_an_old_cluster_until_its_routes_have_moved(client):
+    client.change(MOVED)
+    assert client.send(Request(CLUSTER, held={"a": version_of(b"a")})) == {CLUSTER: {"b": b"b"}}
+    assert not client.last[CLUSTER].removed
+    assert client.ask(ENDPOINTS, "a") == client.ask(ROUTE, "out") == {}
+    assert client.answer(CLUSTER) == {ROUTE: {"out": b"to b"}}
+    assert client.answer(ROUTE) == {CLUSTER: {}} and client.last[CLUSTER].removed == ("a",)
+
+
+def test_an_outgoing_cluster_is_sent_again_to_a_client_that_names_it(envoy):
+    envoy.change(MOVED)
+    envoy.answer(CLUSTER)
+    sent = envoy.ask(CLUSTER, "*", "a")
+    assert sent[CLUSTER]["a"] == b"a" and sent[ENDPOINTS] == OLD[ENDPOINTS]
+
+
+@pytest.mark.parametrize("names", [(), ("a",)])
+def test_a_client_of_clusters_alone_hears_of_a_deletion(client, names):
+    client.change(OLD)
+    client.ask(CLUSTER, *names)
+    client.answer(CLUSTER)
+    assert client.change(OLD | {CLUSTER: {}}) == {CLUSTER: {}} and client.last[CLUSTER].removed == ("a",)
+
+
+@only_state_of_the_world
+def test_grpc_keeps_a_cluster_for_as_long_as_it_names_it(client):
+    client.change(OLD)
+    for kind, name in ((LISTENER, "l"), (ROUTE, "out"), (CLUSTER, "a")):
+        client.ask(kind, name)
+        client.answer(kind)
+    client.change(MOVED)
+    assert client.answer(ROUTE) == {}
+    assert client.ask(CLUSTER, "a", "b") == {CLUSTER: {"a": b"a", "b": b"b"}}
+
+
+@only_delta
+@pytest.mark.parametrize(("parent", "kind"), [(CLUSTER, ENDPOINTS), (LISTENER, ROUTE)])
+def test_a_deleted_resource_is_removed_after_what_names_it(envoy, parent, kind):
+    envoy.change(OLD | {SECRET: {"leaf": b"2"}})
+    assert envoy.change(OLD | {SECRET: {"leaf": b"2"}, parent: {}, kind: {}}) == {parent: {}}
+    assert envoy.answer(SECRET) == {}
+    assert envoy.answer(parent) == {kind: {}} and envoy.last[kind].removed == tuple(OLD[kind])
+
+
+@only_delta
+def test_a_route_stays_while_its_old_listener_does(envoy):
+    assert envoy.change(OLD | {LISTENER: {"l": b"bad"}, ROUTE: {}}) == {LISTENER: {"l": b"bad"}}
+    assert envoy.answer(LISTENER, "port taken") == {}
+
+
+@only_state_of_the_world
+def test_a_request_with_a_stale_nonce_is_ignored(envoy):
+    stale, more = envoy.last[SECRET].nonce, {"roots": b"r"}
+    envoy.change(OLD | {SECRET: {"leaf": b"2"} | more})
+    envoy.answer(SECRET)
+    assert envoy.ask(SECRET, "roots", nonce=stale) == {}
+    assert envoy.change(OLD | {SECRET: {"leaf": b"3"} | more}) == {SECRET: {"leaf": b"3"}}
+    assert envoy.answer(SECRET) == {SECRET: more}
+
+
+@only_state_of_the_world
+def test_an_answer_replaces_a_request_that_crossed_its_response(envoy):
+    stale = envoy.last[LISTENER].nonce
+    envoy.change(OLD | {LISTENER: {"l": b"new"}})
+    assert envoy.ask(LISTENER, "*", "l", nonce=stale) == {}
+    assert envoy.ask(LISTENER, "*", nonce=envoy.last[LISTENER].nonce) == {}
+
+
+@only_delta
+def test_a_subscription_with_a_stale_nonce_counts(envoy):
+    envoy.change(OLD | {SECRET: {"leaf": b"1", "roots": b"r"}})
+    assert envoy.ask(SECRET, "roots", nonce="stale") == {SECRET: {"roots": b"r"}}
+
+
+def test_a_name_that_goes_and_returns_while_a_response_travels_is_sent_again(envoy):
+    stale = envoy.last[ROUTE].nonce
+    envoy.change(OLD | {ROUTE: {"in": b"deny", "out": b"to a"}})
+    assert envoy.ask(ROUTE, "in", nonce=stale) == envoy.ask(ROUTE, "in", "out", nonce=stale) == {}
+    assert envoy.answer(ROUTE) == {ROUTE: {"out": b"to a"}}
+
+
+def test_the_nonce_of_an_old_stream_counts_until_the_first_response(client):
+    client.ask(ROUTE, "in", nonce="old")
+    client.ask(ROUTE, "in", "out", nonce="old")
+    assert client.change(OLD) == {ROUTE: OLD[ROUTE]}
+
+
+def test_the_version_stands_for_all_resources_of_a_type(envoy):
+    versions = [envoy.last[ROUTE].version]
+    for content in (b"deny", b"allow"):
+        envoy.change(OLD | {ROUTE: {"in": content, "out": b"to a"}})
+        envoy.answer(ROUTE)
+        versions.append(envoy.last[ROUTE].version)
+    assert versions[0] == versions[2] != versions[1]
+
+
+@only_delta
+def test_names_that_await_an_answer_count_as_memory(client):
+    client.ask(CLUSTER, "*", "x" * 1000)
+    client.ask(CLUSTER, "*")
+    assert client.server.held_bytes > 1000
+    client.change(OLD)
+    assert client.server.held_bytes > 1000
+    client.answer(CLUSTER)
+    assert client.server.held_bytes < 1000
