@@ -3,11 +3,12 @@
 import uuid
 from dataclasses import replace
 
-from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.peers import source_of, split_qualified, split_source
 from weft.kernel.regex import pattern_budget
 
 from ..acl.access import Access
 from ..catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
+from ..config_entries.checks import group_name
 from ..config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
 from ..config_entries.service_intentions import encoded_permissions, permissions_of
 from ..intentions import match as matching
@@ -80,6 +81,8 @@ def check(reading: ReadRequest) -> Answer:
     """Checks whether intentions allow a call."""
     source, destination = _pair(reading.query)
     reading.caller.require("service", destination, Access.READ)
+    if split_source(source)[2]:
+        raise BadRequest(f"Invalid source {source[:100]!r}: a group's members may differ; check one of them")
     if reading.query.text("source-type") not in ("", "consul"):
         raise BadRequest('Invalid source-type: use "consul"')
     allow = reading.parts.default_allow
@@ -127,16 +130,22 @@ def _pair(query: Query) -> tuple[str, str]:
 
 
 def source_key(text: str) -> str:
-    """As `service_name`, but also `web@east`, or Consul's `peer:east/web`. Raises BadRequest."""
+    """As `service_name`, but also `web@east`, `web@group:shops`, or Consul's `peer:east/web`.
+
+    Raises BadRequest.
+    """
     if text.startswith("peer:"):
         peer, _, name = text.removeprefix("peer:").partition("/")
-    elif "@" in text:
-        name, peer = split_qualified(text)
-    else:
-        return service_name(text)
-    if not PEER_NAME.fullmatch(peer):
+        return _abroad(text, name, peer)
+    return _abroad(text, *split_source(text)) if "@" in text else service_name(text)
+
+
+def _abroad(text: str, name: str, peer: str, group: str = "") -> str:
+    if group:
+        group_name(group, "SourceSamenessGroup")
+    elif not PEER_NAME.fullmatch(peer):
         raise BadRequest(f"Invalid peer in {text[:100]!r}: {PEER_NAME_HINT}")
-    return qualified(service_name(name), peer)
+    return source_of(service_name(name), peer, group)
 
 
 def service_name(text: str) -> str:
@@ -152,15 +161,18 @@ def read_body(fields: Fields, source: str, destination: str) -> Intention:
     for name in _ECHOED:
         fields.raw(name)
     # To ignore one of these would allow our own service of that name.
-    if fields.text("SourceSamenessGroup"):
-        raise BadRequest("SourceSamenessGroup is not supported: write one intention for each peer")
-    if peer := fields.text("SourcePeer"):
-        name, named = split_qualified(source)
-        if named not in ("", peer):
+    peer, group = fields.text("SourcePeer"), fields.text("SourceSamenessGroup")
+    if peer and group:
+        raise BadRequest("SourceSamenessGroup must be omitted if SourcePeer is specified")
+    if peer or group:
+        name, *named = split_source(source)
+        if any(named) and named != [peer, group]:
+            field = "SourcePeer" if peer else "SourceSamenessGroup"
             raise BadRequest(
-                f"SourcePeer {peer[:64]!r} contradicts the source {source[:100]!r}: name one peer"
+                f"{field} {(peer or group)[:64]!r} contradicts the source {source[:100]!r}: "
+                "name one peer or group"
             )
-        source = source_key(qualified(name, peer))
+        source = _abroad(source_of(name, peer, group), name, peer, group)
     with pattern_budget():
         permissions = permissions_of(fields.raw("Permissions") or [])
     action = fields.text("Action")

@@ -54,6 +54,6 @@ def check(may: Authorizer, row: Check) -> bool:
 
 
 def intention(may: Authorizer, row: Intention) -> bool:
-    """Shown to who may read either end. A right to our `web` says nothing about a peer's."""
-    ends = (row.destination,) if row.source_peer else (row.destination, row.source)
+    """Shown to who may read either end. A right to our `web` says nothing about a peer's or a group's."""
+    ends = (row.destination,) if row.source_peer or row.source_group else (row.destination, row.source)
     return any(may.allows_intention(name, Access.READ) for name in ends)

@@ -21,6 +21,7 @@ from ..catalog.tables.services import (
     watch_connect,
 )
 from ..discovery_chain.compile import declared_protocol
+from ..intentions.groups import WATCH_GROUPS
 from ..intentions.match import check
 from . import read_rights
 from .errors import BadRequest
@@ -45,7 +46,7 @@ def get(reading: ReadRequest) -> Answer:
         "Downstreams": [_summary(reading, name, name, service) for name in callers],
     }
     shown["FilteredByACLs"] = reading.read_filter.left_out  # once all that is shown was looked at
-    keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS)
+    keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS, WATCH_GROUPS)
     imports = (watch_imported(peer, name) for name, peer in map(split_qualified, called) if peer)
     return answer(state.read(None, *keys, *imports, *_proxies(state)), shown)
 
@@ -110,5 +111,5 @@ def _intention(reading: ReadRequest, source: str, destination: str) -> Json:
         "Allowed": decision.allowed,
         "HasPermissions": bool(row and row.permissions_json),
         "ExternalSource": row.meta.get("external-source", "") if row else "",
-        "HasExact": bool(row and (row.source, row.destination) == (source, destination)),
+        "HasExact": bool(row and row.names(source, destination)),
     }

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Callable, Iterable
 from functools import cache, cached_property, partial
+from operator import is_
 from typing import NamedTuple
 
 from weft.kernel.durations import InvalidDuration, parse_duration_s
@@ -13,10 +14,10 @@ from ..catalog.health import ServiceEntry
 from ..catalog.imported import read_qualified
 from ..catalog.state import State
 from ..catalog.tables.experiments import EXPERIMENTS
-from ..catalog.tables.intentions import INTENTIONS
 from ..catalog.tables.services import SERVICES_BY_CONNECT
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.inbound import unix_ms
+from ..intentions.match import deciding_tables
 from ..measurements.flows import Figures, Flow, LeftOut, Steps, Traffic
 from ..measurements.history import HOUR_S, STEP_S
 from ..measurements.origin import origins
@@ -253,7 +254,8 @@ def _stands(kept: _Kept, reading: Reading, state: State) -> bool:
     """A changed rule shows at once. In a large mesh, instances wait for the next reading."""
     if reading.cheap_at is not None:
         return kept.state is state
-    return kept.state[INTENTIONS] is state[INTENTIONS] and kept.state[EXPERIMENTS] is state[EXPERIMENTS]
+    has_same_rules = all(map(is_, deciding_tables(kept.state), deciding_tables(state)))
+    return has_same_rules and kept.state[EXPERIMENTS] is state[EXPERIMENTS]
 
 
 async def _reading(call: Call) -> tuple[Reading, float, bool]:

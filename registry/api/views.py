@@ -251,6 +251,7 @@ def intention(row: Intention) -> Json:
         "SourceNS": "default",
         "SourceName": row.source_name,
         **({"SourcePeer": row.source_peer} if row.source_peer else {}),
+        **({"SourceSamenessGroup": row.source_group} if row.source_group else {}),
         "SourcePartition": "default",
         "DestinationNS": "default",
         "DestinationName": row.destination,

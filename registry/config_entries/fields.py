@@ -22,6 +22,7 @@ PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
 STREAM_FIELDS_LEVEL = 24  # idle limits, client timeouts, the buffer budget, KeepSlashes
 PORT_FIELDS_LEVEL = 26
 FIGURES_FIELDS_LEVEL = 27  # comparisons and conditions of canaries, sources of egress rules
+SITES_FIELDS_LEVEL = 28  # the catalog's SITES_LEVEL
 
 Check = Callable[[str, str], None]  # value and path; raises InvalidEntry
 
@@ -329,12 +330,21 @@ def unsupported(name: str, why: str) -> Any:
 
 def since_peering(made: Any) -> Any:
     """A field that servers before peering refuse. As they do, it takes an empty value for an absent one."""
+    return _once_unsupported(made, PEERING_FIELDS_LEVEL)
+
+
+def since_sites(made: Any) -> Any:
+    """As `since_peering`, for a field that servers before SITES_FIELDS_LEVEL refuse."""
+    return _once_unsupported(made, SITES_FIELDS_LEVEL)
+
+
+def _once_unsupported(made: Any, level: int) -> Any:
     spec = spec_of(made)
 
     def take(value: object, path: str) -> Any:
         return made.default if _is_empty(value) else spec.read(value, path)
 
-    return field(replace(spec, read=take, level=PEERING_FIELDS_LEVEL), made.default)
+    return field(replace(spec, read=take, level=level), made.default)
 
 
 def since_streams(made: Any) -> Any:

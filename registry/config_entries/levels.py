@@ -25,7 +25,7 @@ def _levels(value: object, is_intention: bool) -> Iterator[int]:
         found = getattr(value, attribute)
         if found == default:
             continue
-        yield PEERING_FIELDS_LEVEL if is_intention and spec.name in ("Peer", "SamenessGroup") else spec.level
+        yield PEERING_FIELDS_LEVEL if is_intention and spec.name == "Peer" else spec.level
         if spec.inner:
             items = tuple(found.values()) if isinstance(found, Mapping) else found
             for item in items if isinstance(items, tuple) else (items,):

@@ -40,7 +40,9 @@ class SamenessGroup(Entry):
     default_for_failover: bool = flag(
         "DefaultForFailover", "Services with no Failover of their own fail over to this group."
     )
-    include_local: bool = flag("IncludeLocal", "A Redirect to the group tries this cluster first.")
+    include_local: bool = flag(
+        "IncludeLocal", "This cluster is a member: a Redirect tries it first, and intentions cover it."
+    )
 
     def check(self, path: str) -> None:
         refuse_unless(self.name, path, "Name", "is missing")
@@ -56,6 +58,11 @@ class SamenessGroup(Entry):
     @property
     def has_local(self) -> bool:
         return self.include_local or any(it.partition for it in self.members)
+
+    @property
+    def clusters(self) -> tuple[str, ...]:
+        """The peers, and "" if this cluster is a member."""
+        return ("", *self.peers) if self.has_local else self.peers
 
     def covers(self, service: str) -> bool:
         return not self.services or "*" in self.services or service in self.services

@@ -6,12 +6,12 @@ from typing import ClassVar
 
 import orjson
 
-from weft.kernel.peers import qualified
+from weft.kernel.peers import source_of
 
 from . import checks
 from .entry import Entry
 from .errors import InvalidEntry, UnreadableEntry
-from .fields import derived, nested, objects, tenancy, text, unsupported
+from .fields import derived, nested, objects, since_sites, tenancy, text
 from .matching import GrpcRules, HttpRules, JwtRequirement
 from .peer_name import check_peer_name
 from .schema import canonical_json, read, refuse_unless, show
@@ -53,10 +53,16 @@ class SourceIntention:
     partition: None = tenancy("Partition")
     peer: str = text(
         "Peer",
-        "The caller's cluster. A source without it never matches a peer's service.",
+        "The caller's cluster. A source without Peer or SamenessGroup never matches a peer's service.",
         check=check_peer_name,
     )
-    sameness_group: None = unsupported("SamenessGroup", "write one source for each peer of the group")
+    sameness_group: str = since_sites(
+        text(
+            "SamenessGroup",
+            "The caller is in any member of this group. A source that names the member itself goes first.",
+            check=checks.group_name,
+        )
+    )
     precedence: None = derived("Precedence", "Worked out from the names: 9, 8, 6 or 5.")
     legacy_id: None = derived("LegacyID", "Ignored in writes.")
     legacy_meta: None = derived("LegacyMeta", "Ignored in writes.")
@@ -65,10 +71,11 @@ class SourceIntention:
 
     @property
     def key(self) -> str:
-        return qualified(self.name, self.peer)
+        return source_of(self.name, self.peer, self.sameness_group)
 
     def check(self, path: str) -> None:
         refuse_unless(self.name, path, "Name", "is missing: a service or *")
+        refuse_unless(not (self.peer and self.sameness_group), path, "SamenessGroup", "not with Peer")
         refuse_unless(
             bool(self.action) != bool(self.permissions), path, "Action", "give either Action or Permissions"
         )

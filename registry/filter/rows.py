@@ -71,8 +71,8 @@ CATALOG_SERVICE = struct(
 )
 
 INTENTION = struct(
-    text="ID Description SourceNS SourceName SourcePartition SourcePeer DestinationNS DestinationName "
-    "DestinationPartition SourceType Action CreatedAt UpdatedAt",
+    text="ID Description SourceNS SourceName SourcePartition SourcePeer SourceSamenessGroup "
+    "DestinationNS DestinationName DestinationPartition SourceType Action CreatedAt UpdatedAt",
     number=f"Precedence {_INDEXES}",
     Meta=TEXT_MAP,
 )

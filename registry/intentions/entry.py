@@ -59,6 +59,7 @@ def _source(row: Intention) -> SourceIntention:
     return SourceIntention(
         name=row.source_name,
         peer=row.source_peer,
+        sameness_group=row.source_group,
         action=row.action,
         permissions=row.permissions,
         description=row.description,

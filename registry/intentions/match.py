@@ -1,10 +1,14 @@
 """Which intentions a call may meet, and what they say about it."""
 
+from collections.abc import Sequence
+from itertools import product
 from typing import NamedTuple
 
-from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.peers import source_of, split_qualified
 
-from ..catalog.state import Read, State
+from ..catalog.state import Read, State, WatchKey
+from ..catalog.tables.config_entries import CONFIG_ENTRIES
+from ..catalog.tables.group_intentions import GROUP_INTENTIONS
 from ..catalog.tables.intentions import (
     INTENTIONS,
     INTENTIONS_BY_SOURCE,
@@ -14,6 +18,8 @@ from ..catalog.tables.intentions import (
     watch_intention_destination,
     watch_intention_source,
 )
+from ..catalog.tree import Tree
+from .groups import WATCH_GROUPS, groups_of, winner
 from .precedence import ordered
 
 
@@ -38,27 +44,49 @@ def match_destination(state: State, name: str) -> Read[tuple[Intention, ...]]:
 
 def match_source(state: State, name: str) -> Read[tuple[Intention, ...]]:
     """Those that a call from the service may meet, highest precedence first."""
-    heads = dict.fromkeys((name, qualified(WILDCARD, split_qualified(name)[1])))
-    rows = ordered(row for head in heads for row in state[INTENTIONS_BY_SOURCE].prefix((head,)))
-    return state.read(rows, *map(watch_intention_source, heads))
+    rows = ordered(row for it in _heads(state, name) for row in state[INTENTIONS_BY_SOURCE].prefix((it,)))
+    return state.read(rows, *source_keys(state, name))
+
+
+def source_keys(state: State, name: str) -> list[WatchKey]:
+    """All that decides about the calls of a service."""
+    return [WATCH_GROUPS, *map(watch_intention_source, _heads(state, name))]
+
+
+def _heads(state: State, source: str) -> list[str]:
+    """The sources of the intentions that can match this caller."""
+    name, peer = split_qualified(source)
+    groups = ("", *groups_of(state, peer))
+    return [source_of(it, peer, group) for it in dict.fromkeys((name, WILDCARD)) for group in groups]
 
 
 def check(state: State, source: str, destination: str, *, default_allow: bool) -> Read[Decision]:
     """May `source` call `destination`? The rule of the highest precedence decides, else the default.
 
-    Four rows can match; they are looked up in that order. A source such as `web@east` meets only intentions
-    that name its peer, and its default is deny."""
-    keys = map(watch_intention_destination, dict.fromkeys((destination, WILDCARD)))
-    for key in candidates(source, destination):
-        if (row := state[INTENTIONS].get(key)) is not None:
-            return state.read(Decision(row.allow, row), *keys)
-    return state.read(Decision(default_for(source, default_allow), None), *keys)
+    A source such as `web@east` meets only intentions that name its peer or a group of it, and its default is
+    deny."""
+    groups = groups_of(state, split_qualified(source)[1]) if len(state[GROUP_INTENTIONS]) else ()
+    row = deciding(state[INTENTIONS], groups, source, destination)
+    return state.read(
+        Decision(row.allow if row else default_for(source, default_allow), row),
+        WATCH_GROUPS,
+        *map(watch_intention_destination, dict.fromkeys((destination, WILDCARD))),
+    )
 
 
-def candidates(source: str, destination: str) -> tuple[tuple[str, str], ...]:
-    """The keys of the intentions that can match a call, highest precedence first."""
-    anybody = qualified(WILDCARD, split_qualified(source)[1])
-    return (destination, source), (destination, anybody), (WILDCARD, source), (WILDCARD, anybody)
+def deciding(rows: Tree[Intention], groups: Sequence[str], source: str, destination: str) -> Intention | None:
+    """`groups` are those of the source's cluster."""
+    name, peer = split_qualified(source)
+    for called, caller in product((destination, WILDCARD), (name, WILDCARD)):
+        found = (rows.get((called, source_of(caller, peer, group))) for group in ("", *groups))
+        if rivals := list(filter(None, found)):
+            return winner(rivals)
+    return None
+
+
+def deciding_tables(state: State) -> tuple[object, object]:
+    """A memo of decisions holds while these are the same objects."""
+    return state[INTENTIONS], state[CONFIG_ENTRIES] if len(state[GROUP_INTENTIONS]) else None
 
 
 def default_for(source: str, default_allow: bool) -> bool:

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from ..catalog.tables.intentions import WILDCARD, Intention
 
 EXACT_EXACT, ANY_EXACT, EXACT_ANY, ANY_ANY = 9, 8, 6, 5
+_STRICTEST_FIRST = ("deny", "", "allow")  # of `Intention.action`
 
 
 def precedence(intention: Intention) -> int:
@@ -15,5 +16,11 @@ def precedence(intention: Intention) -> int:
 
 
 def ordered(intentions: Iterable[Intention]) -> tuple[Intention, ...]:
-    """Highest precedence first; among equals by destination, then source."""
-    return tuple(sorted(intentions, key=lambda it: (-precedence(it), it.destination, it.source)))
+    """Highest precedence first; among equals by destination, then source. Sameness groups come last among
+    equals, the strictest first."""
+    return tuple(sorted(intentions, key=_rank))
+
+
+def _rank(it: Intention) -> tuple[int, str, int, str]:
+    of_group = _STRICTEST_FIRST.index(it.action) if it.source_group else -1
+    return -precedence(it), it.destination, of_group, it.source

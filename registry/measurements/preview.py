@@ -3,9 +3,13 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from weft.kernel.peers import split_qualified
+
 from ..catalog.state import State
-from ..catalog.tables.intentions import INTENTIONS
-from ..intentions.match import candidates, default_for
+from ..catalog.tables.intentions import INTENTIONS, Intention
+from ..catalog.tree import Tree
+from ..intentions.groups import groups_of
+from ..intentions.match import deciding, default_for
 from .flows import Pair, Steps
 from .history import Totals
 from .verdict import is_ruled
@@ -34,10 +38,10 @@ def effects(
     state: State, change: Change, totals: Totals, open_calls: Mapping[Pair, int], default_allow: bool
 ) -> Steps[list[Effect]]:
     """Those that cut open connections first, then the largest."""
-    found = []
+    found, rows = [], _changed(state[INTENTIONS], change)
     for pair in totals.keys() | open_calls.keys():
         action, (requests, denied) = (
-            _action_after(state, change, *pair, default_allow),
+            _action_after(state, rows, *pair, default_allow),
             totals.get(pair, (0, 0)),
         )
         changed = {"deny": requests - denied, "allow": denied, "permissions": requests}.get(action, 0)
@@ -48,20 +52,21 @@ def effects(
     return sorted(found, key=lambda it: (not it.open, -it.requests, it))
 
 
-def _action_after(state: State, change: Change, source: str, service: str, default_allow: bool) -> str:
-    """Empty where the change does not decide about this pair."""
-    keys, changed = candidates(source, service), (change.destination, change.source)
-    if changed not in keys or not is_ruled(source, service):
+def _changed(rows: Tree[Intention], change: Change) -> Tree[Intention]:
+    key = change.destination, change.source
+    if change.action == "delete":
+        return rows.without(key) if key in rows else rows
+    return rows.put(key, Intention(change.source, change.destination, change.action == "allow"))
+
+
+def _action_after(state: State, rows: Tree[Intention], source: str, service: str, default_allow: bool) -> str:
+    """Empty where the change to these rows does not decide about this pair."""
+    groups = groups_of(state, split_qualified(source)[1])
+    before, after = (deciding(it, groups, source, service) for it in (state[INTENTIONS], rows))
+    if after == before or not is_ruled(source, service):
         return ""
-    rows, place = [state[INTENTIONS].get(key) for key in keys], keys.index(changed)
-    if any(rows[:place]):
-        return ""
-    if change.action != "delete":
-        return change.action
-    if rows[place] is None:
-        return ""
-    if heir := next(filter(None, rows[place + 1 :]), None):
-        return heir.action or "permissions"
+    if after:
+        return after.action or "permissions"
     return "allow" if default_for(source, default_allow) else "deny"
 
 

@@ -18,7 +18,7 @@ from ..catalog.state import WATCH_EVERYTHING, State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config
 from ..catalog.tables.experiments import EXPERIMENTS
 from ..catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
-from ..catalog.tables.intentions import INTENTIONS, Intention
+from ..catalog.tables.intentions import Intention
 from ..catalog.tables.nodes import watch_node
 from ..catalog.tables.services import (
     SERVICES_BY_CONNECT,
@@ -30,7 +30,7 @@ from ..catalog.tables.services import (
 )
 from ..discovery_chain.compile import compile_chain
 from ..errors import ImpossibleChain
-from ..intentions.match import check
+from ..intentions.match import check, deciding_tables
 from ..mesh.rows import row_of
 from .graph import arrives_at, service_and_subset
 from .monitored import Monitored, judged_by
@@ -67,14 +67,15 @@ class Rules:
         self._default_allow = default_allow
         self.watched: dict[Reporter, str] = {}  # connected sidecars of services that an experiment watches
         self._pairs: dict[tuple[str, str], Ruling] = {}
-        self._pairs_of: object = None
+        self._pairs_of: tuple[object, object] = None, None
         self._targets: dict[str, frozenset[str]] = {}
         self._targets_of: object = None
         self._judged: tuple[object, object, Monitored] | None = None
 
     def ruling(self, state: State, source: str, destination: str) -> Ruling:
-        if self._pairs_of is not state[INTENTIONS] or len(self._pairs) >= PAIRS_MAX:
-            self._pairs, self._pairs_of = {}, state[INTENTIONS]
+        tables = deciding_tables(state)
+        if not all(map(is_, tables, self._pairs_of)) or len(self._pairs) >= PAIRS_MAX:
+            self._pairs, self._pairs_of = {}, tables
         pair = source, destination
         found = self._pairs.get(pair)
         if found is None:
@@ -122,7 +123,7 @@ class Reporter:
         self._reports = 0
         self._allowed_in: dict[Edge, int] = {}  # the last report in which each edge was allowed
         self._credits: dict[Edge, Edge | None] = {}
-        self._credits_of: tuple[object, ...] = (None,) * 4
+        self._credits_of: tuple[object, ...] = (None,) * 5
 
     def read(self, state: State, message: Measurements) -> Report:
         """Raises InvalidMeasurement."""
@@ -154,7 +155,7 @@ class Reporter:
         """What counts of one report. Raises InvalidMeasurement."""
         self._reports += 1
         judged = self._rules.judged(state)
-        inputs = state[INTENTIONS], state[IMPORTED_SERVICES], judged, self._own_target(state, judged)
+        inputs = *deciding_tables(state), state[IMPORTED_SERVICES], judged, self._own_target(state, judged)
         if len(self._credits) > CALLS_MAX or not all(map(is_, inputs, self._credits_of)):
             self._credits, self._credits_of = {}, inputs
         if len(self._allowed_in) > CALLS_MAX:

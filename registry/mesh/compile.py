@@ -19,7 +19,7 @@ from ..catalog.state import Cluster, State, WatchKey
 from ..catalog.tables.checks import CHECKS, SERVICE_MAINTENANCE
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.experiments import EXPERIMENTS, watch_experiments_on
-from ..catalog.tables.intentions import INTENTION_DEFAULTS, INTENTIONS, WILDCARD, watch_intention_destination
+from ..catalog.tables.intentions import INTENTION_DEFAULTS, WILDCARD, watch_intention_destination
 from ..catalog.tables.leaves import serial_bytes
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.peer_trust import PEER_TRUST, WATCH_PEER_TRUST
@@ -40,6 +40,8 @@ from ..catalog.tables.services import instance_key as key_of
 from ..config_entries.mesh_wide import Egress, JwtProvider
 from ..discovery_chain.compile import declared_protocol
 from ..errors import NotFound
+from ..intentions.groups import WATCH_GROUPS
+from ..intentions.match import deciding_tables
 from .endpoints import application_of, locality_of
 from .exports import export_keys
 from .gateways.roles import GatewayPlanner, as_proxy
@@ -156,7 +158,7 @@ class ProxyCompiler:
     def _intentions(self, state: State, cluster: Cluster, service: str, peers: Peers) -> pb.Resource:
         inputs = (
             cluster,
-            state[INTENTIONS],
+            *deciding_tables(state),
             state[INTENTION_DEFAULTS],
             peers,
             state[CONFIG_ENTRIES] if peers else None,
@@ -222,6 +224,7 @@ def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = No
     application = key_of(proxy.datacenter, proxy.node, proxy.proxy.destination_service_id)
     keys.add(watch_instance(application))  # its port
     keys.update(map(watch_intention_destination, (proxy.proxy.destination_service, WILDCARD)))
+    keys.add(WATCH_GROUPS)  # the sources of its intentions
     service = proxy.proxy.destination_service
     keys.add(watch_experiments_on(service))
     entries = set(entries_of(service))
@@ -231,7 +234,7 @@ def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = No
         effective = compiler.effective(state, instance_key, proxy.proxy)
         keys.update(compiler.outbound.depends(state, state.cluster, effective))
     if proxy.is_transparent:
-        keys.update(inference_keys(proxy.proxy))
+        keys.update(inference_keys(state, proxy.proxy))
     return frozenset(keys | {watch_config_entry(*entry) for entry in entries})
 
 

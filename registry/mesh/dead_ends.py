@@ -18,6 +18,7 @@ from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSpli
 from ..discovery_chain.chain import Chain, RouterNode, SplitterNode, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
 from ..errors import ImpossibleChain
+from ..intentions.groups import by_member
 from ..intentions.match import check, match_destination
 from .endpoints import has_instance, subset_of
 from .gateways.ingress_bindings import exposed
@@ -113,7 +114,7 @@ class RouteCheck:
         A caller that the service itself denies is left out, unless the service exists only as a route.
         """
         state = self._state
-        named = (row.source for row in state[INTENTIONS].prefix((service,)) if _admits(row))
+        named = (it for it, row in by_member(state, state[INTENTIONS].prefix((service,))) if _admits(row))
         found = self._upstream_of.get(service, set()) | {it for it in named if has_instance(state, it)}
         if has_instance(state, service):
             return {it for it in found if self._decision(it, service)[0]}
@@ -134,11 +135,11 @@ class RouteCheck:
     def _lacks_intention(self, source: str, destination: str) -> bool:
         """A denial that names both services is somebody's decision."""
         is_admitted, row = self._decision(source, destination)
-        return not is_admitted and (row is None or (row.source, row.destination) != (source, destination))
+        return not is_admitted and (row is None or not row.names(source, destination))
 
     def _admits_somebody(self, service: str) -> bool:
-        rows = match_destination(self._state, service).rows
-        return any(self._decision(it, service)[0] for it in ("*", *(row.source for row in rows)))
+        rows = by_member(self._state, match_destination(self._state, service).rows)
+        return any(self._decision(it, service)[0] for it in ("*", *(source for source, _ in rows)))
 
 
 def _admits(row: Intention) -> bool:

@@ -1,6 +1,6 @@
 """What a proxy does with calls to its service: intentions, limits, faults, reading of paths, telemetry."""
 
-from weft.kernel.peers import qualified
+from weft.kernel.peers import qualified, split_qualified
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.state import Cluster, State
@@ -12,6 +12,7 @@ from ..config_entries.matching import JwtRequirement
 from ..config_entries.mesh_wide import Egress, JwtProvider, Mesh, decoded_jwks
 from ..config_entries.service_defaults import ProxyDefaults, RateLimits, ServiceDefaults
 from ..config_entries.service_intentions import providers_of
+from ..intentions.groups import by_member
 from ..intentions.match import match_destination
 from ..intentions.precedence import precedence
 from .exports import is_exported
@@ -192,15 +193,15 @@ def intentions_of(
     }
     domains = {"": cluster.trust_domain, **consumers}
     rules = []
-    for row in match_destination(state, service).rows:
-        if row.source_peer not in domains:
+    for source, row in by_member(state, match_destination(state, service).rows):
+        if (peer := split_qualified(source)[1]) not in domains:
             continue
         defaults = state[INTENTION_DEFAULTS].get((row.destination,))
         rules.append(
             pb.Intentions.Rule(
                 id=row.id,
                 source=row.source_name,
-                source_trust_domain=domains[row.source_peer],
+                source_trust_domain=domains[peer],
                 allow=row.allow,
                 precedence=precedence(row),
                 permissions=map(permission_of, row.permissions),

@@ -17,6 +17,7 @@ from ..config_entries.routing import ServiceResolver, ServiceRouter, ServiceSpli
 from ..config_entries.sameness import SamenessGroup
 from ..config_entries.service_defaults import ProxyDefaults, ServiceDefaults
 from ..discovery_chain.chain import Chain, ResolverNode, RouterNode, SplitterNode, Target
+from ..intentions.groups import by_member
 from ..intentions.match import match_destination
 from ..intentions.precedence import precedence
 from .inbound import PEER_DEFAULT, UNEXPORTED
@@ -125,10 +126,11 @@ def denial_origins(intentions: pb.Intentions, service: str) -> Origins:
 def inbound_origins(state: State, service: str) -> Origins:
     """`intention/<id>`, `limit/<name>`, `fault/<name>`."""
     found: Origins = {}
-    for row in match_destination(state, service).rows:
-        found[f"intention/{row.id}"] = [
-            f"intention {row.source} => {row.destination}, precedence {precedence(row)}"
-        ]
+    rows = match_destination(state, service).rows
+    stored = {row.id for row in rows}
+    for _, row in by_member(state, rows):
+        said = f"intention {row.source} => {row.destination}, precedence {precedence(row)}"
+        found[f"intention/{row.id}"] = [said if row.id in stored else f"{said}: {row.description}"]
     own = get_config(state, ServiceDefaults.KIND, service)
     level = own.rate_limits.instance_level if isinstance(own, ServiceDefaults) and own.rate_limits else None
     if level:

@@ -10,13 +10,13 @@ from weft.kernel.transparent import TRANSPARENT
 from ..catalog.proxy_config import read_transparent
 from ..catalog.state import Cluster, State, WatchKey
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_kind
-from ..catalog.tables.intentions import INTENTIONS, WILDCARD, watch_intention_source
+from ..catalog.tables.intentions import INTENTIONS
 from ..catalog.tables.services import Proxy, Upstream
 from ..catalog.tables.transparent_proxies import WATCH_ADDRESSES
 from ..catalog.tables.virtual_addresses import ADDRESSES, ROUTED, virtual_address
 from ..config_entries.service_defaults import ServiceDefaults
 from ..discovery_chain.compile import compile_chain
-from ..intentions.match import check
+from ..intentions.match import check, source_keys
 from .memo import Memo
 
 INFERRED_TARGETS_MAX = 640  # with the declared upstreams, this stays below a sidecar's bound of 1,024
@@ -43,7 +43,7 @@ class UpstreamInference:
             for name, services in destinations.items()
             if not services or any(self._may_call(state, source, it) for it in services)
         ]
-        allowed.sort(key=lambda name: not any((it, source) in state[INTENTIONS] for it in destinations[name]))
+        allowed.sort(key=lambda name: not any(self._is_named(state, source, it) for it in destinations[name]))
         room = INFERRED_TARGETS_MAX
         return [name for name in allowed if (room := room - max(1, len(destinations[name]))) >= 0]
 
@@ -51,11 +51,15 @@ class UpstreamInference:
         allowed, intention = check(state, source, service, default_allow=self._default_allow).rows
         return allowed or bool(intention and intention.permissions_json)
 
+    def _is_named(self, state: State, source: str, service: str) -> bool:
+        row = check(state, source, service, default_allow=self._default_allow).rows.intention
+        return row is not None and row.names(source, service)
 
-def inference_keys(proxy: Proxy) -> Iterator[WatchKey]:
+
+def inference_keys(state: State, proxy: Proxy) -> Iterator[WatchKey]:
     """What `UpstreamInference` and `original_destinations` read."""
     yield WATCH_ADDRESSES
-    yield from map(watch_intention_source, (proxy.destination_service, WILDCARD))
+    yield from source_keys(state, proxy.destination_service)
     yield from map(watch_config_kind, ROUTED)
 
 

@@ -48,8 +48,12 @@ def normal(entry: Json) -> Json:
     shown: Json = show(taken(orjson.dumps(entry)))
     if shown["Kind"] == INTENTIONS:
         sources = ({key: value for key, value in it.items() if key != "Type"} for it in shown["Sources"])
-        shown["Sources"] = sorted(sources, key=lambda it: (it["Name"] == "*", it["Name"], it.get("Peer", "")))
+        shown["Sources"] = sorted(sources, key=lambda it: (it["Name"] == "*", it["Name"], *_place(it)))
     return shown
+
+
+def _place(source: Json) -> tuple[str, str]:
+    return str(source.get("Peer") or ""), str(source.get("SamenessGroup") or "")
 
 
 def finish(plan: Plan) -> Plan:
@@ -79,6 +83,7 @@ def finish(plan: Plan) -> Plan:
             _refuse(plan, key, error)
     _limit_gateways(plan)
     _require_providers(plan)
+    _require_groups(plan)
     while broken := list(_broken_chains(plan)):
         first = min(broken, key=lambda it: -ROUTING.index(it[0].kind))[0].kind  # resolvers break routers
         for key, fault in broken:
@@ -232,11 +237,28 @@ def _require_providers(plan: Plan) -> None:
             _refuse(plan, key, InvalidEntry("JWT", f"the plan lacks the provider {missing[0]!r}"))
 
 
+def _require_groups(plan: Plan) -> None:
+    """Removes the sources whose sameness group the plan lacks. A registry refuses those that deny."""
+    for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
+        kept = []
+        for it in entry["Sources"]:
+            group = it.get("SamenessGroup")
+            if not group or Key("sameness-group", group) in plan.items:
+                kept.append(it)
+            else:
+                level = Level.DROPPED if it.get("Action") == "allow" else Level.WIDER
+                text = f"The plan lacks the sameness group {group!r}, so it omits the source {it['Name']}."
+                plan.note_sources(level, key, text)
+        if not kept:
+            plan.note_sources(Level.CHANGED, key, "No source is left, so the plan denies all callers.")
+        entry["Sources"] = kept or [dict(DENY_ALL)]
+
+
 def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
     body, origin, text = plan.items.pop(key), plan.origins[key], f"Weft refuses {key}: {error}."
     if key.kind == INTENTIONS and (key.name == "*" or NAME.fullmatch(key.name)):
-        peers = sorted({it.get("Peer", "") for it in body["Sources"]} | {""})
-        sources = [compact(DENY_ALL | {"Peer": it}) for it in peers]
+        places = sorted({*map(_place, body["Sources"]), ("", "")})
+        sources = [compact(DENY_ALL | {"Peer": peer, "SamenessGroup": group}) for peer, group in places]
         plan.items[key] = {"Kind": INTENTIONS, "Name": key.name, "Sources": sources}
         text += " The plan denies all callers instead."
     is_guard = key.kind in ("service-router", "http-route", "mesh", "egress")  # a route may hide a path

@@ -9,7 +9,7 @@ from .plan import Json, Key
 
 WRITE_ORDER = (
     *("policy", "role", "token", "auth-method", "binding-rule", "mesh", "proxy-defaults", "service-defaults"),
-    *("jwt-provider", "service-intentions", "sameness-group"),
+    *("jwt-provider", "sameness-group", "service-intentions"),
     *("service-resolver", "service-splitter", "service-router"),
 )
 """Kinds that others depend on. Intentions come before anything that opens a way to a service."""

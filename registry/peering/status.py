@@ -2,11 +2,14 @@
 
 from collections.abc import Sequence
 
+from weft.kernel.peers import split_qualified
+
 from ..catalog.state import State
 from ..catalog.tables.intentions import INTENTIONS, WILDCARD
 from ..catalog.tables.peer_health import health_of
 from ..catalog.tables.peer_links import PeerLink
 from ..catalog.tables.peerings import established_peer
+from ..intentions.groups import by_member
 from ..mesh.exports import ANY, consumers, is_exported
 
 _NAMES_SHOWN_MAX = 10  # a warning is one line
@@ -27,8 +30,9 @@ def state_of(state: State, link: PeerLink) -> str:
 def mismatches(state: State, peer: str, exported: Sequence[str]) -> tuple[list[str], list[str]]:
     """Services that are exported and closed to all of the peer, and those that are open but not exported."""
     rules: dict[str, dict[str, bool]] = {}  # by destination and source: whether some request passes
-    for row in state[INTENTIONS].values():
-        if row.source_peer == peer:
+    abroad = (row for row in state[INTENTIONS].values() if row.source_peer == peer or row.source_group)
+    for source, row in by_member(state, abroad):
+        if split_qualified(source)[1] == peer:
             passes = (
                 any(it.action == "allow" for it in row.permissions) if row.permissions_json else row.allow
             )

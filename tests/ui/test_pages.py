@@ -61,6 +61,24 @@ def test_each_cell_of_the_matrix_agrees_with_the_server(tab, dev, ui):
     expect(tab.get_by_role("dialog", name="a → b")).to_be_visible()
 
 
+def test_the_matrix_shows_a_groups_intention_for_its_members(tab, dev, ui):
+    group = {"Kind": "sameness-group", "Name": "shops", "Members": [{"Peer": "west"}, {"Peer": "north"}]}
+    dev.ok("PUT", "/v1/config", group)
+    dev.intention("g@group:shops", "h", "allow")
+    dev.intention("g@north", "h", "deny")
+    visit(tab, ui + "intentions?from=g@")
+    for label in (
+        "g@west → h: allow, by intention g@group:shops → h",
+        "g@north → h: deny, by intention g@north → h",
+        "g@group:shops → *: unknown, see the rows of its members",
+    ):
+        expect(tab.get_by_role("button", name=label)).to_be_visible()
+    tab.get_by_role("button", name="g@group:shops → h: allow").click()
+    tab.get_by_label("Action").select_option("delete")
+    tab.get_by_role("button", name="Save").click()
+    expect(tab.get_by_role("button", name="g@west → h")).to_have_count(0)
+
+
 def test_an_intention_is_created_kept_from_a_stale_edit_and_deleted(tab, dev, ui):
     exact = "/v1/connect/intentions/exact?source=x&destination=y"
     save = tab.get_by_role("button", name="Save")

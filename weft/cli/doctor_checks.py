@@ -6,11 +6,11 @@ from shlex import quote
 from typing import Any
 
 from ..kernel.limits import CLOCK_SKEW_S
-from ..kernel.peers import qualified
 from .doctor_cluster import span
 from .doctor_finding import Finding, Step, bounded, listed, note, problem
 from .doctor_remedies import BACKUPS, Remedies, looked_at
 from .failing_checks import ailments, is_maintenance
+from .intention import source_in
 from .options import is_loopback
 
 BACKUP_AGE = timedelta(days=8)  # a weekly backup is never this old
@@ -190,8 +190,7 @@ def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allo
     by_destination: dict[str, dict[str, bool]] = {}
     for row in intentions:
         allows = row["Action"] == "allow" or bool(row.get("Permissions"))
-        source = qualified(row["SourceName"], row.get("SourcePeer", ""))
-        by_destination.setdefault(row["DestinationName"], {})[source] = allows
+        by_destination.setdefault(row["DestinationName"], {})[source_in(row)] = allows
     of_all = by_destination.get("*", {})
     names = [
         name

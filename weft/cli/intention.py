@@ -1,15 +1,17 @@
 """`weft intention`: allows or denies calls between services."""
 
+from collections.abc import Mapping
 from typing import Any
 
 import click
 
-from ..kernel.peers import qualified, split_qualified
+from ..kernel.peers import qualified, source_of, split_qualified, split_source
 from .api_client import ApiClient, ApiError, takes_address
 from .near_names import warn_of_unknown
 from .output import show, show_result, takes_format
 
 EXACT = "/v1/connect/intentions/exact"
+MATCH = "/v1/connect/intentions/match"
 DENIED_EXIT_CODE = 2
 
 
@@ -33,7 +35,8 @@ def create(
     """Allow or deny calls from SOURCE to DESTINATION. "*" is any service of this cluster.
 
     A SOURCE such as web@east is a service of the peer east, and "*@east" is all of them. Calls from a peer
-    are denied until an intention names that peer.
+    are denied until an intention names that peer. web@group:shops is web in each member of the sameness group
+    shops.
     """
     if not replace and _find(api, source, destination) is not None:
         raise click.ClickException(
@@ -108,7 +111,7 @@ def check(context: click.Context, api: ApiClient, form: str, source: str, destin
 @takes_format
 def match(api: ApiClient, form: str, service: str, by: str) -> None:
     """List the intentions that apply to calls from or to SERVICE."""
-    found: list[dict[str, Any]] = api.get("/v1/connect/intentions/match", by=by, name=service)[service]
+    found: list[dict[str, Any]] = api.get(MATCH, by=by, name=service)[service]
     calls = f"calls {'of' if by == 'source' else 'to'} {service}"
     show(form, found, _COLUMNS, [_row(row) for row in found], f"no intentions for {calls}")
 
@@ -117,13 +120,15 @@ def _denied(api: ApiClient, source: str, destination: str) -> str:
     """The API's answer has no request in it: what decides by request denies there. Who may ask whether a
     call is allowed need not be allowed to read the intention."""
     try:
-        found = api.get("/v1/connect/intentions/match", by="destination", name=destination)[destination]
+        found = api.get(MATCH, by="destination", name=destination)[destination]
+        matching = {source, qualified("*", split_qualified(source)[1])}
+        if any("SourceSamenessGroup" in row for row in found):
+            matching.update(map(source_in, api.get(MATCH, by="source", name=source)[source]))
     except ApiError as refusal:
         if refusal.status != 403:
             raise
         return "Denied"
-    matching = (source, qualified("*", split_qualified(source)[1]))
-    first: dict[str, Any] = next((row for row in found if _source(row) in matching), {})
+    first: dict[str, Any] = next((row for row in found if source_in(row) in matching), {})
     if not first.get("Permissions"):
         return "Denied"
     return (
@@ -134,18 +139,19 @@ def _denied(api: ApiClient, source: str, destination: str) -> str:
 _COLUMNS = ("Source", "Action", "Destination", "Precedence", "Description")
 
 
-def _source(row: dict[str, Any]) -> str:
-    return qualified(row["SourceName"], row.get("SourcePeer", ""))
+def source_in(row: Mapping[str, Any]) -> str:
+    """The source of one of the API's intentions, as the command line spells it."""
+    return source_of(row["SourceName"], row.get("SourcePeer", ""), row.get("SourceSamenessGroup", ""))
 
 
 def _source_fields(source: str) -> dict[str, str]:
-    name, peer = split_qualified(source)
-    return {"SourceName": name} | ({"SourcePeer": peer} if peer else {})
+    fields = zip(("SourceName", "SourcePeer", "SourceSamenessGroup"), split_source(source), strict=True)
+    return {name: value for name, value in fields if value}
 
 
 def _row(row: dict[str, Any]) -> tuple[object, ...]:
     action = row["Action"] or "by request"  # it has permissions instead
-    return _source(row), action, row["DestinationName"], row["Precedence"], row["Description"]
+    return source_in(row), action, row["DestinationName"], row["Precedence"], row["Description"]
 
 
 def _find(api: ApiClient, source: str, destination: str) -> dict[str, Any] | None:

@@ -5,6 +5,8 @@ import hashlib
 PEERING, GATEWAYS = "peering", "gateways"
 """Words of `Hello.features`."""
 
+_GROUP = "group:"  # no peer's name contains a colon
+
 
 def qualified(name: str, peer: str) -> str:
     """`web@east`, or `web` in our own cluster. No name in the mesh contains `@`."""
@@ -15,6 +17,18 @@ def split_qualified(text: str) -> tuple[str, str]:
     """The name and the peer."""
     name, _, peer = text.partition("@")
     return name, peer
+
+
+def source_of(name: str, peer: str = "", group: str = "") -> str:
+    """The source of an intention: `web`, `web@east`, or `web@group:shops` for a sameness group."""
+    return qualified(name, _GROUP + group if group else peer)
+
+
+def split_source(text: str) -> tuple[str, str, str]:
+    """The name, the peer and the sameness group."""
+    name, place = split_qualified(text)
+    group = place.removeprefix(_GROUP) if place.startswith(_GROUP) else ""
+    return name, "" if group else place, group
 
 
 def cluster_sni(trust_domain: str) -> str:

@@ -7,7 +7,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...config_entries.canary import ServiceCanary
 from ...config_entries.errors import InvalidEntry
-from ...config_entries.fields import FIGURES_FIELDS_LEVEL
+from ...config_entries.fields import SITES_FIELDS_LEVEL
 from ...config_entries.kinds import KINDS, decoded, encoded
 from ...config_entries.levels import level_of
 from ...config_entries.mesh_wide import JwtProvider
@@ -17,13 +17,14 @@ from ..command import Level, Stamp, handles, new_command
 from ..draft import Draft
 from ..rules import refuse_unless
 from ..tables.config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ConfigEntry
+from ..tables.group_intentions import refuse_if_group_denies
 from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, put_intentions_entry, refuse_if_provider_used
 from .canaries import put_canary, refuse_if_active
 from .entry_rules import check_routing, compare
 
 _KIND_LEVELS = {name: kind.LEVEL for name, kind in KINDS.items()}
 NEWEST_KIND_LEVEL = Level(max(_KIND_LEVELS.values()))
-NEWEST_FIELD_LEVEL = Level(FIGURES_FIELDS_LEVEL)
+NEWEST_FIELD_LEVEL = Level(SITES_FIELDS_LEVEL)
 
 
 def set_config_entry(stamp: Stamp, body: bytes, expected_index: int | None = None) -> Command:
@@ -119,4 +120,6 @@ def _apply_delete_config_entry(draft: Draft, command: command_pb2.DeleteConfigEn
     check_routing(draft.state, kind, name)
     if kind == JwtProvider.KIND:
         refuse_if_provider_used(draft.state, name)
+    if kind == SamenessGroup.KIND:
+        refuse_if_group_denies(draft.state, name)
     return "deleted"

@@ -4,13 +4,15 @@ import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from weft.kernel.peers import qualified, split_qualified
+from weft.kernel.peers import source_of, split_source
 from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
+from ...config_entries.checks import group_name
 from ...config_entries.matching import JwtRequirement
 from ...config_entries.mesh_wide import JwtProvider
 from ...config_entries.peer_name import check_peer_name
+from ...config_entries.sameness import SamenessGroup
 from ...config_entries.service_intentions import (
     Permission,
     ServiceIntentions,
@@ -31,7 +33,7 @@ from ..rules import refuse_unless
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
 from .config_entries import CONFIG_ENTRIES, ENTRIES_LEVEL, ENTRY_WATCH, watch_config_entry, watch_config_kind
-from .peerings import PEERING_LEVEL
+from .peerings import PEERING_LEVEL, SITES_LEVEL
 
 WILDCARD = "*"
 SERVICE_INTENTIONS = ServiceIntentions.KIND  # the kind of config entry that is kept as intentions
@@ -41,7 +43,7 @@ SERVICE_INTENTIONS = ServiceIntentions.KIND  # the kind of config entry that is 
 class Intention:
     """Who may call whom. Key: destination and source; either may be "*"."""
 
-    source: str  # of a peer: `web@east`, `*@east`
+    source: str  # of a peer: `web@east`, `*@east`; of a sameness group: `web@group:shops`
     destination: str
     allow: bool
     id: str = ""  # UUID, from the proposer; an existing intention keeps its own
@@ -54,11 +56,15 @@ class Intention:
 
     @property
     def source_name(self) -> str:
-        return split_qualified(self.source)[0]
+        return split_source(self.source)[0]
 
     @property
     def source_peer(self) -> str:
-        return split_qualified(self.source)[1]
+        return split_source(self.source)[1]
+
+    @property
+    def source_group(self) -> str:
+        return split_source(self.source)[2]
 
     @property
     def action(self) -> str:
@@ -70,6 +76,10 @@ class Intention:
     @property
     def permissions(self) -> tuple[Permission, ...]:
         return decoded_permissions(self.permissions_json)
+
+    def names(self, source: str, destination: str) -> bool:
+        """Whether it matches a call of these two without a wildcard, given that it matches."""
+        return (self.source_name, self.destination) == (split_source(source)[0], destination)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,22 +142,31 @@ def read_intention(state: State, source: str, destination: str) -> Read[Intentio
 def set_intention(stamp: Stamp, intention: Intention) -> Command:
     """Creates or replaces the intention of (source, destination). Value: its id."""
     level = ENTRIES_LEVEL if intention.permissions_json else 1
-    command = new_command(stamp, PEERING_LEVEL if intention.source_peer else level)
+    command = new_command(stamp, max(level, _level_of(intention.source)))
     command.set_intention.CopyFrom(command_pb2.SetIntention(intention=intention_to_pb(intention)))
     return command
 
 
 def delete_intention(stamp: Stamp, source: str, destination: str) -> Command:
     """Removes an intention. Value: "deleted", or "" when there was none (not an error, as in Consul)."""
-    command = new_command(stamp, PEERING_LEVEL if split_qualified(source)[1] else 1)
+    command = new_command(stamp, _level_of(source))
     command.delete_intention.CopyFrom(command_pb2.DeleteIntention(source=source, destination=destination))
     return command
+
+
+def _level_of(source: str) -> int:
+    _, peer, group = split_source(source)
+    if group:
+        return SITES_LEVEL
+    return PEERING_LEVEL if peer else 1
 
 
 @handles("set_intention")
 def _apply_set_intention(draft: Draft, command: command_pb2.SetIntention) -> str:
     if command.intention.source != WILDCARD:
         rules.name("SourceName", command.intention.source)  # an old command with `@` stays refused
+    if command.intention.source_peer:
+        check_peer_name(command.intention.source_peer, "SourcePeer")  # and so does the peer `group:shops`
     return _put(draft, intention_from_pb(command.intention)).id
 
 
@@ -160,6 +179,7 @@ def _put(draft: Draft, row: Intention) -> Intention:
     """Keeps the id and the creation time of the intention that it replaces. Raises InvalidCommand."""
     validate_intention(row)
     check_providers(draft.state, providers_of(row.permissions))
+    _check_group(draft.state, row)
     old = draft.state[INTENTIONS].get((row.destination, row.source))
     created_ms = old.created_ms if old else draft.now_ms
     row = with_values(row, id=(old or row).id, created_ms=created_ms, updated_ms=draft.now_ms)
@@ -225,6 +245,8 @@ def validate_intention(row: Intention) -> None:
             rules.name(side, value)
     if row.source_peer:
         check_peer_name(row.source_peer, "SourcePeer")
+    if row.source_group:
+        group_name(row.source_group, "SourceSamenessGroup")
     rules.uuid("ID", row.id)
     rules.text("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     rules.meta("Meta", row.meta)
@@ -233,6 +255,16 @@ def validate_intention(row: Intention) -> None:
         rules.text("Permissions", row.permissions_json.decode(errors="replace"), limits.JSON_BYTES_MAX)
         same = encoded_permissions(row.permissions) == row.permissions_json
         refuse_unless(same, "Permissions: are not in their canonical form")
+
+
+def _check_group(state: State, row: Intention) -> None:
+    """An allow may wait for its group. A denial without its group would deny nobody."""
+    if row.source_group and row.action != "allow":
+        refuse_unless(
+            (SamenessGroup.KIND, row.source_group) in state[CONFIG_ENTRIES],
+            f"sameness-group {row.source_group!r} does not exist, so this intention would deny nobody: "
+            "write the group first",
+        )
 
 
 def check_providers(state: State, names: frozenset[str]) -> None:
@@ -260,8 +292,9 @@ def refuse_if_provider_used(state: State, name: str) -> None:
 def intention_to_pb(row: Intention) -> state_pb2.Intention:
     return state_pb2.Intention(
         id=row.id,
-        source=row.source_name if row.source_peer else row.source,
+        source=row.source_name if row.source_peer or row.source_group else row.source,
         source_peer=row.source_peer,
+        source_group=row.source_group,
         destination=row.destination,
         allow=row.allow,
         description=row.description,
@@ -275,7 +308,7 @@ def intention_to_pb(row: Intention) -> state_pb2.Intention:
 
 def intention_from_pb(row: state_pb2.Intention) -> Intention:
     return Intention(
-        source=qualified(row.source, row.source_peer),
+        source=source_of(row.source, row.source_peer, row.source_group),
         destination=row.destination,
         allow=row.allow,
         id=row.id,

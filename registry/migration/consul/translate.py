@@ -258,12 +258,9 @@ def _entry(plan: Plan, key: Key, body: Json, consul: Target, defaults: Defaults)
 
 
 def _is_kept(plan: Plan, source: Field, consul: Target) -> bool:
-    is_foreign = source["SamenessGroup"] or any(
-        source[it].text("default") != "default" for it in ("Namespace", "Partition")
-    )
-    if is_foreign:
+    if any(source[it].text("default") != "default" for it in ("Namespace", "Partition")):
         level = Level.DROPPED if source["Action"].text() == "allow" else Level.WIDER
-        plan.drop(source, "A source is a service of this cluster or of one peer.", level)
+        plan.drop(source, "A source is a service of this cluster, of a peer or of a sameness group.", level)
         return False
     if source["Permissions"] and consul.allows_calls:
         plan.note(
@@ -300,7 +297,7 @@ def _acl_defaults(plan: Plan, dump: Dump) -> None:
 def _mesh_defaults(plan: Plan, consul: Target) -> None:
     if plan.target.allows_calls and not consul.allows_calls:
         sources = plan.entry(INTENTIONS, "*", Field(None, "")).setdefault("Sources", [])
-        if not any(it["Name"] == "*" and not it.get("Peer") for it in sources):
+        if not any(it["Name"] == "*" and not (it.get("Peer") or it.get("SamenessGroup")) for it in sources):
             sources.append(DENY_ALL)
             plan.note(Level.CHANGED, "", "Consul denies calls by default, so the plan denies `*` to `*`.")
     elif consul.allows_calls and not plan.target.allows_calls:

@@ -194,7 +194,6 @@ async def test_every_spelling_of_a_peers_source_is_one_intention(pair):
         ("web@", {}),
         ("web@*", {}),
         ("web@a", {"SourcePeer": "b"}),
-        ("web", {"SourceSamenessGroup": "g"}),
     ):
         assert (await west.call("PUT", exact + source, allow | more))[0] == 400
     assert (await east.call("GET", f"{INTENTIONS}/check?source=web&destination=orders@west"))[0] == 400

@@ -6,6 +6,7 @@ from itertools import count
 
 import pytest
 
+from registry.migration.compare import WRITE_ORDER
 from registry.migration.consul.bridge import Bridge, Side, Wanted
 from registry.migration.consul.bridge_steps import steps
 from registry.migration.consul.definitions import Agent
@@ -63,6 +64,27 @@ def test_a_token_never_moves_without_one_of_its_policies():
         ("policy", {"Name": "p", "Rules": 'namespace "default" { acl = "deny" }'}),
     )
     assert not plan.items
+
+
+def test_an_intention_moves_after_its_sameness_group_and_never_without_it():
+    def group(name, *members):
+        return "sameness-group", {"Kind": "sameness-group", "Name": name, "Members": list(members)}
+
+    def denying(*groups):
+        return [{"Name": "*", "Action": "deny", "SamenessGroup": it} for it in groups]
+
+    plan = planned(
+        group("shops", {"Peer": "west"}, {"Partition": "default"}),
+        group("teams", {"Partition": "team"}),
+        entry("intentions", Sources=denying("teams", "shops")),
+        entry("intentions", "db", Sources=denying("teams")),
+        entry("intentions", "odd", Sources=denying("Not a name", "shops")),
+    )
+    moved = {key.name: it["Sources"] for key, it in plan.items.items() if key.kind == "service-intentions"}
+    nobody = [{"Name": "*", "Action": "deny"}]
+    assert moved == {"api": denying("shops"), "db": nobody, "odd": nobody + denying("shops")}
+    assert sum("'teams'" in it.text for it in plan.notes if it.level == "wider") == 2
+    assert WRITE_ORDER.index("sameness-group") < WRITE_ORDER.index("service-intentions")
 
 
 def test_the_plan_has_nothing_that_a_registry_would_refuse():

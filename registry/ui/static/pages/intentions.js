@@ -38,7 +38,7 @@ export default async function intentions(page) {
     const names = services
       .filter((it) => it.ConnectedWithProxy || it.ConnectedWithGateway || it.Kind === "ingress-gateway")
       .map((it) => it.Name);
-    await view.update(found.Intentions, names, found.Default);
+    await view.update(found.Intentions, names, found.Default, found.OfMembers ?? []);
     redraw(actions, found.MayCreate && button("New intention", () => newIntention(page, names), "primary"));
   }, LIST_POLL_MS);
 

@@ -585,6 +585,7 @@ class Intention(_message.Message):
     UPDATED_MS_FIELD_NUMBER: _builtins.int
     PERMISSIONS_JSON_FIELD_NUMBER: _builtins.int
     SOURCE_PEER_FIELD_NUMBER: _builtins.int
+    SOURCE_GROUP_FIELD_NUMBER: _builtins.int
     INDEXES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """UUID"""
@@ -599,6 +600,8 @@ class Intention(_message.Message):
     """Canonical JSON of a list of permissions; then `allow` says nothing."""
     source_peer: _builtins.str
     """level 20"""
+    source_group: _builtins.str
+    """level 28: a sameness group, instead of a peer"""
     @_builtins.property
     def meta(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -616,11 +619,12 @@ class Intention(_message.Message):
         updated_ms: _builtins.int = ...,
         permissions_json: _builtins.bytes = ...,
         source_peer: _builtins.str = ...,
+        source_group: _builtins.str = ...,
         indexes: Global___Indexes | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["indexes", b"indexes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "created_ms", b"created_ms", "description", b"description", "destination", b"destination", "id", b"id", "indexes", b"indexes", "meta", b"meta", "permissions_json", b"permissions_json", "source", b"source", "source_peer", b"source_peer", "updated_ms", b"updated_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow", b"allow", "created_ms", b"created_ms", "description", b"description", "destination", b"destination", "id", b"id", "indexes", b"indexes", "meta", b"meta", "permissions_json", b"permissions_json", "source", b"source", "source_group", b"source_group", "source_peer", b"source_peer", "updated_ms", b"updated_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -42,7 +42,7 @@ export async function editIntention(page, source, destination) {
     h(
       "p",
       { class: "muted" },
-      "This pair has no intention of its own. A wildcard or the default policy decides.",
+      "This pair has no intention of its own. A group, a wildcard or the default policy decides.",
     );
   if (writable) return open(page, title, old, () => pair, absent);
   await inform(
@@ -67,7 +67,7 @@ export function newIntention(page, services) {
   const ends = h(
     "div",
     { class: "fields" },
-    field("Caller", "source", { ...options, hint: "A name, name@peer, or * for all." }),
+    field("Caller", "source", { ...options, hint: "A name, name@peer, name@group:name, or * for all." }),
     field("Destination", "destination", { ...options, hint: "A name, or * for all." }),
   );
   return open(

@@ -7,7 +7,7 @@ import { compare, paged } from "../../lib/table.js";
 import { button, empty } from "../../lib/widgets.js";
 import { actionBadge, actionOf, deciding, nameOf, pairName, sourceOf } from "./rules.js";
 
-/** @import { Action, Intention } from "./rules.js" */
+/** @import { Action, Intention, OfMember } from "./rules.js" */
 
 const ROWS = 25;
 const COLUMNS = 10;
@@ -23,6 +23,10 @@ export function matrix(page, edit) {
   const body = h("div", { class: "stack" });
   /** @type {Map<string, Intention>} */
   let rules = new Map();
+  /** @type {Map<string, Intention>} The rules, and those of groups under the names of their members. */
+  let inForce = new Map();
+  /** @type {string[]} */
+  let members = [];
   /** @type {string[]} */
   let services = [];
   /** @type {Action} */
@@ -33,9 +37,13 @@ export function matrix(page, edit) {
    * @param {Intention[]} intentions
    * @param {string[]} names
    * @param {Action} policy
+   * @param {OfMember[]} ofMembers
    */
-  async function update(intentions, names, policy) {
+  async function update(intentions, names, policy, ofMembers) {
     rules = new Map(intentions.map((it) => [nameOf(it), it]));
+    inForce = new Map(rules);
+    for (const it of ofMembers) inForce.set(pairName(it.Member, it.DestinationName), it);
+    members = ofMembers.map((it) => it.Member);
     services = names;
     byDefault = policy;
     await draw();
@@ -66,7 +74,7 @@ export function matrix(page, edit) {
       all.map((it) => it.DestinationName),
       "to",
     );
-    const sources = axis(all.map(sourceOf), "from");
+    const sources = axis([...all.map(sourceOf), ...members], "from");
     // Most cells of a large matrix are empty, so names with a rule come to the first page.
     const searched = new Set(page.param("from") ? sources : []);
     const reached = all.filter((it) => searched.has(sourceOf(it))).map((it) => it.DestinationName);
@@ -116,10 +124,12 @@ export function matrix(page, edit) {
    */
   function cell(source, destination, readable) {
     const pair = pairName(source, destination);
-    const rule = deciding(rules, source, destination);
+    const rule = deciding(inForce, source, destination);
     const fallback = source.includes("@") ? "deny" : byDefault; // a peer's service always needs an intention
-    const action = readable ? (rule ? actionOf(rule) : fallback) : "unknown";
-    const origin = rule ? `by intention ${nameOf(rule)}` : "by default";
+    const isOpen = !rule && source.includes("@group:");
+    const action = readable && !isOpen ? (rule ? actionOf(rule) : fallback) : "unknown";
+    const unruled = isOpen ? "see the rows of its members" : "by default";
+    const origin = rule ? `by intention ${nameOf(rule)}` : unruled;
     const control = button(actionBadge(action), () => edit(source, destination));
     control.title =
       control.ariaLabel = `${pair}: ${action}, ${readable ? origin : "your token may not read it"}`;
@@ -131,7 +141,7 @@ export function matrix(page, edit) {
   const legend = h(
     "small",
     { class: "muted" },
-    "A filled cell has its own intention. The others follow a wildcard or the default policy.",
+    "A filled cell has its own intention. The others follow a group, a wildcard or the default policy.",
   );
   const tools = h(
     "div",

@@ -7,6 +7,7 @@ import { badge } from "../../lib/widgets.js";
  * @typedef {object} Intention
  * @property {string} SourceName
  * @property {string} [SourcePeer]
+ * @property {string} [SourceSamenessGroup]
  * @property {string} DestinationName
  * @property {"allow" | "deny" | ""} Action
  * @property {object[]} [Permissions]
@@ -16,12 +17,16 @@ import { badge } from "../../lib/widgets.js";
  * @property {number} [ModifyIndex]
  * @property {string} UpdatedAt
  */
+/** @typedef {Intention & {Member: string}} OfMember A group's intention, for one source that it decides. */
 /** @typedef {keyof typeof TONES} Action */
 
 const TONES = /** @type {const} */ ({ allow: "good", deny: "denied", "by request": "info", unknown: "idle" });
 
 /** @param {Intention} it */
-export const sourceOf = (it) => (it.SourcePeer ? `${it.SourceName}@${it.SourcePeer}` : it.SourceName);
+export function sourceOf(it) {
+  const place = it.SourceSamenessGroup ? `group:${it.SourceSamenessGroup}` : it.SourcePeer;
+  return place ? `${it.SourceName}@${place}` : it.SourceName;
+}
 
 /**
  * @param {string} source

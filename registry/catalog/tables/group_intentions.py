@@ -1,0 +1,47 @@
+"""Lists the intentions that name a sameness group.
+
+An older Weft would take the group for an unknown peer, and lose its denials. It refuses a snapshot with this
+table (trap 37).
+"""
+
+from typing import NamedTuple
+
+from ..columns import Layout
+from ..draft import Draft, on_delete, on_put
+from ..rules import refuse_unless
+from ..state import State
+from ..table import Table
+from .intentions import INTENTIONS, Intention
+
+
+class GroupIntention(NamedTuple):
+    """The group, and the key of an intention."""
+
+    group: str
+    destination: str
+    source: str
+
+
+GROUP_INTENTIONS = Table(Layout("group_intention", GroupIntention), place=41, key=GroupIntention._fields)
+
+
+@on_put(INTENTIONS)
+def _list(draft: Draft, old: Intention | None, row: Intention) -> None:
+    if row.source_group and old is None:
+        draft.put(GROUP_INTENTIONS, GroupIntention(row.source_group, row.destination, row.source))
+
+
+@on_delete(INTENTIONS)
+def _unlist(draft: Draft, row: Intention) -> None:
+    draft.delete_key(GROUP_INTENTIONS, row.source_group, row.destination, row.source)
+
+
+def refuse_if_group_denies(state: State, group: str) -> None:
+    """A group stays while a deny or permissions name it. Else a wider allow would admit its members."""
+    for it in state[GROUP_INTENTIONS].prefix((group,)):
+        row = state[INTENTIONS].get((it.destination, it.source))
+        refuse_unless(
+            row is None or row.action == "allow",
+            f"the intention {it.source} => {it.destination} denies calls by sameness-group {group!r}: "
+            "delete that intention first",
+        )

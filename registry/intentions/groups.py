@@ -1,0 +1,57 @@
+"""An intention that names a sameness group stands for its source in each member of the group."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+
+from weft.kernel.peers import qualified
+
+from ..catalog.state import State
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_kind
+from ..catalog.tables.intentions import Intention
+from ..config_entries.sameness import SamenessGroup
+from .precedence import ordered
+
+WATCH_GROUPS = watch_config_kind(SamenessGroup.KIND)
+
+
+def groups_of(state: State, peer: str) -> list[str]:
+    """The groups that have this member; "" is our own cluster."""
+    entries = (row.entry for row in state[CONFIG_ENTRIES].prefix((SamenessGroup.KIND,)))
+    return [it.name for it in entries if isinstance(it, SamenessGroup) and peer in it.clusters]
+
+
+def by_member(state: State, rows: Iterable[Intention]) -> list[tuple[str, Intention]]:
+    """Each source, as `web` or `web@east`, with its one intention for a destination. The order stays."""
+    rivals: dict[tuple[str, str], list[Intention]] = defaultdict(list)
+    for row in rows:
+        for source in _sources(state, row):
+            rivals[source, row.destination].append(row)
+    return [(source, winner(found)) for (source, _), found in rivals.items()]
+
+
+def _sources(state: State, row: Intention) -> list[str]:
+    if not row.source_group:
+        return [row.source]
+    group = get_config(state, SamenessGroup.KIND, row.source_group)
+    clusters = group.clusters if isinstance(group, SamenessGroup) else ()
+    return [qualified(row.source_name, it) for it in clusters]
+
+
+def winner(rivals: Sequence[Intention]) -> Intention:
+    """Of the intentions for one source and destination: the member's own, else the strictest group's.
+
+    Neither of two lists of permissions is the stricter one, so they make a denial that no table holds. Its
+    description says why.
+    """
+    if len(rivals) == 1:
+        return rivals[0]
+    first, *others = ordered(rivals)
+    if first.source_group and first.permissions_json:
+        for it in others:
+            if it.permissions_json not in (b"", first.permissions_json):
+                why = f"{it.source} has other permissions, so calls are denied; make them equal"
+                return replace(
+                    first, id=f"{first.id}+{it.id}", allow=False, permissions_json=b"", description=why
+                )
+    return first

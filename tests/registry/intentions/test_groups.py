@@ -1,0 +1,287 @@
+"""Intentions that name a sameness group: who decides, what proxies are told, and what is stored."""
+
+import subprocess
+import sys
+from itertools import product
+
+import msgspec
+import pytest
+
+from registry.catalog import snapshot
+from registry.catalog.cross_table.entries import delete_config_entry, set_config_entry
+from registry.catalog.steps import run_steps
+from registry.catalog.tables.group_intentions import GROUP_INTENTIONS
+from registry.catalog.tables.intentions import INTENTIONS, delete_intention, set_intention
+from registry.catalog.tables.peerings import SITES_LEVEL
+from registry.catalog.tables.services import TERMINATING_GATEWAY
+from registry.catalog.tables.virtual_addresses import rest_freed
+from registry.config_entries.errors import InvalidEntry
+from registry.config_entries.kinds import encoded, entry_of
+from registry.errors import InvalidCommand
+from registry.intentions.match import check, match_source
+from registry.measurements.preview import Change, effects
+from registry.measurements.reporter import Rules
+from registry.mesh.dead_ends import RouteCheck
+from registry.mesh.origins import inbound_origins
+from registry.peering.status import mismatches
+from sidecar.policy.authorize import Authorizer
+from tests.registry.catalog.test_peering_marks import READ_SNAPSHOTS
+from tests.registry.mesh.clusters import Site
+from tests.registry.mesh.test_gateways import Gateway
+from tests.support.catalog import intention, proxy, service, stamp
+from tests.support.released import SECOND_RELEASE, released_source
+from weft.kernel.peers import qualified, split_source
+from weft.kernel.spiffe import SpiffeId
+
+SAYS = {
+    "allow": {"Action": "allow"},
+    "deny": {"Action": "deny"},
+    "get": {"Permissions": [{"Action": "allow", "HTTP": {"Methods": ["GET"]}}]},
+    "put": {"Permissions": [{"Action": "allow", "HTTP": {"Methods": ["PUT"]}}]},
+}
+
+
+def source(rule: str) -> dict:
+    """Of a rule such as `cart@group:a allow`."""
+    key, says = rule.split()
+    return dict(zip(("Name", "Peer", "SamenessGroup"), split_source(key), strict=True)) | SAYS[says]
+
+
+def intend(site: Site, destination: str, *rules: str) -> None:
+    site.put("service-intentions", destination, Sources=list(map(source, rules)))
+
+
+def group(site: Site, name: str, *peers: str, **more) -> None:
+    members = [{"Peer": it} if it else {"Partition": "default"} for it in peers]
+    site.put("sameness-group", name, Members=members, **more)
+
+
+@pytest.fixture
+def east() -> Site:
+    """It exports web to west and north. The group a has both, and b has west. Its default is allow."""
+    site = Site("east")
+    for peer in ("west", "north"):
+        site.sync(Site(peer))
+    group(site, "a", "west", "north")
+    group(site, "b", "west")
+    consumers = [{"Peer": "west"}, {"Peer": "north"}]
+    site.put("exported-services", "default", Services=[{"Name": "*", "Consumers": consumers}])
+    site.sidecar()
+    return site
+
+
+def verdicts(site: Site, name: str = "cart") -> str:
+    """On calls to web from this cluster, west and north. The sidecar and the registry must agree."""
+    inbound, found = site.sidecar().inbound, []
+    for peer in ("", "west", "north"):
+        caller = SpiffeId(f"{peer}.consul" if peer else site.domain, "dc1", name)
+        verdict = Authorizer(inbound.rules, inbound.default_allow).decide(caller, peer)
+        found.append("asks" if verdict.per_request else "allow" if verdict.allowed else "deny")
+        allowed, row = check(site.world.state, qualified(name, peer), "web", default_allow=True).rows
+        assert found[-1] == ("asks" if row and row.permissions else "allow" if allowed else "deny")
+        assert row is None or row.id in verdict.reason
+    return " ".join(found)
+
+
+@pytest.mark.parametrize(
+    ("rules", "expected"),
+    [
+        (["cart@group:a allow"], "allow allow allow"),
+        (["other@group:a allow"], "allow deny deny"),
+        (["*@group:b get"], "allow asks deny"),
+        (["cart@group:a deny", "cart@west allow"], "allow allow deny"),
+        (["cart@group:a allow", "cart@west deny"], "allow deny allow"),
+        (["cart@group:a allow", "*@west deny"], "allow allow allow"),
+        (["cart@group:b deny", "*@west allow", "*@north allow"], "allow deny allow"),
+        (["cart@group:a allow", "cart@group:b deny"], "allow deny allow"),
+        (["cart@group:a deny", "cart@group:b allow"], "allow deny deny"),
+        (["cart@group:a get", "cart@group:b deny"], "allow deny asks"),
+        (["cart@group:a allow", "cart@group:b get"], "allow asks allow"),
+        (["cart@group:a get", "cart@group:b get"], "allow asks asks"),
+        (["cart@group:a get", "cart@group:b put"], "allow deny asks"),
+        (["cart@group:a get", "cart@group:b put", "cart@west get"], "allow asks asks"),
+        (["cart@group:missing allow", "* deny"], "deny deny deny"),
+    ],
+)
+def test_precedence_then_the_member_itself_then_the_strictest_group_decides(east, rules, expected):
+    intend(east, "web", *rules)
+    assert verdicts(east) == expected
+
+
+def test_the_sidecar_and_the_registry_agree_on_both_destinations(east):
+    group(east, "b", "west", "")
+    sources = ("cart@group:a", "*@group:b", "cart@west", "*")
+    seen = set()
+    for own, of_all, (first, second) in product(sources, sources, (("allow", "deny"), ("deny", "allow"))):
+        intend(east, "web", f"{own} {first}")
+        intend(east, "*", f"{of_all} {second}")
+        seen.add(verdicts(east))
+    assert len(seen) == 8
+
+
+def test_a_sidecar_follows_the_group_and_the_exports(east):
+    intend(east, "web", "cart@group:new allow", "* deny")
+    assert verdicts(east) == "deny deny deny"
+    group(east, "new", "north", Services=["orders"])
+    assert verdicts(east) == "deny deny allow"
+    group(east, "new", "west", IncludeLocal=True)
+    assert verdicts(east) == "allow allow deny"
+    east.export("orders", to="west")
+    assert [it.trust_domain for it in east.sidecar().inbound.rules if it.allow] == [east.domain]
+    east.world.do(delete_config_entry(stamp(), "sameness-group", "new"))
+    assert verdicts(east) == "deny deny deny"
+
+
+def test_a_member_counts_from_its_peering_on():
+    east = Site("east")
+    group(east, "a", "west")
+    east.export("web", to="west")
+    intend(east, "web", "cart@group:a allow")
+    assert not east.sidecar().inbound.rules
+    east.sync(Site("west"))
+    assert verdicts(east) == "allow allow deny"
+
+
+def test_without_any_peering_proxies_follow_the_local_member():
+    site = Site("east")
+    site.world.register(service("out", kind=TERMINATING_GATEWAY), service("pay", address="api.pay.example"))
+    site.put("terminating-gateway", "out", Services=[{"Name": "pay"}])
+    group(site, "a", "west")
+    intend(site, "*", "cart@group:a deny")
+    gateway = Gateway(site, "out")
+    for members, denied in ((["west"], []), (["west", ""], ["cart"]), (["west"], [])):
+        group(site, "a", *members)
+        (linked,) = gateway.role().services.values()
+        for inbound in (linked.inbound, site.sidecar().inbound, site.sidecar(frozenset()).inbound):
+            assert [it.source for it in inbound.rules if not it.allow] == denied
+
+
+def test_a_transparent_proxy_infers_upstreams_from_a_group_that_has_its_cluster():
+    site = Site("east")
+    site.world.do(rest_freed(stamp()))
+    site.world.register(proxy("web-1", "web", mode="transparent"))
+    intend(site, "*", "* deny")
+    intend(site, "orders", "web@group:a allow")
+    group(site, "a", "west")
+    assert not site.sidecar().upstreams
+    group(site, "a", "west", IncludeLocal=True)
+    assert set(site.sidecar().upstreams) == {"orders"}
+    intend(site, "audit", "*@group:a get")
+    assert set(site.sidecar().upstreams) == {"orders", "audit"}
+
+
+def test_a_match_by_source_has_the_groups_of_its_cluster_and_moves_with_them(east):
+    intend(east, "web", "cart@group:a allow", "cart@group:b deny", "cart@west allow", "*@group:b allow")
+    before = match_source(east.world.state, "cart@west")
+    assert [it.source for it in before.rows] == ["cart@west", "cart@group:b", "cart@group:a", "*@group:b"]
+    assert not match_source(east.world.state, "cart").rows
+    checked = check(east.world.state, "cart@north", "web", default_allow=True)
+    group(east, "b", "north")
+    assert all(east.world.state.has_moved(it.keys, it.index) for it in (before, checked))
+
+
+def test_the_explanation_names_both_groups_whose_permissions_differ(east):
+    intend(east, "web", "cart@group:a get", "cart@group:b put")
+    (rule,) = (it for it in east.sidecar().inbound.rules if it.source == "cart" and not it.permissions)
+    (said,) = inbound_origins(east.world.state, "web")[f"intention/{rule.id}"]
+    assert said.startswith("intention cart@group:a => web, precedence 9: cart@group:b has other permissions")
+
+
+def test_the_status_of_a_peering_counts_its_groups(east):
+    east.export("web", "orders", to="west")
+    intend(east, "web", "cart@group:a allow")
+    intend(east, "orders", "cart@group:a allow", "cart@group:b deny")
+    intend(east, "audit", "*@group:b get")
+    assert mismatches(east.world.state, "west", ["web", "orders"]) == (["orders"], ["audit"])
+
+
+def test_a_route_is_no_dead_end_where_a_group_admits_the_caller(east):
+    east.put("service-resolver", "shop", Redirect={"Service": "audit"})
+    intend(east, "shop", "web@group:b allow")
+    intend(east, "*", "* deny")
+    group(east, "b", "west", "")
+    assert [it.callers for it in RouteCheck(east.world.state, True).dead_ends("shop")] == [("web",)]
+    intend(east, "audit", "web@group:b allow")
+    assert not list(RouteCheck(east.world.state, True).dead_ends("shop"))
+
+
+def test_measurements_follow_the_group(east):
+    rules = Rules(default_allow=True)
+    intend(east, "web", "cart@group:b allow")
+    assert not rules.may_call(east.world.state, "cart@north", "web")
+    group(east, "b", "north")
+    assert rules.may_call(east.world.state, "cart@north", "web")
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        (("cart@group:b", "deny"), {"cart@west": "deny"}),
+        (("cart@group:a", "delete"), {"cart@west": "deny"}),
+        (("cart@north", "delete"), {}),
+        (("*@west", "deny"), {}),
+    ],
+)
+def test_the_preview_knows_groups(east, change, expected):
+    intend(east, "web", "cart@group:a allow", "cart@north allow")
+    totals = {(it, "web"): (5, 0) for it in ("cart", "cart@west", "cart@north")}
+    found = run_steps(effects(east.world.state, Change(change[0], "web", change[1]), totals, {}, True))
+    assert {it.source: it.action for it in found} == expected
+
+
+@pytest.mark.parametrize("says", ["deny", "get"])
+def test_what_denies_needs_its_group(east, says):
+    with pytest.raises(InvalidCommand, match="'missing' does not exist"):
+        intend(east, "web", f"cart@group:missing {says}")
+    intend(east, "web", f"cart@group:b {says}")
+    with pytest.raises(InvalidCommand, match="cart@group:b => web denies calls"):
+        east.world.do(delete_config_entry(stamp(), "sameness-group", "b"))
+    intend(east, "web", "cart@group:b allow")
+    east.world.do(delete_config_entry(stamp(), "sameness-group", "b"))
+
+
+@pytest.mark.parametrize(
+    ("more", "said"),
+    [
+        ([{"Peer": "west", "SamenessGroup": "a"}], "not with Peer"),
+        ([{"SamenessGroup": "*"}], "no group name"),
+        ([{"Peer": "group:a"}], "no peer name"),
+        ([{"SamenessGroup": "a"}] * 2, "there twice"),
+    ],
+)
+def test_bad_sources_are_refused(more, said):
+    sources = [{"Name": "cart", "Action": "allow"} | it for it in more]
+    with pytest.raises(InvalidEntry, match=said):
+        entry_of({"Kind": "service-intentions", "Name": "web", "Sources": sources})
+
+
+def test_an_old_command_cannot_name_a_group_as_its_peer(east):
+    command = set_intention(stamp(), intention("cart@west", "web"))
+    command.set_intention.intention.source_peer = "group:a"
+    with pytest.raises(InvalidCommand, match="no peer name"):
+        east.world.do(command)
+
+
+def test_trap_37_an_old_server_gets_neither_the_command_nor_the_snapshot(tmp_path):
+    entry = entry_of({"Kind": "service-intentions", "Name": "web", "Sources": [source("a@group:a allow")]})
+    commands = (
+        set_config_entry(stamp(), encoded(entry)),
+        set_intention(stamp(), intention("b@group:a", "web")),
+        *(delete_intention(stamp(), it, "web") for it in ("a@group:a", "b@group:a")),
+    )
+    site, snapshots = Site("east"), []
+    for command in commands:
+        assert command.version == SITES_LEVEL
+        site.world.do(command)
+        snapshots.append(list(snapshot.encode(site.world.state)))
+        again = snapshot.decode(snapshots[-1])
+        for table in (INTENTIONS, GROUP_INTENTIONS):
+            assert list(again[table].items()) == list(site.world.state[table].items())
+    said = subprocess.check_output(
+        [sys.executable, "-c", READ_SNAPSHOTS],
+        cwd=released_source(tmp_path, SECOND_RELEASE),
+        input=msgspec.msgpack.encode(snapshots),
+        timeout=120,
+    )
+    *refusals, last = said.decode().splitlines()
+    assert ["group_intention" in it for it in refusals] == [True] * 3 and last == "read"
