@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from google.protobuf import json_format
 
 from ca.bundle import der_to_pem
+from weft.kernel import dialling
 from weft.kernel.errors import WeftError
 from weft.kernel.systemd import notify
 from weft.kernel.tls import peer_chain
@@ -191,7 +192,9 @@ async def _certificates(server: str) -> list[x509.Certificate]:
     looking.check_hostname, looking.verify_mode = False, ssl.CERT_NONE  # the pin is what counts
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            _, writer = await asyncio.open_connection(parts.hostname, parts.port or HTTPS_PORT, ssl=looking)
+            _, writer = await dialling.open_connection(
+                parts.hostname or "", parts.port or HTTPS_PORT, ssl=looking
+            )
         try:
             if (tls := writer.get_extra_info("ssl_object")) is None:
                 raise ConnectionResetError("it closed the connection")

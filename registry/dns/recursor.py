@@ -14,6 +14,8 @@ import dns.message
 import structlog
 from dns.rcode import NOTIMP, REFUSED, SERVFAIL
 
+from weft.kernel import dialling
+
 from .completion import completed, foreign_ends, kind_for_others
 from .limits import COMPLETION_S, RECURSIONS_MAX, RECURSOR_TIMEOUT_S, UDP_BYTES_TOLD
 from .message import Query, reply_of, write
@@ -104,7 +106,7 @@ async def _exchange(recursor: Recursor, query: dns.message.Message) -> dns.messa
 
 
 async def _exchange_tcp(recursor: Recursor, query: dns.message.Message) -> dns.message.Message:
-    reader, writer = await asyncio.open_connection(recursor.host, recursor.port)
+    reader, writer = await dialling.open_connection(recursor.host, recursor.port)
     try:
         wire = query.to_wire()
         writer.write(len(wire).to_bytes(2, "big") + wire)

@@ -10,6 +10,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, cast
 
+from weft.kernel import dialling
 from weft.kernel.errors import WeftError
 from weft.kernel.linux import TCP_NOTSENT_LOWAT
 from weft.pb.raft.v1 import raft_pb2 as pb
@@ -173,7 +174,7 @@ async def call(
     host, _, port = address.rpartition(":")
     try:
         async with asyncio.timeout(timeout_s):
-            await loop.create_connection(
+            await dialling.create_connection(
                 lambda: connection,
                 host.strip("[]"),
                 int(port),

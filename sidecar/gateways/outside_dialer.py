@@ -6,6 +6,7 @@ from pathlib import Path
 
 import structlog
 
+from weft.kernel import dialling
 from weft.kernel.errors import ConfigError
 from weft.kernel.tls import trust_file
 
@@ -37,7 +38,7 @@ class TlsDialer(PlainDialer):
             self._log("cannot use CAFile, CertFile or KeyFile", error)
             raise OSError("the egress gateway cannot use its TLS files; see its log") from error
         try:
-            transport, _ = await asyncio.get_running_loop().create_connection(
+            transport, _ = await dialling.create_connection(
                 lambda: upstream,
                 address.host,
                 address.port,

@@ -1,7 +1,7 @@
 """One GET of a small document over HTTPS, bounded in time and size.
 
-The answer is parsed by `http.client` over bytes that asyncio read. The name is resolved first and the address
-checked: what an entry names must not lead to the credentials of the machine (a cloud's metadata service).
+The answer is parsed by `http.client` over bytes that asyncio read. The name is resolved first and each
+address checked: an entry must not lead to the credentials of the machine (a cloud's metadata service).
 Redirects are not followed. Proxies named in the environment are meant for web browsers.
 """
 
@@ -15,6 +15,7 @@ from typing import cast
 from urllib.parse import SplitResult, urlsplit
 
 from weft import __version__
+from weft.kernel import dialling
 
 from ..errors import FetchFailed
 
@@ -53,13 +54,9 @@ def _split(uri: str) -> tuple[SplitResult, int]:
 
 async def _ask(parts: SplitResult, port: int, bytes_max: int) -> bytes:
     host = cast(str, parts.hostname)
-    address = await _resolved(host, port)
-    if parts.scheme == "http" and not address.is_loopback:
-        raise FetchFailed(f"{parts.geturl()}: keys are fetched over https, or from loopback")
+    allowed = _allowed(parts, await dialling.look_up(host, port))
     tls = ssl.create_default_context() if parts.scheme == "https" else None
-    reader, writer = await asyncio.open_connection(
-        str(address), port, ssl=tls, server_hostname=host if tls else None
-    )
+    reader, writer = await dialling.open_connection(host, port, among=allowed, ssl=tls)
     try:
         target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         lines = (
@@ -76,14 +73,21 @@ async def _ask(parts: SplitResult, port: int, bytes_max: int) -> bytes:
         writer.close()
 
 
-async def _resolved(host: str, port: int) -> IPv4Address | IPv6Address:
-    """The first address, and it is what is connected to: a name could resolve to another one next time."""
-    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-    address = ip_address(str(found[0][4][0]).partition("%")[0])
+def _allowed(parts: SplitResult, found: dialling.Addresses) -> dialling.Addresses:
+    """Only these are connected to: the name could resolve to others next time."""
+    refusals = [_refusal(parts, ip_address(str(it[4][0]).partition("%")[0])) for it in found]
+    if all(refusals):
+        raise FetchFailed(refusals[0])
+    return [it for it, refusal in zip(found, refusals, strict=True) if not refusal]
+
+
+def _refusal(parts: SplitResult, address: IPv4Address | IPv6Address) -> str:
     plain = getattr(address, "ipv4_mapped", None) or address
     if plain.is_link_local or plain.is_multicast or plain.is_unspecified or plain in _METADATA:
-        raise FetchFailed(f"{host} is {address}: nothing is fetched from there")
-    return address
+        return f"{parts.hostname} is {address}: nothing is fetched from there"
+    if parts.scheme == "http" and not address.is_loopback:
+        return f"{parts.geturl()}: keys are fetched over https, or from loopback"
+    return ""
 
 
 async def _read(reader: asyncio.StreamReader, most: int) -> bytes:

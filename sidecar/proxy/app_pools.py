@@ -7,6 +7,8 @@ from typing import TypeVar
 
 import structlog
 
+from weft.kernel import dialling
+
 from ..config.snapshot import Address, Protocol
 from ..h2 import frames, settings
 from ..h2.block import Head
@@ -92,7 +94,7 @@ async def connect(address: Address, timeout_s: float) -> tuple[asyncio.StreamRea
     async with asyncio.timeout(timeout_s):
         if address.path:
             return await asyncio.open_unix_connection(address.path)
-        return await asyncio.open_connection(address.host, address.port)
+        return await dialling.open_connection(address.host, address.port)
 
 
 async def speaks(address: Address, connect_timeout_s: float) -> Protocol:

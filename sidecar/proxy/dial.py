@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol
 
+from weft.kernel import dialling
 from weft.kernel.clock import Clock
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer
@@ -32,11 +33,10 @@ class PlainDialer:
     """To the application of this sidecar, on loopback or a Unix socket."""
 
     async def dial(self, address: Address, upstream: Upstream) -> None:
-        loop = asyncio.get_running_loop()
         if address.path:
-            await loop.create_unix_connection(lambda: upstream, address.path)
+            await asyncio.get_running_loop().create_unix_connection(lambda: upstream, address.path)
         else:
-            transport, _ = await loop.create_connection(lambda: upstream, address.host, address.port)
+            transport, _ = await dialling.create_connection(lambda: upstream, address.host, address.port)
             tune(transport.get_extra_info("socket"), tls=False)
 
     def prove(self, transport: asyncio.BaseTransport) -> Peer | None:
@@ -54,7 +54,7 @@ class MtlsDialer:
     async def dial(self, address: Address, upstream: Upstream) -> None:
         if self._tls().not_after <= self._clock.wall():
             upstream.why = EXPIRED  # the peer refuses it after our handshake, and closes without an alert
-        transport, _ = await asyncio.get_running_loop().create_connection(
+        transport, _ = await dialling.create_connection(
             lambda: upstream,
             address.host,
             address.port,

@@ -22,6 +22,7 @@ from ..kernel.files import read_token
 from ..kernel.text import token_text, trimmed
 from ..kernel.tls import trust_file
 from . import login_store
+from .connecting import HttpConnection, HttpsConnection
 from .options import is_loopback
 from .output import ASKED, say
 
@@ -221,13 +222,13 @@ class ApiClient:
         if self._path:
             return _UnixConnection(self._path, timeout_s)
         if self._scheme == "http":
-            return http.client.HTTPConnection(self._host, self._port, timeout=timeout_s)
+            return HttpConnection(self._host, self._port, timeout=timeout_s)
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
         if self._ca_file:
             trust_file(context, Path(self._ca_file), "--ca-file")
         else:
             context.load_default_certs()
-        return http.client.HTTPSConnection(self._host, self._port, timeout=timeout_s, context=context)
+        return HttpsConnection(self._host, self._port, timeout=timeout_s, context=context)
 
 
 class _UnixConnection(http.client.HTTPConnection):

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
+from ..kernel import dialling
 from ..kernel.listening import listeners
 
 LOOPBACK = ("127.0.0.1", "::1")
@@ -98,7 +99,7 @@ async def _ask_http(host: str, port: int, path: str) -> Verdict:
     status = None
     try:
         async with asyncio.timeout(ANSWER_S):
-            reader, writer = await asyncio.open_connection(host, port)
+            reader, writer = await dialling.open_connection(host, port)
             with contextlib.closing(writer):
                 writer.write(f"GET {path} HTTP/1.1\r\n{fields}\r\n\r\n".encode())
                 while status is None or status < 200:

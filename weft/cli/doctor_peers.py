@@ -1,6 +1,5 @@
 """What `weft doctor` finds across the border: the stream, exports, intentions, and the path of a call."""
 
-import socket
 import ssl
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
@@ -8,6 +7,7 @@ from shlex import quote
 from typing import Any
 
 from ..kernel.peers import qualified
+from .connecting import connect
 from .doctor_finding import Finding, bounded, listed, note, problem
 from .doctor_remedies import Remedies, looked_at
 
@@ -81,7 +81,7 @@ def handshake_failure(host: str, port: int, sni: str) -> str:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     try:
-        plain = socket.create_connection((host, port), PROBE_S)
+        plain = connect(host, port, PROBE_S)
     except (OSError, UnicodeError):
         return "no connection; start the process there, or open that port"
     try:

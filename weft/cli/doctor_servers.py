@@ -2,7 +2,6 @@
 
 import http.client
 import json
-import socket
 import ssl
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +13,7 @@ from typing import Any
 from cryptography import x509
 
 from ..kernel.clock import utc_now
+from .connecting import HttpsConnection, connect
 from .doctor_cluster import Reach, Server
 from .doctor_machine import is_own
 from .doctor_remedies import host_of
@@ -33,7 +33,7 @@ def ask_all(addresses: Sequence[str], root_pem: str, token: str) -> list[Server]
 
 def listens(address: str) -> bool:
     try:
-        socket.create_connection((host_of(address), int(address.rpartition(":")[2])), CONNECT_S).close()
+        connect(host_of(address), int(address.rpartition(":")[2]), CONNECT_S).close()
     except (OSError, ValueError):
         return False
     return True
@@ -67,7 +67,7 @@ def _context(root_pem: str) -> ssl.SSLContext:
 
 def _told(server: Server, context: ssl.SSLContext, token: str) -> Server:
     """Every version answers the first three questions, to everybody."""
-    with closing(http.client.HTTPSConnection(server.address, timeout=CONNECT_S, context=context)) as line:
+    with closing(HttpsConnection(server.address, timeout=CONNECT_S, context=context)) as line:
         line.connect()
         line.sock.settimeout(ANSWER_S)
         certificate = x509.load_der_x509_certificate(line.sock.getpeercert(binary_form=True) or b"")

@@ -7,6 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from .connecting import HttpConnection
+
 TIMEOUT_S = 1.0
 NO_LISTENER = ":0"
 
@@ -26,7 +28,7 @@ def public_port(ready: Path) -> int:
 def page(ready: Path, path: str) -> dict[str, Any]:
     """A page of the admin port that the ready file names. It is empty while no sidecar serves."""
     try:
-        sidecar = http.client.HTTPConnection(json.loads(ready.read_text())["admin"], timeout=TIMEOUT_S)
+        sidecar = HttpConnection(json.loads(ready.read_text())["admin"], timeout=TIMEOUT_S)
         with contextlib.closing(sidecar):
             sidecar.request("GET", path)
             return dict(json.load(sidecar.getresponse()))

@@ -5,28 +5,39 @@ OSError, or UnicodeError for a malformed name.
 """
 
 import asyncio
+import errno
 import os
+import re
 import socket
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from aiohappyeyeballs import AddrInfoType, start_connection
 
 HEAD_START_S = 0.25  # of each address over the next (RFC 8305 section 5); aiohttp and grpcio use the same
 
+Addresses = Sequence[AddrInfoType]
 AnyProtocol = TypeVar("AnyProtocol", bound=asyncio.BaseProtocol)
 
 
+async def look_up(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> Addresses:
+    return await asyncio.get_running_loop().getaddrinfo(host, port, type=kind)
+
+
 async def create_connection(
-    factory: Callable[[], AnyProtocol], host: str, port: int, **tls: Any
+    factory: Callable[[], AnyProtocol], host: str, port: int, *, among: Addresses | None = None, **tls: Any
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """As the loop's method of this name. An IP address goes straight to it, without a thread or a task."""
+    """As the loop's method of this name. An IP address goes straight to it, without a thread or a task.
+
+    A caller with an address policy passes the results of `look_up` that it allows. No others are tried.
+    """
     loop = asyncio.get_running_loop()
     if _is_ip(host):
         return await loop.create_connection(factory, host, port, **tls)
     if tls.get("ssl") and tls.get("server_hostname") is None:
         tls["server_hostname"] = host
-    winner = await _race(await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+    winner = await _race(await look_up(host, port) if among is None else among)
     try:
         return await loop.create_connection(factory, sock=winner, **tls)
     except ValueError as error:
@@ -40,20 +51,63 @@ async def create_connection(
             winner.detach()
 
 
-async def _race(addresses: Sequence[AddrInfoType]) -> socket.socket:
+async def open_connection(
+    host: str, port: int, *, among: Addresses | None = None, **tls: Any
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    """As asyncio's function of this name."""
+    reader = asyncio.StreamReader()
+    protocol = asyncio.StreamReaderProtocol(reader)
+    transport, _ = await create_connection(lambda: protocol, host, port, among=among, **tls)
+    return reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
+
+
+def race_blocking(addresses: Addresses, timeout_s: float | None) -> socket.socket:
+    """A blocking socket with this time-out, which also bounds the race."""
+
+    async def race() -> socket.socket:
+        try:
+            async with asyncio.timeout(timeout_s):
+                winner = await _race(addresses)
+        except TimeoutError:
+            raise TimeoutError("timed out") from None
+        winner.settimeout(timeout_s)
+        return winner
+
+    if not _is_on_a_loop():
+        return asyncio.run(race())  # here Ctrl-C ends it
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(asyncio.run, race()).result()
+
+
+async def _race(addresses: Addresses) -> socket.socket:
     task = asyncio.current_task()
     assert task is not None
     cancellations = task.cancelling()
     try:
         winner = await start_connection(addresses, happy_eyeballs_delay=HEAD_START_S)
     except OSError as error:
-        if error.errno is None:  # the addresses failed in different ways, and the text lists them
-            raise
-        raise OSError(error.errno, os.strerror(error.errno)) from None  # the library's text omits the cause
+        raise _cause(error) from None
     if task.cancelling() > cancellations:  # the library swallows one that comes while it ends the losers
         winner.close()
         raise asyncio.CancelledError
     return winner
+
+
+def _cause(error: OSError) -> OSError:
+    """The library lists failures of different kinds only as text. A refusal says most: a host is there."""
+    numbers = [int(it) for it in re.findall(r"\[Errno (\d+)\]", str(error))]
+    if not numbers:
+        return error
+    number = errno.ECONNREFUSED if errno.ECONNREFUSED in numbers else numbers[0]
+    return OSError(number, os.strerror(number))
+
+
+def _is_on_a_loop() -> bool:
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        return False
+    return True
 
 
 def _is_ip(host: str) -> bool:

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from collections.abc import AsyncIterator
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import pytest
 from sidecar.errors import FetchFailed
 from sidecar.jwks.fetch import HEAD_BYTES_MAX, get
 from tests.support.key_server import KeyServer, answer, chunked
+from tests.support.names import CLOSED, LIVE, SILENT, resolve, silent
 
 MOST = 64 * 1024
 PATIENCE_S = 10.0
@@ -32,6 +34,24 @@ async def test_a_document_is_fetched_from_a_server_that_keeps_the_connection(
     assert await get(server.uri, PATIENCE_S, MOST) == b"{}"
     (head,) = server.asked
     assert head.startswith(b"GET /keys?v=1 HTTP/1.1\r\nHost: localhost:%d\r\n" % server.port)
+
+
+async def test_a_silent_address_is_passed_over(server: KeyServer, monkeypatch: pytest.MonkeyPatch) -> None:
+    server.says = answer(b"{}")
+    resolve(monkeypatch, SILENT, LIVE, name="localhost")
+    with silent(server.port):
+        assert await get(server.uri, PATIENCE_S, MOST) == b"{}"
+
+
+async def test_a_forbidden_address_is_not_tried_after_an_allowed_one(
+    server: KeyServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    server.says = answer(b"{}")
+    monkeypatch.setattr("sidecar.jwks.fetch._METADATA", {ip_address(LIVE)})
+    resolve(monkeypatch, CLOSED, LIVE, name="localhost")
+    with pytest.raises(FetchFailed, match="refused"):
+        await get(server.uri, PATIENCE_S, MOST)
+    assert not server.asked
 
 
 REFUSED = {

@@ -1,6 +1,5 @@
 """A write waits for a registry of this machine that is starting, and for nothing else."""
 
-import http.client
 import itertools
 import threading
 from collections.abc import Iterator
@@ -10,6 +9,7 @@ import pytest
 
 from tests.support.processes import free_port
 from weft.cli.api_client import START_S, ApiClient
+from weft.cli.connecting import HttpConnection
 from weft.kernel.errors import Unavailable
 
 
@@ -91,10 +91,10 @@ def test_a_read_does_not_wait(late: Late, capsys: pytest.CaptureFixture[str]) ->
 def test_nothing_else_is_waited_for(
     late: Late, monkeypatch: pytest.MonkeyPatch, host: str, error: OSError
 ) -> None:
-    def connect(_connection: http.client.HTTPConnection) -> None:
+    def connect(_connection: HttpConnection) -> None:
         raise error
 
-    monkeypatch.setattr(http.client.HTTPConnection, "connect", connect)
+    monkeypatch.setattr(HttpConnection, "connect", connect)
     with pytest.raises(Unavailable):
         ApiClient(f"{host}:{late.port}").call("PUT", "/v1/x")
     assert late.naps == 0

@@ -71,6 +71,14 @@ def test_a_name_refuses_when_all_its_addresses_do(
         run(reached(NAME, port))
 
 
+def test_a_refusal_counts_more_than_an_address_that_cannot_be_tried(run: Run, port: int) -> None:
+    """As with `localhost` on a machine without IPv6."""
+    (closed,) = socket.getaddrinfo(CLOSED, port, type=socket.SOCK_STREAM)
+    unsupported = (socket.AF_UNSPEC, *closed[1:])
+    with pytest.raises(ConnectionRefusedError):
+        run(reached(NAME, port, among=[unsupported, closed]))
+
+
 def test_a_malformed_server_name_leaves_no_socket(
     run: Run, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

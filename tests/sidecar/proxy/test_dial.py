@@ -1,0 +1,57 @@
+"""Each dialler of the sidecar reaches a name whose first address is silent."""
+
+import asyncio
+import ssl
+from collections.abc import AsyncIterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from sidecar.config.gateways import OutsideTls
+from sidecar.config.snapshot import Address
+from sidecar.gateways.outside_dialer import TlsDialer
+from sidecar.proxy import app_pools
+from sidecar.proxy.dial import MtlsDialer, PlainDialer
+from tests.support.key_server import KeyServer
+from tests.support.names import LIVE, SILENT, resolve, silent
+
+PATIENCE_S = 10.0
+
+
+class Caller(asyncio.Protocol):
+    endpoint = SimpleNamespace(sni="localhost")
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+
+
+@pytest.fixture
+async def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[KeyServer]:
+    running = await KeyServer(tmp_path).start()
+    resolve(monkeypatch, SILENT, LIVE, name="localhost")
+    with silent(running.port):
+        yield running
+    await running.stop()
+    await asyncio.sleep(0.05)
+
+
+@pytest.mark.parametrize("kind", ["plain", "mesh", "outside"])
+async def test_a_dialler_passes_over_a_silent_address(server: KeyServer, kind: str) -> None:
+    contexts = SimpleNamespace(not_after=1, client=ssl.create_default_context(cafile=server.trust))
+    dialer = {
+        "plain": PlainDialer(),
+        "mesh": MtlsDialer(None, lambda: contexts, SimpleNamespace(wall=lambda: 0)),
+        "outside": TlsDialer("billing", OutsideTls(server.trust, "", "", ""), ""),
+    }[kind]
+    caller = Caller()
+    await asyncio.wait_for(dialer.dial(Address("localhost", server.port), caller), PATIENCE_S)
+    assert caller.transport.get_extra_info("peername")[0] == LIVE
+    caller.transport.abort()
+
+
+async def test_the_question_to_the_application_does_too(server: KeyServer) -> None:
+    _, writer = await app_pools.connect(Address("localhost", server.port), PATIENCE_S)
+    assert writer.get_extra_info("peername")[0] == LIVE
+    writer.transport.abort()
