@@ -21,7 +21,7 @@ from ..acl.key_set import (
     read_key_set,
 )
 from ..local_services.errors import ForbiddenAddress
-from ..local_services.sockets import checked_socket
+from ..local_services.sockets import checked_connector
 from .errors import KeysUnreachable
 
 log = structlog.get_logger(__name__)
@@ -92,7 +92,7 @@ class KeySets:
 async def _fetched(source: RemoteKeys) -> tuple[PublicKey, ...]:
     roots = pem.certificates(source.ca_pem.encode(), "the CA certificate").decode() if source.ca_pem else None
     context = ssl.create_default_context(cadata=roots)
-    connector = aiohttp.TCPConnector(ssl=context, force_close=True, socket_factory=checked_socket)
+    connector = checked_connector(ssl=context)
     jar = aiohttp.DummyCookieJar()
     limit = aiohttp.ClientTimeout(total=TIMEOUT_S)
     async with aiohttp.ClientSession(connector=connector, cookie_jar=jar, timeout=limit) as http:

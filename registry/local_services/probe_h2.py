@@ -92,10 +92,7 @@ async def _converse(definition: CheckDefinition, target: Target, request: bytes,
     if not definition.h2ping_plaintext:
         context = tls_context(definition)
         context.set_alpn_protocols(["h2"])
-    name = definition.tls_server_name or target.host
-    reader, writer = await asyncio.open_connection(
-        target.address, target.port, ssl=context, server_hostname=name if context else None
-    )
+    reader, writer = await target.open(context, definition.tls_server_name)
     try:
         tls = writer.get_extra_info("ssl_object")  # None also once the peer has closed
         if tls and tls.selected_alpn_protocol() != "h2":

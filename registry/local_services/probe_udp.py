@@ -17,9 +17,9 @@ DATAGRAM = b""  # as Consul sends: empty, so that no protocol can take it for a 
 async def probe_udp(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
     """Silence passes, as in Consul: most UDP services answer only what they understand. Raises OSError."""
     target = await resolve(definition.udp, reach, socket.SOCK_DGRAM)
-    family = socket.AF_INET6 if ":" in target.address else socket.AF_INET
+    family, *_, address = target.addresses[0]  # silence passes, so there is nothing to race
     with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as probe:
-        probe.connect((target.address, target.port))
+        probe.connect(address)
         probe.send(DATAGRAM)
         try:
             async with asyncio.timeout(_patience_s(definition)):

@@ -4,7 +4,6 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
-from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -26,7 +25,7 @@ from .own_machine import on_loopback
 from .probe_h2 import probe_h2ping, probe_unverified_grpc
 from .probe_udp import probe_udp
 from .scripts import ScriptPolicy, refuse_scripts, run_script
-from .sockets import checked_socket, reach_of, resolve, tls_context
+from .sockets import Target, checked_connector, reach_of, resolve, tls_context
 from .status import Outcome
 
 log = structlog.get_logger(__name__)
@@ -113,8 +112,7 @@ async def _probe_http(definition: CheckDefinition, reach: AddressPolicy) -> Outc
 
 def _http_client(reach: AddressPolicy) -> aiohttp.ClientSession:
     """Of one probe: it keeps no connection, cookie or proxy of another."""
-    factory = partial(checked_socket, reach=reach)
-    connector = aiohttp.TCPConnector(force_close=True, limit=0, socket_factory=factory)
+    connector = checked_connector(reach, limit=0)
     jar: AbstractCookieJar = aiohttp.DummyCookieJar()
     return aiohttp.ClientSession(connector=connector, cookie_jar=jar, trust_env=False, auto_decompress=False)
 
@@ -159,12 +157,9 @@ def _target(definition: CheckDefinition) -> str:
 
 
 async def _probe_tcp(definition: CheckDefinition, reach: AddressPolicy) -> Outcome:
-    host, address, port = await resolve(definition.tcp, reach)
+    target = await resolve(definition.tcp, reach)
     context = tls_context(definition) if definition.tcp_use_tls else None
-    name = definition.tls_server_name or host
-    _, writer = await asyncio.open_connection(
-        address, port, ssl=context, server_hostname=name if context else None
-    )
+    _, writer = await target.open(context, definition.tls_server_name)
     writer.close()
     return Outcome(PASSING, f"TCP connect {definition.tcp}: Success")
 
@@ -174,8 +169,7 @@ async def _probe_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outc
     if definition.grpc_use_tls and definition.tls_skip_verify:
         return await probe_unverified_grpc(definition, reach)
     target, _, service = definition.grpc.partition("/")
-    host, address, port = await resolve(target, reach)
-    async with _channel(definition, host, address, port) as channel:
+    async with _channel(definition, await resolve(target, reach)) as channel:
         request = health_pb2.HealthCheckRequest(service=service)
         try:
             answer = await health_pb2_grpc.HealthStub(channel).Check(request)
@@ -191,9 +185,10 @@ async def _probe_grpc(definition: CheckDefinition, reach: AddressPolicy) -> Outc
     return Outcome(CRITICAL, f"gRPC check {definition.grpc}: {name}")
 
 
-def _channel(definition: CheckDefinition, host: str, address: str, port: int) -> grpc.aio.Channel:
-    """To the address that was checked, and to no proxy or other name."""
-    family, literal = ("ipv6", f"[{address}]") if ":" in address else ("ipv4", address)
+def _channel(definition: CheckDefinition, resolved: Target) -> grpc.aio.Channel:
+    """To the addresses that were checked, and to no proxy or other name. gRPC races them."""
+    host, addresses, port = resolved
+    literals = (str(address[0]) for *_, address in addresses)
     name = definition.tls_server_name or host
     options: list[tuple[str, Any]] = [
         ("grpc.enable_http_proxy", 0),
@@ -202,7 +197,8 @@ def _channel(definition: CheckDefinition, host: str, address: str, port: int) ->
         ("grpc.default_authority", f"{name}:{port}"),
         ("grpc.primary_user_agent", USER_AGENT.replace(" ", "-")),
     ]
-    target = f"{family}:{literal}:{port}"
+    # A target has one family. gRPC dials a mapped address by IPv4, also on a machine without IPv6.
+    target = "ipv6:" + ",".join(f"[{it if ':' in it else f'::ffff:{it}'}]:{port}" for it in literals)
     if definition.grpc_use_tls:
         options.append(("grpc.ssl_target_name_override", name))
         return grpc.aio.secure_channel(target, grpc.ssl_channel_credentials(), options=options)

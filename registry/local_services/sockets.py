@@ -6,9 +6,15 @@ import ssl
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
+import aiohttp
+from aiohttp.abc import ResolveResult
+
+from weft.kernel import dialling
+
 from ..catalog.tables.checks import Check, CheckDefinition
 from .addresses import ANYWHERE, AddressPolicy, bound_to
 from .check_definition import split_host_port
+from .errors import ForbiddenAddress
 
 
 async def reach_of(check: Check, hosts: Iterable[str]) -> AddressPolicy:
@@ -27,32 +33,68 @@ async def _addresses(host: str) -> list[str]:
     return [str(entry[4][0]) for entry in found]
 
 
-def checked_socket(info: Any, reach: AddressPolicy = ANYWHERE) -> socket.socket:
-    """A socket factory for aiohttp: sees every address that it connects to, after DNS and at each redirect.
+def checked_connector(reach: AddressPolicy = ANYWHERE, **options: Any) -> aiohttp.TCPConnector:
+    """Checks every address that aiohttp connects to, after DNS and at each redirect. It keeps no connection.
 
-    Raises ForbiddenAddress.
+    Its requests raise ForbiddenAddress.
     """
-    family, kind, protocol, _, address = info
-    reach.check(address[0])
-    return socket.socket(family, kind, protocol)
+
+    def checked_socket(info: Any) -> socket.socket:
+        family, kind, protocol, _, address = info
+        reach.check(address[0])
+        return socket.socket(family, kind, protocol)
+
+    return aiohttp.TCPConnector(
+        force_close=True, resolver=_CheckedResolver(reach), socket_factory=checked_socket, **options
+    )
+
+
+class _CheckedResolver(aiohttp.ThreadedResolver):
+    """Refuses a name without an allowed address. In aiohttp's race, the sockets' refusals would get lost."""
+
+    def __init__(self, reach: AddressPolicy) -> None:
+        super().__init__()
+        self._reach = reach
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_INET
+    ) -> list[ResolveResult]:
+        allowed, refusals = [], []
+        for found in await super().resolve(host, port, family):
+            try:
+                self._reach.check(found["host"])
+                allowed.append(found)
+            except ForbiddenAddress as refusal:
+                refusals.append(refusal)
+        if refusals and not allowed:
+            raise refusals[0]
+        return allowed
 
 
 class Target(NamedTuple):
-    """A resolved target: the host as given, an allowed IP address of it, the port."""
+    """A resolved target: the host as given, its addresses, which are all allowed, and the port."""
 
     host: str
-    address: str
+    addresses: dialling.Addresses
     port: int
+
+    async def open(
+        self, context: ssl.SSLContext | None, server_name: str
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """An empty `server_name` stands for the host."""
+        name = (server_name or self.host) if context else None
+        return await dialling.open_connection(
+            self.host, self.port, among=self.addresses, ssl=context, server_hostname=name
+        )
 
 
 async def resolve(target: str, reach: AddressPolicy, kind: socket.SocketKind = socket.SOCK_STREAM) -> Target:
     """Raises ForbiddenAddress if any address of the name is forbidden, and OSError."""
     host, port = split_host_port(target)
-    found = await asyncio.get_running_loop().getaddrinfo(host, port, type=kind)
-    addresses = [str(entry[4][0]) for entry in found]
-    for address in addresses:
-        reach.check(address)
-    return Target(host, addresses[0], port)
+    addresses = await dialling.look_up(host, port, kind)
+    for *_, address in addresses:
+        reach.check(str(address[0]))
+    return Target(host, addresses, port)
 
 
 def tls_context(definition: CheckDefinition) -> ssl.SSLContext:
