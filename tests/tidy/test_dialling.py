@@ -1,0 +1,26 @@
+"""Only `weft.kernel.dialling` connects to a name, so that no silent address uses up a deadline.
+
+aiohttp and grpcio race a name's addresses by themselves.
+"""
+
+import ast
+
+from tests.support.sources import sources
+
+DIALLERS = {"create_connection", "open_connection", "sock_connect", "start_connection", "urlopen"}
+DIALLERS |= {"HTTPConnection", "HTTPSConnection"}
+OURS = {"dialling.create_connection", "dialling.open_connection", "control.open_connection"}
+EXEMPT = {"weft.kernel.dialling", "sidecar.gateways.relay"}
+
+
+def test_nothing_dials_past_the_one_place() -> None:
+    wrong = [
+        f"{source.path}:{node.lineno}"
+        for source in sources()
+        if source.name not in EXEMPT
+        for node in ast.walk(source.tree)
+        if isinstance(node, ast.Call)
+        and (called := ast.unparse(node.func)).rpartition(".")[2] in DIALLERS
+        and called not in OURS
+    ]
+    assert not wrong, f"call dialling.create_connection, or weft.cli.connecting in blocking code: {wrong}"
