@@ -12,6 +12,7 @@ FOLDERS = ("tests/registry/api/test_", "tests/registry/local_services/", "tests/
 THROUGH_AGENT = "through_agent"
 
 SERVER_ONLY = {
+    "it calls the prober, and no registry": ("test_several_addresses.py",),
     "only a server has an audit log, limits that can be set, or a memory of repeated reads": (
         "test_audit.py",
         "test_limits.py",
