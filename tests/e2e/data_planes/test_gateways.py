@@ -47,6 +47,12 @@ def test_envoy_calls_and_is_called_through_gateways(tmp_path):
         answers(west, "across", " 403")  # the wildcard covers no peer
         answers(east, "local", "east 200")
 
+        sources = [{"Name": "*", "Action": "allow"} | it for it in ({}, {"SamenessGroup": "shops"})]
+        east.entry("service-intentions", "orders", Sources=sources)
+        for member, answer in (("west", "east 200"), ("north", " 403")):
+            east.entry("sameness-group", "shops", Members=[{"Peer": member}])
+            answers(west, "across", answer)
+
         east.entry("service-resolver", "orders", Failover={"*": {"Targets": [{"Peer": "west"}]}})
         east.units["orders-1-app"].end("KILL")
         answers(east, "local", "west 200")
