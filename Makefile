@@ -10,7 +10,7 @@ SEEDS  ?= 200
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest sim sim-mutants sim-canary proving proving-figures proving-agents chains states ci-long bench check fmt proto clean
+.PHONY: help setup demo demo-clusters test lowest sim sim-mutants sim-canary proving proving-figures proving-agents proving-sites chains states ci-long bench check fmt proto clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -72,6 +72,9 @@ SERVER_FAULTS := follower-dies,leader-dies,follower-loses-power,leader-loses-pow
 proving-agents:  ## Patroni, Vault, consul lock, Traefik and Nomad at their agents, while machines fail; needs root
 	@$(MAKE) --no-print-directory proving MINUTES=0.01 SCENES=patroni,vault,lock,traefik,nomad \
 	  STEPS=change-long-tag,$(SERVER_FAULTS),dead-server-is-removed,switch-over,holders-lose-power,holders-are-cut-off,holders-are-cut-off-with-a-server
+
+proving-sites: $(BENCH)  ## three peered sites behind NAT, under faults of the network; needs root (SEED=n STEPS=a,b)
+	@$(PY) -m tests.proving.sites $(if $(SEED),--seed $(SEED)) --steps '$(STEPS)'
 
 chains: setup    ## twenty chains of the manual's procedures and faults; needs root (SEED=n CHAINS=1,2 STEPS=a,b JOBS=n)
 	@$(PY) -m tests.proving.chains $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS)) \

@@ -35,6 +35,7 @@ DEBIAN_PACKAGES = {
     "go": "golang-go",
     "nft": "nftables",
     "iptables": "iptables",
+    "conntrack": "conntrack",
 }
 """Program -> the Debian package that holds it."""
 

@@ -1,0 +1,50 @@
+"""Each judge of the sites can fail."""
+
+import pytest
+
+from tests.proving.sites import judges
+from tests.proving.sites.judges import WRONG, Allowance, Call
+
+SERVED = Call(200, 201, "west/orders-1")
+
+
+@pytest.mark.parametrize(
+    ("call", "allowance", "is_lost"),
+    [
+        (Call(100, 101, error="503"), None, True),
+        (Call(99, 102, error="503"), Allowance(100, 100), False),
+        (Call(98, 99, error="503"), Allowance(100, 100), True),
+        (Call(110, 113, error="503"), Allowance(100, 100), False),
+        (Call(110.1, 110.2, error="503"), Allowance(100, 100), True),
+        (Call(130, 131, error="503"), Allowance(100, 120), False),
+        (Call(130.1, 131, error="503"), Allowance(100, 120), True),
+        (Call(101, 102, "west/orders-1", WRONG), Allowance(100, 100), True),
+    ],
+)
+def test_a_call_may_fail_only_within_the_allowance(
+    call: Call, allowance: Allowance | None, is_lost: bool
+) -> None:
+    assert bool(list(judges.lost_calls([call, SERVED], allowance, 100))) == is_lost
+
+
+def test_a_client_that_made_no_call_has_proved_nothing() -> None:
+    assert list(judges.lost_calls([], None, 100)) == ["no call was served"]
+
+
+def test_a_caller_is_served_again_only_after_its_last_failure() -> None:
+    calls = [Call(101, 102, "a"), Call(104, 105, "a"), Call(103, 106, error="timed out")]
+    assert judges.served_again_s(calls, 100) == 4
+    assert judges.served_again_s([*calls, Call(107, 108, error="503")], 100) is None
+
+
+@pytest.mark.parametrize(
+    ("served_by", "is_even"),
+    [("abc" * 15, True), ("abc" * 14, False), ("ab" * 22 + "c", False), ("abc" * 15 + "d", False)],
+)
+def test_calls_must_spread_over_all_instances_and_no_other(served_by: str, is_even: bool) -> None:
+    assert (judges.uneven([Call(0, 0, it) for it in served_by], "abc") == "") == is_even
+
+
+def test_a_traceback_in_a_line_of_json_is_found() -> None:
+    assert list(judges.tracebacks('{"error": "Traceback (most recent call last):\\n"}'))
+    assert not list(judges.tracebacks('{"level": "warning"}'))
