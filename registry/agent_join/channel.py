@@ -5,10 +5,10 @@ from typing import Any
 import grpc
 import grpc.aio
 
+from weft.kernel.peers import server_name
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 
-from ..replica.peer_tls import server_name
 from .errors import CertificateRefused, JoinRefused, ServersAway
 from .files import Membership
 

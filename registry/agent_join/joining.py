@@ -22,13 +22,14 @@ from google.protobuf import json_format
 from ca.bundle import der_to_pem
 from weft.kernel import dialling
 from weft.kernel.errors import WeftError
+from weft.kernel.peers import server_name
 from weft.kernel.systemd import notify
 from weft.kernel.tls import peer_chain
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from ..identity.join_text import JoinText, pin, pins_of
 from ..identity.old_key import sign_csr
-from ..replica.peer_tls import dns_names, server_name
+from ..replica.peer_tls import dns_names
 from .errors import JoinRefused, NameRefused, NotOurServer, ServersAway, ServerTooOld
 from .files import Membership, MembershipFiles
 from .lookup import Door, one_line

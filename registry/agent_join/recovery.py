@@ -15,12 +15,12 @@ import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import ConfigError, WeftError
+from weft.kernel.peers import server_name
 from weft.kernel.svid import UntrustedPeer, Verifier
 from weft.pb.agent.v1 import agent_pb2 as pb
 
 from ..host import join
 from ..identity.join_text import JoinText
-from ..replica.peer_tls import server_name
 from .errors import JoinRefused, NameRefused, NotOurServer, OutOfDate, ServersAway, ServerTooOld
 from .files import Membership, MembershipFiles
 from .joining import ask_to_join, ask_to_rejoin, pinned_door, trusting

@@ -7,8 +7,9 @@ from ..catalog.tables.config_entries import get_config, watch_config_entry
 from ..config_entries.service_defaults import PROTOCOLS
 from ..discovery_chain.compile import compile_chain
 from ..discovery_chain.json_view import shape
+from ..intentions.groups import WATCH_GROUPS
 from ..local_services.fields import Fields, decode_object, read_whole
-from ..mesh.exports import WATCH_GROUPS, sameness_groups
+from ..mesh.exports import sameness_groups
 from .errors import BadRequest, NoSuchDatacenter
 from .handling import Answer, ReadRequest, answer
 

@@ -25,7 +25,7 @@ from ..peering.admission import clock_problem
 from ..peering.links import Contact
 from ..peering.parts import PeeringParts
 from ..peering.session import Session
-from ..peering.status import export_warnings, mismatches, state_of
+from ..peering.status import export_warnings, gateway_warnings, mismatches, state_of
 from ..peering.token import parse_token
 from . import read_rights
 from .errors import BadRequest
@@ -100,6 +100,7 @@ def _warn(call: Call, peer: str) -> Json:
     for line in export_warnings(state, peer):
         log.warning("a new peering has exports already", peer=peer, detail=line)
     shown = export_warnings(state, peer, with_names=_reads_all(call.caller.may, ""))
+    shown += gateway_warnings(state)
     return {"Warnings": shown} if shown else {}
 
 
@@ -146,7 +147,7 @@ def _peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) -> Json
         "PeerID": link.peer_id,
         "PeerCAPems": [link.server_roots_pem] if link.dials else [],
         "PeerServerName": link.server_name,
-        "PeerServerAddresses": [*dict.fromkeys(link.addresses + link.learnt_addresses)] if link.dials else [],
+        "PeerServerAddresses": link.all_addresses if link.dials else [],
         "StreamStatus": {
             "ImportedServices": keep(
                 imported, lambda may, it: read_rights.mesh_name(may, qualified(it, name))
@@ -192,7 +193,7 @@ def _link(reading: ReadRequest, link: PeerLink, contact: Contact) -> Json:
 
 
 def _warnings(state: State, link: PeerLink, session: Session | None) -> list[str]:
-    lines = [clock_problem(session.clock_difference_ms) if session else ""]
+    lines = [clock_problem(session.clock_difference_ms) if session else "", *gateway_warnings(state)]
     if link.may_connect and len(state[REVOCATIONS]) > limits.REVOCATIONS_MAX:
         lines.append(f"the peer hears only of {limits.REVOCATIONS_MAX} revoked leaves; shorten LeafCertTTL")
     return list(filter(None, lines))

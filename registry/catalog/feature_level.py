@@ -15,7 +15,7 @@ from .tables.nodes import NODES
 from .tables.services import SERVICES, SERVICES_BY_NAME, Service
 
 SERVER_SERVICE = "consul"  # servers list themselves under Consul's name, which clients look for
-ID_META, LEVEL_META = "server_id", "command_level"
+ID_META, LEVEL_META, PEERING_META = "server_id", "command_level", "peering_port"
 
 FIRST_LEVEL = 3
 """What a server knows that says nothing: the level of the first version that ran as a cluster."""

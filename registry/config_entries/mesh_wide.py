@@ -88,7 +88,7 @@ class MeshTls:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MeshPeering:
     through_gateways: bool = flag(
-        "PeerThroughMeshGateways", "Has no effect: the servers of peers connect directly."
+        "PeerThroughMeshGateways", "Peering streams enter and leave this cluster through its mesh gateways."
     )
     leaf_age_max_ms: int = since_peering(
         duration(

@@ -19,7 +19,7 @@ from ..catalog.health import ServiceEntry, read_connect_nodes, read_service_node
 from ..catalog.proxy_config import NOTHING
 from ..catalog.rules import NAME
 from ..catalog.state import Cluster, Read, State, WatchKey
-from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry, watch_config_kind
+from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_config_entry
 from ..catalog.tables.nodes import node_to_pb
 from ..catalog.tables.services import SERVICES, WATCH_SERVICES, service_to_pb, watch_connect, watch_service
 from ..catalog.tags import are_long, short_ones
@@ -28,6 +28,7 @@ from ..config_entries.mesh_wide import ExportedServices
 from ..config_entries.sameness import SamenessGroup
 from ..discovery_chain.chain import Chain, ResolverNode, Target, TargetRef
 from ..discovery_chain.compile import compile_chain
+from ..intentions.groups import WATCH_GROUPS
 from .endpoints import endpoints, subset_of
 from .gateway_addresses import outside_listeners
 from .gateways.links import link_keys, through_gateway
@@ -37,7 +38,6 @@ from .routes import DEFAULT, default_target, routes_of, set_splits
 from .targets import target_of
 
 ANY = "*"
-WATCH_GROUPS = watch_config_kind(SamenessGroup.KIND)
 _ENTRY = ExportedServices.KIND, ExportedServices.ONLY_NAME
 
 

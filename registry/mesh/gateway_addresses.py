@@ -1,14 +1,24 @@
-"""Where this cluster's mesh gateways listen."""
+"""Where this cluster's mesh gateways listen, and whether peering streams pass through them."""
+
+from hashlib import blake2b
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.health import ServiceEntry, read_service
 from ..catalog.state import Read, State
 from ..catalog.tables.checks import CRITICAL
+from ..catalog.tables.config_entries import get_config, watch_config_entry
 from ..catalog.tables.services import MESH_GATEWAY, SERVICES_BY_KIND, watch_kind
+from ..config_entries.mesh_wide import Mesh
 from .import_rules import GATEWAYS_MAX
 
 WATCH_MESH_GATEWAYS = watch_kind(MESH_GATEWAY)
+WATCH_MESH_ENTRY = watch_config_entry(Mesh.KIND, Mesh.ONLY_NAME)
+
+
+def peers_through_gateways(state: State) -> bool:
+    mesh = get_config(state, Mesh.KIND, Mesh.ONLY_NAME)
+    return isinstance(mesh, Mesh) and mesh.peering is not None and mesh.peering.through_gateways
 
 
 def inside_listeners(state: State) -> Read[list[pb.GatewayAddress]]:
@@ -29,11 +39,20 @@ def _gateways(state: State) -> list[ServiceEntry]:
 
 def _listeners(state: State, found: list[tuple[ServiceEntry, str, int]]) -> Read[list[pb.GatewayAddress]]:
     """Replicas behind one load balancer share an address, which is healthy while one of them is."""
-    healthy: dict[tuple[str, int], bool] = {}
+    made: dict[tuple[str, int], pb.GatewayAddress] = {}
     for entry, address, port in found:
         at = address or entry.node.address, port
-        if all(at):
-            healthy[at] = healthy.get(at, False) or entry.status != CRITICAL
-    kept = sorted(sorted(healthy, key=lambda at: not healthy[at])[:GATEWAYS_MAX])
-    made = [pb.GatewayAddress(address=at[0], port=at[1], healthy=healthy[at]) for at in kept]
-    return state.read(made, WATCH_MESH_GATEWAYS)
+        if not all(at):
+            continue
+        is_shared = at in made
+        listener = made.setdefault(at, pb.GatewayAddress(address=at[0], port=port))
+        listener.is_shared = is_shared
+        if entry.status != CRITICAL and len(listener.replicas) < GATEWAYS_MAX:
+            listener.healthy = True
+            listener.replicas.append(_number(entry.service.instance_key))
+    kept = sorted(sorted(made, key=lambda at: not made[at].healthy)[:GATEWAYS_MAX])
+    return state.read([made[at] for at in kept], WATCH_MESH_GATEWAYS)
+
+
+def _number(instance_key: str) -> int:
+    return int.from_bytes(blake2b(instance_key.encode(), digest_size=4).digest())

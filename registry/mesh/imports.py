@@ -4,16 +4,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from weft.kernel.peers import instance_sni, qualified
+from weft.kernel.peers import instance_sni, qualified, target_sni
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.peering.v1.exports_pb2 import ExportedTarget
 
 from ..catalog.state import State
 from ..catalog.tables.imported_services import ImportedService
 from ..catalog.tables.peer_gateways import PEER_GATEWAYS
+from ..catalog.tables.peer_health import health_of
 from ..discovery_chain.chain import TargetRef
 from .gateway_addresses import inside_listeners
-from .import_rules import imported_key
+from .import_rules import NOT_EXPORTED, imported_key
 
 LOCAL, REMOTE, DIRECT = "local", "remote", "none"
 
@@ -57,6 +58,7 @@ class Way(NamedTuple):
     try_direct: bool = False
     trouble: str = ""
     onward: Sequence[pb.GatewayAddress] = ()
+    is_stale: bool = False  # what we know of the instances behind the gateways
 
 
 def way_to(state: State, peer: str, mode: str) -> Way:
@@ -72,13 +74,17 @@ def way_to(state: State, peer: str, mode: str) -> Way:
             mode,
             trouble=f"MeshGateway.Mode is {mode}, and {owner} has no mesh gateway; run `weft gateway mesh`",
         )
+    is_stale = not health_of(state, peer).is_live
     if ours and mode != REMOTE:
-        return Way(LOCAL, ours, not mode, onward=[it for it in theirs if it.healthy])
-    return Way(REMOTE, theirs, not mode)
+        return Way(LOCAL, ours, not mode, onward=[it for it in theirs if it.healthy], is_stale=is_stale)
+    return Way(REMOTE, theirs, not mode, is_stale=is_stale)
 
 
 def imported_endpoints(said: ExportedTarget, peer: str, way: Way) -> pb.Endpoints:
     made = pb.Endpoints(gateways=way.gateways, try_direct=way.try_direct, onward_gateways=way.onward)
+    if way.gateways and said.target.subset != NOT_EXPORTED:
+        own_id = TargetRef(said.target.service, said.target.subset, said.target.datacenter).id
+        made.target_sni, made.is_stale = target_sni(said.target.trust_domain, own_id), way.is_stale
     if not way.trouble:
         made.endpoints.extend(said.endpoints.endpoints)
     for it in made.endpoints:

@@ -15,6 +15,7 @@ from ..catalog.tables.config_entries import CONFIG_ENTRIES, get_config, watch_co
 from ..catalog.tables.imported_services import IMPORTED_SERVICES, watch_imported
 from ..catalog.tables.nodes import NODES
 from ..catalog.tables.peer_gateways import PEER_GATEWAYS, WATCH_PEER_GATEWAYS
+from ..catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
 from ..catalog.tables.services import (
     SERVICES,
     SERVICES_BY_CONNECT,
@@ -28,8 +29,9 @@ from ..catalog.tables.virtual_addresses import ADDRESSES
 from ..config_entries.service_defaults import ProxyDefaults, UpstreamConfig
 from ..discovery_chain.chain import Chain, Target
 from ..discovery_chain.compile import compile_chain, peer_chain
+from ..intentions.groups import WATCH_GROUPS
 from .endpoints import endpoints, subset_of
-from .exports import WATCH_GROUPS, sameness_groups
+from .exports import sameness_groups
 from .fitting import Demand, misfits
 from .gateway_addresses import WATCH_MESH_GATEWAYS
 from .gateways.links import link_keys, through_gateway
@@ -125,7 +127,8 @@ class OutboundCompiler:
             for service in chain.services:
                 yield from (watch_connect(service), watch_service(service))
             for leg in chain.peer_legs:
-                yield from (watch_imported(leg.peer, leg.service), WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS)
+                yield watch_imported(leg.peer, leg.service)
+                yield from (WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, WATCH_PEER_HEALTH)
 
     def fitted(self, caller: Caller, told: UpstreamSettings) -> Fitted:
         """An upstream whose imports do not fit loses them. One that still does not fit is left out."""
@@ -229,7 +232,8 @@ class OutboundCompiler:
         if said is None:
             return self._no_endpoints(leg.id)
         tables = (state[PEER_GATEWAYS], state[SERVICES], state[NODES], state[CHECKS_BY_SERVICE])
-        way = self._memo.get(f"way/{leg.peer}", mode, tables, lambda: way_to(state, leg.peer, mode))
+        inputs = (*tables, health_of(state, leg.peer).is_live)
+        way = self._memo.get(f"way/{leg.peer}", mode, inputs, lambda: way_to(state, leg.peer, mode))
         return self._memo.resource(
             f"endpoints/{leg.id}",
             f"mode/{mode}",

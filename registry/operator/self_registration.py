@@ -47,14 +47,14 @@ class SelfRegistration:
         https_port: int = 0,
         agent_port: int = 0,
         members: Members | None = None,
-        secrets_meta: Callable[[], Mapping[str, str]] = dict,
+        changing_meta: Callable[[], Mapping[str, str]] = dict,
     ) -> None:
         self._log = replica
         self._writer = writer
         self._node = node
         self._members = members
         self._port = port
-        self._secrets_meta = secrets_meta
+        self._changing_meta = changing_meta
         self._meta = {
             ID_META: server_id,
             GRPC_META: str(grpc_port or ""),
@@ -67,7 +67,7 @@ class SelfRegistration:
 
     @property
     def _service(self) -> Service:
-        node, named = self._node, {**self._meta, **self._secrets_meta()}
+        node, named = self._node, {**self._meta, **self._changing_meta()}
         meta = {name: value for name, value in named.items() if value}
         return Service(node.name, SERVER_SERVICE, SERVER_SERVICE, node.datacenter, port=self._port, meta=meta)
 

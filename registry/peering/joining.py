@@ -1,28 +1,30 @@
 """Makes, presents and redeems peering tokens. Any server does this: the log forwards the writes."""
 
 from collections.abc import Mapping, Sequence
+from functools import partial
 from uuid import UUID
 
 import grpc
 import structlog
 
+from weft.kernel.peers import server_name
 from weft.pb.catalog.v1.peering_pb2 import AcceptPeer, InvitePeer, RedeemPeeringToken
 from weft.pb.catalog.v1.state_pb2 import Cluster
 from weft.pb.peering.v1 import peering_pb2 as pb
 
 from ..catalog.apply import dry_run
-from ..catalog.cross_table.peerings import peering_command
+from ..catalog.cross_table.peerings import note_token_addresses, peering_command
 from ..catalog.feature_level import all_servers_know
 from ..catalog.rules import refuse_unless
 from ..catalog.tables.cluster import cluster_to_pb
-from ..catalog.tables.peerings import PEERING_LEVEL, PEERINGS
-from ..replica.peer_tls import server_name
+from ..catalog.tables.peerings import PEERING_LEVEL, PEERINGS, SITES_LEVEL
 from . import limits
 from .admission import check_versions, clock_problem, digest, versions
 from .errors import LinkBroken, PeeringRefused
 from .parts import PeeringParts
 from .token import Remote, Token
 from .transport import connect, translated
+from .ways import own_gateways, ways_to
 
 log = structlog.get_logger(__name__)
 
@@ -83,8 +85,12 @@ def prepare(
 
 
 async def establish(parts: PeeringParts, command: AcceptPeer, token: Token) -> None:
-    """Writes nothing unless the peer agrees. Raises PeeringRefused, LinkBroken, and as Log.propose."""
-    async with connect(command.addresses, command.server_roots_pem, command.server_name) as (_, stub):
+    """Changes no peering unless the peer agrees. Raises PeeringRefused, LinkBroken, and as Log.propose."""
+    state = parts.log.view()
+    if own_gateways(state) and all_servers_know(state, SITES_LEVEL):
+        await parts.writer.propose(partial(note_token_addresses, addresses=command.addresses))
+    ways = ways_to(state, command.addresses)
+    async with connect(ways, command.server_roots_pem, command.server_name) as (_, stub):
         request = pb.EstablishRequest(
             versions=versions(),
             peering_id=token.peer_id,

@@ -12,6 +12,7 @@ REASON_CHARS_MAX = 400  # text from a peer ends up in one line
 
 HEARTBEAT_S = 1.0
 SILENCE_S = 5.0  # without a new echo; longer than an election
+RECONNECT_S = 4.0  # for a stream that has ended to come back, before the imports count as stale
 STALE_S = 15.0  # older imports make a connected peering FAILING
 CONNECT_S = 3.0  # TCP waits 4 s before its next SYN, so a new attempt is sooner
 STAGGER_S = 0.25  # between addresses (RFC 8305, 5)

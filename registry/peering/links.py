@@ -25,6 +25,7 @@ from .errors import DiallerIsCopy, InviterIsCopy, LinkBroken, PeeringDeleted, Un
 from .parts import PeeringParts
 from .session import Session
 from .transport import Wire, connect
+from .ways import Way, learnt, passes, ways_of
 
 log = structlog.get_logger(__name__)
 
@@ -43,6 +44,8 @@ class Contact:
     fresh_at: float | None = None  # monotonic
     recorded_at: float = 0.0
     tried: list[str] = field(default_factory=list)  # addresses, the most recent last
+    way: Way | None = None  # of the dialler's newest stream
+    best: tuple[bool, bool] = (False, False)  # the gateways that the best way passed then
     changed: asyncio.Event = field(default_factory=asyncio.Event)
     admitting: asyncio.Lock = field(default_factory=asyncio.Lock)
 
@@ -145,13 +148,13 @@ class PeerLinks:
             epoch=link.epoch,
             deleted=bool(link.deleted_ms),
         )
-        # A server that answers but cannot serve must not hide the others.
-        known = dict.fromkeys((*link.addresses, *link.learnt_addresses))
-        tried = [it for it in contact.tried if it in known]
-        addresses = [*(it for it in known if it not in tried), *tried]
-        async with connect(addresses, link.server_roots_pem, link.server_name) as (address, stub):
-            contact.tried = [*(it for it in tried if it != address), address]
-            wire = Wire(stub.Exchange(), address)
+        state = self.parts.log.view()
+        ways = ways_of(state, link, contact.tried)
+        async with connect(ways, link.server_roots_pem, link.server_name) as (way, stub):
+            others = set(link.all_addresses) - {way.address}
+            contact.tried = [*(it for it in contact.tried if it in others), way.address]
+            contact.way, contact.best = way, passes(state, link, ways[0])
+            wire = Wire(stub.Exchange(), str(way))
             opened = (await wire.expect("opened", after=pb.Frame(open=opening))).opened
             check_versions(dialler=versions(), inviter=opened.versions)
             yield wire, opened
@@ -255,19 +258,30 @@ class PeerLinks:
             contact.changed.set()
 
     async def _keep_record(self, key: _Key, contact: Contact) -> None:
+        began = self._now()
         while link := self._links().get(key):
             contact.changed.clear()
             try:
-                if changes := self._link_changes(link, contact) | self._health_changes(link, contact):
+                if changes := self._link_changes(link, contact) | self._health_changes(link, contact, began):
                     await self._update(link, **changes)
                     await asyncio.sleep(PAUSE_S)
+                self._change_over(link, contact)
             except WeftError as error:
                 log.debug("a peer's health is not recorded yet", peer=link.name, reason=str(error))
             with suppress(TimeoutError):
                 async with asyncio.timeout(limits.HEARTBEAT_S):
                     await contact.changed.wait()
 
-    def _health_changes(self, link: PeerLink, contact: Contact) -> dict[str, Any]:
+    def _change_over(self, link: PeerLink, contact: Contact) -> None:
+        """Dials again, once, when a better way has opened. The operator can then close the old one."""
+        state, session = self.parts.log.view(), contact.open_session
+        if session and contact.way and contact.is_live(self._now()):
+            best = passes(state, link, ways_of(state, link)[0])
+            if best not in (contact.best, passes(state, link, contact.way)):
+                log.info("a peering stream changes over", peer=link.name, before=str(contact.way))
+                session.end(LinkBroken("the stream has changed over to another way"))
+
+    def _health_changes(self, link: PeerLink, contact: Contact, began: float) -> dict[str, Any]:
         now, stored = self._now(), health_of(self.parts.log.view(), link.name)
         is_live = contact.is_live(now)
         if stored.is_live and not is_live:
@@ -275,6 +289,8 @@ class PeerLinks:
                 contact.error = f"changes wait for over {limits.STALE_S:g} s; check the link and both leaders"
             elif contact.session and not contact.open_session:
                 self._note(contact, LinkBroken(contact.session.end_reason), contact.session)
+            if now - (contact.fresh_at or began) < limits.RECONNECT_S:
+                return {}
             contact.error = contact.error or "the leader has changed, and the stream is not back yet"
         error = contact.error or stored.error
         is_due = now - contact.recorded_at >= limits.CHECKPOINT_S
@@ -301,7 +317,8 @@ class PeerLinks:
             changes["acknowledged_root"] = root.id
         if row and (coarse := session.freshness.coarse_round_trip_ms(row.round_trip_ms)) != row.round_trip_ms:
             changes["round_trip_ms"] = coarse
-        stored = PeerServers(addresses=link.learnt_addresses, roots_pem=link.server_roots_pem)
-        if link.dials and session.servers not in (None, stored):
-            changes["servers"] = session.servers
+        if link.dials and (told := session.servers):
+            servers = PeerServers(addresses=learnt(state, link, told.addresses), roots_pem=told.roots_pem)
+            if servers != PeerServers(addresses=link.learnt_addresses, roots_pem=link.server_roots_pem):
+                changes["servers"] = servers
         return changes

@@ -18,6 +18,7 @@ from ..operator.servers import grpc_addresses
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from .errors import PeeringRefused
+from .ways import open_gateways
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,8 +46,9 @@ class PeeringParts:
 
     def servers(self, *, has_external: bool) -> PeerServers:
         """A peer that was given external addresses does not learn the private ones."""
-        own = () if has_external else grpc_addresses(self.log.view(), "")[:ADDRESSES_MAX]
-        return PeerServers(addresses=own, roots_pem=self.tls.root_pem)
+        state = self.log.view()
+        own = () if has_external else grpc_addresses(state, "")[:ADDRESSES_MAX]
+        return PeerServers(addresses=open_gateways(state) or own, roots_pem=self.tls.root_pem)
 
     def stream_secret(self, token_secret: str) -> str:
         """Derived, so that only this cluster can repeat a lost exchange, and stores nothing before it."""

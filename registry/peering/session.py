@@ -96,8 +96,11 @@ class Session:
         except WeftError as error:
             reason = error
         finally:
-            if self.is_open:
-                self._ended.set_result(reason)
+            self.end(reason)
+
+    def end(self, reason: WeftError) -> None:
+        if self.is_open:
+            self._ended.set_result(reason)
 
     def _link(self, state: State) -> PeerLink:
         link = fenced_link(state, self.fence)

@@ -11,6 +11,7 @@ from ..catalog.tables.peer_links import PeerLink
 from ..catalog.tables.peerings import established_peer
 from ..intentions.groups import by_member
 from ..mesh.exports import ANY, consumers, is_exported
+from ..mesh.gateway_addresses import inside_listeners, peers_through_gateways
 
 _NAMES_SHOWN_MAX = 10  # a warning is one line
 
@@ -47,6 +48,15 @@ def mismatches(state: State, peer: str, exported: Sequence[str]) -> tuple[list[s
         [name for name in exported if not is_open(name)],
         [name for name, own in rules.items() if any(own.values()) and not is_exported(state, peer, name)],
     )
+
+
+def gateway_warnings(state: State) -> list[str]:
+    if not peers_through_gateways(state) or inside_listeners(state).rows:
+        return []
+    return [
+        "PeerThroughMeshGateways is set, but this cluster has no mesh gateway, so the stream needs the "
+        "servers' gRPC port; run `weft gateway mesh`"
+    ]
 
 
 def export_warnings(state: State, peer: str, *, with_names: bool = True) -> list[str]:

@@ -9,18 +9,19 @@ import grpc
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
+from weft.kernel.peers import tunnel_name
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.peering_pb2_grpc import PeeringStub
 
 from . import limits
 from .errors import DiallerIsCopy, LinkBroken, PeeringDeleted, PeeringRefused, UnknownToPeer, one_line
+from .ways import Way
 
 Code = grpc.StatusCode
 CLOSE_S = 0.5  # for the last frame, which only explains
 _OPTIONS = (
     ("grpc.enable_retries", 0),
     ("grpc.use_local_subchannel_pool", 1),  # a new attempt inherits no dead connection and no back-off
-    ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", limits.FRAME_BYTES_MAX),
 )
 _CLOSED_BY: dict[Any, type[WeftError]] = {
@@ -31,40 +32,47 @@ _ENDED = (grpc.aio.BaseError, asyncio.InvalidStateError)
 
 
 @asynccontextmanager
-async def connect(addresses: Sequence[str], roots_pem: str, name: str) -> AsyncIterator[tuple[str, Any]]:
-    """The first address that proves `name`, and its stub. Raises LinkBroken, which names each address."""
+async def connect(ways: Sequence[Way], roots_pem: str, name: str) -> AsyncIterator[tuple[Way, Any]]:
+    """The first way that proves `name`, and its stub. Raises LinkBroken, which names each address."""
     credentials = grpc.ssl_channel_credentials(roots_pem.encode())
-    options = (("grpc.ssl_target_name_override", name), *_OPTIONS)
-    # With the scheme, a host named `unix` is still a host.
-    channels = {it: grpc.aio.secure_channel(f"dns:///{it}", credentials, options) for it in addresses}
+    channels = {it: _channel(it, credentials, name) for it in ways}
     try:
-        address = await _first_ready(channels)
-        for other in channels.keys() - {address}:
+        way = await _first_ready(channels)
+        for other in channels.keys() - {way}:
             await channels.pop(other).close(None)
-        yield address, PeeringStub(channels[address])
+        yield way, PeeringStub(channels[way])
     finally:
         for channel in channels.values():
             await channel.close(None)
 
 
-async def _first_ready(channels: dict[str, grpc.aio.Channel]) -> str:
-    tasks, faults = Tasks(), {}
-    results: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
+def _channel(way: Way, credentials: grpc.ChannelCredentials, name: str) -> grpc.aio.Channel:
+    """With the scheme, a host named `unix` is still a host."""
+    target = f"{tunnel_name(way.address)}:443" if way.via else way.address
+    proxy = ("grpc.http_proxy", f"http://{way.via}") if way.via else ("grpc.enable_http_proxy", 0)
+    options = (("grpc.ssl_target_name_override", name), proxy, *_OPTIONS)
+    return grpc.aio.secure_channel(f"dns:///{target}", credentials, options)
 
-    async def attempt(place: int, address: str) -> None:
+
+async def _first_ready(channels: dict[Way, grpc.aio.Channel]) -> Way:
+    tasks, faults = Tasks(), {}
+    results: asyncio.Queue[tuple[Way, str]] = asyncio.Queue()
+
+    async def attempt(place: int, way: Way) -> None:
         await asyncio.sleep(min(place, 4) * limits.STAGGER_S)
-        results.put_nowait((address, await _probe(channels[address])))
+        results.put_nowait((way, await _probe(channels[way])))
 
     try:
-        for place, address in enumerate(channels):
-            tasks.spawn(attempt(place, address), "dialling a peer")
+        for place, way in enumerate(channels):
+            tasks.spawn(attempt(place, way), "dialling a peer")
         for _ in channels:
-            address, faults[address] = await results.get()
-            if not faults[address]:
-                return address
+            way, faults[way] = await results.get()
+            if not faults[way]:
+                return way
     finally:
         await tasks.close()
-    tried = ", ".join(f"{address} ({faults[address]})" for address in channels)
+    first = next(iter(channels))
+    tried = ", ".join(f"{it} ({faults[it]})" for it in channels if it.via in ("", first.via))
     raise LinkBroken(
         f"no server of the peer answers: {tried}; check its servers and the link, or join with --address"
     )
@@ -81,6 +89,8 @@ async def _probe(channel: Any) -> str:
         causes = {
             "refused": "connection refused",
             "wrong_version": "no TLS there, so it is not the gRPC port",
+            "unrecognized_name": "its gateway leads to no server; set PeerThroughMeshGateways there",
+            "alert_internal_error": "its gateway reaches no server; open their peering port to it",
             "verif": "its certificate is another cluster's, or the clocks differ",
             "ssl": "the TLS handshake failed",
             "resol": "unknown host",

@@ -22,6 +22,7 @@ from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, WeftError
 from weft.kernel.files import read_certificates, read_key, read_token
 from weft.kernel.own_address import is_own, own_address
+from weft.kernel.peers import server_name
 from weft.kernel.tls import https_server_context
 from weft.pb.agent.v1.agent_pb2 import Hello
 
@@ -73,7 +74,6 @@ from ..local_services.runner import CheckRunner, Elsewhere
 from ..local_services.scripts import ScriptPolicy
 from ..local_services.service_definition import NodeRef as DefinedAt
 from ..operator.scrape_targets import agent_meta
-from ..replica.peer_tls import server_name
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import agent_report

@@ -31,13 +31,14 @@ from ca.server_identity import issue_server
 from weft.kernel.clock import utc_now
 from weft.kernel.errors import ConfigError, DataDirProblem
 from weft.kernel.files import read_secret, read_token, write_private
+from weft.kernel.peers import server_name
 
 from ..host import machine_name
 from ..identity.cluster_secrets import ClusterSecrets
 from ..identity.join_text import PREFIX, SERVER_PREFIX, ServerJoinText
 from ..identity.management import accessor_of
 from ..identity.serial import new_serial
-from ..replica.peer_tls import dns_names, server_name
+from ..replica.peer_tls import dns_names
 from .server_joining import fetch_secrets
 
 KEYS = "keys"

@@ -20,13 +20,13 @@ from ca.provider import FileKey, KeyProvider, MemoryKey
 from ca.sealing import Keyring
 from weft.kernel.clock import Clock
 from weft.kernel.errors import DataDirProblem
+from weft.kernel.peers import server_name
 
 from ..catalog.state import State
 from ..catalog.tables.authority import read_authority
 from ..catalog.tables.roots import active_root
 from ..identity.errors import KeyMismatch
 from ..identity.server_tls import ServerIdentity, ServerTls, server_root
-from ..replica.peer_tls import server_name
 from .cluster_init import KEYS
 from .settings import ServerSettings
 

@@ -16,6 +16,7 @@ import structlog
 from ca.provider import FileKey
 from weft.kernel.aio import Tasks
 from weft.kernel.clock import SystemClock
+from weft.kernel.peers import server_name
 
 from ..acl.caller import EVERYBODY, Caller
 from ..ads.listener import XdsListener
@@ -70,7 +71,6 @@ from ..peering.links import PeerLinks
 from ..peering.parts import PeeringParts
 from ..replica.etcd.engine import EtcdLog
 from ..replica.membership import Membership
-from ..replica.peer_tls import server_name
 from ..replica.replica import Replica
 from ..replica.writer import Writer
 from ..rpc.drains import Drains
@@ -86,6 +86,7 @@ from .data_keys import Keys, keys_of, server_tls_of
 from .listeners import Listeners
 from .log_engine import open_log
 from .own_node import check_datacenter, ensure_cluster, node_name, node_of
+from .peering_port import PeeringPort
 from .readiness import Formation, check_operator_key
 from .server_dns import resolver_of
 from .server_secrets import ServerSecrets
@@ -116,6 +117,7 @@ class Registry:
         self.peer_links: PeerLinks
         self.audit: Audit
         self._port: AgentsPort
+        self._peering_port: PeeringPort
         self.definitions: DefinitionFiles
         self.limits = Limits(settings.limits, SystemClock().monotonic)
         self.listeners = Listeners(settings.listeners, settings.ui)
@@ -302,6 +304,8 @@ class Registry:
         self.peer_links = PeerLinks(
             PeeringParts(*basics, keys.operator, self.identity, self.settings.peering)
         )
+        self._peering_port = PeeringPort(self.peer_links, self.settings, self.audit)
+        self._closers.append(self._peering_port.close)
         return Peering(self.peer_links)
 
     def _owner(self, state: State, accessor_id: str) -> Caller | None:
@@ -395,7 +399,7 @@ class Registry:
             https_port=https_port,
             agent_port=agent_port,
             members=self._members,
-            secrets_meta=self.secrets.meta,
+            changing_meta=lambda: {**self.secrets.meta(), **self._peering_port.meta},
         )
 
     async def _join_in(
@@ -427,6 +431,7 @@ class Registry:
         self.tasks.spawn(self._timekeeper.run(), "time of the log")
         self.tasks.spawn(self.rotation.run(), "rotation of the CA")
         self.tasks.spawn(self.peer_links.run(), "streams to peers")
+        self._watch(lambda: self._peering_port.open_when_needed(self_registration.begin), "peering port")
         self.tasks.spawn(self._port.lives.run(), "lives of agents")
 
     def _watch(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:

@@ -90,6 +90,7 @@ class ServerSettings:
     cluster_id: str = ""  # at the first start; "" makes one
     snapshots: Schedule | None = None  # None: only when somebody asks for one
     peering: bool = True  # False: no tokens, no streams
+    peering_port: int = 0  # where mesh gateways lead the servers of peers
     ui: UiSettings = DEFAULT_UI
     listeners: ListenerSettings = field(default_factory=ListenerSettings)
     xds_port: int | None = -1  # -1: xDS is not served; None: the usual port, or else a free one

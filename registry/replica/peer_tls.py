@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from cryptography import x509
 
+from weft.kernel.peers import server_name
 from weft.kernel.tls import client_context, server_context
 
 from .errors import PeerRefused
@@ -32,11 +33,6 @@ class PeerTls:
 
 Material = Callable[[], PeerTls]
 """Asked for each connection, so that renewed certificates are used without a restart."""
-
-
-def server_name(datacenter: str) -> str:
-    """The DNS name that says: a server of this datacenter."""
-    return f"server.{datacenter}.weft"
 
 
 class Proof(NamedTuple):

@@ -8,6 +8,7 @@ import grpc
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
+from weft.kernel.peers import server_name
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1 import peering_pb2_grpc
 
@@ -19,7 +20,7 @@ from ..peering.errors import LinkBroken
 from ..peering.joining import redeem
 from ..peering.links import LOOK_S, PeerLinks
 from ..peering.transport import Wire, connect
-from ..replica.peer_tls import server_name
+from ..peering.ways import Way
 from .interceptor import address_of
 from .respond import abort
 
@@ -68,8 +69,8 @@ class Peering(peering_pb2_grpc.PeeringServicer):
             raise NotReady("there is no leader now")
         trust = (self._parts.tls.root_pem, server_name(self._parts.cluster().datacenter))
         try:
-            async with connect([leader.address(GRPC_META)], *trust) as (address, stub):
-                inner = Wire(stub.Exchange(metadata=((_RELAYED, "1"),)), address)
+            async with connect([Way(leader.address(GRPC_META))], *trust) as (way, stub):
+                inner = Wire(stub.Exchange(metadata=((_RELAYED, "1"),)), way.address)
                 pumps = [tasks.spawn(it, "relay") for it in (_pump(peer, inner, first), _pump(inner, peer))]
                 while replica.status().leader_id == leader.server_id:
                     done, _ = await asyncio.wait(pumps, timeout=LOOK_S, return_when=asyncio.FIRST_COMPLETED)

@@ -83,6 +83,24 @@ class AgentServer:
         await self._server.stop(GRACE_S)
 
 
+class PeeringServer:
+    """Serves only peering, because strangers reach it through the mesh gateways."""
+
+    def __init__(self, peering: Peering, gate: Interceptor) -> None:
+        self._server = grpc.aio.server(interceptors=(gate,), options=_OPTIONS)
+        peering_pb2_grpc.add_PeeringServicer_to_server(peering, self._server)
+
+    def bind(self, host: str, port: int, credentials: grpc.ServerCredentials) -> int:
+        """Takes the port and answers it; 0 takes a free one. Raises PortTaken."""
+        return _bind(self._server, host, port, credentials, "--peering-port")
+
+    async def start(self) -> None:
+        await self._server.start()
+
+    async def close(self) -> None:
+        await self._server.stop(GRACE_S)
+
+
 def _bind(
     server: grpc.aio.Server, host: str, port: int, credentials: grpc.ServerCredentials, flag: str
 ) -> int:

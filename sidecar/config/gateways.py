@@ -6,14 +6,17 @@ from typing import NamedTuple
 
 from .snapshot import Address, Inbound, Role, Target
 
+SERVERS = "consul"  # the destination of peering streams; no export has this name
+
 
 class Hop(NamedTuple):
     address: Address
     healthy: bool = True
+    is_shared: bool = False  # a load balancer has the address
 
 
 class SniRoute(NamedTuple):
-    """`destination` is an exported service or a peer. Any of `hops` leads there."""
+    """`destination` is an exported service, a peer or SERVERS. Any of `hops` leads there."""
 
     destination: str
     hops: tuple[Hop, ...]
@@ -21,11 +24,12 @@ class SniRoute(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class MeshGateway(Role):
-    """The inside listener leads to `peers`, and the outside listener to `instances` (trap 40)."""
+    """The inside listener leads to `peers` and `tunnels`, and the outside listener to `ours` (trap 40)."""
 
     outside: Address | None
     peers: Mapping[str, SniRoute]  # by what follows the SNI's first label
-    instances: Mapping[str, SniRoute]  # by SNI
+    tunnels: Mapping[str, SniRoute]  # to the servers of peers, by the host of a CONNECT
+    ours: Mapping[str, SniRoute]  # by SNI: exported instances and targets, and the peering service
     exported: frozenset[str]
 
 

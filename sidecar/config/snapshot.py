@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
+from weft.proxy_rules.inbound import SILENCE_MS_DEFAULT
 
 from ..h2.settings import HEADER_LIST_BYTES_MAX
 from .admission import Admission, Permission, Requirement
@@ -43,7 +44,7 @@ __all__ = [
     "Upstream",
 ]
 
-KEEP_ALIVE_TIMEOUT_S = 30.0
+KEEP_ALIVE_TIMEOUT_S = SILENCE_MS_DEFAULT / 1000
 
 
 @dataclass(frozen=True, slots=True)

@@ -127,6 +127,7 @@ class Gateway:
 
     address: Address
     healthy: bool = True
+    is_shared: bool = False  # a load balancer has the address
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +164,9 @@ class Target:
     health_check: HealthCheck | None = None
     peer: str = ""  # the cluster of the instances; "" is our own
     gateways: tuple[Gateway, ...] = ()  # none: instances are dialled directly
-    onward_gateways: frozenset[tuple[str, int]] = frozenset()  # the peer's healthy ones, behind ours
+    replicas: frozenset[tuple[str, int, int]] = frozenset()  # of gateways, healthy; also those behind ours
+    sni: str = ""  # names any healthy instance to the gateways
+    is_stale: bool = False  # the peering stream is down, so `instances` may be outdated
     try_direct: bool = False  # in place of the gateways, once a handshake has proved the peer
     proportional_failover: bool = False  # it keeps only the share of requests that its healthy part has
 

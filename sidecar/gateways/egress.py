@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, cast
 from weakref import WeakKeyDictionary
 
+from weft.kernel.peers import target_sni
 from weft.proxy_rules.headers import CALLER
 
 from ..config.gateways import EgressGateway, LinkedService
@@ -106,6 +107,7 @@ class EgressEngine(Engine):
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
         self._linked: dict[str, LinkedManager] = {}  # by SNI
+        self._by_target: dict[str | None, str] = {}  # SNIs, for callers whose imports are stale
         self._asked: WeakKeyDictionary[object, str] = WeakKeyDictionary()  # by handshake
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
@@ -113,6 +115,7 @@ class EgressEngine(Engine):
         return {INBOUND: Wanted(snapshot.inbound.listen, lambda: _Handshake(self._choose), self._tls.server)}
 
     def _hear_name(self, handshake: object, name: str | None, _context: object) -> int | None:
+        name = self._by_target.get(name, name)
         if name not in self._linked:
             self.inbound.counted.refuse("no_route")
             return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
@@ -130,6 +133,10 @@ class EgressEngine(Engine):
     def _apply_role(self, snapshot: Snapshot) -> None:
         role = snapshot.role
         assert isinstance(role, EgressGateway)
+        self._by_target = {
+            target_sni(it.target.spiffe_id.trust_domain, it.target.id): name
+            for name, it in role.services.items()
+        }
         for name in self._linked.keys() - role.services.keys():
             self._unlink(self._linked.pop(name))
         for name, linked in role.services.items():

@@ -7,7 +7,7 @@ from typing import Any
 
 from weft.kernel import open_files
 
-from ..config.gateways import MeshGateway
+from ..config.gateways import SERVERS, MeshGateway
 from ..config.snapshot import Snapshot
 from ..proxy.connection_manager import LOOK_S
 from ..proxy.engine import Engine
@@ -27,8 +27,12 @@ class MeshEngine(Engine):
         router = partial(
             SniRouter, telemetry=self.telemetry, tasks=self._tasks, clock=self._clock, rng=self._rng
         )
-        self.inside = router(Direction.OUTBOUND, lambda name: self._role.peers.get(name.partition(".")[2]))
-        self.outside = router(Direction.INBOUND, lambda name: self._role.instances.get(name))
+        self.inside = router(
+            Direction.OUTBOUND,
+            lambda name: self._role.peers.get(name.partition(".")[2]),
+            lambda name: self._role.tunnels.get(name),
+        )
+        self.outside = router(Direction.INBOUND, lambda name: self._role.ours.get(name))
         self._room = max(1, (open_files.limit() - 2 * open_files.SPARE_FILES) // _FILES_EACH)  # of a listener
 
     @property
@@ -39,8 +43,9 @@ class MeshEngine(Engine):
     def _apply_role(self, snapshot: Snapshot) -> None:
         most = min(snapshot.inbound.connections_max or CONNECTIONS_MAX, self._room)
         self.inside.connections_max = self.outside.connections_max = most
-        self.inside.keep_only({route.destination for route in self._role.peers.values()})
-        self.outside.keep_only(self._role.exported)
+        # A peering stream stays, because it has to tell the dialler of the next way.
+        self.inside.keep_only({SERVERS, *(route.destination for route in self._role.peers.values())})
+        self.outside.keep_only({SERVERS, *self._role.exported})
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
         wanted = {"inside": Wanted(snapshot.inbound.listen, self.inside.accept)}
@@ -49,13 +54,19 @@ class MeshEngine(Engine):
         return wanted
 
     async def drain(self, grace_s: float) -> None:
-        """The gateway cannot send GOAWAY. Callers leave when the registry no longer lists it."""
+        """The gateway cannot send GOAWAY. Callers leave when the registry no longer lists it.
+
+        Peering streams carry that news, so they stay to the end. They then reconnect by themselves.
+        """
         self._listeners.close()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
-                while self.inside.relays or self.outside.relays:  # noqa: ASYNC110 - once, at the end
+                while self._carries_calls():  # noqa: ASYNC110 - once, at the end
                     await asyncio.sleep(LOOK_S)
         await self.close()
+
+    def _carries_calls(self) -> bool:
+        return any(it.destination != SERVERS for it in (*self.inside.relays, *self.outside.relays))
 
     async def close(self) -> None:
         self.inside.close()
@@ -63,13 +74,16 @@ class MeshEngine(Engine):
         await super().close()
 
     def status(self) -> dict[str, object]:
-        peers = self._role.peers.values()
+        peers, ours, tunnels = (it.values() for it in (self._role.peers, self._role.ours, self._role.tunnels))
+        exported = {hop.address for it in ours if it.destination != SERVERS for hop in it.hops}
         return super().status() | {
             "mesh_gateway": {
                 "connections": {"inside": len(self.inside.relays), "outside": len(self.outside.relays)},
                 "connections_max": self.inside.connections_max,
                 "peers": {it.destination: [str(hop.address) for hop in it.hops] for it in peers},
                 "exported": sorted(self._role.exported),
-                "instances": len(self._role.instances),
+                "instances": len(exported),
+                "servers": [str(hop.address) for it in ours if it.destination == SERVERS for hop in it.hops],
+                "peer_servers": sorted(str(hop.address) for it in tunnels for hop in it.hops),
             }
         }

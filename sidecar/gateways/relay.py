@@ -1,14 +1,18 @@
 """One connection through a mesh gateway: read the ClientHello, find a next hop, then copy bytes.
 
 A ClientHello can be repeated without harm. A hop therefore counts only once it answers, and the relay tries
-another where one refuses, closes or stays silent.
+another where one refuses, closes or stays silent. Our own servers send a CONNECT before their ClientHello.
 """
 
 import asyncio
 import contextlib
+import re
 import socket
 from typing import TYPE_CHECKING, cast
 
+from weft.kernel import dialling
+
+from ..config.gateways import SniRoute
 from ..config.snapshot import Address
 from ..proxy.client_hello import Hello, server_name
 from ..telemetry.stats import Count
@@ -19,6 +23,8 @@ if TYPE_CHECKING:
 HELLO_S = 5.0  # from the accepted connection to its whole ClientHello
 ANSWER_S = 5.0  # from there to the first byte of a hop
 HEDGE_S = 0.25  # of silence before the next hop is tried too, as in RFC 8305
+LOOK_S = 0.05  # between two looks for a tunnel that the registry has not told of yet
+CONNECT_BYTES_MAX = 1024
 BUFFER_BYTES = 64 * 1024  # unsent to one end; above it, the relay stops reading the other
 _KEEPALIVE = (  # a cut link frees its connections within a minute
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
@@ -27,6 +33,7 @@ _KEEPALIVE = (  # a cut link frees its connections within a minute
     (socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 60_000),
 )
 _RANDOM = slice(11, 43)  # after the headers of record and message, and the version
+_CONNECT = re.compile(rb"CONNECT ([a-z0-9.]+):\d+ HTTP/1\.[01]\r\n(?:[^\r\n]+\r\n)*\r\n")
 _FATAL_ALERT = b"\x15\x03\x03\x00\x02\x02"  # RFC 8446 section 6
 UNRECOGNIZED_NAME = _FATAL_ALERT + bytes([112])
 INTERNAL_ERROR = _FATAL_ALERT + bytes([80])
@@ -75,19 +82,18 @@ class _Attempt(_End):
     def __init__(self, relay: "Relay", address: Address, router: "SniRouter") -> None:
         self.address = address
         self._relay = relay
-        self._connected = False
+        self.connected = False
         self._dialling = router.tasks.spawn(self._dial(), "dial the next hop")
 
     async def _dial(self) -> None:
-        loop = asyncio.get_running_loop()
         try:
-            await loop.create_connection(lambda: self, self.address.host, self.address.port)
+            await dialling.create_connection(lambda: self, self.address.host, self.address.port)
         except (OSError, UnicodeError):
             self._relay.failed(self)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        self._connected = True
+        self.connected = True
         self.transport.write(bytes(self._relay.hello))
 
     def _first_bytes(self, data: bytes) -> None:
@@ -104,7 +110,7 @@ class _Attempt(_End):
             self._relay.end_lost(self.other)
 
     def abort(self) -> None:
-        if self._connected:
+        if self.connected:
             self.transport.abort()
         else:
             self._dialling.cancel()
@@ -118,6 +124,7 @@ class Relay(_End):
         self.hello = bytearray()
         self.random = b""  # of the ClientHello
         self._router = router
+        self._tunnel: SniRoute | None = None
         self._untried: list[Address] = []
         self._attempts: list[_Attempt] = []
         self._alert = router.unreachable_alert
@@ -137,15 +144,32 @@ class Relay(_End):
             self.refuse("early_data")
             return
         self.hello += data
-        name = server_name(self.hello)
-        if name is Hello.PENDING:
-            return
+        if self._router.tunnel and not self._tunnel and self.hello.startswith(b"C"):
+            self._read_connect()
+        elif (name := server_name(self.hello)) is not Hello.PENDING:
+            self._route(name)
+
+    def _read_connect(self) -> None:
+        """A server dials as soon as it has written the address, so the route may still be on its way."""
+        assert self._router.tunnel is not None
+        if self._hedge is not None:
+            self._hedge.cancel()
+        if not (asked := _CONNECT.fullmatch(self.hello)):
+            if b"\r\n\r\n" in self.hello or len(self.hello) > CONNECT_BYTES_MAX:
+                self.refuse("not_tls")
+        elif route := self._router.tunnel(asked[1].decode()):
+            self._tunnel, self.hello = route, bytearray()
+            self.transport.write(b"HTTP/1.1 200 OK\r\n\r\n")
+        else:
+            self._hedge = asyncio.get_running_loop().call_later(LOOK_S, self._read_connect)
+
+    def _route(self, name: Hello | str) -> None:
         self.random = bytes(self.hello[_RANDOM])
         if name is Hello.NO_TLS:
             self.refuse("not_tls")
         elif self._router.has_looped(self):
             self.refuse("loop")
-        elif isinstance(name, str) and (route := self._router.route(name)):
+        elif isinstance(name, str) and (route := self._tunnel or self._router.route(name)):
             self.name, self.destination = name, route.destination
             self._untried = self._router.routed(self, route)
             self._stop_trying()
@@ -157,8 +181,11 @@ class Relay(_End):
     def _try_next(self) -> None:
         if self._hedge is not None:
             self._hedge.cancel()
-        if self._untried:
-            self._attempts.append(_Attempt(self, self._untried.pop(0), self._router))
+        # A replica that gets the same ClientHello twice takes it for a loop.
+        busy = {it.address for it in self._attempts if it.connected}
+        if address := next((it for it in self._untried if it not in busy), None):
+            self._untried.remove(address)
+            self._attempts.append(_Attempt(self, address, self._router))
             self._hedge = asyncio.get_running_loop().call_later(HEDGE_S, self._try_next)
         elif not self._attempts:
             self._unreachable()

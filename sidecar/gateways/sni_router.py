@@ -18,18 +18,22 @@ from .relay import INTERNAL_ERROR, Relay
 UNNAMED_MAX = 1024  # connections without a whole ClientHello; each holds up to 16 KiB
 ATTEMPTS_MAX = 4  # hops that one connection tries
 SUSPECT_S = 10.0  # a hop that has failed is tried last for so long
-SUSPECTS_MAX = 4096  # then all are forgotten
+REMEMBERED_MAX = 4096  # hops; then all are forgotten
 
 log = structlog.get_logger(__name__)
 
 
 class SniRouter:
-    """INBOUND is the outside listener, OUTBOUND the inside one. `route` finds the route of an SNI."""
+    """INBOUND is the outside listener, OUTBOUND the inside one.
+
+    `route` finds the route of an SNI. `tunnel` finds that of a CONNECT, if the listener takes those.
+    """
 
     def __init__(
         self,
         direction: Direction,
         route: Callable[[str], SniRoute | None],
+        tunnel: Callable[[str], SniRoute | None] | None = None,
         *,
         telemetry: Telemetry,
         tasks: Tasks,
@@ -37,6 +41,7 @@ class SniRouter:
         rng: random.Random,
     ) -> None:
         self.route = route
+        self.tunnel = tunnel
         self.tasks = tasks
         self.counted = telemetry.connections(direction, "gateway")
         self.connections_max = 0
@@ -50,6 +55,8 @@ class SniRouter:
         self._unnamed: dict[Relay, None] = {}  # oldest first
         self._by_random: dict[bytes, Relay] = {}
         self._suspect_until: dict[Address, float] = {}
+        self._turns: dict[Address, int] = {}  # when each hop was the first choice
+        self._turn = 0
 
     def accept(self) -> Relay:
         return Relay(self)
@@ -70,19 +77,26 @@ class SniRouter:
         return self._by_random.setdefault(relay.random, relay) is not relay
 
     def routed(self, relay: Relay, route: SniRoute) -> list[Address]:
-        """The hops to try. Unhealthy ones stay in the list: a peer's health may be stale."""
+        """The hops to try, which take turns. Unhealthy ones stay in the list: a peer's health may be stale.
+
+        A load balancer's address comes again, because it may lead to another replica then.
+        """
         self._unnamed.pop(relay, None)
         now, until = self._clock.monotonic(), self._suspect_until
-        hops = sorted(
-            route.hops, key=lambda it: (until.get(it.address, now) > now, not it.healthy, self._rng.random())
-        )
-        return [hop.address for hop in hops[:ATTEMPTS_MAX]]
+        hops = sorted(route.hops, key=lambda it: (self._turns.get(it.address, 0), self._rng.random()))
+        hops.sort(key=lambda it: (until.get(it.address, now) > now, not it.healthy))
+        if len(hops) > 1:
+            if len(self._turns) >= REMEMBERED_MAX:
+                self._turns.clear()
+            self._turns[hops[0].address] = self._turn = self._turn + 1
+        again = [it for it in hops if it.is_shared] * ATTEMPTS_MAX
+        return [hop.address for hop in (*hops, *again)][:ATTEMPTS_MAX]
 
     def suspect(self, address: Address, destination: str) -> None:
         now = self._clock.monotonic()
         if self._suspect_until.get(address, now) > now:
             return
-        if len(self._suspect_until) >= SUSPECTS_MAX:
+        if len(self._suspect_until) >= REMEMBERED_MAX:
             self._suspect_until.clear()
         self._suspect_until[address] = now + SUSPECT_S
         log.warning("the next hop does not answer", address=str(address), destination=destination)

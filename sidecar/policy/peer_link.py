@@ -4,13 +4,15 @@ A gateway never decrypts, so a caller cannot tell a dead instance from a dead ho
 dial therefore blames nobody. The instance is unreachable until a handshake with it succeeds.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from enum import Enum, auto
 
 from ..config.traffic import Address, Gateway
 
 SUSPECT_S = 10.0  # a gateway that failed is tried last for so long
+SHARED_AGAIN = 3
+STAND_IN_S = 10.0  # then the gateway chooses again, since the instance may have turned critical
 DIRECT_RETRY_S, DIRECT_RETRY_S_MAX = 5.0, 300.0  # the address may belong to a stranger in our own network
 # Whole seconds without a frame. The link's own delay is added to all but the first.
 ASK_S, REDIAL_S, LEAVE_S, DEAD_S = 1, 2, 3, 5
@@ -43,11 +45,13 @@ class GatewaySet:
 
     def __init__(self) -> None:
         self.healthy: dict[Address, bool] = {}  # by the registry
+        self._shared: set[Address] = set()
         self._failed_at: dict[Address, float] = {}
 
-    def configure(self, gateways: Iterable[Gateway]) -> set[Address]:
+    def configure(self, gateways: Collection[Gateway]) -> set[Address]:
         """Returns the gateways that connections should leave."""
         before, self.healthy = self.healthy, {it.address: it.healthy for it in gateways}
+        self._shared = {it.address for it in gateways if it.is_shared}
         self._failed_at = {it: at for it, at in self._failed_at.items() if it in self.healthy}
         leaving = before.keys() - self.healthy.keys()
         if any(self.healthy.values()):
@@ -55,8 +59,12 @@ class GatewaySet:
         return leaving
 
     def in_order(self, now: float, draw: Callable[[], float]) -> list[Address]:
-        """The most promising first. Critical ones stay in the list, as a cut link leaves health stale."""
-        return sorted(self.healthy, key=lambda it: (not self.healthy[it], self.is_suspect(it, now), draw()))
+        """The most promising first. Critical ones stay in the list, as a cut link leaves health stale.
+
+        A load balancer's address comes again, because it may lead to another replica then.
+        """
+        found = sorted(self.healthy, key=lambda it: (not self.healthy[it], self.is_suspect(it, now), draw()))
+        return found + [it for it in found if it in self._shared] * SHARED_AGAIN
 
     def is_suspect(self, address: Address, now: float) -> bool:
         return address in self._failed_at and now < self._failed_at[address] + SUSPECT_S

@@ -2,7 +2,13 @@
 
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2
-from weft.proxy_rules.targets import PENDING_DEFAULT, RING_SIZE_DEFAULT, RING_SIZE_MAX
+from weft.proxy_rules.targets import (
+    PENDING_DEFAULT,
+    RING_SIZE_DEFAULT,
+    RING_SIZE_MAX,
+    STAND_INS,
+    gateway_replicas,
+)
 
 from ..config.traffic import (
     NOWHERE,
@@ -34,7 +40,7 @@ def target_of(said: mesh_pb2.Target, endpoints: mesh_pb2.Endpoints) -> Target:
         service=said.service,
         spiffe_id=SpiffeId.parse(said.spiffe_id),
         subset=said.subset,
-        instances=tuple(map(_instance, endpoints.endpoints)),
+        instances=_instances(endpoints),
         balance=_BALANCES[said.balance],
         hash=hash_policy(said.hash),
         ring_size_min=said.ring_size_min or RING_SIZE_DEFAULT,
@@ -52,7 +58,9 @@ def target_of(said: mesh_pb2.Target, endpoints: mesh_pb2.Endpoints) -> Target:
         health_check=health_check_of(said.health_check) if said.HasField("health_check") else None,
         peer=said.peer,
         gateways=_gateways(endpoints),
-        onward_gateways=frozenset((it.address, it.port) for it in endpoints.onward_gateways),
+        replicas=gateway_replicas(endpoints),
+        sni=endpoints.target_sni,
+        is_stale=endpoints.is_stale,
         try_direct=endpoints.try_direct,
         proportional_failover=said.proportional_failover,
     )
@@ -72,6 +80,16 @@ def hash_policy(said: mesh_pb2.HashPolicy) -> HashPolicy:
     )
 
 
+def _instances(said: mesh_pb2.Endpoints) -> tuple[Instance, ...]:
+    """A stale import without a healthy instance says nothing, so the peer's gateways get to choose."""
+    if not said.is_stale or any(it.healthy for it in said.endpoints):
+        return tuple(map(_instance, said.endpoints))
+    return tuple(
+        Instance(key=f"any/{number}", service_id="", address=Address("", 0), sni=said.target_sni)
+        for number in range(STAND_INS)
+    )
+
+
 def _instance(said: mesh_pb2.Endpoint) -> Instance:
     return Instance(
         key=said.instance_key,
@@ -86,9 +104,9 @@ def _instance(said: mesh_pb2.Endpoint) -> Instance:
 
 def _gateways(said: mesh_pb2.Endpoints) -> tuple[Gateway, ...]:
     """Replicas behind one address count once."""
-    listed = [(Address(it.address, it.port), it.healthy) for it in said.gateways]
-    healthy = {address for address, is_healthy in listed if is_healthy}
-    return tuple(Gateway(address, address in healthy) for address in dict(listed))
+    listed = [Gateway(Address(it.address, it.port), it.healthy, it.is_shared) for it in said.gateways]
+    healthy = {it.address: it for it in listed if it.healthy}
+    return tuple(({it.address: it for it in listed} | healthy).values())
 
 
 def locality_of(said: mesh_pb2.Locality) -> Locality:

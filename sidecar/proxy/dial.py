@@ -59,7 +59,7 @@ class MtlsDialer:
             address.host,
             address.port,
             ssl=self._tls().client,
-            server_hostname=upstream.endpoint.sni or SERVER_NAME,
+            server_hostname=upstream.sni or SERVER_NAME,
             ssl_shutdown_timeout=TLS_SHUTDOWN_S,
         )
         tune(transport.get_extra_info("socket"), tls=True)

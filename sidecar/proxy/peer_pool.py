@@ -15,7 +15,7 @@ from weft.kernel.errors import Unavailable
 
 from ..config.traffic import NOWHERE, Address, Locality, Target
 from ..h2 import probes
-from ..policy.peer_link import REDIAL_S, DirectPath, GatewaySet, Silence, judge_silence
+from ..policy.peer_link import REDIAL_S, STAND_IN_S, DirectPath, GatewaySet, Silence, judge_silence
 from ..policy.retry import NEVER_AGAIN
 from . import attempts
 from .endpoint import ConnectionGroup, Endpoint
@@ -31,8 +31,9 @@ LINK_FAILURES = 3  # so many unreachable instances, and none connected: the link
 ONWARD_S = 1.0  # for our gateways to hear too that one of the peer's has left
 REASON_CHARS_MAX = 300
 # The TLS alerts with which a mesh gateway refuses, by OpenSSL's names.
+_NO_ROUTE = "TLSV1_UNRECOGNIZED_NAME"
 _ALERTS = {
-    "TLSV1_UNRECOGNIZED_NAME": "it has no route to the instance; check that the service is exported",
+    _NO_ROUTE: "it has no route to the instance; check that the service is exported",
     "TLSV1_ALERT_INTERNAL_ERROR": "the instance does not answer",
 }
 
@@ -44,6 +45,7 @@ class _Path(NamedTuple):
 
     address: Address
     round_trip_s: float
+    stands_in: bool  # the peer's gateway has chosen the instance
 
 
 class _DialFailure(NamedTuple):
@@ -51,6 +53,7 @@ class _DialFailure(NamedTuple):
 
     why: str
     refused: bool = False
+    has_no_route: bool = False  # the peer's gateway does not know the name
 
 
 @dataclass(slots=True)
@@ -70,7 +73,9 @@ class PeerPool(Pool):
         super().__init__(*args, **kwargs)
         self._gateways = GatewaySet()
         self._try_direct = False
-        self._onward: frozenset[tuple[str, int]] = frozenset()
+        self._replicas: frozenset[tuple[str, int, int]] = frozenset()
+        self._target_sni = ""
+        self._is_stale = False
         self._paths: dict[Upstream, _Path] = {}
         self._probing: dict[Endpoint, _Probing] = {}
         self._probes = 0
@@ -82,18 +87,23 @@ class PeerPool(Pool):
     ) -> None:
         leaving = self._gateways.configure(policy.gateways if policy is not None else ())
         self._try_direct = policy is not None and policy.try_direct and bool(policy.gateways)
+        was_stale, self._is_stale = self._is_stale, policy is not None and policy.is_stale
+        self._target_sni = policy.sni if policy is not None else ""
+        for endpoint in wanted:  # new ones that only stand in take no request before a probe
+            endpoint.unreachable = bool(endpoint.sni) and endpoint.sni == self._target_sni
         super().configure(wanted, policy, here)
         self._probing = {it: self._probing.get(it) or _Probing() for it in self.endpoints.values()}
         self._presumed = [it for it in self._presumed if not it.removed]
         for upstream, path in list(self._paths.items()):
-            if path.address in leaving or not self._permits(upstream.endpoint, path.address):
+            is_outdated = path.stands_in and was_stale and not self._is_stale
+            if is_outdated or path.address in leaving or not self._permits(upstream.endpoint, path.address):
                 upstream.retire()
-        before, self._onward = self._onward, policy.onward_gateways if policy is not None else frozenset()
-        if before - self._onward:
-            self._tasks.spawn(self._leave_onward_gateway(), "leave a gateway of the peer")
+        before, self._replicas = self._replicas, policy.replicas if policy is not None else frozenset()
+        if self._replicas and {Address(host, port) for host, port, _ in before - self._replicas} - leaving:
+            self._tasks.spawn(self._leave_hidden_gateway(), "leave a gateway")
 
-    async def _leave_onward_gateway(self) -> None:
-        """Any connection through our gateways may pass the one that drains."""
+    async def _leave_hidden_gateway(self) -> None:
+        """One behind our gateways or behind a load balancer drains. Any connection may pass it."""
         await asyncio.sleep(ONWARD_S)
         for upstream, path in list(self._paths.items()):
             if path.address in self._gateways.healthy:
@@ -111,7 +121,7 @@ class PeerPool(Pool):
 
     async def _connect(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         self._probe_direct(endpoint)
-        made = await self._race(endpoint, group, self._addresses(endpoint))
+        made = await self._reach(endpoint, group)
         group.connecting = False
         if isinstance(made, Upstream):
             self._adopt(made)
@@ -128,12 +138,28 @@ class PeerPool(Pool):
                 self._dequeue(exchange, endpoint)
                 attempts.not_connected(exchange, endpoint, failure.why, False)
 
-    def _addresses(self, endpoint: Endpoint) -> list[Address]:
+    async def _reach(self, endpoint: Endpoint, group: ConnectionGroup) -> Upstream | _DialFailure:
+        """The instance itself. Where the import is outdated, any healthy instance stands in (trap 39)."""
+        names = [endpoint.sni, self._target_sni]
+        if self._is_stale and (endpoint.unreachable or endpoint.failing or self._has_stand_in(endpoint)):
+            names.reverse()
+        made = await self._race(endpoint, group, self._addresses(endpoint, names[0]), names[0])
+        if isinstance(made, Upstream) or not self._target_sni or self._target_sni == endpoint.sni:
+            return made
+        if made.has_no_route or (self._is_stale and made.refused):
+            return await self._race(endpoint, group, self._addresses(endpoint, names[1]), names[1])
+        return made
+
+    def _has_stand_in(self, endpoint: Endpoint) -> bool:
+        return any(self._paths[it].stands_in for it in endpoint.all_conns() if it in self._paths)
+
+    def _addresses(self, endpoint: Endpoint, sni: str) -> list[Address]:
         gateways = self._gateways.in_order(self.outbox.clock(), self.draw)
-        return [endpoint.address, *gateways] if self._is_direct(endpoint) else gateways
+        is_direct = self._is_direct(endpoint) and not (gateways and sni == self._target_sni)
+        return [endpoint.address, *gateways] if is_direct else gateways
 
     async def _race(
-        self, endpoint: Endpoint, group: ConnectionGroup, addresses: Sequence[Address]
+        self, endpoint: Endpoint, group: ConnectionGroup, addresses: Sequence[Address], sni: str
     ) -> Upstream | _DialFailure:
         """The first connection that proves the peer. A dial that fails or lingers starts the next."""
         left = list(addresses)
@@ -145,7 +171,7 @@ class PeerPool(Pool):
                 while left or dials:
                     if left:
                         address = left.pop(0)
-                        dial = self._dial(endpoint, group, address)
+                        dial = self._dial(endpoint, group, address, sni)
                         dials[self._tasks.spawn(dial, f"dial {endpoint.key} at {address}")] = address
                     done, _ = await asyncio.wait(
                         dials, timeout=stagger_s if left else None, return_when=asyncio.FIRST_COMPLETED
@@ -164,13 +190,15 @@ class PeerPool(Pool):
             for task in dials:
                 if not task.cancel() and not task.cancelled() and isinstance(late := task.result(), Upstream):
                     late.abort()
-        return min(failures, key=lambda it: it.refused)  # a refused certificate says most
+        # A refused certificate says most, and a gateway's answer more than a closed port.
+        return min(failures, key=lambda it: (it.refused, not it.has_no_route))
 
     async def _dial(
-        self, endpoint: Endpoint, group: ConnectionGroup, address: Address
+        self, endpoint: Endpoint, group: ConnectionGroup, address: Address, sni: str
     ) -> Upstream | _DialFailure:
         kind = OverflowUpstream if group is endpoint.overflow else Upstream
         upstream = kind(self.outbox, self, endpoint, group)
+        upstream.sni = sni
         self._joining.add(upstream)
         try:
             await self.dialer.dial(address, upstream)
@@ -178,13 +206,15 @@ class PeerPool(Pool):
             await upstream.ready
         except (OSError, UnicodeError, Unavailable) as error:  # UnicodeError: a host name with a bad label
             self._drop(upstream)
-            why, refused = _failure_of(error)
-            return _DialFailure(f"{self._named(address)}: {why}"[:REASON_CHARS_MAX], refused)
+            failure = _failure_of(error)
+            return failure._replace(why=f"{self._named(address)}: {failure.why}"[:REASON_CHARS_MAX])
         except asyncio.CancelledError:
             self._drop(upstream)
             raise
         if upstream.transport is not None:
-            self._paths[upstream] = _Path(address, self.outbox.clock() - began)
+            self._paths[upstream] = _Path(
+                address, self.outbox.clock() - began, bool(sni) and sni == self._target_sni
+            )
         return upstream
 
     def _drop(self, upstream: Upstream) -> None:
@@ -203,6 +233,8 @@ class PeerPool(Pool):
         """Puts a new connection to use, unless the configuration has changed under it."""
         self._joining.discard(upstream)
         endpoint, path = upstream.endpoint, self._paths.get(upstream)
+        if path is not None and path.stands_in:
+            self._suspect(endpoint, endpoint.address)  # its own address leads to it no longer
         if path is None or endpoint.removed or not self._permits(endpoint, path.address):
             upstream.retire()
         elif not upstream.retired:
@@ -301,24 +333,25 @@ class PeerPool(Pool):
         for endpoint in sorted(due, key=lambda it: self._probing[it].last_at)[:PROBES_PER_S]:
             self._probe(endpoint)
 
-    def _probe(self, endpoint: Endpoint) -> None:
+    def _probe(self, endpoint: Endpoint, *, replaces: bool = False) -> None:
         if self._probes < PROBES_MAX:
             self._probes += 1
             self._probing[endpoint].last_at = self.outbox.clock()
-            self._tasks.spawn(self._run_probe(endpoint), f"probe {endpoint.key}")
+            self._tasks.spawn(self._run_probe(endpoint, replaces), f"probe {endpoint.key}")
 
-    async def _run_probe(self, endpoint: Endpoint) -> None:
-        made = await self._race(endpoint, endpoint, self._addresses(endpoint))
+    async def _run_probe(self, endpoint: Endpoint, replaces: bool) -> None:
+        """With `replaces`, the new connection also takes the place of those that still answer."""
+        made = await self._reach(endpoint, endpoint)
         self._probes -= 1
         connected = any(map(self._is_heard, endpoint.all_conns()))
         if not isinstance(made, Upstream):
             if not connected:
                 self._cut_off(endpoint, made)
-        elif connected or (self._is_full() and not endpoint.conns):
+        elif (connected and not replaces) or (self._is_full() and not endpoint.conns):
             self._drop(made)
             self._reached(endpoint)
         else:
-            if endpoint.all_conns() and not endpoint.unreachable:  # they are silent
+            if (replaces or endpoint.all_conns()) and not endpoint.unreachable:  # the old path was at fault
                 self._acquit(endpoint)
                 self._refresh()
             self._adopt(made, replaces=endpoint.all_conns())
@@ -329,12 +362,12 @@ class PeerPool(Pool):
 
     def _probe_direct(self, endpoint: Endpoint) -> None:
         """No request waits for this probe: the address may lead nowhere."""
-        probing = self._probing.get(endpoint) if self._try_direct else None
+        probing = self._probing.get(endpoint) if self._try_direct and endpoint.address.port else None
         if probing is not None and probing.direct.take_turn(self.outbox.clock()):
             self._tasks.spawn(self._run_direct_probe(endpoint, probing.direct), f"probe {endpoint.address}")
 
     async def _run_direct_probe(self, endpoint: Endpoint, direct: DirectPath) -> None:
-        made = await self._race(endpoint, endpoint, [endpoint.address])
+        made = await self._race(endpoint, endpoint, [endpoint.address], endpoint.sni)
         if isinstance(made, Upstream):
             direct.succeeded()
             self._adopt(made, replaces=endpoint.all_conns())
@@ -351,6 +384,14 @@ class PeerPool(Pool):
         for endpoint in self.endpoints.values():
             if endpoint.healthy and (endpoint.conns or endpoint.unreachable):
                 self._probe_direct(endpoint)
+            if self._target_sni and endpoint.healthy and self._needs_choice(endpoint, monotonic):
+                self._probe(endpoint, replaces=True)
+
+    def _needs_choice(self, endpoint: Endpoint, now: float) -> bool:
+        """No news of health comes through a stale import, but the peer's gateway has it."""
+        if self._is_stale and endpoint.failing and not endpoint.unreachable:
+            return True
+        return self._has_stand_in(endpoint) and now - self._probing[endpoint].last_at >= STAND_IN_S
 
     def _watch(self, upstream: Upstream, path: _Path) -> None:
         endpoint = upstream.endpoint
@@ -384,12 +425,16 @@ class PeerPool(Pool):
 
     def _path_status(self, endpoint: Endpoint) -> dict[str, object]:
         via = {str(self._paths[it].address) for it in endpoint.all_conns() if it in self._paths}
-        return {"reachable": not endpoint.unreachable, "via": sorted(via)}
+        return {
+            "reachable": not endpoint.unreachable,
+            "via": sorted(via),
+            "stand_in": self._has_stand_in(endpoint),
+        }
 
 
 def _failure_of(error: Exception) -> _DialFailure:
     if isinstance(error, ssl.SSLError):
-        alert = _ALERTS.get(getattr(error, "reason", ""))
-        return _DialFailure(alert or str(error), refused=alert is not None)
+        reason = getattr(error, "reason", "")
+        return _DialFailure(_ALERTS.get(reason) or str(error), reason in _ALERTS, reason == _NO_ROUTE)
     why = str(error) or "the connection was closed during the handshake"
     return _DialFailure(why, refused=isinstance(error, ConnectionError))

@@ -56,7 +56,18 @@ _new, _init_stream = object.__new__, Stream.__init__
 class Upstream(Connection, asyncio.Protocol):
     """The client role."""
 
-    __slots__ = ("endpoint", "group", "pool", "proven", "ready", "resets_sent", "retired", "room", "why")
+    __slots__ = (
+        "endpoint",
+        "group",
+        "pool",
+        "proven",
+        "ready",
+        "resets_sent",
+        "retired",
+        "room",
+        "sni",
+        "why",
+    )
 
     client = True
     header_list_max = settings.RESPONSE_HEADER_LIST_BYTES_MAX
@@ -66,6 +77,7 @@ class Upstream(Connection, asyncio.Protocol):
     ) -> None:
         super().__init__(outbox, *self.codec())
         self.pool = pool
+        self.sni = endpoint.sni  # what it asks a gateway for
         self.endpoint = endpoint
         self.group = group or endpoint  # the connections to it among which it is
         self.room = 0  # how many streams it may carry now; 0 unless SETTINGS came and it is in use

@@ -8,8 +8,9 @@ import pytest
 from cryptography import x509
 
 from registry.identity.server_files import check_material
-from registry.replica.peer_tls import PeerTls, server_name
+from registry.replica.peer_tls import PeerTls
 from weft.cli import run
+from weft.kernel.peers import server_name
 
 
 @pytest.fixture

@@ -13,9 +13,10 @@ from tests.support.scripted import Answer, Calls, Peer, serves, status_of
 from tests.support.switch import LOOPBACK, Destination, Mesh, all_to, outbound_port
 from tests.support.wire import dial
 from weft.kernel.aio import Tasks
-from weft.kernel.peers import instance_sni
+from weft.kernel.peers import instance_sni, target_sni
 
 WEST = "orders.default.default.external.west"
+ANY = target_sni("west.weft", "orders.default.default.dc1")
 UNRECOGNIZED_NAME = bytes((21, 3, 3, 0, 2, 2, 112))
 
 
@@ -119,7 +120,7 @@ class Border:
         self.routes.update({it.sni: port for it, port in zip(instances, ports, strict=True)})
         self.relays += [await Relay(self.routes).start() for _ in range(gateways)]
         through = tuple(Gateway(it.address) for it in self.relays)
-        return replace(target, id=WEST, peer="west", instances=instances, gateways=through)
+        return replace(target, id=WEST, peer="west", instances=instances, gateways=through, sni=ANY)
 
     async def call(self, target: Target, *others: Target, **route) -> Calls:
         upstream = Upstream(target.destination, LOOPBACK, (all_to(target, **route),), target.id)

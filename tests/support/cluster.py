@@ -22,9 +22,10 @@ from ca.server_identity import issue_server, new_server_root
 from registry.errors import NotReady
 from registry.raft.config import Member
 from registry.replica.options import Options
-from registry.replica.peer_tls import PeerTls, server_name
+from registry.replica.peer_tls import PeerTls
 from registry.replica.replica import Replica
 from tests.support.waiting import until
+from weft.kernel.peers import server_name
 
 DATACENTER = "dc1"
 ELECTED_S = 20.0

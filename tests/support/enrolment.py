@@ -9,8 +9,8 @@ import grpc
 from registry.agent_join.files import Membership, MembershipFiles
 from registry.agent_join.joining import Joiner
 from registry.identity.join_text import JoinText
-from registry.replica.peer_tls import server_name
 from tests.support.registry import Client
+from weft.kernel.peers import server_name
 from weft.pb.agent.v1 import agent_pb2 as pb
 from weft.pb.agent.v1 import agent_pb2_grpc
 

@@ -10,7 +10,7 @@ from tests.support.sources import sources
 DIALLERS = {"create_connection", "open_connection", "sock_connect", "start_connection", "urlopen"}
 DIALLERS |= {"HTTPConnection", "HTTPSConnection"}
 OURS = {"dialling.create_connection", "dialling.open_connection", "control.open_connection"}
-EXEMPT = {"weft.kernel.dialling", "sidecar.gateways.relay"}
+EXEMPT = {"weft.kernel.dialling"}
 
 
 def test_nothing_dials_past_the_one_place() -> None:

@@ -95,7 +95,9 @@ def _certified_datacenter(certificate: Path) -> str:
     from cryptography import x509
 
     from registry.processes.cluster_init import DATACENTER_DEFAULT
-    from registry.replica.peer_tls import dns_names, server_name
+    from registry.replica.peer_tls import dns_names
+
+    from ..kernel.peers import server_name
 
     try:
         names = dns_names(x509.load_pem_x509_certificates(read_certificates(certificate, "--tls-cert"))[0])

@@ -33,7 +33,8 @@ def command() -> None:
     "addresses",
     multiple=True,
     metavar="HOST:PORT",
-    help="Where the peer reaches our servers' gRPC port. Repeatable.  [default: the advertised addresses]",
+    help="Where the peer reaches our servers' gRPC port, or our mesh gateways with PeerThroughMeshGateways. "
+    "Repeatable.  [default: their own addresses]",
 )
 @click.option(
     "--ttl", default="24h", show_default=True, metavar="DURATION", help="Lifetime of the token, 1s to 720h."
@@ -89,7 +90,7 @@ def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str
             raise click.ClickException(f"{error.text} with --name") from None
         raise
     if _warn(checked) and not yes and sys.stdin.isatty():
-        click.confirm("Join and export them?", abort=True, err=True)
+        click.confirm("Join all the same?", abort=True, err=True)
     api.call("POST", "/v1/peering/establish", None, body)
     row = _await_active(api, str(body["PeerName"]))
     count = len(row["StreamStatus"]["ImportedServices"])

@@ -136,6 +136,7 @@ def _address(text: str) -> str:
 @port_option("--https-port", 8501, "The same API over TLS")
 @port_option("--grpc-port", 8502, "For sidecars and registration (TLS)")
 @port_option("--agent-port", 8301, "For agents: their leases and certificates (mTLS)")
+@port_option("--peering-port", 8504, "For mesh gateways, with PeerThroughMeshGateways: only peering (TLS)")
 @listener_options
 @xds_port_option
 @dns_options
@@ -259,15 +260,16 @@ def settings_of(given: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerS
         limits=limit_settings(given),
         snapshots=schedule(given),
         peering=not given["no_peering"],
+        peering_port=given["peering_port"],
     )
 
 
 def _cluster(given: dict[str, Any], own: "OwnKeys | None") -> "ClusterSettings":
     from registry.identity.server_files import ServerFiles
     from registry.processes.settings import ClusterSettings
-    from registry.replica.peer_tls import server_name
 
     from ..kernel.clock import SystemClock
+    from ..kernel.peers import server_name
 
     return ClusterSettings(
         bind=given["bind"],

@@ -116,7 +116,8 @@ def create_certificate(
     from ca.bundle import chain_to_pem
     from ca.provider import private_pem
     from ca.server_identity import issue_server
-    from registry.replica.peer_tls import server_name
+
+    from ..kernel.peers import server_name
 
     root, root_key = _load(ca_path or directory / CA_CERTIFICATE, key_path or directory / CA_KEY)
     hosts = dict.fromkeys((server_name(datacenter), *ALWAYS_NAMED, *addresses))

@@ -41,6 +41,21 @@ def instance_sni(trust_domain: str, instance_key: str) -> str:
     return f"{_label(instance_key)}.{cluster_sni(trust_domain)}"
 
 
+def target_sni(trust_domain: str, target_id: str) -> str:
+    """The SNI of any healthy instance of a target, from the id that its own cluster gives it."""
+    return instance_sni(trust_domain, f"\0{target_id}")
+
+
+def server_name(datacenter: str) -> str:
+    """The DNS name that says: a server of this datacenter."""
+    return f"server.{datacenter}.weft"
+
+
+def tunnel_name(address: str) -> str:
+    """What a server asks its mesh gateway for. It is not the address, so that `no_proxy` never matches."""
+    return f"{_label(address)}.tunnel.weft"
+
+
 def _label(text: str) -> str:
     """A hash, because a label has at most 63 characters and no case (trap 39)."""
     return hashlib.sha256(text.encode()).hexdigest()[:32]

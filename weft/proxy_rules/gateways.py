@@ -56,6 +56,19 @@ def check_mesh_peer(said: pb.MeshGateway.Peer, own_suffix: str) -> None:
 
 
 def check_sni_route(said: pb.SniRoutes.Route, own_suffix: str) -> None:
-    if said.sni.partition(".")[2] != own_suffix:
-        raise Unusable(f"{said.sni[:80]!r} is not a name of our own cluster")
+    _check_own(said.sni, own_suffix)
     check_address(said)
+
+
+def check_sni_target(said: pb.SniChoice, own_suffix: str) -> None:
+    _check_own(said.sni, own_suffix)
+    check_hops(said)
+
+
+def check_hops(said: pb.SniChoice) -> None:
+    for hop in said.hops:
+        check_address(hop)
+
+
+def _check_own(sni: str, own_suffix: str) -> None:
+    require(sni.partition(".")[2] == own_suffix, f"{sni[:80]!r} is not a name of our own cluster")

@@ -16,6 +16,7 @@ ANY_SERVICE = "*"
 HEADERS_KB_MAX = 1024  # one caller may have a head of that size in memory
 BUFFERED_MB_MAX = 65_536  # a larger number is a mistaken unit
 BUFFERED_MB_MIN = 16  # workers share it
+SILENCE_MS_DEFAULT = 30_000  # KeepAliveTimeout
 SILENCE_MS_MIN = 3000  # of a peer: it takes a PING, and time for the answer
 KEEP_ALIVE_MS_DEFAULT = 1000  # towards the application: gunicorn closes an idle connection after 2 s
 APP_CHECKS_MAX = 16

@@ -8,6 +8,7 @@ from .routes import check_hash
 from .values import DAY_MS, NAME_BYTES_MAX, PERCENT_MAX, at_most, count, require
 
 ENDPOINTS_MAX = 10_000  # of one target; each holds a connection when it is in use
+STAND_INS = 4  # connections for which a gateway chooses the instance, where a stale import has none
 GATEWAYS_MAX = 1024  # of one target; a dial sorts them all
 FAILOVER_MAX = 128  # targets in one list
 WEIGHT_MAX = 65_535  # as in Consul
@@ -96,6 +97,12 @@ def check_endpoint(said: pb.Endpoint, *, behind_gateways: bool = False) -> None:
         check_locality(said.locality)
     if said.sni or behind_gateways:
         values.sni(said.sni)
+
+
+def gateway_replicas(said: pb.Endpoints) -> frozenset[tuple[str, int, int]]:
+    """The healthy gateways on the way to the endpoints. A peer of 0.2.0 numbers no replicas."""
+    found = (it for it in (*said.gateways, *said.onward_gateways) if it.healthy)
+    return frozenset((it.address, it.port, number) for it in found for number in it.replicas or (0,))
 
 
 def check_locality(said: pb.Locality) -> None:

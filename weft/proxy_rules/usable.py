@@ -17,7 +17,7 @@ from ..kernel.transparent import LISTENER_HOST
 from . import gateways, trust
 from .inbound import check_proxy, has_keys
 from .report import DENIES, LAST_GOOD, LEFT_OUT, Report, trouble
-from .usable_gateways import mend_egress_gateway, mend_ingress, mend_mesh_gateway
+from .usable_gateways import mend_egress_gateway, mend_ingress, mend_mesh_gateway, mend_sni_routes
 from .usable_inbound import mend_filters, mend_intentions, mend_provider
 from .usable_outbound import Outbound, Resources
 from .values import require
@@ -181,9 +181,8 @@ class _Sorter:
             self._put(said, lambda it: mend_egress_gateway(report, it.terminating_gateway, providers))
         else:
             self._put(said, lambda it: mend_mesh_gateway(report, it.mesh_gateway, own_suffix, taken))
-            check = partial(gateways.check_sni_route, own_suffix=own_suffix)
             for routes in self._found["sni-routes"].values():
-                self._put_alone(routes, lambda it: report.keep(it.name, it.sni_routes.routes, check))
+                self._put_alone(routes, partial(mend_sni_routes, report, own_suffix))
 
 
 def _mend_provider(report: Report, name: str, made: pb.Resource) -> None:

@@ -94,3 +94,10 @@ def mend_mesh_gateway(report: Report, said: pb.MeshGateway, own_suffix: str, tak
     report.keep("mesh-gateway", said.peers, lambda it: gateways.check_mesh_peer(it, own_suffix))
     for peer in said.peers:
         report.keep(f"mesh-gateway: peer {peer.name[:80]}", peer.gateways, targets.check_address)
+    report.keep("mesh-gateway: servers", said.servers.hops, targets.check_address)
+    report.keep("mesh-gateway: tunnels", said.tunnels, gateways.check_hops)
+
+
+def mend_sni_routes(report: Report, own_suffix: str, made: pb.Resource) -> None:
+    report.keep(made.name, made.sni_routes.routes, lambda it: gateways.check_sni_route(it, own_suffix))
+    report.keep(made.name, made.sni_routes.targets, lambda it: gateways.check_sni_target(it, own_suffix))

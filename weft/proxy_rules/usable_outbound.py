@@ -5,7 +5,7 @@ from functools import partial
 
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
-from . import targets
+from . import targets, values
 from .report import LAST_GOOD, LEFT_OUT, Report, trouble
 from .routes import ALL, check_route, targets_of
 from .values import Unusable, require
@@ -142,6 +142,10 @@ def mend_endpoints(report: Report, where: str, said: pb.Endpoints) -> None:
     report.keep(f"{where}: gateways", said.gateways, targets.check_address, targets.GATEWAYS_MAX)
     if behind_gateways and not said.gateways:  # a call that must pass a gateway never goes directly
         said.ClearField("endpoints")
+    if said.target_sni and not (
+        said.gateways and report.passes(where, LEFT_OUT, values.sni, said.target_sni)
+    ):
+        said.target_sni, said.is_stale = "", False
 
 
 def _named(said: pb.Upstream) -> list[str]:

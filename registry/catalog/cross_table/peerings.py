@@ -24,11 +24,13 @@ from ..tables.peer_gateways import PEER_GATEWAYS, PeerGateways
 from ..tables.peer_health import PEER_HEALTH, PeerHealth, health_of, put_health
 from ..tables.peer_links import DELETED_LINKS, PEER_LINKS, PEER_LINKS_BY_ID, PeerLink, fenced_link
 from ..tables.peer_trust import PEER_TRUST, PeerTrust
-from ..tables.peerings import PEERING_LEVEL, PEERINGS, Peering
+from ..tables.peerings import PEERING_LEVEL, PEERINGS, SITES_LEVEL, Peering
 from ..tables.roots import ROOTS
+from ..tables.token_addresses import TOKEN_ADDRESSES, TokenAddress
 
 PEERINGS_MAX = 63  # a sidecar takes 64 bundles, and one is ours
 ADDRESSES_MAX = 16  # a dialler may try all of them at once
+TOKEN_ADDRESSES_MAX = 1024  # in one minute; every mesh gateway gets them
 _ROWS_PER_STEP = 16  # about a millisecond
 
 _RESERVED = frozenset(
@@ -103,6 +105,22 @@ def _apply_redeem(draft: Draft, command: pb.RedeemPeeringToken) -> str:
         epoch=command.token_digest[:8].hex(),
     )
     _bind(draft, link, command.peer_id, command.peer)
+    return ""
+
+
+def note_token_addresses(stamp: Stamp, addresses: Sequence[str]) -> Command:
+    command = new_command(stamp, SITES_LEVEL)
+    command.note_token_addresses.addresses.extend(addresses)
+    return command
+
+
+@handles("note_token_addresses")
+def _apply_note_addresses(draft: Draft, command: pb.NoteTokenAddresses) -> str:
+    validate_addresses(command.addresses)
+    has_room = len(draft.state[TOKEN_ADDRESSES]) < TOKEN_ADDRESSES_MAX
+    refuse_unless(has_room, "too many peering tokens were tried at once; try again in a minute")
+    for address in command.addresses:
+        draft.put(TOKEN_ADDRESSES, TokenAddress(address, draft.now_ms))
     return ""
 
 

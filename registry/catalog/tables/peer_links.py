@@ -52,6 +52,10 @@ class PeerLink:
         return PeerFence(name=self.name, epoch=self.epoch, connections=self.connections)
 
     @property
+    def all_addresses(self) -> list[str]:
+        return [*dict.fromkeys(self.addresses + self.learnt_addresses)]
+
+    @property
     def may_connect(self) -> bool:
         return bool(self.peer_id) and not self.is_copy and not self.is_terminated
 

@@ -1,13 +1,14 @@
-"""The routes of a mesh gateway: from inside to peers, and from outside to exported instances (trap 40)."""
+"""The routes of a mesh gateway: from inside to peers, and from outside to what is exported (trap 40)."""
 
 from typing import Any, NamedTuple
 
-from weft.kernel.peers import cluster_sni, instance_sni
+from weft.kernel.peers import cluster_sni, instance_sni, target_sni
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ...catalog.listen_address import listens_at
 from ...catalog.proxy_config import read_proxy
 from ...catalog.state import Read, State, WatchKey
+from ...catalog.tables.checks import CHECKS, SERVICE_MAINTENANCE
 from ...catalog.tables.nodes import NODES, watch_node
 from ...catalog.tables.peer_gateways import PEER_GATEWAYS, WATCH_PEER_GATEWAYS
 from ...catalog.tables.peerings import WATCH_PEERINGS, established
@@ -15,9 +16,12 @@ from ...catalog.tables.services import Service, watch_connect, watch_service
 from ...discovery_chain.chain import Target
 from ..endpoints import endpoints, subset_of
 from ..exports import exported_names, exported_targets
+from ..gateway_addresses import WATCH_MESH_GATEWAYS, outside_listeners
 from .links import link_keys, through_gateway
+from .peering import stream_routes
 from .plan import GatewayPlan, is_dialable
 
+CHOICES_MAX = 64  # instances among which a gateway chooses; only callers with stale imports ask it to
 _Peers = tuple[str, ...]
 
 
@@ -37,11 +41,11 @@ class MeshPlanner:
     def __call__(self, state: State, row: Service) -> GatewayPlan:
         if self._shared is None or self._shared[0] is not state:
             self._shared = state, self._all_routes(state)
-        shared = self._shared[1]
-        return GatewayPlan(
-            {"mesh-gateway": pb.Resource(mesh_gateway=_gateway(state, row)), **shared.resources},
-            shared.keys | {WATCH_PEERINGS, WATCH_PEER_GATEWAYS, watch_node(row.node)},
-        )
+        shared, streams, made = self._shared[1], stream_routes(state), _gateway(state, row)
+        made.MergeFrom(streams.rows)
+        keys = {*streams.keys, WATCH_PEERINGS, WATCH_PEER_GATEWAYS, WATCH_MESH_GATEWAYS, watch_node(row.node)}
+        resources = {"mesh-gateway": pb.Resource(mesh_gateway=made), **shared.resources}
+        return GatewayPlan(resources, shared.keys | keys)
 
     def _all_routes(self, state: State) -> GatewayPlan:
         keys: set[WatchKey] = set()
@@ -73,11 +77,11 @@ def _stands(state: State, read: Read[Any]) -> bool:
 
 
 def _routes(state: State, targets: tuple[Target, ...]) -> Read[pb.Resource]:
-    """To every endpoint, whatever its health: the caller judges that."""
+    """To every endpoint, whatever its health, since the caller judges that. A target has the healthy ones."""
     assert state.cluster is not None
     domain = state.cluster.trust_domain
     found: dict[str, pb.Endpoint] = {}
-    keys = list(link_keys(state))
+    made, keys = pb.SniRoutes(), list(link_keys(state))
     for target in targets:
         leg = target.leg
         keys += watch_service(leg.service), watch_connect(leg.service)
@@ -85,19 +89,27 @@ def _routes(state: State, targets: tuple[Target, ...]) -> Read[pb.Resource]:
             id=leg.id, service=leg.service, subset=leg.subset, datacenter=leg.datacenter, trust_domain=domain
         )
         outside = through_gateway(state, named)
-        for it in (outside[1] if outside else endpoints(state, leg.service, subset_of(target))).endpoints:
+        said = outside[1] if outside else endpoints(state, leg.service, subset_of(target))
+        choice = made.targets.add(sni=target_sni(domain, leg.id))
+        for it in filter(is_dialable, said.endpoints):
             found[it.sni or instance_sni(domain, it.instance_key)] = it
-    routes = [
-        pb.SniRoutes.Route(sni=sni, address=it.address, port=it.port)
-        for sni, it in sorted(found.items())
-        if is_dialable(it)
-    ]
-    return state.read(pb.Resource(sni_routes=pb.SniRoutes(routes=routes)), *keys)
+            if it.healthy and len(choice.hops) < CHOICES_MAX:
+                choice.hops.add(address=it.address, port=it.port, healthy=True)
+    for sni, it in sorted(found.items()):
+        made.routes.add(sni=sni, address=it.address, port=it.port)
+    return state.read(pb.Resource(sni_routes=made), *keys)
+
+
+def _is_relieved(state: State, row: Service) -> bool:
+    """Whether it drains, and another replica takes over. It then closes its outside listener before callers
+    hear of the drain, so that no load balancer leads them back to it."""
+    is_draining = (row.node, SERVICE_MAINTENANCE + row.id) in state[CHECKS]
+    return is_draining and any(it.healthy for it in outside_listeners(state).rows)
 
 
 def _gateway(state: State, row: Service) -> pb.MeshGateway:
     made = pb.MeshGateway()
-    if wan := row.tagged_addresses.get("wan"):
+    if (wan := row.tagged_addresses.get("wan")) and not _is_relieved(state, row):
         settings = read_proxy(row.proxy.config_json if row.proxy else b"", "Proxy.Config", is_gateway=True)
         node = state[NODES].get((row.node,))
         made.outside_address = settings.wan_bind_address or listens_at(row, node.address if node else "")[0]

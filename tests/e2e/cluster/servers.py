@@ -22,10 +22,10 @@ from types import TracebackType
 from typing import Any, Self
 
 from ca import operator_key
-from registry.replica.peer_tls import server_name
 from tests.e2e.cluster.network import Network
 from tests.support.cluster import DATACENTER, peer_tls
 from weft.kernel.files import write_private
+from weft.kernel.peers import server_name
 
 ROOT = Path(__file__).resolve().parents[3]
 ELECTED_S = 60.0  # two busy cores, and three interpreters that start

@@ -10,11 +10,11 @@ import pytest
 
 from ca import operator_key
 from registry.replica.frames import frame
-from registry.replica.peer_tls import server_name
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
 from tests.support.cluster import DATACENTER, peer_tls
 from weft.kernel.files import write_private
+from weft.kernel.peers import server_name
 
 pytestmark = pytest.mark.long
 

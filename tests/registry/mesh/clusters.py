@@ -7,6 +7,7 @@ from registry.catalog.schema import begin
 from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
 from registry.catalog.tables.peer_gateways import PEER_GATEWAYS, PeerGateways
+from registry.catalog.tables.peer_health import PEER_HEALTH, PeerHealth, put_health
 from registry.catalog.tables.peer_trust import PEER_TRUST, PeerTrust
 from registry.catalog.tables.peerings import PEERINGS, Peering
 from registry.catalog.tables.services import MESH_GATEWAY, TaggedAddress, Upstream
@@ -54,13 +55,20 @@ class Site:
             Services=[{"Name": it, "Consumers": [{"Peer": to}]} for it in names],
         )
 
-    def gateway(self, wan: str, status: str = "passing") -> None:
-        row = service("gateway", kind=MESH_GATEWAY, tagged_addresses={"wan": TaggedAddress(wan, 8444)})
-        self.world.register(row, check("alive", "gateway", status))
+    def gateway(self, wan: str, status: str = "passing", name: str = "gateway") -> None:
+        row = service(name, kind=MESH_GATEWAY, tagged_addresses={"wan": TaggedAddress(wan, 8444)})
+        self.world.register(row, check(f"{name}-alive", name, status))
+
+    def lose(self, other: "Site") -> None:
+        """The peering stream is cut."""
+        self.write(PEER_HEALTH, PeerHealth(other.name))
 
     def write(self, table: Any, row: Any, *, delete: bool = False) -> None:
         draft = begin(self.world.state, self.world.state.index + 1, 1000)
-        (draft.delete if delete else draft.put)(table, row)
+        if table is PEER_HEALTH:
+            put_health(draft, row)
+        else:
+            (draft.delete if delete else draft.put)(table, row)
         steps = draft.finish()
         try:
             while True:
@@ -72,6 +80,7 @@ class Site:
         state = other.world.state
         self.write(PEERINGS, replace(other.peering, round_trip_ms=round_trip_ms))
         self.write(PEER_TRUST, PeerTrust(other.name, ExportedTrust(roots_der=[ROOT]).SerializeToString()))
+        self.write(PEER_HEALTH, PeerHealth(other.name, is_live=True))
         gateways = export_gateways(state).rows
         validate_gateways(gateways)
         self.write(PEER_GATEWAYS, PeerGateways(other.name, gateways.SerializeToString()))

@@ -4,6 +4,8 @@ from dataclasses import replace
 
 import pytest
 
+from registry.catalog.cross_table.registrations import register
+from registry.catalog.tables.checks import SERVICE_MAINTENANCE
 from registry.catalog.tables.peerings import PEERINGS
 from registry.catalog.tables.roots import ROOTS
 from registry.catalog.tables.services import TERMINATING_GATEWAY
@@ -11,8 +13,9 @@ from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_of
 from registry.mesh.compile import ProxyCompiler, Settings
 from sidecar.policy.compile import compile_snapshot
-from tests.registry.mesh.clusters import Site, joined
-from tests.support.catalog import check, proxy, root, service
+from tests.registry.mesh.clusters import SUBSETS, WEST, Site, joined
+from tests.registry.mesh.test_entries import _instance
+from tests.support.catalog import check, node, proxy, root, service, stamp
 from tests.support.pki import csr
 from tests.support.registry import mesh, running_registry
 from tests.support.resources import root_der
@@ -36,6 +39,60 @@ class Gateway:
         return compile_snapshot(found, state.index).role
 
 
+def fall_sick(site, *numbers):
+    for it in numbers:
+        sick = check("sick", f"orders-{it}", "critical", f"orders{it}")
+        site.world.do(register(stamp(), node(f"orders{it}", address=f"10.1.0.{it}"), [], [sick]))
+
+
+def exporting():
+    east, west = joined()
+    west.write(ROOTS, replace(root("west"), trust_domain=west.domain, certificate_der=root_der(west.domain)))
+    west.gateway("192.0.2.1")
+    west.sync(east)
+    east.sync(west)
+    return east, west, Gateway(west, "gateway")
+
+
+def test_trap_39_the_name_of_a_target_leads_to_its_healthy_instances_and_keeps_the_subset():
+    east, west, gateway = exporting()
+    west.put("service-resolver", Subsets=SUBSETS, DefaultSubset="v2")
+    east.sync(west)
+    target = east.sidecar().targets[f"v2.{WEST}"]
+    assert not target.is_stale
+    east.lose(west)
+    assert east.sidecar().targets[f"v2.{WEST}"].is_stale
+    _instance(west.world, "orders", 8, meta={"version": "v2"})
+    _instance(west.world, "orders", 9, meta={"version": "v1"})
+    fall_sick(west, 2)
+    assert [it.address.host for it in gateway.role().ours[target.sni].hops] == ["10.1.0.8"]
+
+
+def test_a_stale_import_without_a_healthy_instance_leaves_the_choice_to_the_gateway():
+    east, west, _ = exporting()
+    fall_sick(west, 1, 2)
+    east.sync(west)
+    assert not any(it.healthy for it in east.sidecar().targets[WEST].instances)
+    east.lose(west)
+    target = east.sidecar().targets[WEST]
+    assert {(it.healthy, it.sni) for it in target.instances} == {(True, target.sni)}
+
+
+def test_a_replica_that_drains_behind_a_shared_address_is_told_to_callers_and_stops_listening():
+    east, west, gateway = exporting()
+    maintenance = check(f"{SERVICE_MAINTENANCE}gateway", "gateway", "critical")
+    west.gateway("192.0.2.1", name="second")
+    east.sync(west)
+    before = east.sidecar().targets[WEST]
+    west.world.register(maintenance)
+    east.sync(west)
+    after = east.sidecar().targets[WEST]
+    assert after.gateways == before.gateways and after.gateways[0].is_shared
+    assert after.replicas < before.replicas and gateway.role().outside is None
+    west.gateway("192.0.2.1", "critical", name="second")
+    assert gateway.role().outside, "the last one serves to its end"
+
+
 def test_trap_40_a_mesh_gateway_admits_what_peers_are_told_and_no_more():
     east, west = joined()
     west.write(ROOTS, replace(root("west"), trust_domain=west.domain, certificate_der=root_der(west.domain)))
@@ -45,25 +102,24 @@ def test_trap_40_a_mesh_gateway_admits_what_peers_are_told_and_no_more():
     for number in (7, 8):
         west.world.register(proxy(f"orders-{number}", "orders"))
         east.sync(west)
-        told = {
-            it.sni for target in east.sidecar().targets.values() if target.peer for it in target.instances
-        }
-        assert told and set(gateway.role().instances) == told
+        abroad = [it for it in east.sidecar().targets.values() if it.peer]
+        told = {it.sni for target in abroad for it in (target, *target.instances)}
+        assert told and set(gateway.role().ours) == told
     east.gateway("192.0.2.2")
     west.sync(east)
     assert [str(hop.address) for it in gateway.role().peers.values() for hop in it.hops] == ["192.0.2.2:8444"]
     west.put("service-resolver", Failover={"*": {"Service": "audit"}})
-    assert set(gateway.role().instances) == told, "audit is not exported"
+    assert set(gateway.role().ours) == told, "audit is not exported"
     west.export("orders", "audit")
-    assert set(gateway.role().instances) > told
+    assert set(gateway.role().ours) > told
     west.export("orders")
-    assert set(gateway.role().instances) == told
+    assert set(gateway.role().ours) == told
     west.export("orders", to="north")
-    assert not gateway.role().instances
+    assert not gateway.role().ours
     west.export("orders")
     assert gateway.role().exported == {"orders"}
     west.write(PEERINGS, west.world.state[PEERINGS].get(("east",)), delete=True)
-    assert not gateway.role().instances and not gateway.role().peers
+    assert not gateway.role().ours and not gateway.role().peers
 
 
 async def test_a_mesh_gateway_gets_no_leaf():

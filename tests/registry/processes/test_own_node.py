@@ -17,12 +17,12 @@ from registry.processes import own_node
 from registry.processes.own_node import node_name
 from registry.processes.server import Registry
 from registry.processes.settings import ClusterSettings, ServerSettings
-from registry.replica.peer_tls import server_name
 from tests.support.catalog import node, service, stamp
 from tests.support.cluster import running_cluster
 from tests.support.registry import until
 from tests.support.servers import prepare
 from weft.kernel.clock import SystemClock
+from weft.kernel.peers import server_name
 
 CLUSTER: Any = object()  # it matters only that there is one
 

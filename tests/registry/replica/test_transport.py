@@ -18,13 +18,14 @@ from registry.replica.flusher import Flusher
 from registry.replica.handshake import PROTOCOL
 from registry.replica.link import pause_s
 from registry.replica.options import Options
-from registry.replica.peer_tls import ALPN, PeerContexts, PeerTls, Proof, check_peer, server_name
+from registry.replica.peer_tls import ALPN, PeerContexts, PeerTls, Proof, check_peer
 from registry.replica.replica import Replica
 from registry.replica.transport import Transport
 from registry.replica.wire import from_pb, to_pb
 from tests.support.cluster import DATACENTER, peer_tls, running_cluster
 from tests.support.waiting import until
 from weft.kernel.errors import PortTaken, WeftError
+from weft.kernel.peers import server_name
 from weft.pb.raft.v1 import raft_pb2 as pb
 
 CONFIG = Config((Member("a", "10.0.0.1:8300"), Member("b", "10.0.0.2:8300", voter=False)))

@@ -15,12 +15,19 @@ from tests.support import resources
 from tests.support.processes import free_port
 from tests.support.switch import Mesh
 from tests.support.waiting import settles, until
-from weft.kernel.peers import cluster_sni, instance_sni
+from weft.kernel.peers import cluster_sni, instance_sni, target_sni, tunnel_name
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 HOST = "127.0.0.1"
 OURS = instance_sni(resources.TRUST_DOMAIN, "dc1/vm/orders")
 THEIRS = instance_sni("west.weft", "dc1/vm/orders")
+ANY = target_sni(resources.TRUST_DOMAIN, "orders.default.default.dc1")
+TUNNEL = tunnel_name("192.0.2.1:8444")
+CONNECT = f"CONNECT {TUNNEL}:443 HTTP/1.0\r\nHost: {TUNNEL}:443\r\n\r\n".encode()
+
+
+def hop(port, healthy=True, **more):
+    return pb.GatewayAddress(address=HOST, port=port, healthy=healthy, **more)
 
 
 def hello(name):
@@ -56,19 +63,22 @@ class Rig:
         self.stack = stack
         self.inside, self.outside = free_port(), free_port()
 
-    def snapshot(self, routes=None, hops=None, most=0, peer="west.weft"):
+    def snapshot(self, routes=None, hops=None, most=0, peer="west.weft", tunnel=0, choices=(), shared=False):
         """`routes` None: nothing is exported. `hops` None: no peer. Only the first hop is healthy."""
         found = resources.all_resources() | resources.by_name(resources.proxy(self.inside))
         found["proxy"].proxy.public_address = HOST
         found["proxy"].proxy.max_inbound_connections = most
         said = pb.MeshGateway(outside_address=HOST, outside_port=self.outside)
         if hops is not None:
-            theirs = [pb.GatewayAddress(address=HOST, port=it, healthy=it == hops[0]) for it in hops]
+            theirs = [hop(it, healthy=it == hops[0], is_shared=shared) for it in hops]
             said.peers.add(name="west", sni_suffix=cluster_sni(peer), gateways=theirs)
+        if tunnel:
+            said.tunnels.add(sni=TUNNEL, hops=[hop(tunnel)])
         found |= resources.by_name(pb.Resource(name="mesh-gateway", mesh_gateway=said))
         if routes is not None:
             ours = [{"sni": sni, "address": HOST, "port": port} for sni, port in routes.items()]
-            found |= resources.by_name(pb.Resource(name="sni-routes/orders", sni_routes={"routes": ours}))
+            made = pb.SniRoutes(routes=ours, targets=[pb.SniChoice(sni=ANY, hops=map(hop, choices))])
+            found |= resources.by_name(pb.Resource(name="sni-routes/orders", sni_routes=made))
         return compile_snapshot(found, 1)
 
     async def start(self, **settings):
@@ -137,9 +147,54 @@ async def test_trap_40_each_listener_takes_only_its_own_names(rig):
         assert await rig.refusal(listener, b"GET / HTTP/1.1\r\n\r\n") == b""
 
 
+async def test_a_tunnel_may_be_asked_for_before_its_route_has_come_and_carries_only_tls(rig):
+    port, engine = await rig.serve(), await rig.start()
+    reader, writer = await rig.dial(rig.inside, CONNECT)
+    await until(lambda: any(it.hello for it in engine.inside.relays), "the gateway reads the CONNECT")
+    engine.swap(rig.snapshot(tunnel=port))
+    assert (await reader.readuntil(b"\r\n\r\n")).startswith(b"HTTP/1.1 200")
+    writer.write(said := hello("server.dc1.weft"))
+    assert await reader.readexactly(len(said)) == said
+    reader, writer = await rig.dial(rig.inside, CONNECT)
+    await reader.readuntil(b"\r\n\r\n")
+    writer.write(b"GET / HTTP/1.0\r\n\r\n")
+    assert await rest(reader) == b""
+
+
+async def test_trap_40_no_tunnel_opens_from_outside_or_to_another_address(rig, monkeypatch):
+    monkeypatch.setattr(relay, "HELLO_S", 0.2)
+    port = await rig.serve()
+    await rig.start(tunnel=port)
+    assert await rig.refusal(rig.outside, CONNECT) == b""
+    assert await rig.refusal(rig.inside, f"CONNECT {HOST}:{port} HTTP/1.1\r\n\r\n".encode()) == b""
+    assert await rig.refusal(rig.inside, b"C" * 2000) == b""
+    assert await rig.refusal(rig.inside, hello(TUNNEL)) == relay.UNRECOGNIZED_NAME
+
+
+async def test_the_instances_of_a_target_take_turns(rig, monkeypatch):
+    monkeypatch.setattr(relay, "HEDGE_S", 60)
+    served = []
+
+    async def counted(reader, writer):
+        served.append(writer.get_extra_info("sockname")[1])
+        await echo(reader, writer)
+
+    ports = [await rig.serve(counted) for _ in range(3)]
+    await rig.start(routes={}, choices=ports)
+    for _ in range(6):
+        await rig.through(rig.outside, ANY)
+    assert sorted(served) == sorted(ports * 2)
+
+
+async def test_the_address_of_a_load_balancer_is_tried_again(rig):
+    replicas = iter((closes, closes, echo))
+    await rig.start(hops=[await rig.serve(lambda *ends: next(replicas)(*ends))], shared=True)
+    await rig.through(rig.inside, THEIRS)
+
+
 async def test_a_route_that_could_loop_is_refused(rig):
     snapshot = rig.snapshot(routes={THEIRS: 1})
-    assert not snapshot.role.instances and "not a name of our own cluster" in snapshot.problems[0]
+    assert not snapshot.role.ours and "not a name of our own cluster" in snapshot.problems[0]
     snapshot = rig.snapshot(hops=[], peer=resources.TRUST_DOMAIN)
     assert not snapshot.role.peers and "our own cluster as a peer" in snapshot.problems[0]
 

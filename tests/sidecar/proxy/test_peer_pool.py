@@ -1,13 +1,15 @@
 """Calls to another cluster: gateways that die or fall silent, and direct paths."""
 
-from dataclasses import replace
+import asyncio
+from dataclasses import astuple, replace
 
 import pytest
 
 from sidecar.config.traffic import EjectionPolicy, Gateway, RetryOn, RetryPolicy
 from sidecar.policy import instance_wait
-from tests.support.border import WEST, Border, served_by
-from tests.support.scripted import serves, silent, status_of
+from sidecar.proxy import peer_pool
+from tests.support.border import ANY, WEST, Border, served_by
+from tests.support.scripted import refuses, serves, silent, status_of
 from tests.support.switch import NOWHERE
 from tests.support.waiting import until
 from tests.support.wire import HEAD_OK
@@ -223,3 +225,50 @@ async def test_a_dial_that_waited_for_the_healing_does_not_make_the_link_seem_sl
     await calls.wire.over(begun)
     relay.flowing.clear()
     await until(lambda: border.tick() or not border.via(), "the next cut is noticed")
+
+
+@pytest.mark.parametrize("is_stale", [True, False])
+async def test_trap_39_the_gateway_chooses_for_an_instance_that_it_no_longer_knows(
+    border: Border, is_stale
+) -> None:
+    (kept, gone), target = await west(border, 2, gateways=1, at=NOWHERE.port, balance="round_robin")
+    (new,) = await border.instances(border.west, 1)
+    del border.routes[target.instances[1].sni]
+    border.routes[ANY] = new.port
+    calls = await border.call(replace(target, is_stale=is_stale))
+    assert served_by(await calls.many(10)) == {"west": 10}
+    assert [len(it.seen) for it in (kept, gone, new)] == [5, 0, 5]
+    assert [it["stand_in"] for it in border.web.pools[WEST].status()["instances"]] == [False, True]
+
+
+async def test_only_a_stale_import_gets_a_stand_in_for_an_instance_that_fails(border: Border) -> None:
+    (sick,), target = await west(border, gateways=1, at=NOWHERE.port)
+    (new,) = await border.instances(border.west, 1)
+    border.routes[ANY] = new.port
+    sick.answer = refuses(14)
+    calls = await border.call(target)
+    assert await calls.status() == "14"
+    border.tick()
+    assert await calls.status() == "14" and not new.seen
+    border.change(target, is_stale=True)
+    border.tick()
+    await until(lambda: border.web.pools[WEST].status()["instances"][0]["stand_in"], "the gateway chooses")
+    assert await calls.status() == "0"
+    sick.answer = serves("west")
+    border.change(target)
+    assert await calls.status() == "0" and len(new.seen) == 1, "a fresh import is balanced by the caller"
+
+
+async def test_connections_leave_a_replica_behind_a_shared_address(border: Border, monkeypatch) -> None:
+    monkeypatch.setattr(peer_pool, "ONWARD_S", 0)
+    _, target = await west(border, gateways=1)
+    first, second = ((*astuple(target.gateways[0].address)[:2], it) for it in (1, 2))
+    calls = await border.call(replace(target, replicas=frozenset((first,))))
+    await calls.make()
+    border.change(target, replicas=frozenset((first, second)))
+    assert await calls.status() == "0"
+    await asyncio.sleep(0.01)
+    assert border.via(), "a new replica costs no connection"
+    border.change(target, replicas=frozenset((second,)))
+    await until(lambda: not border.via(), "the connection is replaced")
+    assert await calls.status() == "0"

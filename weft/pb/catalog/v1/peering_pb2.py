@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from weft.pb.catalog.v1 import state_pb2 as weft_dot_catalog_dot_v1_dot_state__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/catalog/v1/peering.proto\x12\x0fweft.catalog.v1\x1a\x1bweft/catalog/v1/state.proto\"\xc5\x01\n\nInvitePeer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x33\n\x04meta\x18\x03 \x03(\x0b\x32%.weft.catalog.v1.InvitePeer.MetaEntry\x12\x14\n\x0ctoken_digest\x18\x04 \x01(\x0c\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03\x12\x11\n\taddresses\x18\x06 \x03(\t\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x86\x01\n\x12RedeemPeeringToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x14\n\x0ctoken_digest\x18\x02 \x01(\x0c\x12\x15\n\rsecret_digest\x18\x03 \x01(\x0c\x12\x0f\n\x07peer_id\x18\x04 \x01(\t\x12&\n\x04peer\x18\x05 \x01(\x0b\x32\x18.weft.catalog.v1.Cluster\"\xbf\x02\n\nAcceptPeer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x33\n\x04meta\x18\x03 \x03(\x0b\x32%.weft.catalog.v1.AcceptPeer.MetaEntry\x12\x0f\n\x07peer_id\x18\x04 \x01(\t\x12&\n\x04peer\x18\x05 \x01(\x0b\x32\x18.weft.catalog.v1.Cluster\x12\x11\n\taddresses\x18\x06 \x03(\t\x12\x18\n\x10server_roots_pem\x18\x07 \x01(\t\x12+\n\x06secret\x18\x08 \x01(\x0b\x32\x1b.weft.catalog.v1.PeerSecret\x12\r\n\x05\x65poch\x18\t \x01(\t\x12\x13\n\x0bserver_name\x18\n \x01(\t\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"B\n\nPeerSecret\x12\x11\n\tsealed_by\x18\x01 \x01(\t\x12\r\n\x05nonce\x18\x02 \x01(\x0c\x12\x12\n\nciphertext\x18\x03 \x01(\x0c\"\x1d\n\rDeletePeering\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x1b\n\rForgetPeering\x12\n\n\x02id\x18\x01 \x01(\t\"=\n\tPeerFence\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x03 \x01(\x04\"\xd5\x03\n\x0eUpdatePeerLink\x12)\n\x05\x66\x65nce\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.PeerFence\x12\x18\n\x0b\x63onnections\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x16\n\tconfirmed\x18\x03 \x01(\x04H\x01\x88\x01\x01\x12\x17\n\npeer_epoch\x18\x04 \x01(\tH\x02\x88\x01\x01\x12\x1e\n\x11\x61\x63knowledged_root\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x14\n\x07is_copy\x18\x06 \x01(\x08H\x04\x88\x01\x01\x12\x1a\n\rround_trip_ms\x18\x07 \x01(\rH\x05\x88\x01\x01\x12+\n\x06secret\x18\x08 \x01(\x0b\x32\x1b.weft.catalog.v1.PeerSecret\x12-\n\x07servers\x18\t \x01(\x0b\x32\x1c.weft.catalog.v1.PeerServers\x12+\n\x06health\x18\n \x01(\x0b\x32\x1b.weft.catalog.v1.PeerHealth\x12\x11\n\tterminate\x18\x0b \x01(\x08\x42\x0e\n\x0c_connectionsB\x0c\n\n_confirmedB\r\n\x0b_peer_epochB\x14\n\x12_acknowledged_rootB\n\n\x08_is_copyB\x10\n\x0e_round_trip_ms\"3\n\x0bPeerServers\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x11\n\troots_pem\x18\x02 \x01(\t\"L\n\nPeerHealth\x12\x0f\n\x07is_live\x18\x01 \x01(\x08\x12\x13\n\x06\x61ge_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x03 \x01(\tB\t\n\x07_age_ms\"\x80\x02\n\x0eImportFromPeer\x12)\n\x05\x66\x65nce\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.PeerFence\x12?\n\x08services\x18\x02 \x03(\x0b\x32-.weft.catalog.v1.ImportFromPeer.ServicesEntry\x12\x0f\n\x07removed\x18\x03 \x03(\t\x12\x12\n\x05trust\x18\x04 \x01(\x0cH\x00\x88\x01\x01\x12\x15\n\x08gateways\x18\x05 \x01(\x0cH\x01\x88\x01\x01\x1a/\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x08\n\x06_trustB\x0b\n\t_gatewaysb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dweft/catalog/v1/peering.proto\x12\x0fweft.catalog.v1\x1a\x1bweft/catalog/v1/state.proto\"\xc5\x01\n\nInvitePeer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x33\n\x04meta\x18\x03 \x03(\x0b\x32%.weft.catalog.v1.InvitePeer.MetaEntry\x12\x14\n\x0ctoken_digest\x18\x04 \x01(\x0c\x12\x12\n\nexpires_ms\x18\x05 \x01(\x03\x12\x11\n\taddresses\x18\x06 \x03(\t\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\x86\x01\n\x12RedeemPeeringToken\x12\n\n\x02id\x18\x01 \x01(\t\x12\x14\n\x0ctoken_digest\x18\x02 \x01(\x0c\x12\x15\n\rsecret_digest\x18\x03 \x01(\x0c\x12\x0f\n\x07peer_id\x18\x04 \x01(\t\x12&\n\x04peer\x18\x05 \x01(\x0b\x32\x18.weft.catalog.v1.Cluster\"\xbf\x02\n\nAcceptPeer\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\n\n\x02id\x18\x02 \x01(\t\x12\x33\n\x04meta\x18\x03 \x03(\x0b\x32%.weft.catalog.v1.AcceptPeer.MetaEntry\x12\x0f\n\x07peer_id\x18\x04 \x01(\t\x12&\n\x04peer\x18\x05 \x01(\x0b\x32\x18.weft.catalog.v1.Cluster\x12\x11\n\taddresses\x18\x06 \x03(\t\x12\x18\n\x10server_roots_pem\x18\x07 \x01(\t\x12+\n\x06secret\x18\x08 \x01(\x0b\x32\x1b.weft.catalog.v1.PeerSecret\x12\r\n\x05\x65poch\x18\t \x01(\t\x12\x13\n\x0bserver_name\x18\n \x01(\t\x1a+\n\tMetaEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"\'\n\x12NoteTokenAddresses\x12\x11\n\taddresses\x18\x01 \x03(\t\"B\n\nPeerSecret\x12\x11\n\tsealed_by\x18\x01 \x01(\t\x12\r\n\x05nonce\x18\x02 \x01(\x0c\x12\x12\n\nciphertext\x18\x03 \x01(\x0c\"\x1d\n\rDeletePeering\x12\x0c\n\x04name\x18\x01 \x01(\t\"\x1b\n\rForgetPeering\x12\n\n\x02id\x18\x01 \x01(\t\"=\n\tPeerFence\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\t\x12\x13\n\x0b\x63onnections\x18\x03 \x01(\x04\"\xd5\x03\n\x0eUpdatePeerLink\x12)\n\x05\x66\x65nce\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.PeerFence\x12\x18\n\x0b\x63onnections\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\x16\n\tconfirmed\x18\x03 \x01(\x04H\x01\x88\x01\x01\x12\x17\n\npeer_epoch\x18\x04 \x01(\tH\x02\x88\x01\x01\x12\x1e\n\x11\x61\x63knowledged_root\x18\x05 \x01(\tH\x03\x88\x01\x01\x12\x14\n\x07is_copy\x18\x06 \x01(\x08H\x04\x88\x01\x01\x12\x1a\n\rround_trip_ms\x18\x07 \x01(\rH\x05\x88\x01\x01\x12+\n\x06secret\x18\x08 \x01(\x0b\x32\x1b.weft.catalog.v1.PeerSecret\x12-\n\x07servers\x18\t \x01(\x0b\x32\x1c.weft.catalog.v1.PeerServers\x12+\n\x06health\x18\n \x01(\x0b\x32\x1b.weft.catalog.v1.PeerHealth\x12\x11\n\tterminate\x18\x0b \x01(\x08\x42\x0e\n\x0c_connectionsB\x0c\n\n_confirmedB\r\n\x0b_peer_epochB\x14\n\x12_acknowledged_rootB\n\n\x08_is_copyB\x10\n\x0e_round_trip_ms\"3\n\x0bPeerServers\x12\x11\n\taddresses\x18\x01 \x03(\t\x12\x11\n\troots_pem\x18\x02 \x01(\t\"L\n\nPeerHealth\x12\x0f\n\x07is_live\x18\x01 \x01(\x08\x12\x13\n\x06\x61ge_ms\x18\x02 \x01(\x04H\x00\x88\x01\x01\x12\r\n\x05\x65rror\x18\x03 \x01(\tB\t\n\x07_age_ms\"\x80\x02\n\x0eImportFromPeer\x12)\n\x05\x66\x65nce\x18\x01 \x01(\x0b\x32\x1a.weft.catalog.v1.PeerFence\x12?\n\x08services\x18\x02 \x03(\x0b\x32-.weft.catalog.v1.ImportFromPeer.ServicesEntry\x12\x0f\n\x07removed\x18\x03 \x03(\t\x12\x12\n\x05trust\x18\x04 \x01(\x0cH\x00\x88\x01\x01\x12\x15\n\x08gateways\x18\x05 \x01(\x0cH\x01\x88\x01\x01\x1a/\n\rServicesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x42\x08\n\x06_trustB\x0b\n\t_gatewaysb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -48,22 +48,24 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_ACCEPTPEER']._serialized_end=736
   _globals['_ACCEPTPEER_METAENTRY']._serialized_start=234
   _globals['_ACCEPTPEER_METAENTRY']._serialized_end=277
-  _globals['_PEERSECRET']._serialized_start=738
-  _globals['_PEERSECRET']._serialized_end=804
-  _globals['_DELETEPEERING']._serialized_start=806
-  _globals['_DELETEPEERING']._serialized_end=835
-  _globals['_FORGETPEERING']._serialized_start=837
-  _globals['_FORGETPEERING']._serialized_end=864
-  _globals['_PEERFENCE']._serialized_start=866
-  _globals['_PEERFENCE']._serialized_end=927
-  _globals['_UPDATEPEERLINK']._serialized_start=930
-  _globals['_UPDATEPEERLINK']._serialized_end=1399
-  _globals['_PEERSERVERS']._serialized_start=1401
-  _globals['_PEERSERVERS']._serialized_end=1452
-  _globals['_PEERHEALTH']._serialized_start=1454
-  _globals['_PEERHEALTH']._serialized_end=1530
-  _globals['_IMPORTFROMPEER']._serialized_start=1533
-  _globals['_IMPORTFROMPEER']._serialized_end=1789
-  _globals['_IMPORTFROMPEER_SERVICESENTRY']._serialized_start=1719
-  _globals['_IMPORTFROMPEER_SERVICESENTRY']._serialized_end=1766
+  _globals['_NOTETOKENADDRESSES']._serialized_start=738
+  _globals['_NOTETOKENADDRESSES']._serialized_end=777
+  _globals['_PEERSECRET']._serialized_start=779
+  _globals['_PEERSECRET']._serialized_end=845
+  _globals['_DELETEPEERING']._serialized_start=847
+  _globals['_DELETEPEERING']._serialized_end=876
+  _globals['_FORGETPEERING']._serialized_start=878
+  _globals['_FORGETPEERING']._serialized_end=905
+  _globals['_PEERFENCE']._serialized_start=907
+  _globals['_PEERFENCE']._serialized_end=968
+  _globals['_UPDATEPEERLINK']._serialized_start=971
+  _globals['_UPDATEPEERLINK']._serialized_end=1440
+  _globals['_PEERSERVERS']._serialized_start=1442
+  _globals['_PEERSERVERS']._serialized_end=1493
+  _globals['_PEERHEALTH']._serialized_start=1495
+  _globals['_PEERHEALTH']._serialized_end=1571
+  _globals['_IMPORTFROMPEER']._serialized_start=1574
+  _globals['_IMPORTFROMPEER']._serialized_end=1830
+  _globals['_IMPORTFROMPEER_SERVICESENTRY']._serialized_start=1760
+  _globals['_IMPORTFROMPEER_SERVICESENTRY']._serialized_end=1807
 # @@protoc_insertion_point(module_scope)

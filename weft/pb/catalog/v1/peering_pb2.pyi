@@ -187,6 +187,28 @@ class AcceptPeer(_message.Message):
 Global___AcceptPeer: _TypeAlias = AcceptPeer  # noqa: Y015
 
 @_typing.final
+class NoteTokenAddresses(_message.Message):
+    """On the dialling side, before the exchange: our mesh gateways may lead there."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESSES_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def addresses(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        addresses: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addresses", b"addresses"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___NoteTokenAddresses: _TypeAlias = NoteTokenAddresses  # noqa: Y015
+
+@_typing.final
 class PeerSecret(_message.Message):
     """Sealed with the operator key."""
 

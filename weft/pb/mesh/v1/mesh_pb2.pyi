@@ -2081,10 +2081,18 @@ class Endpoints(_message.Message):
     GATEWAYS_FIELD_NUMBER: _builtins.int
     TRY_DIRECT_FIELD_NUMBER: _builtins.int
     ONWARD_GATEWAYS_FIELD_NUMBER: _builtins.int
+    TARGET_SNI_FIELD_NUMBER: _builtins.int
+    IS_STALE_FIELD_NUMBER: _builtins.int
     try_direct: _builtins.bool
     """With gateways: an endpoint's own address is used once a handshake there
     has proved the peer.
     """
+    target_sni: _builtins.str
+    """With gateways: names any healthy instance of the target, which the peer's
+    gateway chooses. It stands in for an endpoint that is gone.
+    """
+    is_stale: _builtins.bool
+    """With gateways: the peering stream is down, so `endpoints` may be outdated."""
     @_builtins.property
     def endpoints(self) -> _containers.RepeatedCompositeFieldContainer[Global___Endpoint]: ...
     @_builtins.property
@@ -2093,10 +2101,7 @@ class Endpoints(_message.Message):
 
     @_builtins.property
     def onward_gateways(self) -> _containers.RepeatedCompositeFieldContainer[Global___GatewayAddress]:
-        """Where `gateways` are our own: the healthy ones of the peer, behind them.
-        When one leaves this list, the sidecar replaces its connections, since it
-        cannot tell which of them pass there.
-        """
+        """Where `gateways` are our own: the healthy ones of the peer, behind them."""
 
     def __init__(
         self,
@@ -2105,10 +2110,12 @@ class Endpoints(_message.Message):
         gateways: _abc.Iterable[Global___GatewayAddress] | None = ...,
         try_direct: _builtins.bool = ...,
         onward_gateways: _abc.Iterable[Global___GatewayAddress] | None = ...,
+        target_sni: _builtins.str = ...,
+        is_stale: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "gateways", b"gateways", "onward_gateways", b"onward_gateways", "try_direct", b"try_direct"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "gateways", b"gateways", "is_stale", b"is_stale", "onward_gateways", b"onward_gateways", "target_sni", b"target_sni", "try_direct", b"try_direct"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2121,19 +2128,31 @@ class GatewayAddress(_message.Message):
     ADDRESS_FIELD_NUMBER: _builtins.int
     PORT_FIELD_NUMBER: _builtins.int
     HEALTHY_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    IS_SHARED_FIELD_NUMBER: _builtins.int
     address: _builtins.str
     port: _builtins.int
     healthy: _builtins.bool
+    is_shared: _builtins.bool
+    """A load balancer has the address, so a second connection may fare better."""
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """A number for each healthy replica at this address. When one leaves, a proxy
+        replaces its connections, since it cannot tell which of them pass there.
+        """
+
     def __init__(
         self,
         *,
         address: _builtins.str = ...,
         port: _builtins.int = ...,
         healthy: _builtins.bool = ...,
+        replicas: _abc.Iterable[_builtins.int] | None = ...,
+        is_shared: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "port", b"port"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "healthy", b"healthy", "is_shared", b"is_shared", "port", b"port", "replicas", b"replicas"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2452,8 +2471,8 @@ Global___Ingress: _TypeAlias = Ingress  # noqa: Y015
 @_typing.final
 class MeshGateway(_message.Message):
     """Makes the proxy a mesh gateway. `Proxy.public_address` is its inside
-    listener, which leads only to `peers`. The outside listener leads only to
-    the instances of the "sni-routes/" resources.
+    listener, which leads only to `peers` and `tunnels`. The outside listener
+    leads only to `servers` and to the instances of the "sni-routes/" resources.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -2486,21 +2505,35 @@ class MeshGateway(_message.Message):
     OUTSIDE_ADDRESS_FIELD_NUMBER: _builtins.int
     OUTSIDE_PORT_FIELD_NUMBER: _builtins.int
     PEERS_FIELD_NUMBER: _builtins.int
+    SERVERS_FIELD_NUMBER: _builtins.int
+    TUNNELS_FIELD_NUMBER: _builtins.int
     outside_address: _builtins.str
     outside_port: _builtins.int
     """0: no outside listener"""
     @_builtins.property
     def peers(self) -> _containers.RepeatedCompositeFieldContainer[Global___MeshGateway.Peer]: ...
+    @_builtins.property
+    def servers(self) -> Global___SniChoice:
+        """the peering ports of our servers"""
+
+    @_builtins.property
+    def tunnels(self) -> _containers.RepeatedCompositeFieldContainer[Global___SniChoice]:
+        """The addresses of peers' servers. Ours ask for one with CONNECT, since the
+        SNI of a server names only a datacenter, and many are called dc1.
+        """
+
     def __init__(
         self,
         *,
         outside_address: _builtins.str = ...,
         outside_port: _builtins.int = ...,
         peers: _abc.Iterable[Global___MeshGateway.Peer] | None = ...,
+        servers: Global___SniChoice | None = ...,
+        tunnels: _abc.Iterable[Global___SniChoice] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["servers", b"servers"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["outside_address", b"outside_address", "outside_port", b"outside_port", "peers", b"peers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["outside_address", b"outside_address", "outside_port", b"outside_port", "peers", b"peers", "servers", b"servers", "tunnels", b"tunnels"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2536,20 +2569,51 @@ class SniRoutes(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     ROUTES_FIELD_NUMBER: _builtins.int
+    TARGETS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___SniRoutes.Route]: ...
+    @_builtins.property
+    def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___SniChoice]:
+        """each with its healthy instances"""
+
     def __init__(
         self,
         *,
         routes: _abc.Iterable[Global___SniRoutes.Route] | None = ...,
+        targets: _abc.Iterable[Global___SniChoice] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["routes", b"routes", "targets", b"targets"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___SniRoutes: _TypeAlias = SniRoutes  # noqa: Y015
+
+@_typing.final
+class SniChoice(_message.Message):
+    """A name for which a mesh gateway chooses one of several hops."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SNI_FIELD_NUMBER: _builtins.int
+    HOPS_FIELD_NUMBER: _builtins.int
+    sni: _builtins.str
+    @_builtins.property
+    def hops(self) -> _containers.RepeatedCompositeFieldContainer[Global___GatewayAddress]: ...
+    def __init__(
+        self,
+        *,
+        sni: _builtins.str = ...,
+        hops: _abc.Iterable[Global___GatewayAddress] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hops", b"hops", "sni", b"sni"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SniChoice: _TypeAlias = SniChoice  # noqa: Y015
 
 @_typing.final
 class TerminatingGateway(_message.Message):

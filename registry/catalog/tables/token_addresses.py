@@ -1,0 +1,25 @@
+"""The addresses in peering tokens that are being accepted. Our mesh gateways lead our servers there."""
+
+from dataclasses import dataclass
+
+from ..columns import Layout
+from ..state import WatchKey
+from ..table import Expiry, Table
+
+KEPT_MS = 60_000  # longer than an exchange takes; then the peering has the addresses, or nobody needs them
+
+
+@dataclass(frozen=True, slots=True)
+class TokenAddress:
+    address: str
+    noted_ms: int = 0
+
+
+WATCH_TOKEN_ADDRESSES: WatchKey = ("token-addresses",)
+TOKEN_ADDRESSES = Table(
+    Layout("token_address", TokenAddress),
+    place=80,
+    key=("address",),
+    watches=lambda _: (WATCH_TOKEN_ADDRESSES,),
+)
+_EXPIRY = Expiry(TOKEN_ADDRESSES, TOKEN_ADDRESSES.index("noted_ms", "address"), KEPT_MS)

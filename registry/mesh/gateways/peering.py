@@ -1,0 +1,34 @@
+"""The routes of a mesh gateway for peering streams: in to our servers, and out to those of peers."""
+
+from weft.kernel.peers import server_name, tunnel_name
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ...catalog.feature_level import PEERING_META, SERVER_SERVICE, server_rows
+from ...catalog.health import read_service
+from ...catalog.state import Read, State
+from ...catalog.tables.checks import CRITICAL
+from ...catalog.tables.peer_links import DELETED_LINKS, PEER_LINKS, WATCH_PEER_LINKS
+from ...catalog.tables.services import watch_service
+from ...catalog.tables.token_addresses import TOKEN_ADDRESSES, WATCH_TOKEN_ADDRESSES
+from ..gateway_addresses import WATCH_MESH_ENTRY, peers_through_gateways
+
+
+def stream_routes(state: State) -> Read[pb.MeshGateway]:
+    """Only the fields `servers` and `tunnels`."""
+    made = pb.MeshGateway()
+    if not (peers_through_gateways(state) and state.cluster):
+        return state.read(made, WATCH_MESH_ENTRY)
+    made.servers.sni = server_name(state.cluster.datacenter).lower()
+    for row in server_rows(state):
+        port, entry = row.meta.get(PEERING_META, ""), read_service(state, row.node, row.id).rows
+        if entry and port.isdecimal():
+            address = row.address or entry.node.address
+            made.servers.hops.add(address=address, port=int(port), healthy=entry.status != CRITICAL)
+    links = (it for it in (*state[PEER_LINKS].values(), *state[DELETED_LINKS].values()) if it.dials)
+    known = {address for it in links if it.may_connect for address in it.all_addresses}
+    for address in sorted(known | {it.address for it in state[TOKEN_ADDRESSES].values()}):
+        host, _, port = address.rpartition(":")
+        hop = pb.GatewayAddress(address=host.strip("[]"), port=int(port), healthy=True)
+        made.tunnels.add(sni=tunnel_name(address), hops=[hop])
+    keys = WATCH_MESH_ENTRY, WATCH_PEER_LINKS, WATCH_TOKEN_ADDRESSES, watch_service(SERVER_SERVICE)
+    return state.read(made, *keys)

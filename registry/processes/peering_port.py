@@ -1,0 +1,54 @@
+"""The port to which mesh gateways lead the servers of peers. It serves peering, and nothing else."""
+
+from collections.abc import Awaitable, Callable
+
+import structlog
+
+from weft.kernel.errors import PortTaken
+
+from ..audit.log import Audit
+from ..catalog.feature_level import PEERING_META
+from ..host import LOOPBACK
+from ..limits.guard import Limits
+from ..mesh.gateway_addresses import WATCH_MESH_ENTRY, peers_through_gateways
+from ..peering.links import PeerLinks
+from ..rpc.interceptor import Interceptor
+from ..rpc.peering import Peering
+from ..rpc.server import PeeringServer
+from .settings import ServerSettings
+
+log = structlog.get_logger(__name__)
+
+WAIT_S = 3600.0  # only a write matters
+
+
+class PeeringPort:
+    """Opens once `PeerThroughMeshGateways` is set, so that other clusters have no port to look after."""
+
+    def __init__(self, links: PeerLinks, settings: ServerSettings, audit: Audit) -> None:
+        self.meta: dict[str, str] = {}  # for the server's entry in the catalog
+        self._links = links
+        self._settings = settings
+        # Limits of its own, so that strangers cannot use up those of sidecars.
+        self._gate = Interceptor(audit, Limits(settings.limits, links.parts.clock.monotonic))
+        self._server: PeeringServer | None = None
+
+    async def open_when_needed(self, register: Callable[[], Awaitable[None]]) -> None:
+        parts, cluster = self._links.parts, self._settings.cluster
+        while not (peers_through_gateways(state := parts.log.view()) and parts.is_enabled):
+            await parts.log.wait((WATCH_MESH_ENTRY,), state.index, WAIT_S)
+        self._server = server = PeeringServer(Peering(self._links), self._gate)
+        host = cluster.client_address if cluster else LOOPBACK
+        try:
+            port = server.bind(host, self._settings.peering_port, parts.tls.credentials())
+        except PortTaken as error:  # gateways find the port in the catalog, so only a firewall can mind
+            port = server.bind(host, 0, parts.tls.credentials())
+            log.warning("the peering port is a free one instead", port=port, reason=str(error))
+        await server.start()
+        log.info("mesh gateways can lead peers to this server", port=port)
+        self.meta = {PEERING_META: str(port)}
+        await register()
+
+    async def close(self) -> None:
+        if self._server:
+            await self._server.close()
