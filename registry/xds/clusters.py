@@ -12,17 +12,17 @@ from weft.pb.vendor.envoy.v3.cluster_pb2 import (
     Cluster,
     LoadBalancingPolicy,
     OutlierDetection,
-    UpstreamConnectionOptions,
 )
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment, Endpoint
 from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
 from weft.proxy_rules.targets import PENDING_DEFAULT, RING_POINTS_MAX
 
 from ..catalog.rules import is_ip
+from ..discovery_chain.chain import CONNECT_TIMEOUT_MS
 from ..mesh.targets import EJECTION_FAILURES, NEVER
-from . import tls
+from . import keep_alives, tls
 from .context import Context
-from .endpoints import HASHING, Host, assignment, hosts_of, with_failover
+from .endpoints import HASHING, Host, assignment, has_names, hosts_of, is_stale, with_failover
 from .messages import ADS, NO_TIMEOUT, address, duration, extension, packed, uint
 from .names import APP_CLUSTER, APP_HTTP2_CLUSTER
 from .planes import Plane
@@ -31,17 +31,13 @@ CONNECTION_MS_MAX = 30 * 60_000  # Envoy checks a certificate only in the handsh
 HEADERS_MAX = 2048  # the sidecar limits only their size; Envoy's default is 100
 UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
 WINDOW_BYTES_MAX = 2**31 - 1  # of a connection: two paused streams would use up Envoy's default
-KEEPALIVE_S, PROBE_S, PROBES = 60, 10, 9  # of TCP: they find a vanished peer where nothing is sent
+STALE_CHECK_MS = 2000  # between two handshakes with the hosts of a stale import, and for each
 # The sidecar's defaults, where those of xDS differ.
 EJECTED_PERCENT = 50
 CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
 
 _ROUND_ROBIN = extension("load_balancing_policies.round_robin.v3.RoundRobin")
-_KEEPALIVE = UpstreamConnectionOptions(
-    tcp_keepalive=core_pb2.TcpKeepalive(
-        keepalive_time=uint(KEEPALIVE_S), keepalive_interval=uint(PROBE_S), keepalive_probes=uint(PROBES)
-    )
-)
+_KEEPALIVE = keep_alives.tcp_probes(60, 10, 9)  # to the application
 _POLICIES = {
     pb.Target.BALANCE_ROUND_ROBIN: Cluster.ROUND_ROBIN,
     pb.Target.BALANCE_RANDOM: Cluster.RANDOM,
@@ -64,14 +60,17 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
             cluster = _envoy_cluster(context, target, hosts, retries.get(target.id))
         else:
             cluster = _grpc_cluster(context, target, hosts)
-        endpoints = assignment(context, target, hosts)
-        if all(is_ip(it.endpoint.address) for it in hosts):
+        # Envoy checks the hosts of a new cluster before it uses the cluster. New hosts from EDS begin sick.
+        is_inline = has_names(hosts) or bool(cluster.health_checks and any(it.endpoint.sni for it in hosts))
+        endpoints = assignment(context, target, hosts, is_inline=is_inline)
+        if is_inline:
+            cluster.load_assignment.CopyFrom(endpoints)
+        else:
             cluster.type = Cluster.EDS
             cluster.eds_cluster_config.eds_config.CopyFrom(ADS)
             yield endpoints
-        else:
+        if has_names(hosts):
             _resolve_names(cluster)
-            cluster.load_assignment.CopyFrom(endpoints)
         yield cluster
 
 
@@ -110,6 +109,9 @@ def _resolve_names(cluster: Cluster) -> None:
 def _envoy_cluster(
     context: Context, target: pb.Target, hosts: Sequence[Host], retry: pb.RetryPolicy | None
 ) -> Cluster:
+    members = with_failover(context, target)
+    silence_ms = keep_alives.silence_ms(context, members)
+    third_s = min(silence_ms // 3000, 3600)
     made = Cluster(
         name=target.id,
         connect_timeout=duration(target.connect_timeout_ms),
@@ -120,15 +122,22 @@ def _envoy_cluster(
         ),
         circuit_breakers=_breakers(target, retry),
         outlier_detection=_ejection(target, len(hosts)),
-        typed_extension_protocol_options=_protocol(http2=True, in_mesh=True),
-        upstream_connection_options=_KEEPALIVE,
+        typed_extension_protocol_options=_protocol(
+            http2=True, in_mesh=True, pings=keep_alives.pings(context, members)
+        ),
+        upstream_connection_options=keep_alives.tcp_probes(third_s, max(1, third_s // 5), 10),
+        upstream_bind_config=keep_alives.tcp_deadline(silence_ms),
         transport_socket=tls.envoy_client(target),
         health_checks=[_health_check(target)] if target.HasField("health_check") else [],
         ignore_health_on_host_removal=True,
     )
+    if is_stale(context, target):
+        made.outlier_detection.max_ejection_percent.value = 100  # the gateway's choice takes over
+        if not made.health_checks:
+            made.health_checks.append(_handshakes(target))
     others = {it.handshake: it for it in hosts if it.handshake != target.spiffe_id}
     for name, host in sorted(others.items()):
-        socket = tls.envoy_client(host.target, host.endpoint.sni)
+        socket = tls.envoy_client(host.target, names_host=bool(host.endpoint.sni))
         made.transport_socket_matches.add(name=name, match=host.label, transport_socket=socket)
     slow_start = Cluster.SlowStartConfig(slow_start_window=duration(target.slow_start_ms))
     if made.lb_policy == Cluster.LEAST_REQUEST:
@@ -143,13 +152,17 @@ def _envoy_cluster(
     return made
 
 
-def _protocol(*, http2: bool, in_mesh: bool, idle_ms: int = 0) -> dict[str, Any]:
+def _protocol(
+    *, http2: bool, in_mesh: bool, idle_ms: int = 0, pings: core_pb2.KeepaliveSettings | None = None
+) -> dict[str, Any]:
     """`idle_ms` is for a connection without requests; 0 is Envoy's hour."""
     options = upstream_http_pb2.HttpProtocolOptions()
     common, version = options.common_http_protocol_options, options.explicit_http_config
     common.max_headers_count.value = HEADERS_MAX
     if idle_ms:
         common.idle_timeout.FromMilliseconds(idle_ms)
+    if pings:
+        version.http2_protocol_options.connection_keepalive.CopyFrom(pings)
     if http2:
         version.http2_protocol_options.allow_connect = in_mesh
         version.http2_protocol_options.initial_connection_window_size.value = WINDOW_BYTES_MAX
@@ -158,6 +171,19 @@ def _protocol(*, http2: bool, in_mesh: bool, idle_ms: int = 0) -> dict[str, Any]
     if in_mesh:
         common.max_connection_duration.FromMilliseconds(CONNECTION_MS_MAX)
     return {options.DESCRIPTOR.full_name: packed(options)}
+
+
+def _handshakes(target: pb.Target) -> core_pb2.HealthCheck:
+    """They tell a site that is gone from one whose stream alone is cut, and find instances that have left."""
+    is_default = target.connect_timeout_ms in (0, CONNECT_TIMEOUT_MS)
+    return core_pb2.HealthCheck(
+        interval=duration(STALE_CHECK_MS),
+        no_traffic_interval=duration(STALE_CHECK_MS),
+        timeout=duration(STALE_CHECK_MS if is_default else target.connect_timeout_ms),
+        unhealthy_threshold=uint(2),
+        healthy_threshold=uint(1),
+        tcp_health_check=core_pb2.HealthCheck.TcpHealthCheck(),
+    )
 
 
 def _health_check(target: pb.Target) -> core_pb2.HealthCheck:

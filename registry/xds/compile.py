@@ -43,7 +43,7 @@ def compile_xds(
     context.note_ignored(
         f"service {proxy.service}",
         HealthChecks=proxy.app_checks,
-        KeepAliveTimeout=proxy.keep_alive_timeout_ms,
+        KeepAliveTimeout=proxy.keep_alive_timeout_ms and not context.is_envoy,
         MaxBufferedMB=proxy.max_buffered_mb,
         AccessLogs=telemetry.access_log_ppm or telemetry.access_log_errors,
         Tracing=telemetry.otlp_endpoint,

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from hashlib import blake2b
-from itertools import cycle
+from ipaddress import IPv4Address
 from typing import NamedTuple
 
 from google.protobuf.struct_pb2 import Struct, Value
@@ -11,6 +11,7 @@ from google.protobuf.struct_pb2 import Struct, Value
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3 import core_pb2
 from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment, Endpoint, LbEndpoint
+from weft.proxy_rules.targets import STAND_INS, gateway_replicas
 
 from ..catalog.rules import is_ip
 from .context import Context
@@ -19,19 +20,33 @@ from .messages import address, uint
 HASHING = (pb.Target.BALANCE_RING_HASH, pb.Target.BALANCE_MAGLEV)
 # Envoy multiplies a priority's share of healthy endpoints by this percentage.
 PROPORTIONAL, UNTIL_THE_LAST = 100, 1_000_000
+ANYWHERE = 3  # the distance of an instance that the peer's gateway chooses
+PATHS_MAX = 2  # hosts for one instance, where a host can use only one gateway
+DIALS_MAX = 4  # addresses that one connection tries
+_MULTICAST = IPv4Address("225.0.0.0")
 
 
 class Host(NamedTuple):
-    """An address that a cluster dials."""
+    """What a cluster balances over. With `gateways`, Envoy dials those instead of the endpoint."""
 
     target: pb.Target
     endpoint: pb.Endpoint
     rank: tuple[int, int]  # the target's place in the fail-over list, then the distance
+    gateways: tuple[pb.GatewayAddress, ...] = ()
+
+    @property
+    def dialled(self) -> Sequence[pb.Endpoint | pb.GatewayAddress]:
+        """Envoy races them, as RFC 8305 says."""
+        return self.gateways or (self.endpoint,)
+
+    @property
+    def key(self) -> tuple[str, int, str]:
+        return self.dialled[0].address, self.dialled[0].port, self.endpoint.sni
 
     @property
     def handshake(self) -> str:
         """Hosts with the same text share their TLS settings."""
-        return f"{self.target.spiffe_id} {self.endpoint.sni}".rstrip()
+        return f"{self.target.spiffe_id} by name" if self.endpoint.sni else self.target.spiffe_id
 
     @property
     def label(self) -> Struct:
@@ -44,19 +59,32 @@ def with_failover(context: Context, target: pb.Target) -> list[pb.Target]:
 
 
 def hosts_of(context: Context, target: pb.Target) -> list[Host]:
-    """A cluster may hold an address only once. Its first healthy use wins."""
-    hosts = [
-        Host(member, endpoint, (at, _distance(context.proxy.locality, member, endpoint)))
-        for at, member in enumerate(with_failover(context, target))
-        for endpoint in (_for_envoy if context.is_envoy else _for_grpc)(context, member)
-    ]
-    unique: dict[tuple[str, int], Host] = {}
+    """A cluster may hold an instance only once. Its first healthy use wins."""
+    hosts: list[Host] = []
+    for at, member in enumerate(with_failover(context, target)):
+        said = context.endpoints[member.id]
+        endpoints = said.endpoints if context.is_envoy else _for_grpc(context, member)
+        own = [Host(member, it, (at, _distance(context.proxy.locality, member, it))) for it in endpoints]
+        if context.is_envoy and said.gateways:
+            own += _stand_ins(member, said, at)
+            own = list(_through_gateways(own, said, is_racing=_may_race(context, target)))
+        hosts += own
+    unique: dict[object, Host] = {}
     for host in sorted(hosts, key=lambda it: not it.endpoint.healthy):
-        if "%" in host.endpoint.address:  # Envoy would refuse the whole list
+        if any("%" in it.address for it in host.dialled):  # Envoy would refuse the whole list
             context.note(f"target {host.target.id}", "leaves out instances whose IPv6 address has a zone")
             continue
-        unique.setdefault((host.endpoint.address, host.endpoint.port), host)
+        unique.setdefault((host.key, host.rank[1] == ANYWHERE and host.endpoint.instance_key), host)
     return list(unique.values())
+
+
+def is_stale(context: Context, target: pb.Target) -> bool:
+    """Whether the registry has lost sight of some of the cluster's hosts."""
+    return any(context.endpoints[it.id].is_stale for it in with_failover(context, target))
+
+
+def has_names(hosts: Sequence[Host]) -> bool:
+    return not all(is_ip(it.address) for host in hosts for it in host.dialled)
 
 
 def _distance(here: pb.Locality, target: pb.Target, endpoint: pb.Endpoint) -> int:
@@ -65,24 +93,35 @@ def _distance(here: pb.Locality, target: pb.Target, endpoint: pb.Endpoint) -> in
     return 1 if endpoint.locality.region == here.region else 2
 
 
-def _for_envoy(context: Context, target: pb.Target) -> Iterator[pb.Endpoint]:
-    """The SNI names an instance to a gateway, and Envoy has one SNI for each address.
+def _may_race(context: Context, target: pb.Target) -> bool:
+    """A health check dials one address, and so does each host of a cluster that resolves names."""
+    said = [context.endpoints[it.id] for it in with_failover(context, target)]
+    has_checks = target.HasField("health_check") or is_stale(context, target)
+    return not has_checks and all(is_ip(it.address) for one in said for it in one.gateways or one.endpoints)
 
-    So each gateway leads to one instance. A rendezvous hash spreads the callers over the instances.
-    """
-    said = context.endpoints[target.id]
-    if not said.gateways:
-        yield from said.endpoints
-        return
-    caller = context.proxy.instance_key
-    healthy = [it for it in said.endpoints if it.healthy]
-    healthy.sort(key=lambda it: blake2b(f"{caller} {it.instance_key}".encode()).digest())
-    if len(healthy) > len(said.gateways):
-        context.note(f"target {target.id}", "uses only one instance for each mesh gateway")
-    for gateway, instance in zip(said.gateways, cycle(healthy)):
-        yield pb.Endpoint(
-            address=gateway.address, port=gateway.port, healthy=gateway.healthy, sni=instance.sni
-        )
+
+def _stand_ins(target: pb.Target, said: pb.Endpoints, at: int) -> list[Host]:
+    """They take the share of the instances that a stale import lists in vain (trap 39)."""
+    keys = range(STAND_INS if said.is_stale else 0)
+    made = (pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=said.target_sni) for it in keys)
+    return [Host(target, it, (at, ANYWHERE)) for it in made]
+
+
+def _through_gateways(hosts: list[Host], said: pb.Endpoints, *, is_racing: bool) -> Iterator[Host]:
+    """The instances take turns at the gateway that they dial first."""
+    usable = [it for it in said.gateways if it.healthy] or list(said.gateways)
+    again = [it for it in usable if it.is_shared] * DIALS_MAX  # a load balancer may choose another replica
+    for host in hosts:
+        turn = _number(host.endpoint.instance_key) % len(usable)
+        ordered = usable[turn:] + usable[:turn]
+        if is_racing:
+            yield host._replace(gateways=(*ordered, *again)[:DIALS_MAX])
+        else:
+            yield from (host._replace(gateways=(it,)) for it in ordered[:PATHS_MAX])
+
+
+def _number(text: str) -> int:
+    return int.from_bytes(blake2b(text.encode(), digest_size=5).digest())
 
 
 def _for_grpc(context: Context, target: pb.Target) -> Iterator[pb.Endpoint]:
@@ -97,12 +136,15 @@ def _for_grpc(context: Context, target: pb.Target) -> Iterator[pb.Endpoint]:
             yield endpoint
 
 
-def assignment(context: Context, target: pb.Target, hosts: Sequence[Host]) -> ClusterLoadAssignment:
+def assignment(
+    context: Context, target: pb.Target, hosts: Sequence[Host], *, is_inline: bool
+) -> ClusterLoadAssignment:
     """gRPC weighs endpoints only on a ring. Otherwise, the endpoints of each weight form a locality."""
     by_weight = not context.is_envoy and target.balance not in HASHING
     groups = defaultdict(list)
     for host in hosts:
-        groups[host.rank, host.endpoint.weight if by_weight else 0].append(_endpoint(context, target, host))
+        made_for_host = _endpoint(context, target, host, is_inline)
+        groups[host.rank, host.endpoint.weight if by_weight else 0].append(made_for_host)
     priorities = sorted({rank for rank, _ in groups})
     made = ClusterLoadAssignment(cluster_name=target.id)
     made.policy.overprovisioning_factor.value = (
@@ -118,13 +160,32 @@ def assignment(context: Context, target: pb.Target, hosts: Sequence[Host]) -> Cl
     return made
 
 
-def _endpoint(context: Context, target: pb.Target, host: Host) -> LbEndpoint:
+def _endpoint(context: Context, target: pb.Target, host: Host, is_inline: bool) -> LbEndpoint:
     said = host.endpoint
     made = LbEndpoint(
-        endpoint=Endpoint(address=address(said.address, said.port)),
+        endpoint=Endpoint(address=address(host.dialled[0].address, host.dialled[0].port), hostname=said.sni),
         health_status=core_pb2.HEALTHY if said.healthy else core_pb2.UNHEALTHY,
         load_balancing_weight=uint(said.weight),
     )
     if context.is_envoy and host.handshake != target.spiffe_id:
         made.metadata.filter_metadata["envoy.transport_socket_match"].CopyFrom(host.label)
+    if said.sni:
+        _tell_apart(made, host, context.endpoints[host.target.id], is_inline)
+    if is_stale(context, target) and not target.HasField("health_check"):
+        made.endpoint.health_check_config.disable_active_health_check = not host.gateways
     return made
+
+
+def _tell_apart(made: LbEndpoint, host: Host, said: pb.Endpoints, is_inline: bool) -> None:
+    """EDS keeps one host for each address, but many instances share the address of a gateway.
+
+    So the host gets a multicast address of its own. The kernel refuses TCP to it without a packet, and
+    Envoy goes on to the real addresses. When a gateway leaves, the host changes, and Envoy reconnects.
+    """
+    name = f"{host.endpoint.instance_key} {host.endpoint.sni}"
+    number = _number(f"{name} {host.key} {sorted(gateway_replicas(said))}")
+    made.metadata.filter_metadata["envoy.lb"].update({"hash_key": name, "path": f"{number:x}"})
+    if not is_inline:
+        made.endpoint.address.CopyFrom(address(str(_MULTICAST + (number >> 15)), 1 + (number & 0x7FFF)))
+        for it in host.dialled:
+            made.endpoint.additional_addresses.add(address=address(it.address, it.port))

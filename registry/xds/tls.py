@@ -31,8 +31,11 @@ def envoy_server() -> TransportSocket:
     )
 
 
-def envoy_client(target: pb.Target, sni: str = "") -> TransportSocket:
-    """Accepts only the target's identity, under the roots of its own trust domain (trap 8)."""
+def envoy_client(target: pb.Target, *, names_host: bool = False) -> TransportSocket:
+    """Accepts only the target's identity, under the roots of its own trust domain (trap 8).
+
+    With `names_host`, the SNI is the `hostname` of each endpoint.
+    """
     common = _envoy_common()
     validation = common.combined_validation_context
     validation.validation_context_sds_secret_config.CopyFrom(_secret(roots_secret(target.trust_domain)))
@@ -40,7 +43,9 @@ def envoy_client(target: pb.Target, sni: str = "") -> TransportSocket:
         san_type="URI", matcher=StringMatcher(exact=target.spiffe_id)
     )
     return _socket(
-        tls_pb2.UpstreamTlsContext(common_tls_context=common, sni=sni, max_session_keys=UInt32Value())
+        tls_pb2.UpstreamTlsContext(
+            common_tls_context=common, auto_host_sni=names_host, max_session_keys=UInt32Value()
+        )
     )
 
 

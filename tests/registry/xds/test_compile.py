@@ -40,11 +40,23 @@ def policies(made):
     return RBACPerRoute.FromString(host.typed_per_filter_config[INTENTIONS].value).rbac.rules.policies
 
 
+def cluster_of(made, target):
+    return Cluster.FromString(made.resources[CLUSTER][target])
+
+
+def endpoints_of(made, target):
+    """With their priorities, from EDS or from the cluster itself."""
+    said = made.resources[ENDPOINTS].get(target)
+    found = ClusterLoadAssignment.FromString(said) if said else cluster_of(made, target).load_assignment
+    return [(it.priority, at.endpoint) for it in found.endpoints for at in it.lb_endpoints]
+
+
+def dialled(endpoint):
+    return [it.address.socket_address.address for it in endpoint.additional_addresses or [endpoint]]
+
+
 def hosts(made, target):
-    groups = ClusterLoadAssignment.FromString(made.resources[ENDPOINTS][target]).endpoints
-    return [
-        (it.priority, at.endpoint.address.socket_address.address) for it in groups for at in it.lb_endpoints
-    ]
+    return [(priority, dialled(it)[0]) for priority, it in endpoints_of(made, target)]
 
 
 def said(made):
@@ -153,14 +165,15 @@ def test_envoy_fails_over_to_a_peer_through_its_gateway_and_under_its_roots():
     east.sync(west)
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
     made = xds(east)
-    assert hosts(made, HOME) == [(0, "10.1.0.1"), (0, "10.1.0.2"), (1, "10.2.0.1")]
+    assert hosts(made, HOME) == [(0, "10.1.0.1"), (0, "10.1.0.2"), (1, "10.2.0.1"), (1, "10.2.0.1")]
     (abroad,) = Cluster.FromString(made.resources[CLUSTER][HOME]).transport_socket_matches
     tls = UpstreamTlsContext.FromString(abroad.transport_socket.typed_config.value)
     validation = tls.common_tls_context.combined_validation_context
     (name,) = validation.default_validation_context.match_typed_subject_alt_names
     assert name.matcher.exact == "spiffe://west.consul/ns/default/dc/dc1/svc/orders"
     assert validation.validation_context_sds_secret_config.name == "roots/west.consul"
-    assert tls.sni in {it.sni for it in compiled(east.world)[f"endpoints/{WEST}"].endpoints.endpoints}
+    names = {it.sni for it in compiled(east.world)[f"endpoints/{WEST}"].endpoints.endpoints}
+    assert tls.auto_host_sni and {it.hostname for at, it in endpoints_of(made, HOME) if at} == names
     assert hosts(xds(east, Plane.GRPC_GO), HOME) == hosts(made, HOME)[:2]
 
 

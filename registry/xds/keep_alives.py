@@ -1,0 +1,47 @@
+"""How Envoy finds a dead connection to another proxy, as soon as Weft's sidecar would."""
+
+from collections.abc import Sequence
+
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+from weft.pb.vendor.envoy.v3 import core_pb2
+from weft.pb.vendor.envoy.v3.cluster_pb2 import UpstreamConnectionOptions
+from weft.proxy_rules.inbound import SILENCE_MS_DEFAULT
+from weft.proxy_rules.routes import targets_of
+
+from .context import Context
+from .messages import duration, uint
+
+PEER_SILENCE_MS = 6000  # Envoy cannot move new calls to another connection, and keep the old one
+_IPPROTO_TCP, _TCP_USER_TIMEOUT = 6, 18  # of Linux
+_MAY_BE_GRPC = (pb.PROTOCOL_GRPC, pb.PROTOCOL_HTTP2)
+
+
+def silence_ms(context: Context, members: Sequence[pb.Target]) -> int:
+    """`members` are a target and its fail-over targets, which share one cluster."""
+    has_peer = any(it.peer for it in members)
+    return context.proxy.keep_alive_timeout_ms or (PEER_SILENCE_MS if has_peer else SILENCE_MS_DEFAULT)
+
+
+def pings(context: Context, members: Sequence[pb.Target]) -> core_pb2.KeepaliveSettings | None:
+    """They pass gateways, and find a process that hangs. A gRPC server without a proxy would end a quiet
+    connection after three of them (gRFC A8). Only our own cluster has such servers for us."""
+    if any(not it.peer and context.endpoints[it.id].endpoints for it in members):
+        for upstream in context.upstreams.values():
+            named = {it for route in upstream.routes for it in targets_of(route)}
+            if upstream.protocol in _MAY_BE_GRPC and members[0].id in named:
+                return None
+    most_ms = silence_ms(context, members)
+    return core_pb2.KeepaliveSettings(interval=duration(most_ms // 3), timeout=duration(most_ms * 2 // 3))
+
+
+def tcp_probes(idle_s: int, interval_s: int, count: int) -> UpstreamConnectionOptions:
+    probes = core_pb2.TcpKeepalive(
+        keepalive_time=uint(idle_s), keepalive_interval=uint(interval_s), keepalive_probes=uint(count)
+    )
+    return UpstreamConnectionOptions(tcp_keepalive=probes)
+
+
+def tcp_deadline(most_ms: int) -> core_pb2.BindConfig:
+    """For bytes that nobody acknowledges. The kernel sends no probes while such bytes wait."""
+    option = core_pb2.SocketOption(level=_IPPROTO_TCP, name=_TCP_USER_TIMEOUT, int_value=most_ms)
+    return core_pb2.BindConfig(socket_options=[option])
