@@ -98,7 +98,7 @@ def egress_document(gateway: str, linked: LinkedService) -> Json:
 def relay_document(role: MeshGateway, destination: str) -> Json:
     """Of a connection to a mesh gateway: from inside for a peer's service, and from outside for ours."""
     peer = split_qualified(destination)[1]
-    routes = role.peers if peer else role.instances
+    routes = role.peers if peer else role.ours
     ours = [it for it in routes.values() if it.destination == (peer or destination)]
     hops = sorted({(hop.address.host, hop.address.port, hop.healthy) for it in ours for hop in it.hops})
     trouble = ""
@@ -107,7 +107,7 @@ def relay_document(role: MeshGateway, destination: str) -> Json:
     elif peer and not hops:
         trouble = f"{peer} has no mesh gateway; run `weft gateway mesh` there"
     elif not peer and role.outside is None:
-        trouble = "it has no outside listener; start it with --wan-address"
+        trouble = "it has no outside listener; end its maintenance, or start it with --wan-address"
     elif not peer and destination not in role.exported:
         trouble = f"{destination} is not exported to an established peer; add it to exported-services"
     elif not hops:
