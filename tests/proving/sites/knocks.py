@@ -41,7 +41,7 @@ def at_the_gateway(address: str, barred: dict[str, str], exported: str) -> Itera
     for what, data in (knocks | {what: _hello(sni) for what, sni in barred.items()}).items():
         with _connect(address) as connection:
             if (answer := _answer(connection, data)) and not (answer[:1] == ALERT and len(answer) == 7):
-                yield f"{what} got {answer[:40]!r}"
+                yield f"{what} got an answer that begins with {answer[:3]!r}"
     if exported:
         with _connect(address) as connection:
             if _answer(connection, _hello(exported))[:1] != HANDSHAKE:

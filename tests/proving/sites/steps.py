@@ -11,6 +11,7 @@ from tests.e2e.peering.sites import each, wait
 from tests.proving.client import CALLS_PER_S
 from tests.proving.sites.ground import (
     DRAIN_TIMEOUT_S,
+    OPEN_PORT,
     PEERING_PORT,
     UNEXPORTED,
     WEST_NAME,
@@ -106,13 +107,11 @@ def knock(run: Run) -> None:
             "the SNI of an unexported instance": _sni(site, UNEXPORTED),
             "the SNI of another site's instance": _sni(north if site is west else west),
         }
-        plan = {"address": site.wan_address, "barred": barred, "token": site.token}
-        plan["exported"] = _sni(site) if site.instances else ""
-        said = visitor.gateways[0].run(
-            f"python -m tests.proving.sites.knocks {shlex.quote(json.dumps(plan))}"
-        )
-        for text in said.splitlines():
-            run.find(f"at {site.name}, {text}")
+        plan = {"barred": barred, "exported": _sni(site) if site.instances else "", "token": site.token}
+        for address in site.addresses:
+            told = shlex.quote(json.dumps(plan | {"address": f"{address}:{OPEN_PORT}"}))
+            for text in visitor.gateways[0].run(f"python -m tests.proving.sites.knocks {told}").splitlines():
+                run.find(f"at {address} of {site.name}, {text}")
 
 
 def _sni(site: Site, instance: str = "") -> str:
