@@ -1,0 +1,23 @@
+"""The short chain of CI. Its seed draws short faults."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from tests.proving.sites.__main__ import PROGRAMS
+from tests.support.sources import PROJECT
+
+pytestmark = [pytest.mark.long, pytest.mark.alone, *map(pytest.mark.peer, PROGRAMS)]
+STEPS = "knock,forget-flows-east,drain-west,replace-unheard,lose-west"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="hosts of their own need root")
+def test_all_judges_are_content() -> None:
+    command = [sys.executable, "-m", "tests.proving.sites", "--seed=37", f"--steps={STEPS}"]
+    with subprocess.Popen(command, cwd=PROJECT) as run:
+        try:
+            assert run.wait() == 0
+        finally:
+            run.terminate()  # it ends its hosts
