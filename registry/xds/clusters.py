@@ -31,7 +31,8 @@ CONNECTION_MS_MAX = 30 * 60_000  # Envoy checks a certificate only in the handsh
 HEADERS_MAX = 2048  # the sidecar limits only their size; Envoy's default is 100
 UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
 WINDOW_BYTES_MAX = 2**31 - 1  # of a connection: two paused streams would use up Envoy's default
-STALE_CHECK_MS = 2000  # between two handshakes with the hosts of a stale import, and for each
+# Handshakes with the hosts of a stale import. Two that fail take less than 10 s.
+STALE_INTERVAL_MS, STALE_TIMEOUT_MS, STALE_AGAIN_MS, STALE_UNUSED_MS = 4000, 2000, 250, 15_000
 # The sidecar's defaults, where those of xDS differ.
 EJECTED_PERCENT = 50
 CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
@@ -177,9 +178,10 @@ def _handshakes(target: pb.Target) -> core_pb2.HealthCheck:
     """They tell a site that is gone from one whose stream alone is cut, and find instances that have left."""
     is_default = target.connect_timeout_ms in (0, CONNECT_TIMEOUT_MS)
     return core_pb2.HealthCheck(
-        interval=duration(STALE_CHECK_MS),
-        no_traffic_interval=duration(STALE_CHECK_MS),
-        timeout=duration(STALE_CHECK_MS if is_default else target.connect_timeout_ms),
+        interval=duration(STALE_INTERVAL_MS),
+        no_traffic_interval=duration(STALE_UNUSED_MS),
+        unhealthy_edge_interval=duration(STALE_AGAIN_MS),
+        timeout=duration(STALE_TIMEOUT_MS if is_default else target.connect_timeout_ms),
         unhealthy_threshold=uint(2),
         healthy_threshold=uint(1),
         tcp_health_check=core_pb2.HealthCheck.TcpHealthCheck(),

@@ -22,6 +22,7 @@ HASHING = (pb.Target.BALANCE_RING_HASH, pb.Target.BALANCE_MAGLEV)
 PROPORTIONAL, UNTIL_THE_LAST = 100, 1_000_000
 ANYWHERE = 3  # the distance of an instance that the peer's gateway chooses
 PATHS_MAX = 2  # hosts for one instance, where a host can use only one gateway
+CHECKED_MAX = 8  # instances of a stale import that one Envoy keeps
 DIALS_MAX = 4  # addresses that one connection tries
 _MULTICAST = IPv4Address("225.0.0.0")
 
@@ -66,7 +67,8 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
         endpoints = said.endpoints if context.is_envoy else _for_grpc(context, member)
         own = [Host(member, it, (at, _distance(context.proxy.locality, member, it))) for it in endpoints]
         if context.is_envoy and said.gateways:
-            own += _stand_ins(member, said, at)
+            if said.is_stale:
+                own = _some(own, context.proxy.instance_key) + _stand_ins(member, said, at)
             own = list(_through_gateways(own, said, is_racing=_may_race(context, target)))
         hosts += own
     unique: dict[object, Host] = {}
@@ -100,9 +102,14 @@ def _may_race(context: Context, target: pb.Target) -> bool:
     return not has_checks and all(is_ip(it.address) for one in said for it in one.gateways or one.endpoints)
 
 
+def _some(hosts: list[Host], caller: str) -> list[Host]:
+    """Each check costs the gateways a connection. A rendezvous hash spreads the callers over the hosts."""
+    return sorted(hosts, key=lambda it: _number(f"{caller} {it.endpoint.instance_key}"))[:CHECKED_MAX]
+
+
 def _stand_ins(target: pb.Target, said: pb.Endpoints, at: int) -> list[Host]:
     """They take the share of the instances that a stale import lists in vain (trap 39)."""
-    keys = range(STAND_INS if said.is_stale else 0)
+    keys = range(STAND_INS)
     made = (pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=said.target_sni) for it in keys)
     return [Host(target, it, (at, ANYWHERE)) for it in made]
 
@@ -172,7 +179,8 @@ def _endpoint(context: Context, target: pb.Target, host: Host, is_inline: bool) 
     if said.sni:
         _tell_apart(made, host, context.endpoints[host.target.id], is_inline)
     if is_stale(context, target) and not target.HasField("health_check"):
-        made.endpoint.health_check_config.disable_active_health_check = not host.gateways
+        is_doubted = context.endpoints[host.target.id].is_stale
+        made.endpoint.health_check_config.disable_active_health_check = not is_doubted
     return made
 
 

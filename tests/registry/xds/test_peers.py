@@ -4,6 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from registry.xds.endpoints import CHECKED_MAX
 from registry.xds.names import CLUSTER
 from tests.registry.mesh.clusters import HOME, WEST, Site, joined
 from tests.registry.mesh.test_entries import _instance
@@ -85,6 +86,11 @@ def test_trap_39_only_a_stale_import_is_checked_and_falls_back_to_the_target():
     assert {at for at, it in found if it.hostname == any_name} == {2}
     assert {at for at, it in found if it.health_check_config.disable_active_health_check} == {0}
     assert cluster_of(made, HOME).health_checks[0].HasField("tcp_health_check")
+    for number in range(10, 40):
+        _instance(west.world, "orders", number)
+    east.sync(west)
+    east.lose(west)
+    assert len([at for at, _ in endpoints_of(xds(east), HOME) if at == 1]) == CHECKED_MAX
 
 
 @pytest.mark.parametrize(
