@@ -1,4 +1,4 @@
-# Adds Grafana with Weft's dashboards to the clusters of compose.yaml, at http://127.0.0.1:3000:
+# Adds Grafana with Weft's dashboards to the cluster east of compose.yaml, at http://127.0.0.1:3000:
 #   docker compose -f compose.yaml -f compose.grafana.yaml up -d
 services:
   grafana:

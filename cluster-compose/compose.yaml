@@ -1,7 +1,7 @@
-# Two clusters, east and west, on separate networks. In this directory:
+# Two clusters, east and west, on separate networks. Only their mesh gateways share one. In this directory:
 #   docker build -t weft .. && docker compose up -d
 #   ./demo.sh
-# ../docs/operating/containers.md explains the parts.
+# README.md explains the parts.
 x-weft: &weft
   image: weft
   restart: unless-stopped
@@ -56,9 +56,11 @@ services:
     volumes: ["east-tokens:/var/lib/weft", "east-1:/first:ro", "./demo:/demo:ro", "./config:/config:ro"]
     restart: "no"
 
+  # The inside listener takes the address that reaches the servers, so it is not on wan.
   east-gateway:
     <<: *east-service
-    command: gateway mesh --wan-address link:9441 --wan-bind 0.0.0.0:8444 --ca-file /tokens/ca.pem --token-file /tokens/gateway.token
+    networks: [east, wan]
+    command: gateway mesh --wan-address east-gateway:8444 --wan-bind 0.0.0.0:8444 --ca-file /tokens/ca.pem --token-file /tokens/gateway.token
     volumes: ["east-tokens:/tokens:ro"]
     depends_on: {east-setup: {condition: service_completed_successfully}}
 
@@ -103,7 +105,8 @@ services:
 
   west-gateway:
     <<: *west-service
-    command: gateway mesh --wan-address link:9442 --wan-bind 0.0.0.0:8444 --ca-file /tokens/ca.pem --token-file /tokens/gateway.token
+    networks: [west, wan]
+    command: gateway mesh --wan-address west-gateway:8444 --wan-bind 0.0.0.0:8444 --ca-file /tokens/ca.pem --token-file /tokens/gateway.token
     volumes: ["west-tokens:/tokens:ro"]
     depends_on: {west-setup: {condition: service_completed_successfully}}
 
@@ -116,32 +119,25 @@ services:
     command: run --service web --port 9000 --upstream orders=9002 --upstream orders@east=9003 -- python /srv/web.py
     ports: ["127.0.0.1:8082:9000"]
 
-  # The only way between the clusters: a port for each mesh gateway, and one for west's servers.
-  link:
-    <<: *weft
-    networks: [east, west]
-    entrypoint: [python, /demo/link.py, 0.0.0.0]
-    command: 9441=east-gateway:8444 9442=west-gateway:8444 9502=west-1:8502,west-2:8502,west-3:8502
-    volumes: ["./demo:/demo:ro"]
-
+  # It watches east alone, because it cannot reach west.
   prometheus:
     image: prom/prometheus:v2.53.0
-    networks: [east, west]
+    networks: [east]
     user: "64321" # the owner of the tokens
     command: --config.file=/etc/prometheus/prometheus.yml --storage.tsdb.path=/tmp/data --storage.tsdb.retention.time=6h
     volumes:
       - ./prometheus.yml:/etc/prometheus/prometheus.yml:ro
       - ../monitoring/prometheus/rules.yml:/etc/prometheus/rules.yml:ro
       - east-tokens:/east:ro
-      - west-tokens:/west:ro
     tmpfs: ["/tmp:mode=1777"]
     ports: ["127.0.0.1:9090:9090"]
     restart: unless-stopped
-    depends_on:
-      east-setup: {condition: service_completed_successfully}
-      west-setup: {condition: service_completed_successfully}
+    depends_on: {east-setup: {condition: service_completed_successfully}}
 
-networks: {east: {}, west: {}}
+networks:
+  east: {}
+  west: {}
+  wan: {name: weft-demo-wan, internal: true} # demo.sh cuts the link by this name
 
 volumes:
   east-1: {}

@@ -57,11 +57,15 @@ fi
 await_page "east's web calls east's orders" '^200 .*east-v1' $EAST
 await_page "west's web calls west's orders" '^200 .*west-v1' $WEST
 await_page "east cannot call west yet" '^503 ' $EAST/peer
+await "east has a mesh gateway" mesh-gateway weft_in east catalog services
+await "west has a mesh gateway" mesh-gateway weft_in west catalog services
+prove_apart
 
 step "Join them with two commands"
-west weft peering invite east --address $WEST_SERVERS >"$WORK/east.token"
+west weft peering invite east >"$WORK/east.token"
 east weft peering accept - <"$WORK/east.token"
 await "west sees the peering too" ACTIVE weft_in west peering status
+await "the servers talk through both gateways" "$WEST_GATEWAY through our gateway" weft_in east peering status west
 
 step "Call across: an export, and an intention that names the peer"
 configure west config/export-to-east.hcl
@@ -123,7 +127,7 @@ stop_customer
 
 if [[ $PROMETHEUS ]]; then
   step "Ask Prometheus at $PROMETHEUS"
-  await "it scrapes six servers, both gateways and both sidecars of web" '"10"]' \
+  await "it scrapes east's three servers, its gateway and the sidecar of its web" '"5"]' \
     query 'sum(up{service!="orders"})'
   await "it has counted the calls that failed over to west" '"value"' \
     query 'weft_requests_total{datacenter="east", destination="orders", target=~".*west", status_class="2xx"} > 0'

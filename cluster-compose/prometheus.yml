@@ -10,11 +10,3 @@ scrape_configs:
         refresh_interval: 5s
         tls_config: {ca_file: /east/ca.pem}
         authorization: {type: Bearer, credentials_file: /east/metrics.token}
-  - job_name: west
-    tls_config: {ca_file: /west/ca.pem}
-    authorization: {type: Bearer, credentials_file: /west/metrics.token}
-    http_sd_configs:
-      - url: https://west-1:8501/v1/mesh/scrape-targets
-        refresh_interval: 5s
-        tls_config: {ca_file: /west/ca.pem}
-        authorization: {type: Bearer, credentials_file: /west/metrics.token}

@@ -1,10 +1,10 @@
 # How demo.sh runs the clusters as processes on Linux. containers.sh defines the same names.
-# East is on 127.0.0.1x, west on 127.0.0.2x. Applications and upstreams share 127.0.0.1, ports 18100 to 18229.
-LINK=127.0.0.30
+# East is on 127.0.0.1x, west on 127.0.0.2x, and the gateways' outside listeners on 127.0.0.3x.
+# Applications and upstreams share 127.0.0.1, ports 18100 to 18229.
 EAST=http://127.0.0.1:18100
 WEST=http://127.0.0.1:18200
 PROMETHEUS=
-WEST_SERVERS=$LINK:9502
+WEST_GATEWAY=127.0.0.32:8444
 declare -A NUMBER=([east]=1 [west]=2) PID=()
 
 command -v weft >/dev/null || fail "weft is not on the PATH: run 'make demo-clusters'"
@@ -56,15 +56,13 @@ complete_cluster() { # CLUSTER PEER
   mkdir "$tokens"
   as "$1" management sh demo/setup.sh "$keys" "$tokens" >/dev/null
   as "$1" services spawn "$1-gateway" weft gateway mesh --address "127.0.0.${n}4" \
-    --wan-address "$LINK:944$n" --wan-bind "127.0.0.${n}4:8444" --token-file "$tokens/gateway.token"
+    --wan-address "127.0.0.3$n:8444" --token-file "$tokens/gateway.token"
   as "$1" services spawn "$1-web" weft run --service web --port "18${n}00" --address "127.0.0.${n}5" \
     --upstream "orders=18${n}02" --upstream "orders@$2=18${n}03" \
     -- env BIND=127.0.0.1 "PORT=18${n}00" python3 shop/web.py
 }
 
 up() {
-  spawn link python3 demo/link.py $LINK 9441=127.0.0.14:8444 9442=127.0.0.24:8444 \
-    9502=127.0.0.21:8502,127.0.0.22:8502,127.0.0.23:8502
   server east 1 --init
   server west 1 --init
   complete_cluster east west
@@ -76,8 +74,10 @@ weft_in() { as "$1" management weft "${@:2}"; }
 kill_orders() { crash east-orders-6 east-orders-7; }
 start_orders() { orders east 6 v1 && orders east 7 v1; }
 start_orders_v2() { orders east 8 v2; }
-cut_link() { kill -STOP "${PID[link]}"; }
-heal_link() { kill -CONT "${PID[link]}"; }
+prove_apart() { say "Processes share one network. Only the demo in containers keeps the clusters apart."; }
+# Loopback has no cable to pull. A frozen gateway is as silent as a cut link.
+cut_link() { kill -STOP $(family west-gateway); }
+heal_link() { kill -CONT $(family west-gateway); }
 logs() { tail -n 12 "$WORK"/*.log; }
 
 memory_mib() {

@@ -22,6 +22,6 @@ token metrics 'peering = "read"
 agent_prefix "" { policy = "read" }
 service_prefix "" { policy = "read" }
 node_prefix "" { policy = "read" }'
-weft config write "$(dirname "$0")/../config/defaults.hcl"
+for entry in defaults mesh; do weft config write "$(dirname "$0")/../config/$entry.hcl"; done
 weft intention create --replace web orders
 cp "$keys/ca.pem" "$out/ca.pem"

@@ -7,6 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.support.clusters_demo import DEMO, tell
 from tests.support.servers import eventually
@@ -63,6 +64,14 @@ def test_a_wrong_option_gets_one_line(words: list[str]) -> None:
     (line,) = done.stderr.splitlines()
     assert (done.returncode, done.stdout) == (1, "")
     assert words[0] in line
+
+
+def test_only_the_gateways_share_a_network() -> None:
+    files = [yaml.safe_load((FOLDER / it).read_text()) for it in ("compose.yaml", "compose.grafana.yaml")]
+    networks = {name: it["networks"] for file in files for name, it in file["services"].items()}
+    assert networks.pop("east-gateway") == ["east", "wan"]
+    assert networks.pop("west-gateway") == ["west", "wan"]
+    assert networks == {name: ["west" if name.startswith("west-") else "east"] for name in networks}
 
 
 def test_a_service_takes_few_lines() -> None:

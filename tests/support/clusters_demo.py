@@ -32,6 +32,7 @@ def tell(command: list[str], folder: Path, steps: int) -> str:
     print(said, *(log.read_text() for log in folder.glob("*.log")))
     assert demo.returncode == 0, said[-2000:]
     assert len(re.findall(r"^\d\. ", said, re.MULTILINE)) == steps
+    assert "✓ the servers talk through both gateways" in said
     assert re.search(r"First call across clusters: \d+ s", said)
     (memory,) = re.findall(r"Memory of all \w+: (\d+) MiB", said)
     assert 0 < int(memory) < MEMORY_MIB_MAX

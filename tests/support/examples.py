@@ -11,6 +11,7 @@ from weft.cli import root
 PAGES = [
     *(PROJECT / f"{name}.md" for name in ("README", "ARCHITECTURE", "CONTRIBUTING", "SECURITY")),
     *sorted((PROJECT / "docs").rglob("*.md")),
+    PROJECT / "cluster-compose" / "README.md",
     PROJECT / "tests" / "FEATURES.md",
 ]
 WEFT = re.compile(r"^\s*(?:\$ )?(?:\.venv/bin/)?(weft (?:'[^'\n]*'|[^'|>&#\n])*)", re.M)

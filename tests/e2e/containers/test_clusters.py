@@ -25,4 +25,5 @@ def test_every_step_holds_and_nothing_is_left(
     before = held_by(engine)
     said = tell(engine.beside(DEMO, "--once", *options), tmp_path, steps=8)
     assert f"Cut the link for {cut_s} s" in said
+    assert "✓ a server of east does not" in said
     assert held_by(engine) == before
