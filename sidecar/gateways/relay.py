@@ -196,6 +196,7 @@ class Relay(_End):
         self._attempts.remove(attempt)
         if alert:
             self._alert = alert
+            self._untried = [it for it in self._untried if it != attempt.address]  # its balancer works
         else:
             self._router.suspect(attempt.address, self.destination)
         self._try_next()

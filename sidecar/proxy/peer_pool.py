@@ -183,6 +183,8 @@ class PeerPool(Pool):
                                 self._suspect(endpoint, overtaken)
                             return made
                         failures.append(made)
+                        if made.has_no_route:  # a replica has answered, so its load balancer works
+                            left = [it for it in left if it != address]
         except TimeoutError:
             where = self._named(next(iter(dials.values())))
             failures.append(_DialFailure(f"{where}: no answer in {self.connect_timeout_s:g} s"))

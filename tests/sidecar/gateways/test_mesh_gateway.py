@@ -187,9 +187,10 @@ async def test_the_instances_of_a_target_take_turns(rig, monkeypatch):
 
 
 async def test_the_address_of_a_load_balancer_is_tried_again(rig):
-    replicas = iter((closes, closes, echo))
+    replicas = iter((closes, closes, echo, knows_no_route, echo))
     await rig.start(hops=[await rig.serve(lambda *ends: next(replicas)(*ends))], shared=True)
     await rig.through(rig.inside, THEIRS)
+    assert await rig.refusal(rig.inside, hello(THEIRS)) == relay.UNRECOGNIZED_NAME, "but not after an answer"
 
 
 async def test_a_route_that_could_loop_is_refused(rig):
