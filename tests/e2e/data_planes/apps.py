@@ -5,6 +5,7 @@ import contextlib
 import itertools
 import socketserver
 import threading
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
@@ -19,6 +20,7 @@ class GrpcApp(grpc.GenericRpcHandler):
 
     `id` names the call, and `attempts` counts by it. The first `fail` attempts end with `status`. The first
     `hold` attempts wait for `release`. The instance named in `broken` fails. `show` asks for a header.
+    `wait-ms` delays the answer.
     """
 
     def __init__(self, name):
@@ -50,6 +52,7 @@ class GrpcApp(grpc.GenericRpcHandler):
         self.attempts[asked.get("id")] = attempt
         if holds and context.add_callback(over.set):
             over.wait()
+        time.sleep(int(asked.get("wait-ms", 0)) / 1000)
         if attempt <= int(asked.get("fail", 0)) or asked.get("broken") == self.name:
             context.abort(grpc.StatusCode[asked.get("status", "UNAVAILABLE")], "as asked")
         return (asked.get(asked["show"], "none") if "show" in asked else self.name).encode()

@@ -1,15 +1,25 @@
 """The xds:/// program in Python. It behaves like those of `tests.support.xds_clients`."""
 
+import os
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache
 
 import grpc
 
+KEEP_ALIVES = [
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.http2.ping_timeout_ms", int(os.environ.get("PING_TIMEOUT_MS", "20000"))),
+    ("grpc.keepalive_permit_without_calls", 1),
+    ("grpc.http2.max_pings_without_data", 0),
+]
+PERMITS = [("grpc.http2.min_ping_interval_without_data_ms", 5000), ("grpc.keepalive_permit_without_calls", 1)]
+
 
 @cache
 def _channel(target):
-    return grpc.secure_channel(target, grpc.xds_channel_credentials())
+    return grpc.secure_channel(target, grpc.xds_channel_credentials(), KEEP_ALIVES)
 
 
 def _call(target, method, timeout_ms, *pairs):
@@ -21,11 +31,15 @@ def _call(target, method, timeout_ms, *pairs):
     return 0, reply.decode()
 
 
+def _answer(_, context):
+    time.sleep(int(dict(context.invocation_metadata()).get("wait-ms", 0)) / 1000)
+    return b"ok"
+
+
 def _serve(address):
-    methods = dict.fromkeys(("Get", "Put"), grpc.unary_unary_rpc_method_handler(lambda *_: b"ok"))
-    server = grpc.server(
-        ThreadPoolExecutor(2), [grpc.method_handlers_generic_handler("matrix.Echo", methods)], xds=True
-    )
+    methods = dict.fromkeys(("Get", "Put"), grpc.unary_unary_rpc_method_handler(_answer))
+    handlers = [grpc.method_handlers_generic_handler("matrix.Echo", methods)]
+    server = grpc.server(ThreadPoolExecutor(8), handlers, options=PERMITS, xds=True)
     server.add_secure_port(address, grpc.xds_server_credentials(grpc.insecure_server_credentials()))
     server.start()
     server.wait_for_termination()

@@ -2,6 +2,7 @@
 
 Each caller is an instance of `web`. Behind each kind of proxy stand `orders-PLANE`, with the gRPC instances
 a, b and c, and `site-PLANE`, which speaks HTTP/1.1. Each gRPC server alone forms `orders-LANGUAGE`.
+Callers reach the instances c and the gRPC servers through relays.
 """
 
 import contextlib
@@ -19,6 +20,7 @@ import pytest
 
 from registry.ads.bootstrap import grpc_variables
 from tests.e2e.data_planes.apps import GrpcApp, http_app
+from tests.e2e.data_planes.relay import running_relay
 from tests.support.agents import running_agents
 from tests.support.processes import Processes, free_port
 from tests.support.servers import eventually, running_servers
@@ -31,6 +33,9 @@ LANGUAGES = ("python", "go", "java", "node")
 GET, PUT = "/matrix.Echo/Get", "/matrix.Echo/Put"
 LEAF_TTL_S = 30
 CALL_S, START_S = 20, 60
+PING_TIMEOUT_MS = (
+    4000  # of the gRPC clients, instead of 20 s. Go and Java send no PING sooner than after 10 s.
+)
 SUBSETS = {it: {"Filter": f'Service.Meta.name matches "[{it}]"'} for it in ("a", "b", "c", "ab", "abc", "z")}
 _STATUSES = {it.value[0]: it.name for it in grpc.StatusCode}
 
@@ -46,6 +51,7 @@ class Column(NamedTuple):
 PROXIED = tuple(Column(caller, callee) for caller in PROXIES for callee in PROXIES)
 CLIENTS = tuple(Column(it, "weft") for it in LANGUAGES)
 SERVERS = tuple(Column("weft", it) for it in LANGUAGES)
+ENVOY_TO_SERVERS = tuple(Column("envoy", it) for it in LANGUAGES)
 
 
 class Link:
@@ -108,7 +114,8 @@ class Mesh:
         self._commands = {it: python if it == "python" else client_command(it) for it in LANGUAGES}
         self._stack, self._folder, self._entries = stack, folder, []
         self.apps, self.ports, self.channels, self.programs, self.definitions = {}, {}, {}, {}, {}
-        self.links = {it: Link(self, it) for it in PROXIED + CLIENTS + SERVERS}
+        self.relays = {}
+        self.links = {it: Link(self, it) for it in PROXIED + CLIENTS + SERVERS + ENVOY_TO_SERVERS}
         cluster = stack.enter_context(running_servers(folder, 1))
         (self.server,) = cluster.servers
         ports = (f"--{it}-port={free_port()}" for it in ("http", "xds"))  # a restart keeps them
@@ -206,7 +213,7 @@ class Mesh:
             self.start(language, "web", language, 0, {"orders-weft": free_port()})
             self.start(language, f"orders-{language}", "a", 0)
         for language in LANGUAGES:
-            port = self.definitions[f"orders-{language}-a"]["Connect"]["SidecarService"]["Port"]
+            port = self.relays[language].onward_port
             self.programs[language] = self._program(language, f"web-{language}")
             self._program(language, f"orders-{language}-a", "serve", f"127.0.0.1:{port}")
         self.reset()
@@ -225,6 +232,9 @@ class Mesh:
             "Weights": {"Passing": 6 if name == "c" else 1, "Warning": 1},
             "Checks": [{"CheckID": instance, "Name": "set by the test", "TTL": "1h", "Status": "passing"}],
         }
+        if name == "c" or service.removeprefix("orders-") in LANGUAGES:
+            relay = self.relays[plane] = self._stack.enter_context(running_relay(sidecar["Port"]))
+            sidecar["Proxy"]["Config"], sidecar["Port"] = {"bind_port": sidecar["Port"]}, relay.port
         self.definitions[instance] = definition = {
             "ID": instance,
             "Name": service,
@@ -253,7 +263,9 @@ class Mesh:
         with (self._folder / f"{instance}-program.log").open("w") as log:
             program = subprocess.Popen(
                 [*self._commands[language], *arguments],
-                env=os.environ | grpc_variables(bootstrap, os.environ),
+                env=os.environ
+                | grpc_variables(bootstrap, os.environ)
+                | {"PING_TIMEOUT_MS": str(PING_TIMEOUT_MS)},
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,

@@ -1,6 +1,6 @@
 """The tables of the guide say what the matrix asserts. `pytest --rewrite` writes them."""
 
-from tests.e2e.data_planes.mesh import SERVERS
+from tests.e2e.data_planes.mesh import ENVOY_TO_SERVERS, SERVERS
 from tests.e2e.data_planes.scenarios import CALLERS, SCENARIOS
 from tests.support.sources import PROJECT
 
@@ -23,7 +23,12 @@ def _table(title, columns):
 
 def test_the_guide_shows_the_matrix(request):
     notes = "".join(f"{number}. {why}\n" for number, why in enumerate(NOTES, 1))
-    tables = "\n".join((_table("Proxies and gRPC clients", CALLERS), _table("gRPC servers", SERVERS), notes))
+    groups = {
+        "Proxies and gRPC clients": CALLERS,
+        "gRPC servers": SERVERS,
+        "Envoy and gRPC servers": ENVOY_TO_SERVERS,
+    }
+    tables = "\n".join((*map(_table, groups, groups.values()), notes))
     text = PAGE.read_text()
     current = text.partition(BEGIN)[0] + BEGIN + tables + END + text.partition(END)[2]
     if request.config.getoption("--rewrite"):

@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 	xdscreds "google.golang.org/grpc/credentials/xds"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
 	"google.golang.org/grpc/xds"
@@ -36,10 +37,17 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+func answer(_ any, stream grpc.ServerStream) error {
+	for _, ms := range metadata.ValueFromIncomingContext(stream.Context(), "wait-ms") {
+		time.Sleep(must(time.ParseDuration(ms + "ms")))
+	}
+	return stream.SendMsg("ok")
+}
+
 func serve(address string) {
 	creds := must(xdscreds.NewServerCredentials(xdscreds.ServerOptions{FallbackCreds: insecure.NewCredentials()}))
-	answer := func(_ any, stream grpc.ServerStream) error { return stream.SendMsg("ok") }
-	server := must(xds.NewGRPCServer(grpc.Creds(creds), grpc.ForceServerCodec(textCodec{}), grpc.UnknownServiceHandler(answer)))
+	permit := grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true})
+	server := must(xds.NewGRPCServer(grpc.Creds(creds), permit, grpc.ForceServerCodec(textCodec{}), grpc.UnknownServiceHandler(answer)))
 	log.Fatal(server.Serve(must(net.Listen("tcp", address))))
 }
 
@@ -63,12 +71,16 @@ func main() {
 		serve(os.Args[2])
 	}
 	creds := must(xdscreds.NewClientCredentials(xdscreds.ClientOptions{FallbackCreds: insecure.NewCredentials()}))
+	pings := keepalive.ClientParameters{Time: 10 * time.Second, Timeout: 20 * time.Second, PermitWithoutStream: true}
+	if ms := os.Getenv("PING_TIMEOUT_MS"); ms != "" {
+		pings.Timeout = must(time.ParseDuration(ms + "ms"))
+	}
 	channels := map[string]*grpc.ClientConn{}
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		fields := strings.Split(lines.Text(), "\t")
 		target := fields[0]
 		if channels[target] == nil {
-			channels[target] = must(grpc.NewClient(target, grpc.WithTransportCredentials(creds)))
+			channels[target] = must(grpc.NewClient(target, grpc.WithTransportCredentials(creds), grpc.WithKeepaliveParams(pings)))
 		}
 		call(channels[target], fields[1], must(strconv.Atoi(fields[2])), fields[3:])
 	}

@@ -5,7 +5,7 @@ import io.grpc.stub.*;
 import io.grpc.xds.*;
 import java.io.*;
 import java.util.*;
-import java.util.concurrent.TimeUnit;
+import java.util.concurrent.*;
 
 /** An xds:/// client and server. tests/support/xds_clients.py describes the commands. */
 public class Main {
@@ -30,17 +30,36 @@ public class Main {
         .build();
   }
 
+  static ServerCall.Listener<String> answer(ServerCall<String, String> call, Metadata headers) {
+    var waitMs = headers.get(Metadata.Key.of("wait-ms", Metadata.ASCII_STRING_MARSHALLER));
+    return ServerCalls.<String, String>asyncUnaryCall((request, reply) ->
+        CompletableFuture.delayedExecutor(waitMs == null ? 0 : Long.parseLong(waitMs), TimeUnit.MILLISECONDS)
+            .execute(() -> {
+              reply.onNext("ok");
+              reply.onCompleted();
+            })).startCall(call, headers);
+  }
+
   static void serve(String address) throws Exception {
     var service = ServerServiceDefinition.builder("matrix.Echo");
     for (var name : List.of("Get", "Put")) {
-      service.addMethod(method("/matrix.Echo/" + name), ServerCalls.asyncUnaryCall((request, reply) -> {
-        reply.onNext("ok");
-        reply.onCompleted();
-      }));
+      service.addMethod(method("/matrix.Echo/" + name), Main::answer);
     }
     int port = Integer.parseInt(address.substring(address.lastIndexOf(':') + 1));
     var credentials = XdsServerCredentials.create(InsecureServerCredentials.create());
-    XdsServerBuilder.forPort(port, credentials).addService(service.build()).build().start().awaitTermination();
+    XdsServerBuilder.forPort(port, credentials)
+        .permitKeepAliveTime(5, TimeUnit.SECONDS)
+        .permitKeepAliveWithoutCalls(true)
+        .addService(service.build()).build().start().awaitTermination();
+  }
+
+  static Channel channel(String target) {
+    var timeoutMs = Long.parseLong(System.getenv().getOrDefault("PING_TIMEOUT_MS", "20000"));
+    return Grpc.newChannelBuilder(target, XdsChannelCredentials.create(InsecureChannelCredentials.create()))
+        .keepAliveTime(10, TimeUnit.SECONDS)
+        .keepAliveTimeout(timeoutMs, TimeUnit.MILLISECONDS)
+        .keepAliveWithoutCalls(true)
+        .build();
   }
 
   static String call(Channel channel, String[] fields) {
@@ -72,11 +91,10 @@ public class Main {
     if (arguments.length == 2 && arguments[0].equals("serve")) {
       serve(arguments[1]);
     }
-    var credentials = XdsChannelCredentials.create(InsecureChannelCredentials.create());
     var channels = new HashMap<String, Channel>();
     for (var lines = new Scanner(System.in, UTF_8); lines.hasNextLine(); ) {
       var fields = lines.nextLine().split("\t");
-      var channel = channels.computeIfAbsent(fields[0], it -> Grpc.newChannelBuilder(it, credentials).build());
+      var channel = channels.computeIfAbsent(fields[0], Main::channel);
       System.out.println(call(channel, fields).replace('\n', ' '));
     }
     System.exit(0);

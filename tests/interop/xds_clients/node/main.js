@@ -5,11 +5,20 @@ const xds = require("@grpc/grpc-js-xds");
 
 const encode = (text) => Buffer.from(text);
 const decode = (bytes) => bytes; // a server takes an empty string for a missing request
+const KEEP_ALIVES = {
+  "grpc.keepalive_time_ms": 10_000,
+  "grpc.keepalive_timeout_ms": Number(process.env.PING_TIMEOUT_MS ?? 20_000),
+  "grpc.keepalive_permit_without_calls": 1,
+};
+
+function answer({ metadata }, reply) {
+  setTimeout(reply, Number(metadata.get("wait-ms")[0] ?? 0), null, "ok");
+}
 
 function serve(address) {
   const server = new xds.XdsServer();
   for (const name of ["Get", "Put"]) {
-    server.register(`/matrix.Echo/${name}`, (_, reply) => reply(null, "ok"), encode, decode, "unary");
+    server.register(`/matrix.Echo/${name}`, answer, encode, decode, "unary");
   }
   server.bindAsync(address, new xds.XdsServerCredentials(grpc.ServerCredentials.createInsecure()), (error) => {
     if (error) throw error;
@@ -33,7 +42,7 @@ async function callEachLine() {
   const clients = {};
   for await (const line of readline.createInterface({ input: process.stdin })) {
     const [target, method, timeoutMs, ...headers] = line.split("\t");
-    clients[target] ??= new grpc.Client(target, credentials);
+    clients[target] ??= new grpc.Client(target, credentials, KEEP_ALIVES);
     console.log((await call(clients[target], method, timeoutMs, headers)).replaceAll("\n", " "));
   }
   process.exit(0);
