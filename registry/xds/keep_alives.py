@@ -25,7 +25,8 @@ def silence_ms(context: Context, members: Sequence[pb.Target]) -> int:
 def pings(context: Context, members: Sequence[pb.Target]) -> core_pb2.KeepaliveSettings | None:
     """They pass gateways, and find a process that hangs. A gRPC server without a proxy would end a quiet
     connection after three of them (gRFC A8). Only our own cluster has such servers for us."""
-    if any(not it.peer and context.endpoints[it.id].endpoints for it in members):
+    at_home = (it.healthy for one in members if not one.peer for it in context.endpoints[one.id].endpoints)
+    if any(at_home) or not any(it.peer for it in members):
         for upstream in context.upstreams.values():
             named = {it for route in upstream.routes for it in targets_of(route)}
             if upstream.protocol in _MAY_BE_GRPC and members[0].id in named:

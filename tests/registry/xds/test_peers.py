@@ -8,6 +8,7 @@ from registry.xds.endpoints import CHECKED_MAX
 from registry.xds.names import CLUSTER
 from tests.registry.mesh.clusters import HOME, WEST, Site, joined
 from tests.registry.mesh.test_entries import _instance
+from tests.registry.mesh.test_gateways import fall_sick
 from tests.registry.xds.test_compile import cluster_of, dialled, endpoints_of, xds
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.upstream_http_pb2 import HttpProtocolOptions
@@ -112,3 +113,7 @@ def test_envoy_sends_no_pings_where_a_grpc_server_without_a_proxy_may_get_them()
     east.sync(west)
     home, abroad = (cluster_of(xds(east), it) for it in (HOME, WEST))
     assert not pings_s(home) and home.upstream_bind_config.socket_options and pings_s(abroad)
+    east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
+    assert not pings_s(cluster_of(xds(east), HOME))
+    fall_sick(east, 1, 2)
+    assert pings_s(cluster_of(xds(east), HOME)), "all calls go abroad, and TCP ends at our gateway"
