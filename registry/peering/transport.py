@@ -60,7 +60,7 @@ async def _first_ready(channels: dict[Way, grpc.aio.Channel]) -> Way:
 
     async def attempt(place: int, way: Way) -> None:
         await asyncio.sleep(min(place, 4) * limits.STAGGER_S)
-        results.put_nowait((way, await _probe(channels[way])))
+        results.put_nowait((way, await _probe(channels[way], way)))
 
     try:
         for place, way in enumerate(channels):
@@ -78,7 +78,7 @@ async def _first_ready(channels: dict[Way, grpc.aio.Channel]) -> Way:
     )
 
 
-async def _probe(channel: Any) -> str:
+async def _probe(channel: Any, way: Way) -> str:
     """Why the channel is of no use, or "". Only a call tells the cause, and any server refuses this one."""
     try:
         await channel.unary_unary("/weft.peering.v1.Peering/Probe")(b"", timeout=limits.CONNECT_S)
@@ -87,7 +87,8 @@ async def _probe(channel: Any) -> str:
             return ""
         details = (error.details() or "").lower()
         causes = {
-            "refused": "connection refused",
+            "refused": "our gateway refuses the connection" if way.via else "connection refused",
+            "alert_access_denied": "our gateway gets no answer there",
             "wrong_version": "no TLS there, so it is not the gRPC port",
             "unrecognized_name": "its gateway leads to no server; set PeerThroughMeshGateways there",
             "alert_internal_error": "its gateway reaches no server; open their peering port to it",
@@ -95,7 +96,8 @@ async def _probe(channel: Any) -> str:
             "ssl": "the TLS handshake failed",
             "resol": "unknown host",
         }
-        return next((cause for word, cause in causes.items() if word in details), "no answer")
+        silence = "our gateway does not answer; open its port to the servers" if way.via else "no answer"
+        return next((cause for word, cause in causes.items() if word in details), silence)
     return ""
 
 

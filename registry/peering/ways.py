@@ -52,9 +52,11 @@ def passes(state: State, link: PeerLink, way: Way) -> tuple[bool, bool]:
 
 
 def learnt(state: State, link: PeerLink, told: Sequence[str]) -> tuple[str, ...]:
-    """The addresses to keep. A gateway deregisters when it stops, but may be the first to come back."""
-    are_gateways = not _peer_gateways(state, link).isdisjoint(told)
-    return tuple(dict.fromkeys((*told, *(link.learnt_addresses if are_gateways else ()))))[:ADDRESSES_MAX]
+    """The addresses to keep. A gateway that has stopped may be the first to come back, and so may the
+    setting that a write has dropped."""
+    gateways = _peer_gateways(state, link)
+    kept = (it for it in link.learnt_addresses if it in gateways or not gateways.isdisjoint(told))
+    return tuple(dict.fromkeys((*told, *kept)))[:ADDRESSES_MAX]
 
 
 def _peer_gateways(state: State, link: PeerLink) -> set[str]:

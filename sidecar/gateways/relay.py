@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, cast
 
 from weft.kernel import dialling
 
-from ..config.gateways import SniRoute
+from ..config.gateways import SERVERS, SniRoute
 from ..config.snapshot import Address
 from ..proxy.client_hello import Hello, server_name
 from ..telemetry.stats import Count
@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 HELLO_S = 5.0  # from the accepted connection to its whole ClientHello
 ANSWER_S = 5.0  # from there to the first byte of a hop
+# A peer's server waits for 3 s. The gateways give up sooner, the farther one first, to tell it where.
+SERVER_ANSWER_S, TUNNEL_ANSWER_S = 2.0, 2.7
 HEDGE_S = 0.25  # of silence before the next hop is tried too, as in RFC 8305
 LOOK_S = 0.05  # between two looks for a tunnel that the registry has not told of yet
 CONNECT_BYTES_MAX = 1024
@@ -37,6 +39,7 @@ _CONNECT = re.compile(rb"CONNECT ([a-z0-9.]+):\d+ HTTP/1\.[01]\r\n(?:[^\r\n]+\r\
 _FATAL_ALERT = b"\x15\x03\x03\x00\x02\x02"  # RFC 8446 section 6
 UNRECOGNIZED_NAME = _FATAL_ALERT + bytes([112])
 INTERNAL_ERROR = _FATAL_ALERT + bytes([80])
+ACCESS_DENIED = _FATAL_ALERT + bytes([49])  # a tunnel leads nowhere
 
 
 class _End(asyncio.Protocol):
@@ -158,7 +161,7 @@ class Relay(_End):
             if b"\r\n\r\n" in self.hello or len(self.hello) > CONNECT_BYTES_MAX:
                 self.refuse("not_tls")
         elif route := self._router.tunnel(asked[1].decode()):
-            self._tunnel, self.hello = route, bytearray()
+            self._tunnel, self.hello, self._alert = route, bytearray(), ACCESS_DENIED
             self.transport.write(b"HTTP/1.1 200 OK\r\n\r\n")
         else:
             self._hedge = asyncio.get_running_loop().call_later(LOOK_S, self._read_connect)
@@ -173,10 +176,15 @@ class Relay(_End):
             self.name, self.destination = name, route.destination
             self._untried = self._router.routed(self, route)
             self._stop_trying()
-            self._deadline = asyncio.get_running_loop().call_later(ANSWER_S, self._unreachable)
+            self._deadline = asyncio.get_running_loop().call_later(self._answer_s(), self._unreachable)
             self._try_next()
         else:
             self.refuse("no_route", UNRECOGNIZED_NAME)
+
+    def _answer_s(self) -> float:
+        if self.destination != SERVERS:
+            return ANSWER_S
+        return TUNNEL_ANSWER_S if self._tunnel else SERVER_ANSWER_S
 
     def _try_next(self) -> None:
         if self._hedge is not None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from weft.kernel.peers import split_qualified
 
-from ..config.gateways import LinkedService, MeshGateway
+from ..config.gateways import SERVERS, LinkedService, MeshGateway
 from ..config.ingress import Ingress, IngressPort
 from ..config.snapshot import Snapshot
 from ..config.traffic import Protocol, Upstream
@@ -108,6 +108,8 @@ def relay_document(role: MeshGateway, destination: str) -> Json:
         trouble = f"{peer} has no mesh gateway; run `weft gateway mesh` there"
     elif not peer and role.outside is None:
         trouble = "it has no outside listener; end its maintenance, or start it with --wan-address"
+    elif destination == SERVERS:
+        trouble = "" if hops else "it leads to no server; set PeerThroughMeshGateways in the mesh entry"
     elif not peer and destination not in role.exported:
         trouble = f"{destination} is not exported to an established peer; add it to exported-services"
     elif not hops:

@@ -187,6 +187,7 @@ async def test_a_mesh_gateway_shows_where_it_relays(pair: Pair, explain) -> None
     await export(west, "east", "orders", "audit")
     has(await explain(west, "border", "orders"), "the outside listener", "127.0.0.1 port 21000")
     has(await explain(west, "border", "audit"), "audit has no instance")
+    has(await explain(west, "border", "consul"), "set PeerThroughMeshGateways")
     has(await explain(west, "border", "web@north"), "no established peering north")
     has(await explain(west, "border", "web@east"), "east has no mesh gateway")
     has(await explain(west, "web@east", "border", code=1), "border is a gateway")

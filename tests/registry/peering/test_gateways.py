@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import random
+import socket
 from dataclasses import replace
 
 import grpc
@@ -15,6 +16,7 @@ from registry.catalog.tables.peer_links import PEER_LINKS
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.peering.token import parse_token
 from registry.rpc.permission import RULES
+from sidecar.gateways import relay
 from sidecar.gateways.mesh import MeshEngine
 from sidecar.policy.compile import compile_snapshot
 from sidecar.telemetry.stats import Telemetry
@@ -141,6 +143,10 @@ async def test_a_peering_changes_over_and_back_without_a_token_or_an_alarm(east,
         await until(lambda: not theirs.servers)
         await theirs.stop()
         await stream_goes(east, cable.address)
+        cable.plug(None)
+        await through_gateways(west)
+        await theirs.start()
+        await stream_goes(east, theirs.outside)
 
 
 async def test_a_stream_holds_up_no_drain_and_finds_a_gateway_that_has_come_back(east, west, gateway):
@@ -188,11 +194,30 @@ async def test_no_port_opens_and_no_route_exists_without_the_setting(east, west,
     assert status != 200 and "set PeerThroughMeshGateways there" in said
 
 
-async def test_a_gateway_that_reaches_no_server_is_named(east, west, gateway):
-    theirs = await opened(gateway, west)
-    await west.registry._peering_port.close()
-    status, said = await accept(east, await invite(west))
-    assert status != 200 and f"{theirs.outside} (its gateway reaches no server" in said
+@pytest.mark.parametrize(
+    ("silent", "cause"),
+    [
+        ("their server", "its gateway reaches no server"),
+        ("their gateway", "our gateway gets no answer there"),
+        ("our gateway", "our gateway does not answer"),
+    ],
+)
+async def test_the_hop_that_is_silent_is_named(east, west, gateway, monkeypatch, silent, cause):
+    monkeypatch.setattr("registry.peering.limits.CONNECT_S", 0.3 if silent == "our gateway" else 3)
+    monkeypatch.setattr(relay, "SERVER_ANSWER_S", 0.1)
+    monkeypatch.setattr(relay, "TUNNEL_ANSWER_S", 0.1 if silent == "their gateway" else 60)
+    ours, theirs = await opened(gateway, east), await opened(gateway, west)
+    token, servers = await invite(west), west.registry._peering_port
+    stop, port = {
+        "their server": (servers.close, int(servers.meta[PEERING_META])),
+        "their gateway": (theirs.stop, theirs.wan_port),
+        "our gateway": (ours.stop, ours.port),
+    }[silent]
+    await stop()
+    await servers.close()  # or the direct way would serve
+    with socket.create_server((HOST, port)):
+        status, said = await accept(east, token)
+    assert status != 200 and f"through our gateway {ours.inside} ({cause}" in said
 
 
 async def test_the_setting_without_a_gateway_warns_and_peers_directly(east, west):
