@@ -22,7 +22,9 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.proxy_rules.usable import NOTHING, InvalidResource, Usable, usable
 
 from ..errors import Conflict
+from ..xds.planes import Plane
 from .credentials import CredentialStore
+from .lookout import Lookout
 from .protocol import version_of
 from .secrets import secrets_of
 from .wire import Software
@@ -79,6 +81,7 @@ class Feed:
         self._reported = pb.DataPlane()
         self._generation = ""
         self._failures = 0
+        self._lookout = Lookout(self._publish)
         # These outlast the clients, so that Envoy can restart while the servers are away.
         self._view: Resources = {}  # as the server sent it
         self._usable = Usable(NOTHING, ())
@@ -134,9 +137,14 @@ class Feed:
         self._session = session
         self._identity = Identity(session.sign, self._clock, _RANDOM, self, session.next_address)
         try:
-            await first_of(self._subscribe(session), self._renew(self._identity), self._keep_reporting())
+            duties = self._subscribe(session), self._renew(self._identity), self._keep_reporting()
+            await first_of(*duties, self._lookout.run(self._for_envoy))
         finally:
             await session.close()
+
+    def _for_envoy(self) -> Resources:
+        has_envoy = any(it.software.plane is Plane.ENVOY for it in self._clients)
+        return self._usable.resources if has_envoy else NOTHING
 
     async def _subscribe(self, session: Session) -> None:
         while True:
@@ -211,7 +219,7 @@ class Feed:
         identity.signed_by(svid, bundles.get(proxy.trust_domain, pb.TrustBundle()).signing_key_id)
         identity.peered_with(svid, bundles)
         secrets = secrets_of(svid.chain_pem, svid.key_pem, bundles.values(), proxy.trust_domain)
-        self.config = Config(view, secrets, self._generation)
+        self.config = Config(self._lookout.marked(view), secrets, self._generation)
         self._wake()
 
     def _wake(self) -> None:

@@ -22,7 +22,7 @@ from ..discovery_chain.chain import CONNECT_TIMEOUT_MS
 from ..mesh.targets import EJECTION_FAILURES, NEVER
 from . import keep_alives, tls
 from .context import Context
-from .endpoints import HASHING, Host, assignment, has_names, hosts_of, is_stale, with_failover
+from .endpoints import ANYWHERE, HASHING, Host, assignment, has_names, hosts_of, is_stale, with_failover
 from .messages import ADS, NO_TIMEOUT, address, duration, extension, packed, uint
 from .names import APP_CLUSTER, APP_HTTP2_CLUSTER
 from .planes import Plane
@@ -133,9 +133,9 @@ def _envoy_cluster(
         ignore_health_on_host_removal=True,
     )
     if is_stale(context, target):
+        made.health_checks.extend(() if made.health_checks else [_handshakes(target)])
+    if any(it.rank[1] == ANYWHERE for it in hosts):
         made.outlier_detection.max_ejection_percent.value = 100  # the gateway's choice takes over
-        if not made.health_checks:
-            made.health_checks.append(_handshakes(target))
     others = {it.handshake: it for it in hosts if it.handshake != target.spiffe_id}
     for name, host in sorted(others.items()):
         socket = tls.envoy_client(host.target, names_host=bool(host.endpoint.sni))
@@ -174,14 +174,19 @@ def _protocol(
     return {options.DESCRIPTOR.full_name: packed(options)}
 
 
+def handshake_ms(target: pb.Target) -> int:
+    """For a check. A user who has set the connect time-out knows the link better."""
+    is_default = target.connect_timeout_ms in (0, CONNECT_TIMEOUT_MS)
+    return STALE_TIMEOUT_MS if is_default else target.connect_timeout_ms
+
+
 def _handshakes(target: pb.Target) -> core_pb2.HealthCheck:
     """They tell a site that is gone from one whose stream alone is cut, and find instances that have left."""
-    is_default = target.connect_timeout_ms in (0, CONNECT_TIMEOUT_MS)
     return core_pb2.HealthCheck(
         interval=duration(STALE_INTERVAL_MS),
         no_traffic_interval=duration(STALE_UNUSED_MS),
         unhealthy_edge_interval=duration(STALE_AGAIN_MS),
-        timeout=duration(STALE_TIMEOUT_MS if is_default else target.connect_timeout_ms),
+        timeout=duration(handshake_ms(target)),
         unhealthy_threshold=uint(2),
         healthy_threshold=uint(1),
         tcp_health_check=core_pb2.HealthCheck.TcpHealthCheck(),

@@ -66,9 +66,9 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
         said = context.endpoints[member.id]
         endpoints = said.endpoints if context.is_envoy else _for_grpc(context, member)
         own = [Host(member, it, (at, _distance(context.proxy.locality, member, it))) for it in endpoints]
+        if context.is_envoy and said.is_stale:
+            own = _some(own, context.proxy.instance_key) + _stand_ins(member, said, at)
         if context.is_envoy and said.gateways:
-            if said.is_stale:
-                own = _some(own, context.proxy.instance_key) + _stand_ins(member, said, at)
             own = list(_through_gateways(own, said, is_racing=_may_race(context, target)))
         hosts += own
     unique: dict[object, Host] = {}
@@ -81,7 +81,7 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
 
 
 def is_stale(context: Context, target: pb.Target) -> bool:
-    """Whether the registry has lost sight of some of the cluster's hosts."""
+    """Whether Envoy has to check some hosts itself: their stream is down, or a path to them is silent."""
     return any(context.endpoints[it.id].is_stale for it in with_failover(context, target))
 
 
@@ -104,12 +104,13 @@ def _may_race(context: Context, target: pb.Target) -> bool:
 
 def _some(hosts: list[Host], caller: str) -> list[Host]:
     """Each check costs the gateways a connection. A rendezvous hash spreads the callers over the hosts."""
-    return sorted(hosts, key=lambda it: _number(f"{caller} {it.endpoint.instance_key}"))[:CHECKED_MAX]
+    ordered = sorted(hosts, key=lambda it: _number(f"{caller} {it.endpoint.instance_key}"))
+    return sorted(ordered, key=lambda it: not it.endpoint.healthy)[:CHECKED_MAX]
 
 
 def _stand_ins(target: pb.Target, said: pb.Endpoints, at: int) -> list[Host]:
     """They take the share of the instances that a stale import lists in vain (trap 39)."""
-    keys = range(STAND_INS)
+    keys = range(STAND_INS if said.target_sni else 0)
     made = (pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=said.target_sni) for it in keys)
     return [Host(target, it, (at, ANYWHERE)) for it in made]
 

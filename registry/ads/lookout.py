@@ -1,0 +1,126 @@
+"""Watches the paths from this machine to peers, for an Envoy.
+
+Envoy notices a silent path only through its calls, and each of them waits for the connect time-out. Its own
+health checks cost a handshake for every host. So the agent probes one path for each gateway, and turns those
+checks on while one is silent.
+"""
+
+import asyncio
+import ssl
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from typing import NamedTuple
+
+import structlog
+
+from weft.kernel import dialling
+from weft.mesh_client.session import Resources
+from weft.pb.mesh.v1 import mesh_pb2 as pb
+
+from ..catalog.rules import is_ip
+from ..xds.clusters import handshake_ms
+
+log = structlog.get_logger(__name__)
+
+PAUSE_S = 3.0  # with two time-outs, the probe's and Envoy's own, a call is served again within 10 s
+TRUST_AFTER = 2  # rounds in which all paths answer
+PATHS_MAX = 4  # to one peer, and addresses of one name
+_CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+
+class Path(NamedTuple):
+    host: str
+    port: int
+    sni: str
+    timeout_s: float
+
+
+class Lookout:
+    """Of one proxy. `on_change` is called when `marked` gives another result."""
+
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self._on_change = on_change
+        self._doubts: dict[str, int] = {}  # by peer: the good rounds that it still needs
+
+    async def run(self, view: Callable[[], Resources]) -> None:
+        while True:
+            await asyncio.sleep(PAUSE_S)
+            paths, before = paths_of(view()), self._doubts
+            found = await asyncio.gather(*(_first_silent(it) for it in paths.values()))
+            self._doubts = {peer: rounds - 1 for peer, rounds in before.items() if rounds > 1}
+            for peer, silent in zip(paths, found, strict=True):
+                if silent:
+                    self._doubts[peer] = TRUST_AFTER
+                    if peer not in before:
+                        log.warning("a path to a peer is silent; Envoy checks it", peer=peer, address=silent)
+            if self._doubts.keys() != before.keys():
+                self._on_change()
+
+    def marked(self, view: Resources) -> Resources:
+        """The endpoints behind a silent path count as stale, but get no stand-ins (trap 39)."""
+        changed = {}
+        for target, said in _imports(view):
+            if target.peer in self._doubts and not said.is_stale:
+                made = changed[f"endpoints/{target.id}"] = pb.Resource(
+                    name=f"endpoints/{target.id}", endpoints=said
+                )
+                made.endpoints.is_stale, made.endpoints.target_sni = True, ""
+        return {**view, **changed} if changed else view
+
+
+def paths_of(view: Resources) -> dict[str, list[Path]]:
+    """By peer. Each proxy picks its own instances, so that no instance gets all probes."""
+    caller = view["proxy"].proxy.instance_key if view else ""
+    found: dict[str, dict[tuple[str, int], Path]] = {}
+    for target, said in _imports(view):
+        healthy = sorted((it for it in said.endpoints if it.healthy), key=lambda it: hash((caller, it.sni)))
+        pairs: list[tuple[pb.Endpoint | pb.GatewayAddress, str]] = [(it, it.sni) for it in healthy]
+        if said.gateways:
+            pairs = [(it, sni) for it in said.gateways if it.healthy for _, sni in pairs[:1]]
+        known = found.setdefault(target.peer, {})
+        for at, sni in pairs[:PATHS_MAX]:
+            known.setdefault(
+                (at.address, at.port), Path(at.address, at.port, sni, handshake_ms(target) / 1000)
+            )
+    return {peer: list(it.values())[:PATHS_MAX] for peer, it in found.items()}
+
+
+def _imports(view: Resources) -> Iterator[tuple[pb.Target, pb.Endpoints]]:
+    targets = (it.target for it in view.values() if it.target.peer)
+    return ((it, view[f"endpoints/{it.id}"].endpoints) for it in targets)
+
+
+async def _first_silent(paths: list[Path]) -> str:
+    """Its address, or ""."""
+    hops = [it for found in await asyncio.gather(*map(_addresses, paths)) for it in found]
+    silences = await asyncio.gather(*map(_is_silent, hops))
+    return next(
+        (f"{it.host}:{it.port}" for it, is_silent in zip(hops, silences, strict=True) if is_silent), ""
+    )
+
+
+async def _addresses(path: Path) -> list[Path]:
+    """Envoy does not race the addresses of a name, so each of them counts."""
+    if is_ip(path.host):
+        return [path]
+    with suppress(OSError, UnicodeError):
+        async with asyncio.timeout(path.timeout_s):
+            found = await dialling.look_up(path.host, path.port)
+        return [path._replace(host=str(it[4][0])) for it in found[:PATHS_MAX]]
+    return []
+
+
+async def _is_silent(path: Path) -> bool:
+    """Any answer to a ClientHello will do. So will a refusal, which Envoy gets over at once."""
+    hello = ssl.MemoryBIO()
+    with suppress(ssl.SSLWantReadError):
+        _CLIENT.wrap_bio(ssl.MemoryBIO(), hello, server_hostname=path.sni).do_handshake()
+    try:
+        async with asyncio.timeout(path.timeout_s):
+            reader, writer = await dialling.open_connection(path.host, path.port)
+            with closing(writer):
+                writer.write(hello.read())
+                await reader.read(1)
+    except OSError as error:
+        return isinstance(error, TimeoutError)
+    return False

@@ -1,0 +1,77 @@
+"""The agent probes the paths of an Envoy to peers."""
+
+import asyncio
+import contextlib
+import socket
+
+import pytest
+
+from registry.ads import lookout
+from registry.ads.lookout import Lookout, Path, paths_of
+from registry.xds.compile import compile_xds
+from registry.xds.planes import Plane
+from sidecar.proxy.client_hello import server_name
+from tests.registry.mesh.clusters import WEST
+from tests.registry.mesh.test_entries import compiled
+from tests.registry.xds.test_compile import cluster_of, endpoints_of
+from tests.registry.xds.test_peers import sites
+from tests.support.processes import free_port
+from tests.support.waiting import until
+from weft.kernel.aio import Tasks
+
+HOST = "127.0.0.1"
+
+
+def test_a_path_leads_through_each_healthy_gateway_or_else_to_the_instances():
+    east, west = sites()
+    assert {it.host for it in paths_of(compiled(east.world))["west"]} == {"10.1.0.1", "10.1.0.2"}
+    for number, status in enumerate(("passing", "passing", "critical")):
+        west.gateway(f"10.2.0.{number}", status, name=f"gateway-{number}")
+    east.sync(west)
+    view = compiled(east.world)
+    assert [(it.host, it.port) for it in paths_of(view)["west"]] == [("10.2.0.0", 8444), ("10.2.0.1", 8444)]
+    assert paths_of(view)["west"][0].sni in {it.sni for it in view[f"endpoints/{WEST}"].endpoints.endpoints}
+
+
+@pytest.mark.parametrize("host", [HOST, "localhost"])
+async def test_only_silence_counts(host):
+    names = []
+
+    async def answer(reader, writer):
+        with contextlib.closing(writer):
+            names.append(server_name(await reader.read(65536)))
+            writer.write(b"\x16")
+
+    with socket.create_server((HOST, 0)) as silent:
+        port = silent.getsockname()[1]
+        assert await lookout._first_silent([Path(host, port, "a.weft", 0.2)]) == f"{HOST}:{port}"
+    async with await asyncio.start_server(answer, HOST, 0) as server:
+        ports = server.sockets[0].getsockname()[1], free_port()
+        assert not await lookout._first_silent([Path(host, it, "a.weft", 30) for it in ports])
+    assert names == ["a.weft"]
+
+
+@pytest.mark.parametrize("gateways", [(), ("10.2.0.1",)])
+async def test_envoy_checks_the_hosts_while_a_path_is_silent_and_names_no_target(monkeypatch, gateways):
+    view, changes, is_silent = compiled(sites(*gateways)[0].world), [], True
+
+    async def probe(_path):
+        return is_silent
+
+    def envoy():
+        return compile_xds(watch.marked(view).values(), Plane.ENVOY, now_unix_ms=0)
+
+    monkeypatch.setattr(lookout, "PAUSE_S", 0)
+    monkeypatch.setattr(lookout, "_is_silent", probe)
+    watch, tasks = Lookout(lambda: changes.append(True)), Tasks()
+    before = envoy()
+    tasks.spawn(watch.run(lambda: view), "lookout")
+    await until(lambda: changes, "the path is doubted")
+    assert cluster_of(envoy(), WEST).health_checks
+    assert {it.hostname for _, it in endpoints_of(envoy(), WEST)} == {
+        it.hostname for _, it in endpoints_of(before, WEST)
+    }
+    is_silent = False
+    await until(lambda: len(changes) == 2, "the path is trusted again")
+    await tasks.close()
+    assert envoy() == before
