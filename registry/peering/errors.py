@@ -30,6 +30,11 @@ class LinkBroken(Unavailable):
     """Expected. The peer does not answer, or the stream has ended."""
 
 
+class ChangeOver(LinkBroken):
+    """Expected. The dialler ends a good stream, to take another way."""
+
+
 def one_line(text: object) -> str:
     """Bounds and escapes text that a peer may have chosen."""
-    return printable(" ".join(str(text)[:REASON_CHARS_MAX].split()))[:REASON_CHARS_MAX]
+    line = printable(" ".join(str(text)[: 2 * REASON_CHARS_MAX].split()))
+    return line if len(line) <= REASON_CHARS_MAX else f"{line[: REASON_CHARS_MAX - 3]}..."

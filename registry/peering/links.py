@@ -21,11 +21,19 @@ from ..catalog.tables.roots import active_root
 from ..errors import NotReady
 from . import limits
 from .admission import COPY_REMEDY, authenticate, check_count, check_versions, digest, versions
-from .errors import DiallerIsCopy, InviterIsCopy, LinkBroken, PeeringDeleted, UnknownToPeer, one_line
+from .errors import (
+    ChangeOver,
+    DiallerIsCopy,
+    InviterIsCopy,
+    LinkBroken,
+    PeeringDeleted,
+    UnknownToPeer,
+    one_line,
+)
 from .parts import PeeringParts
 from .session import Session
 from .transport import Wire, connect
-from .ways import Way, learnt, passes, ways_of
+from .ways import Way, is_withdrawn, learnt, passes, ways_of
 
 log = structlog.get_logger(__name__)
 
@@ -187,7 +195,7 @@ class PeerLinks:
             await session.run(pb.Frame(opened=pb.Opened(versions=versions(), epoch=link.epoch)))
         except asyncio.CancelledError:
             if session:
-                self._note(contact, LinkBroken(session.end_reason), session)
+                self._note(contact, session.end_reason, session)
             raise
         except WeftError as error:
             if isinstance(error, DiallerIsCopy):
@@ -253,7 +261,7 @@ class PeerLinks:
         """A session reports its end late. That must not hide why a newer dial failed."""
         if ended and (ended is not contact.session or ended is contact.explained):
             return
-        if not contact.open_session:
+        if not (contact.open_session or isinstance(error, ChangeOver)):
             contact.error, contact.explained = one_line(error), contact.session
             contact.changed.set()
 
@@ -273,24 +281,26 @@ class PeerLinks:
                     await contact.changed.wait()
 
     def _change_over(self, link: PeerLink, contact: Contact) -> None:
-        """Dials again, once, when a better way has opened. The operator can then close the old one."""
+        """Dials again, once, when a better way has opened or the present one has closed. The status thus
+        shows now what the next reconnect would bring."""
         state, session = self.parts.log.view(), contact.open_session
         if session and contact.way and contact.is_live(self._now()):
             best = passes(state, link, ways_of(state, link)[0])
-            if best not in (contact.best, passes(state, link, contact.way)):
+            has_closed = session.servers and is_withdrawn(state, link, contact.way, session.servers.addresses)
+            if has_closed or best not in (contact.best, passes(state, link, contact.way)):
                 log.info("a peering stream changes over", peer=link.name, before=str(contact.way))
-                session.end(LinkBroken("the stream has changed over to another way"))
+                session.end(ChangeOver("the stream changes over to another way"))
 
     def _health_changes(self, link: PeerLink, contact: Contact, began: float) -> dict[str, Any]:
         now, stored = self._now(), health_of(self.parts.log.view(), link.name)
         is_live = contact.is_live(now)
         if stored.is_live and not is_live:
+            if now - (contact.fresh_at or began) < limits.RECONNECT_S:
+                return {}
             if contact.open_session and contact.open_session.freshness.fresh_at is not None:
                 contact.error = f"changes wait for over {limits.STALE_S:g} s; check the link and both leaders"
             elif contact.session and not contact.open_session:
-                self._note(contact, LinkBroken(contact.session.end_reason), contact.session)
-            if now - (contact.fresh_at or began) < limits.RECONNECT_S:
-                return {}
+                self._note(contact, contact.session.end_reason, contact.session)
             contact.error = contact.error or "the leader has changed, and the stream is not back yet"
         error = contact.error or stored.error
         is_due = now - contact.recorded_at >= limits.CHECKPOINT_S

@@ -23,7 +23,7 @@ from ..catalog.tables.peerings import established_peer
 from ..errors import InvalidCommand, NotReady
 from . import limits
 from .admission import digest
-from .errors import LinkBroken, PeeringRefused, one_line
+from .errors import LinkBroken, PeeringRefused
 from .freshness import Freshness
 from .inbox import Inbox
 from .outbox import Outbox, Watches
@@ -85,9 +85,9 @@ class Session:
         return not self._ended.done()
 
     @property
-    def end_reason(self) -> str:
+    def end_reason(self) -> WeftError:
         """Of a session that is not open. gRPC cancels a handler whose caller has gone."""
-        return "the peer ended the stream" if self._ended.cancelled() else one_line(self._ended.result())
+        return LinkBroken("the peer ended the stream") if self._ended.cancelled() else self._ended.result()
 
     async def _duty(self, work: Callable[[], Awaitable[None]]) -> None:
         reason: WeftError = LinkBroken("the stream ended unexpectedly; see the leader's log")

@@ -14,7 +14,15 @@ from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1.peering_pb2_grpc import PeeringStub
 
 from . import limits
-from .errors import DiallerIsCopy, LinkBroken, PeeringDeleted, PeeringRefused, UnknownToPeer, one_line
+from .errors import (
+    ChangeOver,
+    DiallerIsCopy,
+    LinkBroken,
+    PeeringDeleted,
+    PeeringRefused,
+    UnknownToPeer,
+    one_line,
+)
 from .ways import Way
 
 Code = grpc.StatusCode
@@ -27,6 +35,7 @@ _OPTIONS = (
 _CLOSED_BY: dict[Any, type[WeftError]] = {
     pb.Close.CODE_DELETED: PeeringDeleted,
     pb.Close.CODE_COPY: DiallerIsCopy,
+    pb.Close.CODE_CHANGE_OVER: ChangeOver,
 }
 _ENDED = (grpc.aio.BaseError, asyncio.InvalidStateError)
 

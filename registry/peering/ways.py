@@ -51,6 +51,12 @@ def passes(state: State, link: PeerLink, way: Way) -> tuple[bool, bool]:
     return bool(way.via), way.address in _peer_gateways(state, link)
 
 
+def is_withdrawn(state: State, link: PeerLink, way: Way, told: Sequence[str]) -> bool:
+    """Whether the way passes the peer's gateways, which lead to its servers no longer."""
+    gateways = _peer_gateways(state, link)
+    return way.address in gateways and gateways.isdisjoint(told)
+
+
 def learnt(state: State, link: PeerLink, told: Sequence[str]) -> tuple[str, ...]:
     """The addresses to keep. A gateway that has stopped may be the first to come back, and so may the
     setting that a write has dropped."""

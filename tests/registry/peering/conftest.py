@@ -11,6 +11,7 @@ def _quick(monkeypatch):
     monkeypatch.setattr(limits, "HEARTBEAT_S", 0.05)
     monkeypatch.setattr(limits, "STAGGER_S", 0.01)
     monkeypatch.setattr(limits, "REDIAL_S_MAX", 0.1)
+    monkeypatch.setattr(limits, "RECONNECT_S", 0.2)
 
 
 @pytest.fixture

@@ -137,15 +137,12 @@ async def test_a_peering_changes_over_and_back_without_a_token_or_an_alarm(east,
         await stream_goes(east, f"{theirs.outside} through our gateway {ours.inside}")
         await through_gateways(east, is_on=False)
         await stream_goes(east, theirs.outside)
-        assert all(it.is_live for it in written)
+        assert all(it.is_live and not it.error for it in written)
         cable.plug(west)
         await through_gateways(west, is_on=False)
-        await until(lambda: not theirs.servers)
-        await theirs.stop()
         await stream_goes(east, cable.address)
         cable.plug(None)
         await through_gateways(west)
-        await theirs.start()
         await stream_goes(east, theirs.outside)
 
 

@@ -439,6 +439,8 @@ class Close(_message.Message):
         CODE_DELETED: Close._Code.ValueType  # 1
         CODE_COPY: Close._Code.ValueType  # 2
         """the receiver is a copy of the real peer"""
+        CODE_CHANGE_OVER: Close._Code.ValueType  # 3
+        """no failure: the dialler takes another way"""
 
     class Code(_Code, metaclass=_CodeEnumTypeWrapper): ...
     CODE_UNSPECIFIED: Close.Code.ValueType  # 0
@@ -446,6 +448,8 @@ class Close(_message.Message):
     CODE_DELETED: Close.Code.ValueType  # 1
     CODE_COPY: Close.Code.ValueType  # 2
     """the receiver is a copy of the real peer"""
+    CODE_CHANGE_OVER: Close.Code.ValueType  # 3
+    """no failure: the dialler takes another way"""
 
     CODE_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
