@@ -19,6 +19,7 @@ from tests.proving.sites.ground import (
     dropping,
 )
 from tests.proving.sites.run import Run
+from weft.kernel.limits import SIDECAR_PORTS
 from weft.kernel.peers import instance_sni
 
 BAD_LINK_S = 15
@@ -59,6 +60,16 @@ def darken_address(run: Run) -> None:
 
 def lose_west(run: Run) -> None:
     with _dark(run, *run.ground.west.addresses):
+        run.spread_over(run.ground.north)
+
+
+def wall_in_west(run: Run) -> None:
+    """West's gateways reach no instance. The stream lives, and calls all of them healthy."""
+    run.allow()
+    with contextlib.ExitStack() as faults:
+        for host in run.ground.west.gateways:
+            faults.enter_context(dropping(host, f"tcp sport {SIDECAR_PORTS[0]}-{SIDECAR_PORTS[-1]}"))
+        run.outlast_allowance(run.chance.uniform(0, LONGER_S))
         run.spread_over(run.ground.north)
 
 
@@ -162,5 +173,6 @@ STEPS: dict[str, Callable[[Run], None]] = {
     **{f"drain-{it}": partial(drain_gateways, it) for it in ("east", "west", "north")},
     **{f"kill-{it}": partial(kill_gateway, it) for it in ("east", "west", "north")},
     "lose-west": lose_west,
+    "wall-in-west": wall_in_west,
     "replace-unheard": replace_unheard,
 }
