@@ -26,7 +26,7 @@ from tests.sidecar.gateways.test_slow_clients import SOCKET
 from tests.support.http1 import aiohttp_app, calling, raw_app
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
 from tests.support.switch import Clock, Mesh, all_to, outbound_port, seconds_pass, target_id, with_rules
-from tests.support.waiting import until
+from tests.support.waiting import settles, until
 from tests.support.wire import HEAD_OK, Wire, dial
 from weft.kernel.outcomes import Outcome, outcome
 from weft.kernel.tap_query import TapFilter
@@ -260,8 +260,14 @@ async def test_a_body_that_stalls_short_of_its_length_is_no_answer(world, length
 
 
 async def test_a_download_that_its_caller_does_not_read_is_not_waiting(world: World):
+    senders = []
+
+    async def unsent() -> int:
+        return senders[0].transport.get_write_buffer_size()
+
     async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.readuntil(b"\r\n\r\n")
+        senders.append(writer)
         writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 99000000\r\n\r\n" + bytes(30_000_000))
         await reader.read()
 
@@ -272,7 +278,7 @@ async def test_a_download_that_its_caller_does_not_read_is_not_waiting(world: Wo
             await reader.readuntil(b"\r\n\r\n")
             still = 0
             while still < 3:
-                await asyncio.sleep(0.02)
+                await settles(unsent, "the buffers are full")  # or bytes on their way would seem a second late
                 world.clock.now += 1
                 told = [it for side in (world.caller, world.callee) for it in side.take().calls]
                 assert [it.waiting for it in told] == [0, 0]
