@@ -16,6 +16,7 @@ _NAMING = frozenset(
     (
         *("accessor_id", "auth_method", "binding_rule", "check_id", "destination", "id", "instance_key"),
         *("key", "kind", "name", "node", "policy", "role", "service", "service_ids", "source", "token"),
+        "addresses",
     )
 )
 """Fields that hold a name or an id in every message that has one of that name (`token` is an accessor id)."""

@@ -21,7 +21,7 @@ PATIENCE_S = 10.0
 
 
 class Caller(asyncio.Protocol):
-    endpoint = SimpleNamespace(sni="localhost")
+    sni = "localhost"
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
