@@ -278,7 +278,7 @@ async def test_a_download_that_its_caller_does_not_read_is_not_waiting(world: Wo
             await reader.readuntil(b"\r\n\r\n")
             still = 0
             while still < 3:
-                await settles(unsent, "the buffers are full")  # or bytes on their way would seem a second late
+                await settles(unsent, "the buffers are full")  # or bytes under way would seem late
                 world.clock.now += 1
                 told = [it for side in (world.caller, world.callee) for it in side.take().calls]
                 assert [it.waiting for it in told] == [0, 0]
