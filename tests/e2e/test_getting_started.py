@@ -65,6 +65,8 @@ def pasted(typed: str, folder: Path) -> tuple[int, str, str]:
                 "WEFT_GRPC_PORT": "0",
                 "WEFT_DNS_PORT": "0",
                 "WEFT_HTTP_ADDR": f"127.0.0.1:{http}",
+                # The registry of another test gives its sidecars the same ports, on 127.0.0.1.
+                "WEFT_ADDRESS": f"127.1.{http >> 8}.{http & 255}",
             },
             stdin=subprocess.PIPE,
             stdout=out,
