@@ -18,7 +18,7 @@ from .transport import Transport
 
 log = structlog.get_logger(__name__)
 
-LOOK_S = 0.1  # a new connection is asked before an election can end
+LOOK_S = 0.1
 ASK_EVERY_S = 1.0
 ANSWER_WITHIN_S = 2.0  # a later answer says too little about the time
 
@@ -61,8 +61,7 @@ class ClockRounds:
         with suppress(WeftError, TimeoutError):
             async with asyncio.timeout(ANSWER_WITHIN_S):
                 answer = await self._transport.call(server_id, pb.Call(read_clock=pb.ReadClock()))
-            if answer.time_ms:
-                self._clock.heard(server_id, answer.time_ms)
+            self._clock.heard(server_id, answer.time_ms)
 
     def _give_way(self) -> None:
         node = self._driver.node

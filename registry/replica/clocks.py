@@ -37,9 +37,14 @@ class ClusterClock:
         self._origins_s: dict[str, float] = {}  # a server's wall time at our monotonic 0
         self._outvoted_since_s: float | None = None
 
+    def reading_ms(self) -> int:
+        """The time that this server tells the others: its machine's, without correction."""
+        return int(self.machine.wall() * 1000)
+
     def heard(self, server_id: str, time_ms: int) -> None:
-        """Another server has read its own wall clock a moment ago."""
-        self._origins_s[server_id] = time_ms / 1000 - self.monotonic()
+        """Another server has read its own wall clock a moment ago. A server of an older version tells 0."""
+        if time_ms:
+            self._origins_s[server_id] = time_ms / 1000 - self.monotonic()
 
     def has_heard(self, server_id: str) -> bool:
         return server_id in self._origins_s

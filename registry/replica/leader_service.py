@@ -121,7 +121,7 @@ class LeaderService:
         """Does what the call asks, and replies once, now or later."""
         number = call.id
         if call.HasField("read_clock"):
-            reply(pb.Answer(id=number, time_ms=int(self._clock.machine.wall() * 1000)))
+            reply(pb.Answer(id=number, time_ms=self._clock.reading_ms()))
             return
 
         def done(found: CommandResult | Exception) -> None:

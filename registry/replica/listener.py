@@ -19,6 +19,7 @@ from weft.pb.raft.v1 import raft_pb2 as pb
 from ..errors import NotReady
 from ..raft.messages import Message
 from . import limits
+from .clocks import ClusterClock
 from .connection import TLS_SHUTDOWN_S, Connection
 from .errors import PeerRefused
 from .flusher import Flusher
@@ -37,6 +38,8 @@ ACCEPT_PAUSE_S = 0.1  # when the process has no descriptor left for another conn
 
 class Host(Protocol):
     """What the listener needs of the server that it stands before."""
+
+    clock: ClusterClock
 
     @property
     def server_id(self) -> str: ...
@@ -175,6 +178,7 @@ class Listener:
         match opening.WhichOneof("purpose"):
             case "hello":
                 opened.accepted.SetInParent()
+                self._host.clock.heard(opening.hello.sender, opening.hello.time_ms)
                 self._serve(connection, Peer(opening.hello.sender, opening.hello.address))
             case "identify":
                 opened.identity.CopyFrom(self._host.identity())

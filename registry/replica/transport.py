@@ -71,7 +71,11 @@ class Transport:
     def _hello(self, receiver: str) -> pb.Opening:
         known = self._host.known()
         hello = pb.Hello(
-            cluster_id=known.cluster_id, sender=known.server_id, receiver=receiver, address=self.address
+            cluster_id=known.cluster_id,
+            sender=known.server_id,
+            receiver=receiver,
+            address=self.address,
+            time_ms=self._host.clock.reading_ms(),
         )
         return pb.Opening(protocol=PROTOCOL, level=self._host.own_level(), hello=hello)
 

@@ -109,7 +109,7 @@ class LeaderLease:
         self._lease = lease
 
     async def _tell_time(self, lease: int) -> None:
-        me = Server(id=self._me.id, address=self._me.address, time_ms=self.clocks.reading_ms())
+        me = Server(id=self._me.id, address=self._me.address, time_ms=self.clocks.cluster.reading_ms())
         await self._etcd.txn([], [put(self._keys.server(me.id), me.SerializeToString(), lease)])
         self.clocks.told(me.time_ms)
 

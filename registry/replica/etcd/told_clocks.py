@@ -42,7 +42,7 @@ class ToldClocks:
             known_lease, known_ms = (before or {}).get(server_id, (0, 0))
             if lease != known_lease:
                 self._told_at_s = -math.inf
-            if before is not None and time_ms and (lease, time_ms) != (known_lease, known_ms):
+            if before is not None and (lease, time_ms) != (known_lease, known_ms):
                 self.cluster.heard(server_id, time_ms)
         recent = {key: at for key, at in self._seen_at_s.items() if now_s - at < ABSENT_KEPT_S}
         self._seen_at_s = recent | dict.fromkeys(self._seen, now_s)
@@ -57,9 +57,6 @@ class ToldClocks:
         now_s = self._machine.monotonic()
         has_jumped = abs(self._machine.wall() - now_s - self._told_origin_s) > JUMP_S
         return bool(self._seen) and (has_jumped or now_s - self._told_at_s >= TELL_EVERY_S)
-
-    def reading_ms(self) -> int:
-        return int(self._machine.wall() * 1000)
 
     def told(self, time_ms: int) -> None:
         """The reading is in this server's key."""

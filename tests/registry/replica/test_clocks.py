@@ -114,3 +114,13 @@ async def test_the_leader_corrects_the_time_of_an_older_follower() -> None:
         follower = next(it for it in cluster.servers if it is not leader)
         await follower.propose(set_intention(stamp(int(RIGHT.wall() + DAY_S) * 1000), intention("a", "b")))
         assert follower.view().time_ms <= RIGHT.wall() * 1000
+
+
+async def test_trap_23_the_leader_knows_a_clock_before_it_has_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(clock_rounds.ClockRounds, "_due", lambda _: [])
+    async with running_cluster(3) as cluster:
+        leader = await cluster.leader()
+        for server in cluster.servers:
+            await write(server)
+        leader.clock.machine = MovedClock(4 * DAY_S)
+        assert await write(leader) == 0

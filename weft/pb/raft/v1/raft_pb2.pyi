@@ -256,11 +256,14 @@ class Hello(_message.Message):
     SENDER_FIELD_NUMBER: _builtins.int
     RECEIVER_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.str
     sender: _builtins.str
     receiver: _builtins.str
     address: _builtins.str
     """host:port of the sender: a receiver that is behind does not know it yet."""
+    time_ms: _builtins.int
+    """The sender's wall clock, so that the receiver knows it before the first vote. An older server sends 0."""
     def __init__(
         self,
         *,
@@ -268,10 +271,11 @@ class Hello(_message.Message):
         sender: _builtins.str = ...,
         receiver: _builtins.str = ...,
         address: _builtins.str = ...,
+        time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "receiver", b"receiver", "sender", b"sender"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "receiver", b"receiver", "sender", b"sender", "time_ms", b"time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
