@@ -135,7 +135,10 @@ def exporter_for(endpoint: str) -> "SpanExporter":
         import requests
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter as Http
 
+        from .racing_adapter import RacingAdapter
+
         session = requests.Session()
+        session.mount(f"{parts.scheme}://{parts.netloc}/", RacingAdapter(endpoint, TIMEOUT_S))
         session.trust_env = False  # a proxy named in the environment is meant for web browsers
         whole = parts if parts.path.strip("/") else parts._replace(path=TRACES_PATH)
         return Http(endpoint=whole.geturl(), timeout=TIMEOUT_S, session=session)
