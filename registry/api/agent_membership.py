@@ -9,7 +9,7 @@ from ..catalog.tables.members import MEMBERS, remove_agent
 from ..catalog.tables.nodes import NODES
 from .errors import BadRequest
 from .handling import Call
-from .operator import known_servers
+from .operator import listed_servers
 from .respond import Reply
 
 JOIN_PATH = "/v1/agent/join/:address"
@@ -18,7 +18,7 @@ JOIN_PATH = "/v1/agent/join/:address"
 async def join(call: Call) -> Reply:
     """Succeeds if the address is already a member. This call cannot add a member."""
     address = call.needed("Missing address")
-    require_member(address, [server.member.address for server in known_servers(call)])
+    require_member(address, [server.member.address for server in listed_servers(call)])
     return Reply()
 
 
@@ -50,7 +50,7 @@ async def force_leave(call: Call) -> Reply:
     state = call.parts.log.view()
     if (name,) not in state[NODES]:
         raise BadRequest(f"agent: No node found with name '{name[:100]}'")
-    if any(server.name == name for server in known_servers(call)):
+    if any(server.name == name for server in listed_servers(call)):
         raise BadRequest(f"{name[:100]} is a server: see weft operator raft remove-peer")
     if not _is_silent(state, name):
         return Reply()

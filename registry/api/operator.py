@@ -8,7 +8,7 @@ from ..catalog.state import State
 from ..catalog.tables.members import MEMBERS, Member
 from ..catalog.tables.nodes import NODES, Node
 from ..operator.errors import EngineHasNoMembers
-from ..operator.servers import Members, Server, servers
+from ..operator.servers import Members, Server, servers, servers_in_catalog
 from ..raft.errors import ChangeRefused
 from . import read_rights
 from .errors import BadRequest, NoSuchPeer
@@ -35,6 +35,13 @@ def known_servers(call: Call) -> tuple[Server, ...]:
         return found
     # The node of `weft dev` may have an id of its own, and clients expect the same on every route.
     return tuple(replace(it, member=replace(it.member, id=call.parts.agent.node.id)) for it in found)
+
+
+def listed_servers(call: Call) -> tuple[Server, ...]:
+    """As `known_servers`, on either engine."""
+    if call.parts.server.members is None:
+        return servers_in_catalog(call.parts.log.view(), call.parts.log.status())
+    return known_servers(call)
 
 
 async def configuration(call: Call) -> Reply:
@@ -85,7 +92,7 @@ async def transfer_leader(call: Call) -> Reply:
 async def members(call: Call) -> Reply:
     """Lists the cluster's servers and agents. With `?wan`, lists only servers."""
     rows = call.read_filter.keep(
-        known_servers(call), lambda may, server: read_rights.node_name(may, server.name)
+        listed_servers(call), lambda may, server: read_rights.node_name(may, server.name)
     )
     shown = [_server(call, server) for server in rows]
     if call.query.flag("wan"):
@@ -106,7 +113,7 @@ async def members(call: Call) -> Reply:
 def own_member(call: Call) -> Json:
     """This process, as `members` lists it."""
     parts, node = call.parts, call.parts.agent.node
-    for server in known_servers(call) if parts.is_server and parts.server.members else ():
+    for server in listed_servers(call) if parts.is_server else ():
         if server.member.id == node.id:
             return _server(call, server) | {"Name": node.name, "Status": ALIVE}
     tags = {"role": "consul" if parts.is_server else "node", "dc": node.datacenter, "id": node.id, "vsn": "2"}

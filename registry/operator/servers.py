@@ -5,7 +5,7 @@ So every server knows where every other one takes sidecars and clients.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from weft import __version__
@@ -16,6 +16,7 @@ from ..catalog.tables.checks import CHECKS, CRITICAL, NODE_ALIVE_ID
 from ..catalog.tables.nodes import NODES, Node
 from ..catalog.tables.services import Service
 from ..replica.membership import MemberStatus
+from ..replica.port import Status
 
 GRPC_META, HTTPS_META, AGENT_META = "grpc_tls_port", "https_port", "agent_port"
 API_VERSION_META, VERSION_META = "version", "weft_version"  # consul-esm compares the first with what it needs
@@ -96,6 +97,16 @@ def servers(state: State, members: Iterable[MemberStatus]) -> tuple[Server, ...]
     """The members, by id."""
     known = {row.server_id: row for row in registered(state) if row.server_id}
     return tuple(Server(member, known.get(member.id)) for member in members)
+
+
+def servers_in_catalog(state: State, status: Status) -> tuple[Server, ...]:
+    """For an engine without members, such as etcd. None of these servers votes."""
+    found = []
+    for it in registered(state):
+        address, leads = f"{it.host}:{it.service.port}", it.server_id == status.leader_id
+        member = MemberStatus(it.server_id, address, False, leads, match_index=None, last_contact_s=None)
+        found.append(Server(member, replace(it, alive=it.server_id in status.present_ids)))
+    return tuple(found)
 
 
 def others(state: State, own_id: str) -> tuple[ServerEntry, ...]:

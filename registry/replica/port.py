@@ -33,6 +33,7 @@ class Status(NamedTuple):
     last_contact_s: float = 0.0  # since the leader's last word; 0 when this server leads
     is_disk_full: bool = False  # this server takes no part in the cluster until there is space
     clock_skew_s: float = 0.0  # how far this machine's clock is ahead of the cluster's; 0 if they agree
+    present_ids: frozenset[str] = frozenset()  # with etcd: the servers that hold a lease there
 
 
 class Log(Protocol):

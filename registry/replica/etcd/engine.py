@@ -231,6 +231,7 @@ class EtcdLog:
             commit_index=max(self._follower.tail, self._machine.state.index),
             last_contact_s=0.0 if epoch else self._silence_s(),
             clock_skew_s=self.clock.skew_s(),
+            present_ids=frozenset(server.id for server in view.servers),
         )
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:

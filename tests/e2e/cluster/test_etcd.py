@@ -2,6 +2,7 @@
 
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -77,6 +78,25 @@ def test_a_server_of_a_cluster_starts_while_etcd_is_full(tmp_path: Path) -> None
             eventually(lambda: server.call("PUT", "/v1/agent/service/register", row)[0] == 200, "it writes")
         finally:
             cluster.close()
+
+
+def test_members_are_listed_and_a_failed_node_can_be_removed(etcd: EtcdCluster, tmp_path: Path) -> None:
+    with closing(prepare(tmp_path)) as cluster:
+        first, second = (cluster.add("--consensus", etcd.url("weft/members")) for _ in range(2))
+        first.start()
+        second.start()
+        cluster.when_ready()
+
+        def statuses() -> dict[str, int]:
+            return {it["Name"]: it["Status"] for it in first.ok("GET", "/v1/agent/members")}
+
+        assert statuses() == {first.name: 1, second.name: 1}
+        check = {"CheckID": "serfHealth", "Name": "alive", "Status": "critical"}
+        first.ok("PUT", "/v1/catalog/register", {"Node": "gone", "Address": "127.0.0.9", "Check": check})
+        first.ok("PUT", "/v1/agent/force-leave/gone")
+        assert first.ok("GET", "/v1/catalog/node/gone") is None
+        second.stop()
+        eventually(lambda: statuses() == {first.name: 1, second.name: 4}, "the server shows as failed")
 
 
 def _restart(etcd: EtcdCluster, quota: int) -> None:
