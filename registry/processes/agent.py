@@ -237,7 +237,7 @@ class AgentProcess:
         name = known.node if known else settings.node_name or home.node_name() or machine_name()
         datacenter = known.datacenter if known else settings.datacenter or DATACENTER
         host = settings.advertise or own_address(
-            (*settings.servers, *(known.https_addresses if known else ()))
+            (*settings.servers, *(known.https_addresses if known else ())), races=True
         )
         read_paths(settings.definitions, DefinedAt(name, datacenter))  # before a token is used up
         if known is None and (text := settings.read_join_token()):
@@ -274,7 +274,7 @@ class AgentProcess:
             before = self.node.address
             try:
                 host = await asyncio.to_thread(
-                    own_address, (*self.settings.servers, *self._https_addresses()), before
+                    own_address, (*self.settings.servers, *self._https_addresses()), before, races=True
                 )
             except ConfigError:
                 continue  # it has no network now

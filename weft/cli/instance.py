@@ -10,6 +10,7 @@ import orjson
 from ..kernel.credential import ADDRESSES_HEADER, ADDRESSES_MAX, Credential
 from ..kernel.errors import EnvironmentProblem, Unavailable, WeftError
 from ..kernel.limits import SIDECAR_PORTS
+from ..kernel.own_address import towards
 from ..kernel.peers import split_qualified
 from ..kernel.transparent import TRANSPARENT
 from .api_client import ApiClient, ApiError, is_local
@@ -202,20 +203,16 @@ class Registration:
 
 def own_address(registry: str) -> str:
     """The address by which this machine reaches the registry at `registry`, a URL; "" where that is on this
-    machine and knows its node's address. Nothing is sent. Raises EnvironmentProblem."""
+    machine and knows its node's address. Raises EnvironmentProblem."""
     if is_local(registry):
         return ""
-    parts = urlsplit(registry)
-    host = parts.hostname or ""
-    try:
-        kind, *_, target = socket.getaddrinfo(host, parts.port, type=socket.SOCK_DGRAM)[0]
-        with socket.socket(kind, socket.SOCK_DGRAM) as probe:
-            probe.connect(target)
-            return str(probe.getsockname()[0])
-    except OSError as error:
+    found = towards(registry, races=True)
+    if isinstance(found, OSError):
+        host, why = urlsplit(registry).hostname, found.strerror or found
         raise EnvironmentProblem(
-            f"cannot reach the registry at {host} ({error.strerror or error}): give --http-addr, or --address"
-        ) from error
+            f"cannot reach the registry at {host} ({why}): give --http-addr, or --address"
+        )
+    return found
 
 
 def free_port(address: str) -> int:

@@ -1,23 +1,26 @@
-"""The address from which this machine reaches its servers. Nothing is sent."""
+"""The address from which this machine reaches its servers."""
 
 import errno
 import ipaddress
 import socket
 from collections.abc import Iterable
+from contextlib import suppress
 from urllib.parse import urlsplit
 
 from .errors import ConfigError
 
+RACE_S = 2.0  # a start waits this long for a server that is away
 
-def own_address(servers: Iterable[str], current: str = "") -> str:
+
+def own_address(servers: Iterable[str], current: str = "", *, races: bool = False) -> str:
     """`current` while it leads to any of the servers; else the address towards the first that has a route.
 
-    It blocks while names are resolved. Raises ConfigError.
+    It blocks while names are resolved. `races` as in `towards`. Raises ConfigError.
     """
     servers = tuple(servers)
     found: dict[str, str | OSError] = {}
     for server in sorted(servers, key=lambda it: not _is_ip(_split(it)[0])) if current else servers:
-        found[server] = address = _towards(server)
+        found[server] = address = towards(server, current, races)
         if isinstance(address, str) and current in ("", address):
             return address
     for server in servers:
@@ -47,7 +50,7 @@ def has_moved(address: str, server: str) -> bool:
 
     A connection from the old address is dead then. Without a new one it may only be interrupted.
     """
-    return not is_own(address) and isinstance(_towards(server), str)
+    return not is_own(address) and isinstance(towards(server), str)
 
 
 def _is_ip(text: str) -> bool:
@@ -63,10 +66,31 @@ def _split(server: str) -> tuple[str, int | None]:
     return parts.hostname or "", parts.port
 
 
-def _towards(server: str) -> str | OSError:
+def towards(server: str, current: str = "", races: bool = False) -> str | OSError:
+    """The source address of the first route to the server, or `current` if any of its routes has that one.
+
+    A name's addresses may have different sources, as with IPv6 and IPv4. With `races`, the first address that
+    accepts a connection then decides. Otherwise nothing is sent.
+    """
     try:
-        family, kind, protocol, _, address = socket.getaddrinfo(*_split(server), type=socket.SOCK_DGRAM)[0]
-        with socket.socket(family, kind, protocol) as probe:
+        addresses = socket.getaddrinfo(*_split(server), type=socket.SOCK_STREAM)
+    except OSError as error:
+        return error
+    found = [_source(family, address) for family, *_, address in addresses]
+    sources = [it for it in found if isinstance(it, str)]
+    if current in sources:
+        return current
+    if races and len(set(sources)) > 1:
+        from .dialling import race_blocking  # most commands start without asyncio
+
+        with suppress(OSError), race_blocking(addresses, RACE_S) as winner:
+            return str(winner.getsockname()[0])
+    return sources[0] if sources else found[0]
+
+
+def _source(family: socket.AddressFamily, address: tuple[object, ...]) -> str | OSError:
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as probe:
             probe.connect(address)
             return str(probe.getsockname()[0])
     except OSError as error:

@@ -1,7 +1,11 @@
-"""Which address this machine has towards its servers. Nothing is sent."""
+"""Which address this machine has towards its servers."""
+
+import socket
 
 import pytest
 
+from tests.support.names import LIVE, NAME, SILENT, resolve, silent
+from weft.cli import instance
 from weft.kernel import own_address as module
 from weft.kernel.errors import ConfigError
 from weft.kernel.own_address import has_moved, is_own, own_address
@@ -12,7 +16,7 @@ NO_ROUTE = OSError(101, "Network is unreachable")
 @pytest.fixture
 def routes(monkeypatch: pytest.MonkeyPatch) -> None:
     table = {"gone:1": NO_ROUTE, "name:1": "10.0.0.2", "10.1.0.1:1": "10.1.0.2"}
-    monkeypatch.setattr(module, "_towards", table.__getitem__)
+    monkeypatch.setattr(module, "towards", lambda server, *_: table[server])
 
 
 @pytest.mark.usefixtures("routes")
@@ -35,3 +39,16 @@ def test_a_machine_without_a_network_has_not_moved(monkeypatch: pytest.MonkeyPat
 def test_loopback_and_names_are_own() -> None:
     assert is_own("127.0.0.1")
     assert is_own("vm1.example")
+
+
+def test_the_address_is_that_of_the_path_that_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    sources = {SILENT: "fd00::2", LIVE: LIVE}
+    monkeypatch.setattr(module, "_source", lambda _, address: sources[address[0]])
+    resolve(monkeypatch, SILENT, LIVE)
+    with socket.create_server((LIVE, 0)) as live, silent(live.getsockname()[1]) as port:
+        servers = (f"{NAME}:{port}",)
+        assert own_address(servers, races=True) == instance.own_address(f"https://{servers[0]}") == LIVE
+    assert own_address(servers, LIVE, races=True) == LIVE, "it stays while the server is away"
+    assert own_address(servers, races=True) == "fd00::2"
+    sources[SILENT] = NO_ROUTE
+    assert own_address(servers) == LIVE
