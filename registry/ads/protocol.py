@@ -285,6 +285,8 @@ class Discovery:
         watch = self._watches.get(type_url)
         if watch is None:
             return True
+        if type_url == LISTENER and watch.sent.keys() - self._snapshot.get(LISTENER, {}).keys():
+            return False  # a deleted listener still leads to its routes and clusters
         return not (watch.unanswered or watch.suspects or watch.refused or self._changed(type_url, watch))
 
 

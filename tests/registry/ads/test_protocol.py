@@ -81,6 +81,12 @@ def test_a_route_moves_after_the_new_cluster_is_warm_and_before_the_old_one_goes
     assert "a" not in envoy.answer(ROUTE)[CLUSTER] and envoy.last[CLUSTER].removed == ("a",)
 
 
+def test_a_deleted_listener_goes_before_its_cluster(envoy):
+    gone = OLD | {CLUSTER: {}, ENDPOINTS: {}, LISTENER: {}, ROUTE: {"in": b"allow"}}
+    assert envoy.change(gone) == {LISTENER: {}}
+    assert envoy.answer(LISTENER)[CLUSTER] == {} and envoy.last[CLUSTER].removed == ("a",)
+
+
 def test_a_denial_does_not_wait_for_a_cluster(envoy):
     assert envoy.change(MOVED | {ROUTE: {"in": b"deny", "out": b"to b"}})[ROUTE] == {"in": b"deny"}
 
