@@ -19,6 +19,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 from ..catalog.rules import is_ip
 from ..xds.clusters import handshake_ms
+from ..xds.endpoints import usable_gateways
 
 log = structlog.get_logger(__name__)
 
@@ -76,7 +77,7 @@ def paths_of(view: Resources) -> dict[str, list[Path]]:
         healthy = sorted((it for it in said.endpoints if it.healthy), key=lambda it: hash((caller, it.sni)))
         pairs: list[tuple[pb.Endpoint | pb.GatewayAddress, str]] = [(it, it.sni) for it in healthy]
         if said.gateways:
-            pairs = [(it, sni) for it in said.gateways if it.healthy for _, sni in pairs[:1]]
+            pairs = [(it, sni) for it in usable_gateways(said) for _, sni in pairs[:1]]
         known = found.setdefault(target.peer, {})
         for at, sni in pairs[:PATHS_MAX]:
             known.setdefault(

@@ -71,7 +71,8 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
             cluster.eds_cluster_config.eds_config.CopyFrom(ADS)
             yield endpoints
         if has_names(hosts):
-            _resolve_names(cluster)
+            unchecked = [it for it in hosts if not context.endpoints[it.target.id].is_stale]
+            _resolve_names(cluster, are_checked=not has_names(unchecked))
         yield cluster
 
 
@@ -100,8 +101,10 @@ def application_clusters(proxy: pb.Proxy) -> Iterator[Cluster]:
         yield made
 
 
-def _resolve_names(cluster: Cluster) -> None:
-    cluster.type, cluster.dns_lookup_family = Cluster.STRICT_DNS, Cluster.V4_PREFERRED
+def _resolve_names(cluster: Cluster, *, are_checked: bool = False) -> None:
+    """Each address becomes a host. Only health checks can find out whether IPv4 or IPv6 works."""
+    cluster.type = Cluster.STRICT_DNS
+    cluster.dns_lookup_family = Cluster.ALL if are_checked else Cluster.V4_PREFERRED
 
 
 # Envoy

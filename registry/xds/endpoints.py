@@ -115,9 +115,14 @@ def _stand_ins(target: pb.Target, said: pb.Endpoints, at: int) -> list[Host]:
     return [Host(target, it, (at, ANYWHERE)) for it in made]
 
 
+def usable_gateways(said: pb.Endpoints) -> list[pb.GatewayAddress]:
+    """The healthy ones, or all if none is healthy."""
+    return [it for it in said.gateways if it.healthy] or list(said.gateways)
+
+
 def _through_gateways(hosts: list[Host], said: pb.Endpoints, *, is_racing: bool) -> Iterator[Host]:
     """The instances take turns at the gateway that they dial first."""
-    usable = [it for it in said.gateways if it.healthy] or list(said.gateways)
+    usable = usable_gateways(said)
     again = [it for it in usable if it.is_shared] * DIALS_MAX  # a load balancer may choose another replica
     for host in hosts:
         turn = _number(host.endpoint.instance_key) % len(usable)

@@ -33,6 +33,13 @@ def test_a_path_leads_through_each_healthy_gateway_or_else_to_the_instances():
     assert paths_of(view)["west"][0].sni in {it.sni for it in view[f"endpoints/{WEST}"].endpoints.endpoints}
 
 
+def test_a_critical_gateway_is_probed_while_envoy_has_no_other():
+    east, west = sites()
+    west.gateway("10.2.0.1", "critical")
+    east.sync(west)
+    assert [it.host for it in paths_of(compiled(east.world))["west"]] == ["10.2.0.1"]
+
+
 @pytest.mark.parametrize("host", [HOST, "localhost"])
 async def test_only_silence_counts(host):
     names = []

@@ -76,6 +76,13 @@ def test_gateways_with_a_name_are_resolved_and_still_drain():
     assert cluster_of(xds(east), WEST) != cluster_of(before, WEST)
 
 
+def test_envoy_tries_a_gateways_ipv6_addresses_while_it_checks_the_hosts():
+    east, west = sites("west.invalid")
+    assert cluster_of(xds(east), WEST).dns_lookup_family == Cluster.V4_PREFERRED
+    east.lose(west)
+    assert cluster_of(xds(east), WEST).dns_lookup_family == Cluster.ALL
+
+
 def test_trap_39_only_a_stale_import_is_checked_and_falls_back_to_the_target():
     east, west = sites("10.2.0.1")
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
