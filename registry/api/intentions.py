@@ -143,6 +143,8 @@ def source_key(text: str) -> str:
 def _abroad(text: str, name: str, peer: str, group: str = "") -> str:
     if group:
         group_name(group, "SourceSamenessGroup")
+    elif peer == "group:":
+        raise BadRequest(f"{text[:100]!r} names no sameness group: write SERVICE@group:GROUP")
     elif not PEER_NAME.fullmatch(peer):
         raise BadRequest(f"Invalid peer in {text[:100]!r}: {PEER_NAME_HINT}")
     return source_of(service_name(name), peer, group)

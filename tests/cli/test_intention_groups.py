@@ -81,3 +81,15 @@ async def test_the_commands_show_and_judge_a_groups_intention(west, weft):
     assert "delete that intention first" in await weft("config delete --kind sameness-group --name shops", 1)
     await weft("intention delete web@group:shops orders")
     await weft("config delete --kind sameness-group --name shops")
+
+
+async def test_the_commands_name_a_mistake_with_groups(west, weft):
+    assert "no sameness group shop; did you mean shops?" in await weft(
+        "intention create web@group:shop orders"
+    )
+    assert "names no sameness group" in await weft("intention create web@group: orders", code=1)
+    await west.put("/v1/config", {"Kind": "sameness-group", "Name": "shop", "Members": [{"Peer": "east"}]})
+    for group, method in (("shop", "GET"), ("shops", "PUT")):
+        permissions = [ALLOW | {"HTTP": {"Methods": [method]}}]
+        await west.put(f"{EXACT}web@group:{group}", {"Permissions": permissions})
+    assert "have different permissions" in await weft("intention check web@east orders", code=2)

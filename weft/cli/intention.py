@@ -7,7 +7,7 @@ import click
 
 from ..kernel.peers import qualified, source_of, split_qualified, split_source
 from .api_client import ApiClient, ApiError, takes_address
-from .near_names import warn_of_unknown
+from .near_names import warn_of_unknown, warn_of_unknown_group
 from .output import show, show_result, takes_format
 
 EXACT = "/v1/connect/intentions/exact"
@@ -45,6 +45,8 @@ def create(
     body = {"Action": action, "Description": description}
     api.call("PUT", EXACT, {"source": source, "destination": destination}, body)
     warn_of_unknown(api, source, destination, only_near=True)
+    if group := split_source(source)[2]:
+        warn_of_unknown_group(api, group)
     document = {**_source_fields(source), "DestinationName": destination, "Action": action}
     show_result(form, document, f"Created: {source} => {destination} ({action})")
 
@@ -131,6 +133,12 @@ def _denied(api: ApiClient, source: str, destination: str) -> str:
     first: dict[str, Any] = next((row for row in found if source_in(row) in matching), {})
     if not first.get("Permissions"):
         return "Denied"
+    for it in found if "SourceSamenessGroup" in first else ():
+        is_rival = source_in(it) in matching and it["Precedence"] == first["Precedence"]
+        if is_rival and it.get("Permissions") and it["Permissions"] != first["Permissions"]:
+            return (
+                f"Denied: {source_in(first)} and {source_in(it)} have different permissions; make them equal"
+            )
     return (
         f"Denied unless a permission allows the request; see: weft explain {source} {destination} --path PATH"
     )

@@ -1,4 +1,4 @@
-"""Warns of a service name that the catalog lacks, and suggests a near one that the token may read."""
+"""Warns of a name that the catalog lacks, and suggests a near one that the token may read."""
 
 from collections.abc import Iterable
 from difflib import get_close_matches
@@ -29,6 +29,18 @@ def warn_of_unknown(api: ApiClient, *names: str | None, only_near: bool = False)
     for name in own:
         if name not in known and (hint(name, known) or not only_near):
             say(f"warning: no service {name} is registered{hides}{hint(name, known)}", err=True)
+
+
+def warn_of_unknown_group(api: ApiClient, group: str) -> None:
+    """Never fails: a sameness group may be written later."""
+    asked = api.anew(PATIENCE_S)
+    try:
+        known = [it["Name"] for it in asked.get("/v1/config/sameness-group")]
+    except WeftError:
+        return
+    if group not in known:
+        hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
+        say(f"warning: there is no sameness group {group}{hides}{hint(group, known)}", err=True)
 
 
 def hint(name: str, known: Iterable[str]) -> str:
