@@ -22,6 +22,7 @@ from .forwarded import client_of
 from .ingress_routing import IngressRouter, as_used_by
 
 NO_RULE = "add the service to the ingress-gateway entry, or read the Status of the gateway's routes"
+_OTHER_REQUEST = "give another --port, --host or --path"
 
 
 class Entered(NamedTuple):
@@ -68,11 +69,14 @@ def enter(
     at = next((at for at, it in enumerate(splits) if it.target == destination), None)
     if port.tls and port.tls.certificates and not any(it.chain_pem for it in port.tls.certificates):
         trouble = f"certificate {port.tls.certificates[0].name} is missing; run `weft gateway certificate`"
+    elif port.is_tcp and rule is None:
+        trouble = f"it closes the connection, because no route leads on; {NO_RULE}"
     elif refusal := routed.refusal:
         trouble = f"it answers {refusal.http_status}, {refusal.grpc_message.removeprefix('weft: ')}"
-        trouble += f"; {NO_RULE}" if refusal.reason == "no_route" else ""
+        if refusal.reason == "no_route":
+            trouble += f"; {_OTHER_REQUEST if any(entrances(snapshot.role, destination)) else NO_RULE}"
     elif rule is None or at is None:
-        trouble = f"this rule does not lead to {destination}; give another --port, --host or --path"
+        trouble = f"this rule does not lead to {destination}; {_OTHER_REQUEST}"
     else:
         upstream = as_used_by(snapshot.upstreams[destination], rule.route, splits[at], router.vouched)
         upstream = replace(upstream, protocol=Protocol.TCP) if port.is_tcp else upstream
@@ -113,7 +117,7 @@ def relay_document(role: MeshGateway, destination: str) -> Json:
     elif not peer and destination not in role.exported:
         trouble = f"{destination} is not exported to an established peer; add it to exported-services"
     elif not hops:
-        trouble = f"{destination} has no instance in the mesh; register one"
+        trouble = f"{destination} has no instance in the mesh; register one, or end its maintenance"
     return {
         "Listener": "inside" if peer else "outside",
         "Hops": [{"Address": host, "Port": port, "Healthy": healthy} for host, port, healthy in hops],

@@ -57,7 +57,9 @@ class Request:
         try:
             return request(self.method, self.path, self.headers, authority)
         except (StreamFault, UnicodeEncodeError) as error:
-            raise UsageError(f"no client could send this request: {error}") from None
+            names_host = any(name.lower() == "host" for name, _ in self.headers)
+            mend = "; give a gateway's host with --host" if names_host else ""
+            raise UsageError(f"no client could send this request: {error}{mend}") from None
 
 
 class ProxyView:

@@ -149,33 +149,40 @@ def _sides(document: Json) -> Iterator[Node]:
         target = document["Targets"][side["Target"]]
         share = "by its hash" if side["ByHash"] else f"{side['Percent']:g} % of requests"
         origin = [*document["SplitFrom"], *target["From"]]
-        under = [*_target(document, target), *_arrival(document["Arrivals"][side["Target"]])]
+        under = [*_target(document, target, _arrival(document["Arrivals"][side["Target"]]))]
         yield f"{share} to {side['Target']}{_from(origin)}", under
 
 
-def _target(document: Json, target: Json) -> Iterator[Node]:
+def _target(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]:
+    """`arrival` is at the target itself, or at the one that takes its requests instead."""
     policy = target["Policy"]
     limits = [f"{word} {policy[key]}" for key, word in _LIMITS.items() if policy[key]]
     told = f"{target['Balance']}, connect within {policy['ConnectTimeoutS']:g} s, out for "
     told += f"{policy['EjectedForS']:g} s after {policy['EjectedAfterFailures']} failures in a row"
     yield f"balance {told}{_from(target['PolicyFrom'])}", [(it, []) for it in limits]
     yield _instances(target)
+    instead = target["Instead"]
+    if not instead and _taking(target):
+        yield from arrival
+    elif not instead:
+        yield "no instance is available: 503, or UNAVAILABLE", [("with an instance:", arrival)]
+
+    def steps_of(name: str) -> list[Node]:
+        if name == instead:
+            return [_instances(document["Targets"][name]), *arrival]
+        return _of_other(document, name, target)
+
     if target["Shares"]:
-        shares = [
-            (f"{percent:g} % to {name}", _of_other(document, name, target))
-            for name, percent in target["Shares"].items()
-        ]
+        shares = [(f"{percent:g} % to {name}", steps_of(name)) for name, percent in target["Shares"].items()]
         yield "fails over in proportion to health", shares
-    elif not target["Instead"] and not _taking(target):
-        yield "no instance is available: 503, or UNAVAILABLE", []
     for name in target["Failover"]:
         other = document["Targets"][name]
         if name in target["Shares"]:
             continue
-        if name == target["Instead"]:  # its arrival is that of the split
-            yield f"fails over to {name}{_from(target['From'])}", [_instances(other)]
+        if name == instead:
+            yield f"fails over to {name}{_from(target['From'])}", steps_of(name)
         else:
-            yield f"{'would' if _taking(other) else 'cannot'} fail over to {name}", _of_other(document, name)
+            yield f"{'would' if _taking(other) else 'cannot'} fail over to {name}", steps_of(name)
 
 
 def _of_other(document: Json, name: str, shown: Json | None = None) -> list[Node]:

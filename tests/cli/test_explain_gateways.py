@@ -87,8 +87,10 @@ async def test_an_api_gateway_shows_port_listener_host_rule_and_then_the_service
         (
             "edge orders --host=other.test",
             0,
-            "404, no route matches (the gateway does not serve this host); add",
+            "404, no route matches (the gateway does not serve this host); give another",
         ),
+        ("edge audit --host=other.test", 0, "does not serve this host); add the service"),
+        ("edge orders --header=host=other.test", 2, "give a gateway's host with --host"),
         ("edge orders --path=/api/..%2fb", 0, "it answers 400"),
         ("edge orders --port=81", 1, "no listener on port 81 (there are: 8080)"),
         ("edge audit", 1, "no rule of edge leads to audit"),
@@ -103,6 +105,12 @@ async def test_a_request_that_does_not_get_in(
     told = await explain(client, *arguments.split(), code=code)
     has(told, line)
     assert "by orders" not in told
+
+
+async def test_a_tcp_listener_without_a_route_gives_no_answer(client: Client, explain) -> None:
+    await client.put(REGISTER, {"Kind": "api-gateway", "Name": "edge"})
+    await entry(client, "api-gateway", "edge", Listeners=[{"Name": "db", "Port": 5432, "Protocol": "tcp"}])
+    has(await explain(client, "edge", "orders", "--host=any"), "it closes the connection")
 
 
 async def test_a_rule_refuses_a_request_without_its_token(client: Client, explain) -> None:

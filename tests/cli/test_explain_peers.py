@@ -153,6 +153,7 @@ async def test_every_peer_has_its_steps(pair: Pair, explain, entry: dict, lines:
         assert f"orders@{peer} is imported, and the data is current" in told
         assert told.count(f"the decision of orders@{peer} is not known") == 1
         assert [it["Takes"] for it in document["Targets"][target]["Instances"]] == [True]
+    assert told.index("the decision of orders@west") < told.index("- orders-north at ")
     assert {it["Peer"] for it in document["Crossings"]} == {"west", "north"}
 
 

@@ -50,7 +50,8 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
     probes: dict[tuple[str, str, int], tuple[str, str]] = {}
     for view in views:
         resources = {it["name"]: it for it in view["Resources"]}
-        for row in (it for rows in view.get("Crossings", {}).values() for it in rows):
+        rows = (it for of_upstream in view.get("Crossings", {}).values() for it in of_upstream)
+        for row in {(it["Target"], it["Mode"]): it for it in rows}.values():  # upstreams may share a target
             target = qualified(row["Service"], row["Peer"])
             if row["Trouble"]:
                 yield Finding("problem", f"{view['Service']} cannot call {target}: {row['Trouble']}")
