@@ -28,6 +28,7 @@ STAGGER_S = 0.25  # before the next gateway is dialled as well; RFC 8305 section
 PROBES_PER_S = 4  # of unreachable instances in one pool; each probe may dial every gateway
 PROBES_MAX = 32  # under way in one pool
 LINK_FAILURES = 3  # so many unreachable instances, and none connected: the link is at fault
+ROUTE_CHECK_S = 4.0  # for one instance of a stale import; a pool checks at most one in a second
 ONWARD_S = 1.0  # for our gateways to hear too that one of the peer's has left
 REASON_CHARS_MAX = 300
 # The TLS alerts with which a mesh gateway refuses, by OpenSSL's names.
@@ -347,9 +348,14 @@ class PeerPool(Pool):
         self._probes -= 1
         connected = any(map(self._is_heard, endpoint.all_conns()))
         if not isinstance(made, Upstream):
-            if not connected:
+            is_withdrawn = self._is_stale and made.has_no_route
+            for upstream in endpoint.all_conns() if is_withdrawn else ():
+                upstream.retire()
+            if is_withdrawn or not connected:
                 self._cut_off(endpoint, made)
-        elif (connected and not replaces) or (self._is_full() and not endpoint.conns):
+        elif (connected and not replaces and not self._supersedes(made)) or (
+            self._is_full() and not endpoint.conns
+        ):
             self._drop(made)
             self._reached(endpoint)
         else:
@@ -358,6 +364,10 @@ class PeerPool(Pool):
                 self._refresh()
             self._adopt(made, replaces=endpoint.all_conns())
         self.outbox.flush()
+
+    def _supersedes(self, made: Upstream) -> bool:
+        """Whether the gateway has chosen another instance than the one to which we are connected."""
+        return made in self._paths and self._paths[made].stands_in and not self._has_stand_in(made.endpoint)
 
     def _is_full(self) -> bool:
         return 0 < self._connections_max <= self._carrying()
@@ -388,6 +398,15 @@ class PeerPool(Pool):
                 self._probe_direct(endpoint)
             if self._target_sni and endpoint.healthy and self._needs_choice(endpoint, monotonic):
                 self._probe(endpoint, replaces=True)
+        if self._is_stale and self._target_sni:
+            self._check_one_route(monotonic)
+
+    def _check_one_route(self, now: float) -> None:
+        """The peer's gateway has no route to an instance that drains. Only a new handshake shows that."""
+        used = (it for it in self.endpoints.values() if it.conns and not self._has_stand_in(it))
+        oldest = min(used, key=lambda it: self._probing[it].last_at, default=None)
+        if oldest and now - self._probing[oldest].last_at >= ROUTE_CHECK_S:
+            self._probe(oldest)
 
     def _needs_choice(self, endpoint: Endpoint, now: float) -> bool:
         """No news of health comes through a stale import, but the peer's gateway has it."""

@@ -11,6 +11,7 @@ from ...catalog.state import Read, State, WatchKey
 from ...catalog.tables.checks import CHECKS, SERVICE_MAINTENANCE
 from ...catalog.tables.nodes import NODES, watch_node
 from ...catalog.tables.peer_gateways import PEER_GATEWAYS, WATCH_PEER_GATEWAYS
+from ...catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
 from ...catalog.tables.peerings import WATCH_PEERINGS, established
 from ...catalog.tables.services import Service, watch_connect, watch_service
 from ...discovery_chain.chain import Target
@@ -27,6 +28,7 @@ _Peers = tuple[str, ...]
 
 class _Export(NamedTuple):
     peers: _Peers
+    is_stale: bool  # at one of these peers
     targets: Read[tuple[Target, ...]]
     routes: Read[pb.Resource]
 
@@ -48,7 +50,7 @@ class MeshPlanner:
         return GatewayPlan(resources, shared.keys | keys)
 
     def _all_routes(self, state: State) -> GatewayPlan:
-        keys: set[WatchKey] = set()
+        keys: set[WatchKey] = {WATCH_PEER_HEALTH}
         consumers: dict[str, _Peers] = {}
         for peering in established(state):
             names = exported_names(state, peering.name)
@@ -67,17 +69,22 @@ class MeshPlanner:
             targets = known.targets
         else:
             targets = exported_targets(state, peers, name)
-        if known and known.targets.rows == targets.rows and _stands(state, known.routes):
-            return _Export(peers, targets, known.routes)
-        return _Export(peers, targets, _routes(state, targets.rows))
+        is_stale = not all(health_of(state, it).is_live for it in peers)
+        is_same = known and (known.is_stale, known.targets.rows) == (is_stale, targets.rows)
+        if known and is_same and _stands(state, known.routes):
+            return _Export(peers, is_stale, targets, known.routes)
+        return _Export(peers, is_stale, targets, _routes(state, targets.rows, is_stale))
 
 
 def _stands(state: State, read: Read[Any]) -> bool:
     return max(map(state.index_of, read.keys)) == read.index
 
 
-def _routes(state: State, targets: tuple[Target, ...]) -> Read[pb.Resource]:
-    """To every endpoint, whatever its health, since the caller judges that. A target has the healthy ones."""
+def _routes(state: State, targets: tuple[Target, ...], is_stale: bool) -> Read[pb.Resource]:
+    """To every endpoint, whatever its health, since the caller judges that. A target has the healthy ones.
+
+    A caller with a stale import cannot judge. A missing route then tells it that the endpoint is sick.
+    """
     assert state.cluster is not None
     domain = state.cluster.trust_domain
     found: dict[str, pb.Endpoint] = {}
@@ -92,7 +99,8 @@ def _routes(state: State, targets: tuple[Target, ...]) -> Read[pb.Resource]:
         said = outside[1] if outside else endpoints(state, leg.service, subset_of(target))
         choice = made.targets.add(sni=target_sni(domain, leg.id))
         for it in filter(is_dialable, said.endpoints):
-            found[it.sni or instance_sni(domain, it.instance_key)] = it
+            if it.healthy or not is_stale:
+                found[it.sni or instance_sni(domain, it.instance_key)] = it
             if it.healthy and len(choice.hops) < CHOICES_MAX:
                 choice.hops.add(address=it.address, port=it.port, healthy=True)
     for sni, it in sorted(found.items()):

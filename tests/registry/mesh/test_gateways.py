@@ -68,6 +68,17 @@ def test_trap_39_the_name_of_a_target_leads_to_its_healthy_instances_and_keeps_t
     assert [it.address.host for it in gateway.role().ours[target.sni].hops] == ["10.1.0.8"]
 
 
+def test_a_gateway_leads_to_a_critical_instance_only_while_its_callers_hear_of_health():
+    east, west, gateway = exporting()
+    well, sick = (it.sni for it in east.sidecar().targets[WEST].instances)
+    fall_sick(west, 2)
+    assert sick in gateway.role().ours
+    west.lose(east)
+    assert well in gateway.role().ours and sick not in gateway.role().ours
+    west.sync(east)
+    assert sick in gateway.role().ours
+
+
 def test_a_stale_import_without_a_healthy_instance_leaves_the_choice_to_the_gateway():
     east, west, _ = exporting()
     fall_sick(west, 1, 2)

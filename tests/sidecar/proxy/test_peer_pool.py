@@ -259,6 +259,25 @@ async def test_only_a_stale_import_gets_a_stand_in_for_an_instance_that_fails(bo
     assert await calls.status() == "0" and len(new.seen) == 1, "a fresh import is balanced by the caller"
 
 
+@pytest.mark.parametrize("has_other", [True, False])
+async def test_a_stale_import_leaves_a_connected_instance_that_has_lost_its_route(border, has_other) -> None:
+    (draining,), target = await west(border, gateways=1, at=NOWHERE.port)
+    calls = await border.call(replace(target, is_stale=True))
+    assert await calls.status() == "0"
+    border.routes.clear()
+    if has_other:
+        border.routes[ANY] = (await border.instances(border.west, 1))[0].port
+    border.tick()
+
+    def state():
+        (it,) = border.web.pools[WEST].status()["instances"]
+        return it["stand_in"], it["reachable"]
+
+    await until(lambda: state() == (has_other, has_other), "the sidecar leaves the instance")
+    if has_other:
+        assert await calls.status() == "0" and len(draining.seen) == 1
+
+
 async def test_connections_leave_a_replica_behind_a_shared_address(border: Border, monkeypatch) -> None:
     monkeypatch.setattr(peer_pool, "ONWARD_S", 0)
     _, target = await west(border, gateways=1)
