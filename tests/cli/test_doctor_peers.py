@@ -21,7 +21,8 @@ async def register(client, name, port, *upstreams):
     )
 
 
-async def test_each_broken_step_is_named(capsys):
+@pytest.mark.parametrize("resolver", [{}, {"DefaultSubset": "v1", "Subsets": {"v1": {"OnlyPassing": True}}}])
+async def test_each_broken_step_is_named(capsys, resolver):
     async def doctor(client):
         await asyncio.to_thread(run, ["doctor", "--http-addr", client.registry.http])
         return capsys.readouterr().out
@@ -35,6 +36,7 @@ async def test_each_broken_step_is_named(capsys):
             assert "the peering with east is pending" in await doctor(west)
             await join(east, west)
             assert "west does not export orders" in await doctor(east)
+            await west.put("/v1/config", {"Kind": "service-resolver", "Name": "orders", **resolver})
             await export(west, "east", "orders")
             await imported(east, "west", "orders")
             assert "east sees orders, but no intention" in await doctor(west)

@@ -49,14 +49,13 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
     """`views` are those of /v1/mesh/proxy for the sidecars of this machine."""
     probes: dict[tuple[str, str, int], tuple[str, str]] = {}
     for view in views:
-        resources = {it["name"]: it for it in view["Resources"]}
         rows = (it for of_upstream in view.get("Crossings", {}).values() for it in of_upstream)
         for row in {(it["Target"], it["Mode"]): it for it in rows}.values():  # upstreams may share a target
             target = qualified(row["Service"], row["Peer"])
             if row["Trouble"]:
                 yield Finding("problem", f"{view['Service']} cannot call {target}: {row['Trouble']}")
-            elif found := resources.get(f"endpoints/{row['Target']}"):
-                well = next((it for it in found["endpoints"].get("endpoints", ()) if it.get("healthy")), None)
+            elif found := _endpoints_of(view, row["Target"]):
+                well = next((it for one in found for it in one if it.get("healthy")), None)
                 if well is None:
                     step = looked_at(f"a server of {row['Peer']}")
                     yield problem(f"{target} has no healthy instance", step)
@@ -68,6 +67,15 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
         yield from pool.map(_probe, list(probes)[:PROBES_MAX], probes.values())
     if len(probes) > PROBES_MAX:
         yield Finding("note", f"{len(probes) - PROBES_MAX} more paths to peers were not tried")
+
+
+def _endpoints_of(view: Row, target: str) -> list[list[Row]]:
+    """Those of the target, and of each of its subsets."""
+    return [
+        it["endpoints"].get("endpoints", [])
+        for it in view["Resources"]
+        if "endpoints" in it and it["name"].endswith((f"/{target}", f".{target}"))
+    ]
 
 
 def _probe(hop: tuple[str, str, int], path: tuple[str, str]) -> Finding:
