@@ -2,7 +2,7 @@
 
 Envoy notices a silent path only through its calls, and each of them waits for the connect time-out. Its own
 health checks cost a handshake for every host. So the agent probes one path for each gateway, and turns those
-checks on while one is silent.
+checks on while one is silent. They are also on until the addresses of a gateway's name have been probed.
 """
 
 import asyncio
@@ -42,11 +42,13 @@ class Lookout:
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
         self._doubts: dict[str, int] = {}  # by peer: the good rounds that it still needs
+        self._probed_names: set[str] = set()
 
     async def run(self, view: Callable[[], Resources]) -> None:
         while True:
             await asyncio.sleep(PAUSE_S)
             paths, before = paths_of(view()), self._doubts
+            names = {name for _, said in _imports(view()) for name in _gateway_names(said)}
             found = await asyncio.gather(*(_first_silent(it) for it in paths.values()))
             self._doubts = {peer: rounds - 1 for peer, rounds in before.items() if rounds > 1}
             for peer, silent in zip(paths, found, strict=True):
@@ -54,14 +56,16 @@ class Lookout:
                     self._doubts[peer] = TRUST_AFTER
                     if peer not in before:
                         log.warning("a path to a peer is silent; Envoy checks it", peer=peer, address=silent)
-            if self._doubts.keys() != before.keys():
+            new_names, self._probed_names = names - self._probed_names, names
+            if new_names or self._doubts.keys() != before.keys():
                 self._on_change()
 
     def marked(self, view: Resources) -> Resources:
         """The endpoints behind a silent path count as stale, but get no stand-ins (trap 39)."""
         changed = {}
         for target, said in _imports(view):
-            if target.peer in self._doubts and not said.is_stale:
+            is_doubted = target.peer in self._doubts or _gateway_names(said) - self._probed_names
+            if is_doubted and not said.is_stale:
                 made = changed[f"endpoints/{target.id}"] = pb.Resource(
                     name=f"endpoints/{target.id}", endpoints=said
                 )
@@ -84,6 +88,10 @@ def paths_of(view: Resources) -> dict[str, list[Path]]:
                 (at.address, at.port), Path(at.address, at.port, sni, handshake_ms(target) / 1000)
             )
     return {peer: list(it.values())[:PATHS_MAX] for peer, it in found.items()}
+
+
+def _gateway_names(said: pb.Endpoints) -> set[str]:
+    return {it.address for it in said.gateways if not is_ip(it.address)}
 
 
 def _imports(view: Resources) -> Iterator[tuple[pb.Target, pb.Endpoints]]:

@@ -82,3 +82,15 @@ async def test_envoy_checks_the_hosts_while_a_path_is_silent_and_names_no_target
     await until(lambda: len(changes) == 2, "the path is trusted again")
     await tasks.close()
     assert envoy() == before
+
+
+async def test_envoy_checks_the_addresses_of_a_new_name_before_it_uses_them(monkeypatch):
+    view, changes = compiled(sites("west.invalid")[0].world), []
+    monkeypatch.setattr(lookout, "PAUSE_S", 0)
+    monkeypatch.setattr(lookout, "_first_silent", lambda _: asyncio.sleep(0, ""))
+    watch, tasks = Lookout(lambda: changes.append(True)), Tasks()
+    assert watch.marked(view)[f"endpoints/{WEST}"].endpoints.is_stale
+    tasks.spawn(watch.run(lambda: view), "lookout")
+    await until(lambda: changes, "the name is probed")
+    await tasks.close()
+    assert watch.marked(view) == view and len(changes) == 1
