@@ -2,13 +2,14 @@
 
 Envoy notices a silent path only through its calls, and each of them waits for the connect time-out. Its own
 health checks cost a handshake for every host. So the agent probes one path for each gateway, and turns those
-checks on while one is silent. They are also on until the addresses of a gateway's name have been probed.
+checks on while one is silent or all refuse. They are also on until a gateway's name has been probed.
 """
 
 import asyncio
 import ssl
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
+from enum import Enum, auto
 from typing import NamedTuple
 
 import structlog
@@ -25,8 +26,15 @@ log = structlog.get_logger(__name__)
 
 PAUSE_S = 3.0  # with two time-outs, the probe's and Envoy's own, a call is served again within 10 s
 TRUST_AFTER = 2  # rounds in which all paths answer
+REFUSALS_MAX = 8  # in a row, since a load balancer may lead to another replica each time
 PATHS_MAX = 4  # to one peer, and addresses of one name
 _CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+
+
+class Result(Enum):
+    ANSWERED = auto()
+    REFUSED = auto()
+    SILENT = auto()
 
 
 class Path(NamedTuple):
@@ -49,13 +57,13 @@ class Lookout:
             await asyncio.sleep(PAUSE_S)
             paths, before = paths_of(view()), self._doubts
             names = {name for _, said in _imports(view()) for name in _gateway_names(said)}
-            found = await asyncio.gather(*(_first_silent(it) for it in paths.values()))
+            found = await asyncio.gather(*(_first_broken(it) for it in paths.values()))
             self._doubts = {peer: rounds - 1 for peer, rounds in before.items() if rounds > 1}
-            for peer, silent in zip(paths, found, strict=True):
-                if silent:
+            for peer, broken in zip(paths, found, strict=True):
+                if broken:
                     self._doubts[peer] = TRUST_AFTER
                     if peer not in before:
-                        log.warning("a path to a peer is silent; Envoy checks it", peer=peer, address=silent)
+                        log.warning("a path to a peer is broken; Envoy checks it", peer=peer, address=broken)
             new_names, self._probed_names = names - self._probed_names, names
             if new_names or self._doubts.keys() != before.keys():
                 self._on_change()
@@ -99,13 +107,17 @@ def _imports(view: Resources) -> Iterator[tuple[pb.Target, pb.Endpoints]]:
     return ((it, view[f"endpoints/{it.id}"].endpoints) for it in targets)
 
 
-async def _first_silent(paths: list[Path]) -> str:
-    """Its address, or ""."""
+async def _first_broken(paths: list[Path]) -> str:
+    """Its address, or "". Envoy gets over a refusal at once, unless all paths refuse: it then ejects every
+    host, and only a check brings them back early."""
     hops = [it for found in await asyncio.gather(*map(_addresses, paths)) for it in found]
-    silences = await asyncio.gather(*map(_is_silent, hops))
-    return next(
-        (f"{it.host}:{it.port}" for it, is_silent in zip(hops, silences, strict=True) if is_silent), ""
-    )
+    for _ in range(REFUSALS_MAX):
+        results = await asyncio.gather(*map(_probe, hops))
+        if set(results) != {Result.REFUSED}:
+            break
+    silent = [hop for hop, result in zip(hops, results, strict=True) if result is Result.SILENT]
+    broken = silent or ([] if Result.ANSWERED in results else hops)
+    return f"{broken[0].host}:{broken[0].port}" if broken else ""
 
 
 async def _addresses(path: Path) -> list[Path]:
@@ -119,8 +131,8 @@ async def _addresses(path: Path) -> list[Path]:
     return []
 
 
-async def _is_silent(path: Path) -> bool:
-    """Any answer to a ClientHello will do. So will a refusal, which Envoy gets over at once."""
+async def _probe(path: Path) -> Result:
+    """Any answer to a ClientHello will do."""
     hello = ssl.MemoryBIO()
     with suppress(ssl.SSLWantReadError):
         _CLIENT.wrap_bio(ssl.MemoryBIO(), hello, server_hostname=path.sni).do_handshake()
@@ -129,7 +141,6 @@ async def _is_silent(path: Path) -> bool:
             reader, writer = await dialling.open_connection(path.host, path.port)
             with closing(writer):
                 writer.write(hello.read())
-                await reader.read(1)
+                return Result.ANSWERED if await reader.read(1) else Result.REFUSED
     except OSError as error:
-        return isinstance(error, TimeoutError)
-    return False
+        return Result.SILENT if isinstance(error, TimeoutError) else Result.REFUSED

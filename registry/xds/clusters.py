@@ -19,7 +19,7 @@ from weft.proxy_rules.targets import PENDING_DEFAULT, RING_POINTS_MAX
 
 from ..catalog.rules import is_ip
 from ..discovery_chain.chain import CONNECT_TIMEOUT_MS
-from ..mesh.targets import EJECTION_FAILURES, NEVER
+from ..mesh.targets import EJECTION_BASE_MS, EJECTION_FAILURES, NEVER
 from . import keep_alives, tls
 from .context import Context
 from .endpoints import ANYWHERE, HASHING, Host, assignment, has_names, hosts_of, is_stale, with_failover
@@ -33,6 +33,7 @@ UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
 WINDOW_BYTES_MAX = 2**31 - 1  # of a connection: two paused streams would use up Envoy's default
 # Handshakes with the hosts of a stale import. Two that fail take less than 10 s.
 STALE_INTERVAL_MS, STALE_TIMEOUT_MS, STALE_AGAIN_MS, STALE_UNUSED_MS = 4000, 2000, 250, 15_000
+PEER_EJECTION_MS = 5000  # a short break of the link ejects all hosts, and the agent's probes may miss it
 # The sidecar's defaults, where those of xDS differ.
 EJECTED_PERCENT = 50
 CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
@@ -139,6 +140,12 @@ def _envoy_cluster(
         made.health_checks.extend(() if made.health_checks else [_handshakes(target)])
     if any(it.rank[1] == ANYWHERE for it in hosts):
         made.outlier_detection.max_ejection_percent.value = 100  # the gateway's choice takes over
+    if (
+        target.failover
+        and any(it.peer for it in members)
+        and target.ejection.base_ejection_ms == EJECTION_BASE_MS
+    ):
+        made.outlier_detection.base_ejection_time.FromMilliseconds(PEER_EJECTION_MS)
     others = {it.handshake: it for it in hosts if it.handshake != target.spiffe_id}
     for name, host in sorted(others.items()):
         socket = tls.envoy_client(host.target, names_host=bool(host.endpoint.sni))

@@ -41,7 +41,7 @@ def test_a_critical_gateway_is_probed_while_envoy_has_no_other():
 
 
 @pytest.mark.parametrize("host", [HOST, "localhost"])
-async def test_only_silence_counts(host):
+async def test_a_refusal_counts_only_if_no_path_answers(host):
     names = []
 
     async def answer(reader, writer):
@@ -51,10 +51,11 @@ async def test_only_silence_counts(host):
 
     with socket.create_server((HOST, 0)) as silent:
         port = silent.getsockname()[1]
-        assert await lookout._first_silent([Path(host, port, "a.weft", 0.2)]) == f"{HOST}:{port}"
+        assert await lookout._first_broken([Path(host, port, "a.weft", 0.2)]) == f"{HOST}:{port}"
     async with await asyncio.start_server(answer, HOST, 0) as server:
         ports = server.sockets[0].getsockname()[1], free_port()
-        assert not await lookout._first_silent([Path(host, it, "a.weft", 30) for it in ports])
+        assert not await lookout._first_broken([Path(host, it, "a.weft", 30) for it in ports])
+    assert await lookout._first_broken([Path(host, ports[1], "a.weft", 30)])
     assert names == ["a.weft"]
 
 
@@ -63,13 +64,13 @@ async def test_envoy_checks_the_hosts_while_a_path_is_silent_and_names_no_target
     view, changes, is_silent = compiled(sites(*gateways)[0].world), [], True
 
     async def probe(_path):
-        return is_silent
+        return lookout.Result.SILENT if is_silent else lookout.Result.ANSWERED
 
     def envoy():
         return compile_xds(watch.marked(view).values(), Plane.ENVOY, now_unix_ms=0)
 
     monkeypatch.setattr(lookout, "PAUSE_S", 0)
-    monkeypatch.setattr(lookout, "_is_silent", probe)
+    monkeypatch.setattr(lookout, "_probe", probe)
     watch, tasks = Lookout(lambda: changes.append(True)), Tasks()
     before = envoy()
     tasks.spawn(watch.run(lambda: view), "lookout")
@@ -87,10 +88,16 @@ async def test_envoy_checks_the_hosts_while_a_path_is_silent_and_names_no_target
 async def test_envoy_checks_the_addresses_of_a_new_name_before_it_uses_them(monkeypatch):
     view, changes = compiled(sites("west.invalid")[0].world), []
     monkeypatch.setattr(lookout, "PAUSE_S", 0)
-    monkeypatch.setattr(lookout, "_first_silent", lambda _: asyncio.sleep(0, ""))
+    monkeypatch.setattr(lookout, "_first_broken", lambda _: asyncio.sleep(0, ""))
     watch, tasks = Lookout(lambda: changes.append(True)), Tasks()
     assert watch.marked(view)[f"endpoints/{WEST}"].endpoints.is_stale
     tasks.spawn(watch.run(lambda: view), "lookout")
     await until(lambda: changes, "the name is probed")
     await tasks.close()
     assert watch.marked(view) == view and len(changes) == 1
+
+
+async def test_a_dead_replica_behind_a_load_balancer_breaks_no_path(monkeypatch):
+    results = iter((lookout.Result.REFUSED, lookout.Result.ANSWERED))
+    monkeypatch.setattr(lookout, "_probe", lambda _: asyncio.sleep(0, next(results)))
+    assert not await lookout._first_broken([Path(HOST, 1, "a.weft", 1)])

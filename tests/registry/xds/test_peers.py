@@ -83,6 +83,13 @@ def test_envoy_tries_a_gateways_ipv6_addresses_while_it_checks_the_hosts():
     assert cluster_of(xds(east), WEST).dns_lookup_family == Cluster.ALL
 
 
+def test_ejections_are_short_where_a_broken_link_ejects_every_host():
+    east, _ = sites("10.2.0.1")
+    assert cluster_of(xds(east), HOME).outlier_detection.base_ejection_time.seconds == 30
+    east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
+    assert cluster_of(xds(east), HOME).outlier_detection.base_ejection_time.seconds == 5
+
+
 def test_trap_39_only_a_stale_import_is_checked_and_falls_back_to_the_target():
     east, west = sites("10.2.0.1")
     east.put("service-resolver", Failover={"*": {"Targets": [{"Peer": "west"}]}})
