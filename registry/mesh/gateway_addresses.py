@@ -38,13 +38,16 @@ def _gateways(state: State) -> list[ServiceEntry]:
 
 
 def _listeners(state: State, found: list[tuple[ServiceEntry, str, int]]) -> Read[list[pb.GatewayAddress]]:
-    """Replicas behind one load balancer share an address, which is healthy while one of them is."""
+    """Replicas behind one load balancer share an address, which is healthy while one of them is.
+
+    An address that is not the replica's own counts as shared: a balancer may still lead to one that has left.
+    """
     made: dict[tuple[str, int], pb.GatewayAddress] = {}
     for entry, address, port in found:
         at = address or entry.node.address, port
         if not all(at):
             continue
-        is_shared = at in made
+        is_shared = at in made or at[0] != (entry.service.address or entry.node.address)
         listener = made.setdefault(at, pb.GatewayAddress(address=at[0], port=port))
         listener.is_shared = is_shared
         if entry.status != CRITICAL and len(listener.replicas) < GATEWAYS_MAX:

@@ -58,7 +58,9 @@ class MeshEngine(Engine):
 
         Peering streams carry that news, so they stay to the end. They then reconnect by themselves.
         """
-        self._listeners.close()
+        is_last = self.snapshot.draining and self._role.outside is not None  # callers have no other way
+        if not is_last:
+            self._listeners.close()
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
                 while self._carries_calls():  # noqa: ASYNC110 - once, at the end

@@ -25,6 +25,7 @@ ANSWER_S = 5.0  # from there to the first byte of a hop
 # A peer's server waits for 3 s. The gateways give up sooner, the farther one first, to tell it where.
 SERVER_ANSWER_S, TUNNEL_ANSWER_S = 2.0, 2.7
 HEDGE_S = 0.25  # of silence before the next hop is tried too, as in RFC 8305
+ROUND_TRIPS = 3  # from a dial to the first byte: two, and one to spare
 LOOK_S = 0.05  # between two looks for a tunnel that the registry has not told of yet
 CONNECT_BYTES_MAX = 1024
 BUFFER_BYTES = 64 * 1024  # unsent to one end; above it, the relay stops reading the other
@@ -80,12 +81,13 @@ class _End(asyncio.Protocol):
 
 
 class _Attempt(_End):
-    """The connection to one hop."""
+    """The connection to one hop. Until `due_at`, the link's own delay explains the hop's silence."""
 
     def __init__(self, relay: "Relay", address: Address, router: "SniRouter") -> None:
         self.address = address
         self._relay = relay
         self.connected = False
+        self._began = self.due_at = asyncio.get_running_loop().time()
         self._dialling = router.tasks.spawn(self._dial(), "dial the next hop")
 
     async def _dial(self) -> None:
@@ -97,6 +99,7 @@ class _Attempt(_End):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self.connected = True
+        self.due_at += ROUND_TRIPS * (asyncio.get_running_loop().time() - self._began)
         self.transport.write(bytes(self._relay.hello))
 
     def _first_bytes(self, data: bytes) -> None:
@@ -171,7 +174,7 @@ class Relay(_End):
         if name is Hello.NO_TLS:
             self.refuse("not_tls")
         elif self._router.has_looped(self):
-            self.refuse("loop")
+            self.refuse("loop", self._alert)  # the alert stops a peer that repeats a slow handshake
         elif isinstance(name, str) and (route := self._tunnel or self._router.route(name)):
             self.name, self.destination = name, route.destination
             self._untried = self._router.routed(self, route)
@@ -189,14 +192,15 @@ class Relay(_End):
     def _try_next(self) -> None:
         if self._hedge is not None:
             self._hedge.cancel()
-        # A replica that gets the same ClientHello twice takes it for a loop.
-        busy = {it.address for it in self._attempts if it.connected}
+        loop = asyncio.get_running_loop()
+        busy = {it.address for it in self._attempts if loop.time() < it.due_at}
         if address := next((it for it in self._untried if it not in busy), None):
             self._untried.remove(address)
             self._attempts.append(_Attempt(self, address, self._router))
-            self._hedge = asyncio.get_running_loop().call_later(HEDGE_S, self._try_next)
-        elif not self._attempts:
+        if not self._attempts:
             self._unreachable()
+        elif self._untried:
+            self._hedge = loop.call_later(HEDGE_S, self._try_next)
 
     def failed(self, attempt: _Attempt, alert: bytes = b"") -> None:
         if attempt not in self._attempts:

@@ -17,6 +17,7 @@ from .relay import INTERNAL_ERROR, Relay
 
 UNNAMED_MAX = 1024  # connections without a whole ClientHello; each holds up to 16 KiB
 ATTEMPTS_MAX = 4  # hops that one connection tries
+SHARED_ATTEMPTS_MAX = 8  # with a load balancer, where each may be led to the same dead replica
 SUSPECT_S = 10.0  # a hop that has failed is tried last for so long
 REMEMBERED_MAX = 4096  # hops; then all are forgotten
 
@@ -89,8 +90,8 @@ class SniRouter:
             if len(self._turns) >= REMEMBERED_MAX:
                 self._turns.clear()
             self._turns[hops[0].address] = self._turn = self._turn + 1
-        again = [it for it in hops if it.is_shared] * ATTEMPTS_MAX
-        return [hop.address for hop in (*hops, *again)][:ATTEMPTS_MAX]
+        again = [it for it in hops if it.is_shared] * SHARED_ATTEMPTS_MAX
+        return [hop.address for hop in (*hops[:ATTEMPTS_MAX], *again)][:SHARED_ATTEMPTS_MAX]
 
     def suspect(self, address: Address, destination: str) -> None:
         now = self._clock.monotonic()

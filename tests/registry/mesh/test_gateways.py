@@ -91,6 +91,7 @@ def test_a_stale_import_without_a_healthy_instance_leaves_the_choice_to_the_gate
 
 def test_a_replica_that_drains_behind_a_shared_address_is_told_to_callers_and_stops_listening():
     east, west, gateway = exporting()
+    assert east.sidecar().targets[WEST].gateways[0].is_shared, "its balancer may know more replicas"
     maintenance = check(f"{SERVICE_MAINTENANCE}gateway", "gateway", "critical")
     west.gateway("192.0.2.1", name="second")
     east.sync(west)

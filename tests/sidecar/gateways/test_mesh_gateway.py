@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import random
 import ssl
+from dataclasses import replace
 
 import pytest
 
@@ -186,11 +187,28 @@ async def test_the_instances_of_a_target_take_turns(rig, monkeypatch):
     assert sorted(served) == sorted(ports * 2)
 
 
-async def test_the_address_of_a_load_balancer_is_tried_again(rig):
+async def test_the_address_of_a_load_balancer_is_tried_again(rig, monkeypatch):
+    monkeypatch.setattr(relay, "HEDGE_S", 60)
     replicas = iter((closes, closes, echo, knows_no_route, echo))
     await rig.start(hops=[await rig.serve(lambda *ends: next(replicas)(*ends))], shared=True)
     await rig.through(rig.inside, THEIRS)
     assert await rig.refusal(rig.inside, hello(THEIRS)) == relay.UNRECOGNIZED_NAME, "but not after an answer"
+
+
+async def test_a_load_balancer_that_waits_for_a_dead_replica_is_tried_again(rig, monkeypatch):
+    monkeypatch.setattr(relay, "HEDGE_S", 0.01)
+    replicas = iter((silent,) * 5)
+    await rig.start(hops=[await rig.serve(lambda *ends: next(replicas, echo)(*ends))], shared=True)
+    await rig.through(rig.inside, THEIRS)
+
+
+async def test_a_replica_answers_a_repeated_handshake_with_an_alert_and_keeps_the_first(rig):
+    await rig.start(routes={OURS: await rig.serve()})
+    reader, writer = await rig.dial(rig.outside, said := hello(OURS))
+    await reader.readexactly(len(said))
+    assert await rig.refusal(rig.outside, said) == relay.INTERNAL_ERROR
+    writer.write(b"x")
+    assert await reader.read(1) == b"x"
 
 
 async def test_a_route_that_could_loop_is_refused(rig):
@@ -281,3 +299,17 @@ async def test_a_drain_waits_for_open_connections(rig):
     assert await reader.read(1) == b"x"
     writer.close()
     await asyncio.wait_for(draining, 10)
+
+
+async def test_the_last_replica_takes_connections_while_it_drains(rig):
+    routes = {OURS: await rig.serve()}
+    engine = await rig.start(routes=routes)
+    _, first = await rig.through(rig.outside, OURS)
+    engine.swap(replace(rig.snapshot(routes=routes), draining=True))
+    draining = asyncio.create_task(engine.drain(60))
+    await asyncio.sleep(0)
+    _, second = await rig.through(rig.outside, OURS)
+    first.close()
+    second.close()
+    await asyncio.wait_for(draining, 10)
+    assert not engine.listening()
