@@ -51,11 +51,10 @@ listen gateways
   option tcplog
   bind :{port}
   balance roundrobin
-  option redispatch
   timeout connect 2s
   timeout client 1h
   timeout server 1h
-  default-server check inter 1s fall 2 rise 1
+  default-server check rise 1
 """
 
 
@@ -228,9 +227,9 @@ def ground(folder: Path) -> Iterator[Ground]:
 
 
 @contextlib.contextmanager
-def dropping(host: Host, *matches: str) -> Iterator[None]:
-    """Meanwhile the host silently drops the arriving packets that one of these nft expressions matches."""
-    rules = "".join(f"{it} drop; " for it in matches)
+def dropping(host: Host, *matches: str, verdict: str = "drop") -> Iterator[None]:
+    """Meanwhile the host drops the arriving packets that one of these nft expressions matches."""
+    rules = "".join(f"{it} {verdict}; " for it in matches)
     host.run(
         f"nft 'table ip fault {{ chain arriving {{ type filter hook prerouting priority raw; {rules}}}; }}'"
     )

@@ -23,6 +23,7 @@ from weft.kernel.limits import SIDECAR_PORTS
 from weft.kernel.peers import instance_sni
 
 BAD_LINK_S = 15
+CHECK_S = 4  # two of HAProxy's default intervals: it has seen a replica that is back
 LONGER_S = 30  # by up to so much a lasting fault outlasts its allowance: ejections end meanwhile
 
 
@@ -37,6 +38,15 @@ def drop_all(run: Run) -> None:
     began = time.monotonic()
     with dropping(run.ground.east.router, "ip protocol tcp"):
         time.sleep(run.chance.uniform(3, 25))
+    run.allow(since=began)
+    run.outlast_allowance()
+
+
+def refuse_all(run: Run) -> None:
+    """East's router resets every connection, perhaps for less time than any probe needs."""
+    began = time.monotonic()
+    with dropping(run.ground.east.router, f"tcp dport {OPEN_PORT}", verdict="reject with tcp reset"):
+        time.sleep(run.chance.choice((2, 8, 25)))
     run.allow(since=began)
     run.outlast_allowance()
 
@@ -56,6 +66,15 @@ def darken_address(run: Run) -> None:
     first = run.ground.east.gateways[0].run(f"getent ahostsv4 {WEST_NAME}").split()[0]
     with _dark(run, first):
         _west_serves(run)
+
+
+def darken_replica(run: Run) -> None:
+    """West's load balancer still accepts connections for it, until its checks have failed."""
+    run.allow()
+    with dropping(run.chance.choice(run.ground.west.gateways), f"tcp dport {OPEN_PORT}"):
+        run.outlast_allowance(run.chance.uniform(0, LONGER_S))
+        _west_serves(run)
+    time.sleep(CHECK_S)
 
 
 def lose_west(run: Run) -> None:
@@ -84,7 +103,7 @@ def drain_gateways(name: str, run: Run) -> None:
             time.sleep(2)
             site.units[host.name].start()
             site.when_gateways_serve()
-            time.sleep(2)  # the load balancer's check sees it
+            time.sleep(CHECK_S)
 
 
 def kill_gateway(name: str, run: Run) -> None:
@@ -167,9 +186,11 @@ STEPS: dict[str, Callable[[Run], None]] = {
     "knock": knock,
     **{f"forget-flows-{it}": partial(forget_flows, it) for it in ("east", "west")},
     "drop-all": drop_all,
+    "refuse-all": refuse_all,
     "lose-packets": lose_packets,
     "delay-packets": delay_packets,
     "darken-address": darken_address,
+    "darken-replica": darken_replica,
     **{f"drain-{it}": partial(drain_gateways, it) for it in ("east", "west", "north")},
     **{f"kill-{it}": partial(kill_gateway, it) for it in ("east", "west", "north")},
     "lose-west": lose_west,
