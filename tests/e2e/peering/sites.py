@@ -5,6 +5,7 @@ of 10.N.0.X to 10.0.0.X. No packet can leave these namespaces.
 """
 
 import contextlib
+import functools
 import http.client
 import json
 import shlex
@@ -271,7 +272,11 @@ class Site:
         )
 
     def when_healthy(self) -> None:
+        """The catalog may still hold the health of a machine's former life, so each gateway is asked too."""
         self.when_servers_serve()
+        for host in self.gateways:
+            listens = functools.partial(host.run, "ss --no-header --listening --tcp sport = 8444")
+            wait(listens, f"{host.name} of {self.name} listens")
         wait(lambda: not self.api("GET", "/v1/health/state/critical"), f"all checks of {self.name} pass")
         wait(
             lambda: len(self.api("GET", "/v1/health/service/mesh-gateway?passing")) == len(self.gateways),
