@@ -92,7 +92,7 @@ ci-long: $(BENCH)  ## the long tests, and those that need other programs
 long-%: $(BENCH)
 	@$(PY) -m pytest -m 'long and $*' $(ARGS)
 
-bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=W1, ONLY=registry, ONLY=agent: one part)
+bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=rest, ONLY=sidecar, ONLY=registry, ONLY=agent: one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)
 
 check: setup     ## lint and types only

@@ -1,7 +1,8 @@
 """Benchmarks: Weft side by side with the best of its field, in one run on one machine.
 
     python -m bench                     all parts, both sides
-    python -m bench --only W1           one workload
+    python -m bench --only rest         one workload; `sidecar` names them all
+    python -m bench --before ../old     the workloads, also through the sidecars of another checkout
     python -m bench --only registry     three servers beside three of etcd, and one with 100,000 instances
     python -m bench --side envoy        one side, for a quick look; nothing is recorded
 

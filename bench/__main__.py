@@ -1,6 +1,7 @@
 """`python -m bench`: see the package."""
 
 import sys
+from pathlib import Path
 
 import click
 
@@ -15,7 +16,9 @@ from . import (
     haproxy,
     idle,
     load,
+    mesh,
     mirrors,
+    real,
     registry,
     registry_api,
     registry_api_report,
@@ -27,14 +30,15 @@ from . import (
     start,
     streams,
 )
+from .pair import Start
 from .processes import end_on_signals
 from .workloads import WORKLOADS
 
 _REGISTRY, _API, _IDLE, _MIRRORS = "registry", "registry-api", "W5", "mirrors"
 _GATEWAYS, _FEATURES, _START, _STREAMS = "gateways", "features", "start", "streams"
-_AGENT = "agent"
-_PARTS = (*WORKLOADS, _IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _STREAMS, _REGISTRY, _API, _AGENT)
-_PART, _SIDE = click.Choice(_PARTS), click.Choice(list(run.PAIRS))
+_AGENT, _SIDECAR = "agent", "sidecar"
+_PARTS = (_IDLE, _FEATURES, _START, _MIRRORS, _GATEWAYS, _STREAMS, _REGISTRY, _API, _AGENT)
+_PART, _SIDE = click.Choice([_SIDECAR, *WORKLOADS, *_PARTS]), click.Choice(list(run.PAIRS))
 _FEATURE_PAIRS_PER_ROUND = 3  # of short samples
 _IDLE_ROUNDS_MAX = 3  # memory varies little
 _STREAM_ROUNDS_MAX = 3  # the link decides the rates
@@ -44,15 +48,29 @@ _MIRROR_PAIRS_PER_S = 42  # of windows: a p99 needs 200,000 requests of each kin
 @click.command()
 @click.option("--only", multiple=True, type=_PART, help="Only this part; may be repeated.")
 @click.option("--side", "wanted", multiple=True, type=_SIDE, help="Only this side; nothing is recorded.")
+@click.option(
+    "--before",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    help="Also run the sidecars of this checkout; nothing is recorded.",
+)
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1, 100))
 @click.option("--seconds", default=3.0, show_default=True, type=click.FloatRange(0.05, 600), help="Of a run.")
-def main(only: tuple[str, ...], wanted: tuple[str, ...], rounds: int, seconds: float) -> None:
+def main(
+    only: tuple[str, ...], wanted: tuple[str, ...], before: Path | None, rounds: int, seconds: float
+) -> None:
     """Sidecars side by side with Envoy and HAProxy, the registry with etcd, an agent with Consul's."""
     end_on_signals()
-    workloads = [name for name in WORKLOADS if name in (only or WORKLOADS)]
+    workloads = [name for name in WORKLOADS if {name, _SIDECAR} & set(only or [_SIDECAR])]
+    pairs = {name: run.PAIRS[name] for name in wanted or run.PAIRS}
+    if before:
+        if not (before / "sidecar" / "__init__.py").exists():
+            raise click.BadParameter(f"{before} is no checkout of Weft", param_hint="--before")
+        if set(only) & set(_PARTS):
+            raise click.UsageError("--before compares only workloads: give one to --only, such as rest")
+        pairs["before"], only = mesh.of_checkout(before), (_SIDECAR,)
     try:
         if workloads:
-            _sidecar(workloads, wanted or tuple(run.PAIRS), rounds, seconds)
+            _sidecar(workloads, pairs, rounds, seconds)
         if _IDLE in (only or [_IDLE]):
             _idle(wanted or ("weft", "envoy"), min(rounds, _IDLE_ROUNDS_MAX))
         if _FEATURES in (only or [_FEATURES]) and not wanted:
@@ -78,10 +96,10 @@ def main(only: tuple[str, ...], wanted: tuple[str, ...], rounds: int, seconds: f
         sys.exit(130)
 
 
-def _sidecar(workloads: list[str], wanted: tuple[str, ...], rounds: int, seconds: float) -> None:
-    found = run.compare(workloads, wanted, rounds, seconds, click.echo)
+def _sidecar(workloads: list[str], pairs: dict[str, Start], rounds: int, seconds: float) -> None:
+    found = run.compare(workloads, pairs, rounds, seconds, click.echo)
     report.print_table(found)
-    if set(run.PAIRS) <= set(wanted):
+    if pairs == run.PAIRS:
         _record(found, rounds)
 
 
@@ -95,7 +113,7 @@ def _idle(wanted: tuple[str, ...], rounds: int) -> None:
 
 def _features(rounds: int) -> None:
     found = features.measure(rounds, click.echo)
-    about = results.about(_command(), load.generator_name(WORKLOADS["W1"]), rounds, "")
+    about = results.about(_command(), real.version(), rounds, "")
     _publish(_FEATURES, found, about, f"{features.markdown(found)}\n\n{report.measured(about)}")
 
 

@@ -12,6 +12,7 @@ from .errors import PeerMissing
 from .pair import Pair
 from .pki import Authority
 from .processes import Child, free_port, listening
+from .workloads import Protocol
 
 
 def binary() -> Path:
@@ -35,15 +36,21 @@ def version() -> str:
 
 
 def start(
-    stack: ExitStack, directory: Path, backend_port: int, http1: bool = False, *, http1_callers: bool = True
+    stack: ExitStack,
+    directory: Path,
+    backend_port: int,
+    protocol: Protocol = "grpc",
+    *,
+    http1_callers: bool = True,
 ) -> Pair:
     """Starts both proxies and waits until they listen. Raises PeerMissing or NotReady."""
     envoy, authority = binary(), Authority(directory, "bench.envoy")
     caller, caller_uri = authority.issue("caller")
     callee, callee_uri = authority.issue("callee")
     port, peer_port, root = free_port(), free_port(), str(authority.root)
-    outbound = envoy_config.outbound(port, peer_port, caller, root, callee_uri, http1=http1 and http1_callers)
-    inbound = envoy_config.inbound(peer_port, backend_port, callee, root, caller_uri, http1=http1)
+    of_callers = protocol if http1_callers else "grpc"
+    outbound = envoy_config.outbound(port, peer_port, caller, root, callee_uri, of_callers)
+    inbound = envoy_config.inbound(peer_port, backend_port, callee, root, caller_uri, protocol)
     second = _run(stack, envoy, directory, "envoy-second", inbound)
     first = _run(stack, envoy, directory, "envoy-first", outbound)
     second.wait_until(listening(peer_port), "it listened")

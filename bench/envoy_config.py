@@ -7,7 +7,7 @@ timers.
 from typing import Any
 
 from .pki import Leaf
-from .workloads import path
+from .workloads import METHODS, PATHS, Protocol
 
 Json = dict[str, Any]
 
@@ -17,7 +17,7 @@ _COLLECTOR = "collector"
 _TLS = f"{_TYPES}.extensions.transport_sockets.tls.v3"
 
 
-def outbound(port: int, peer_port: int, leaf: Leaf, root: str, peer_uri: str, *, http1: bool = False) -> Json:
+def outbound(port: int, peer_port: int, leaf: Leaf, root: str, peer_uri: str, protocol: Protocol) -> Json:
     """The caller's proxy: plaintext in, mTLS out; balancing, ejection, two retries within a budget."""
     upstream = _cluster("peer", peer_port) | {
         "lb_policy": "LEAST_REQUEST",
@@ -46,36 +46,23 @@ def outbound(port: int, peer_port: int, leaf: Leaf, root: str, peer_uri: str, *,
     route = {
         "retry_policy": {"retry_on": "connect-failure,refused-stream,reset,unavailable", "num_retries": 2}
     }
-    return _bootstrap(_listener(port, _http("outbound", "peer", [], route, http1=http1)), upstream)
+    proxy = (
+        _tcp("peer") if protocol == "tcp" else _http("outbound", "peer", [], route, http1=protocol == "http")
+    )
+    return _bootstrap(_listener(port, proxy), upstream)
 
 
-def inbound(
-    port: int, app_port: int, leaf: Leaf, root: str, allowed_uri: str, *, http1: bool = False
-) -> Json:
+def inbound(port: int, app_port: int, leaf: Leaf, root: str, allowed_uri: str, protocol: Protocol) -> Json:
     """The callee's proxy: mTLS in, RBAC on the caller's SPIFFE id, path and method, plaintext to the app."""
-    principal = {"authenticated": {"principal_name": {"exact": allowed_uri}}}
-    asked = [
-        {"url_path": {"path": {"exact": path(http1)}}},
-        {"header": {"name": ":method", "string_match": {"exact": "POST"}}},
-    ]
-    rbac = {
-        "name": "rbac",
-        "typed_config": {
-            "@type": f"{_FILTERS}.rbac.v3.RBAC",
-            "rules": {
-                "action": "ALLOW",
-                "policies": {
-                    "caller": {"permissions": [{"and_rules": {"rules": asked}}], "principals": [principal]}
-                },
-            },
-        },
-    }
-    http = _http("inbound", "app", [rbac], {}) | {
-        "forward_client_cert_details": "SANITIZE_SET",
-        "set_current_client_cert_details": {"uri": True},
-        "normalize_path": True,  # or rules on paths could be led around
-    }
-    listener = _listener(port, http)
+    if protocol == "tcp":
+        rbac = {
+            "@type": f"{_TYPES}.extensions.filters.network.rbac.v3.RBAC",
+            "stat_prefix": "inbound",
+            "rules": _allow(allowed_uri, {"any": True}),
+        }
+        listener = _listener(port, rbac, _tcp("app"))
+    else:
+        listener = _listener(port, _inbound_http(allowed_uri, protocol))
     listener["filter_chains"][0]["transport_socket"] = {
         "name": "tls",
         "typed_config": {
@@ -86,21 +73,46 @@ def inbound(
             "common_tls_context": _tls(leaf, _validation(root)),
         },
     }
-    return _bootstrap(listener, _cluster("app", app_port, http1=http1))
+    return _bootstrap(listener, _cluster("app", app_port, http1=protocol == "http"))
+
+
+def _inbound_http(allowed_uri: str, protocol: Protocol) -> Json:
+    methods = [{"header": {"name": ":method", "string_match": {"exact": it}}} for it in METHODS[protocol]]
+    asked = [{"url_path": {"path": {"prefix": PATHS[protocol]}}}, {"or_rules": {"rules": methods}}]
+    rbac = {
+        "@type": f"{_FILTERS}.rbac.v3.RBAC",
+        "rules": _allow(allowed_uri, {"and_rules": {"rules": asked}}),
+    }
+    return _http("inbound", "app", [{"name": "rbac", "typed_config": rbac}], {}) | {
+        "forward_client_cert_details": "SANITIZE_SET",
+        "set_current_client_cert_details": {"uri": True},
+        "normalize_path": True,  # or rules on paths could be led around
+    }
+
+
+def _allow(uri: str, permission: Json) -> Json:
+    principal = {"authenticated": {"principal_name": {"exact": uri}}}
+    return {
+        "action": "ALLOW",
+        "policies": {"caller": {"permissions": [permission], "principals": [principal]}},
+    }
+
+
+def _tcp(cluster: str) -> Json:
+    return {
+        "@type": f"{_TYPES}.extensions.filters.network.tcp_proxy.v3.TcpProxy",
+        "stat_prefix": cluster,
+        "cluster": cluster,
+        "idle_timeout": "0s",
+    }
 
 
 def sni_gateway(port: int, next_port: int) -> Json:
     """A mesh gateway: matches the SNI, and passes TLS on unread."""
     inspector = {"@type": f"{_TYPES}.extensions.filters.listener.tls_inspector.v3.TlsInspector"}
-    proxy = {
-        "@type": f"{_TYPES}.extensions.filters.network.tcp_proxy.v3.TcpProxy",
-        "stat_prefix": "gateway",
-        "cluster": "next",
-        "idle_timeout": "0s",
-    }
     chain = {
         "filter_chain_match": {"server_names": ["*.weft"]},
-        "filters": [{"name": "tcp", "typed_config": proxy}],
+        "filters": [{"name": "tcp", "typed_config": _tcp("next")}],
     }
     listener = {
         "name": "in",
@@ -122,8 +134,8 @@ def _address(port: int) -> Json:
     return {"socket_address": {"address": "127.0.0.1", "port_value": port}}
 
 
-def _listener(port: int, http: Json) -> Json:
-    filters = [{"name": "http", "typed_config": http}]
+def _listener(port: int, *configs: Json) -> Json:
+    filters = [{"name": it["@type"].rpartition(".")[2], "typed_config": it} for it in configs]
     return {"name": "in", "address": _address(port), "filter_chains": [{"filters": filters}]}
 
 

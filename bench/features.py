@@ -8,6 +8,7 @@ import json
 import tempfile
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from statistics import median
@@ -17,47 +18,45 @@ import jwt
 from cryptography.hazmat.primitives.asymmetric import ec
 from jwt.algorithms import ECAlgorithm
 
-from . import h2load, mesh, procfs, report
-from .errors import LoadFailed, PeerMissing
+from . import load, mesh, procfs, real, report
+from .errors import LoadFailed
 from .measure import Bench, Side
 from .mesh import CALLEE, CALLER
-from .processes import start_backend
-from .workloads import WORKLOADS
+from .workloads import WORKLOADS, Protocol, Workload
 
 Json = dict[str, Any]
 
-REQUESTS = 10_000  # of one sample
-_LOAD_TIMEOUT_S = 120.0
-_BY_AGENT = [{"Field": "header", "FieldValue": "user-agent"}]
+REQUESTS = 2000  # of one sample
+_TRAFFIC = {"rest": "REST", "grpc": "gRPC"}
+_BY_ID = [{"Field": "header", "FieldValue": "x-request-id"}]
 
 
 class Feature(NamedTuple):
     entries: Sequence[Json] = ()
-    headers: Sequence[str] = ()
+    token: str = ""
 
 
-def features() -> dict[str, Feature]:
+def features(protocol: Protocol) -> dict[str, Feature]:
     edit = {"Set": {"x-side": "a"}}
     subsets = _entry("service-resolver", Subsets={"a": {}, "b": {}})
     split = _entry("service-splitter", Splits=[{"Weight": 50, "ServiceSubset": it} for it in "ab"])
-    ring = {"Policy": "ring_hash", "HashPolicies": _BY_AGENT}
+    ring = {"Policy": "ring_hash", "HashPolicies": _BY_ID}
     ends_at = (datetime.now(UTC) + timedelta(hours=1)).isoformat(timespec="seconds")
     fault = {"Name": "rare", "Percent": 0.01, "Delay": {"Fixed": "1ms"}, "EndsAt": ends_at}
     limit = {"Name": "wide", "RequestsPerSecond": 1_000_000, "PerCaller": True}
     collector = {"OTLPEndpoint": "grpc://127.0.0.1:1"}
     return {
         "nothing (the noise)": Feature(),
-        "intention on path and method": Feature([mesh.intention(CALLEE, False)]),
+        "intention on path and method": Feature([mesh.intention(CALLEE, protocol)]),
         "retries": Feature([_route(NumRetries=2, RetryOn=["unavailable"])]),
         "time-outs of request and attempt": Feature([_route(RequestTimeout="15s", PerTryTimeout="5s")]),
-        "the caller's deadline": Feature(headers=["grpc-timeout: 15S"]),
         "header edits, both ways": Feature([_route(RequestHeaders=edit, ResponseHeaders=edit)]),
         "split": Feature([subsets, split]),
-        "sticky split": Feature([subsets, split | {"Sticky": _BY_AGENT}]),
+        "sticky split": Feature([subsets, split | {"Sticky": _BY_ID}]),
         "ring hash": Feature([_entry("service-resolver", LoadBalancer=ring)]),
         "rate limit per caller": Feature([_entry("service-rate-limits", Limits=[limit])]),
         "fault on 0.01 %": Feature([_entry("service-faults", Faults=[fault])]),
-        "JWT, the same token": _jwt(),
+        "JWT, the same token": _jwt(protocol),
         "trace propagation": Feature([_entry("proxy-defaults", Name="global", Tracing=collector)]),
         "access log of errors": Feature(
             [_entry("proxy-defaults", Name="global", AccessLogs={"Errors": True})]
@@ -74,26 +73,27 @@ def _route(**destination: object) -> Json:
     return _entry("service-router", Routes=[{"Destination": destination}])
 
 
-def _jwt() -> Feature:
+def _jwt(protocol: Protocol) -> Feature:
     key = ec.generate_private_key(ec.SECP256R1())
     keys = json.dumps({"keys": [ECAlgorithm.to_jwk(key.public_key(), as_dict=True)]})
     local = {"Local": {"JWKS": base64.b64encode(keys.encode()).decode()}}
     provider = _entry("jwt-provider", Issuer="bench", JSONWebKeySet=local)
     token = jwt.encode({"iss": "bench", "exp": datetime.now(UTC) + timedelta(hours=1)}, key, "ES256")
-    required = mesh.intention(CALLEE, False) | {"JWT": {"Providers": [{"Name": CALLEE}]}}
-    return Feature([provider, required], [f"authorization: Bearer {token}"])
+    required = mesh.intention(CALLEE, protocol) | {"JWT": {"Providers": [{"Name": CALLEE}]}}
+    return Feature([provider, required], token)
 
 
 class _Rig:
     """A pair with mTLS, one intention and its counters."""
 
-    def __init__(self, stack: ExitStack, requests: int) -> None:
+    def __init__(self, stack: ExitStack, workload: Workload, requests: int) -> None:
+        self._workload = workload
         self._requests = requests
         self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-bench-")))
-        self._backend, port = start_backend(stack, self._directory)
+        self._backend, port = real.start_backend(stack, self._directory, workload.protocol)
         allow = _entry("service-intentions", Name="*", Sources=[{"Name": CALLER, "Action": "allow"}])
-        self._pair, self._http = mesh.start_with(stack, self._directory, port, [allow])
-        Bench(self._backend, self._directory, 1.0).wait_for_answer(Side.of("weft", self._pair))
+        self._pair, self._http = mesh.start_with(stack, self._directory, port, workload.protocol, [allow])
+        Bench(self._backend, self._directory, 1.0).wait_for_answer(Side.of("weft", self._pair), workload)
 
     def cpu_us(self, feature: Feature) -> list[float]:
         """Per request, of each sidecar."""
@@ -107,34 +107,37 @@ class _Rig:
 
     def _load(self, feature: Feature, requests: int) -> None:
         before = self._backend.ask()["requests"]
-        port = self._pair.port
-        h2load.run(WORKLOADS["W1"], port, requests, self._directory, _LOAD_TIMEOUT_S, feature.headers)
+        load.run(replace(self._workload, token=feature.token), self._pair.port, requests, self._directory)
         if (seen := self._backend.ask()["requests"] - before) < requests:
             raise LoadFailed(f"{requests} requests were answered, but the backend saw {seen}")
 
 
 def measure(rounds: int, progress: Callable[[str], None], requests: int = REQUESTS) -> Json:
-    """Feature -> medians of what it adds. Raises BenchError."""
-    if not h2load.program():
-        raise PeerMissing("h2load is not installed: run `apt-get install nghttp2-client`")
+    """Workload -> feature -> medians of what it adds. Raises BenchError."""
+    return {name: _prices(WORKLOADS[name], rounds, progress, requests) for name in _TRAFFIC}
+
+
+def _prices(workload: Workload, rounds: int, progress: Callable[[str], None], requests: int) -> Json:
     found = {}
     with ExitStack() as stack:
-        rig = _Rig(stack, requests)
-        for name, feature in features().items():
+        rig = _Rig(stack, workload, requests)
+        for name, feature in features(workload.protocol).items():
             samples = [(rig.cpu_us(Feature()), rig.cpu_us(feature)) for _ in range(rounds)]
             found[name] = {
                 "caller_us": round(median(on[0] - off[0] for off, on in samples), 2),
                 "callee_us": round(median(on[1] - off[1] for off, on in samples), 2),
                 "share": round(median(sum(on) / sum(off) - 1 for off, on in samples), 3),
             }
-            progress(f"{name}: {found[name]['share']:+.0%}")
+            progress(f"{workload.name}, {name}: {found[name]['share']:+.0%}")
     return found
 
 
 def markdown(found: Json) -> str:
-    columns = ("feature", "caller's sidecar, µs", "callee's sidecar, µs", "pair")
-    rows = [
-        (name, f"{it['caller_us']:+.1f}", f"{it['callee_us']:+.1f}", f"{it['share']:+.0%}")
-        for name, it in found.items()
-    ]
-    return report.table(columns, rows)
+    columns = ["feature"]
+    rows: dict[str, list[str]] = {}
+    for workload, title in _TRAFFIC.items():
+        columns += f"{title}: caller, µs", "callee, µs", "pair"
+        for name, it in found[workload].items():
+            cells = f"{it['caller_us']:+.1f}", f"{it['callee_us']:+.1f}", f"{it['share']:+.0%}"
+            rows.setdefault(name, [name]).extend(cells)
+    return report.table(columns, rows.values())

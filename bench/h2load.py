@@ -8,7 +8,7 @@ from pathlib import Path
 
 from . import frames
 from .errors import LoadFailed
-from .workloads import Load, Workload, path, percentile
+from .workloads import PATHS, Load, Workload, percentile
 
 _FINISHED = re.compile(r"^finished in ([0-9.]+)(us|ms|s)\b", re.MULTILINE)
 _REQUESTS = re.compile(r"^requests: (\d+) total, .*?(\d+) succeeded", re.MULTILINE)
@@ -27,23 +27,15 @@ def version() -> str:
     return subprocess.run(["h2load", "--version"], capture_output=True, text=True, check=True).stdout.strip()
 
 
-def run(
-    workload: Workload,
-    port: int,
-    requests: int,
-    directory: Path,
-    timeout_s: float,
-    headers: Sequence[str] = (),
-) -> Load:
+def run(workload: Workload, port: int, requests: int, directory: Path, timeout_s: float) -> Load:
     """One run. Raises LoadFailed unless every request got a 200."""
     message = b"q" * workload.message_bytes
     options = [
         *("-c", str(workload.connections), "-m", str(workload.streams)),
-        *(_HTTP1 if workload.http1 else GRPC),
-        *(f"--header={it}" for it in headers),
-        f"http://127.0.0.1:{port}{path(workload.http1)}",
+        *(_HTTP1 if workload.protocol == "http" else GRPC),
+        f"http://127.0.0.1:{port}{PATHS[workload.protocol]}",
     ]
-    body = message if workload.http1 else frames.grpc_message(message)
+    body = message if workload.protocol == "http" else frames.grpc_message(message)
     return send(options, body, requests, directory, timeout_s)
 
 

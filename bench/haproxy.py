@@ -10,14 +10,13 @@ from .errors import PeerMissing
 from .pair import Pair
 from .pki import Authority, Leaf
 from .processes import Child, free_port, listening
-from .workloads import path
+from .workloads import METHODS, PATHS, Protocol
 
 _CONFIG = """\
 global
     nbthread 1
     maxconn 2000
 defaults
-    mode http
     timeout connect 5s
     timeout client 10m
     timeout server 10m
@@ -39,30 +38,30 @@ def version() -> str:
     return f"HAProxy {said.split()[2].partition('-')[0]}"
 
 
-def start(
-    stack: ExitStack, directory: Path, backend_port: int, http1: bool = False, *, reuse: str = "safe"
-) -> Pair:
+def start(stack: ExitStack, directory: Path, backend_port: int, protocol: Protocol = "grpc") -> Pair:
     """Starts both proxies and waits until they listen. Raises PeerMissing or NotReady.
 
-    `reuse` is HAProxy's `http-reuse`. Its default gives each caller a connection onward. With "always",
-    callers share one, as they do in Weft.
+    With `http-reuse always`, callers share the connections onward, as they do in Weft.
     """
     authority = Authority(directory, "bench.haproxy")
     caller, callee = authority.issue("caller")[0], authority.issue("callee")[0]
     port, peer_port = free_port(), free_port()
-    plain = "" if http1 else "proto h2"
+    plain = "proto h2" if protocol == "grpc" else ""
+    mode, alpn = (["mode tcp"], "") if protocol == "tcp" else (["mode http", "http-reuse always"], "alpn h2")
     inbound = [
-        f"http-reuse {reuse}",
-        f"bind 127.0.0.1:{peer_port} {_tls(callee, authority.root)}",
-        f"http-request deny unless METH_POST {{ path {path(http1)} }}",
+        *mode,
+        f"bind 127.0.0.1:{peer_port} {_tls(callee, authority.root)} {alpn}",
         f"server backend 127.0.0.1:{backend_port} {plain}",
     ]
     outbound = [
-        f"http-reuse {reuse}",
+        *mode,
         f"bind 127.0.0.1:{port} {plain}",
-        f"server peer 127.0.0.1:{peer_port} {_tls(caller, authority.root)}",
+        f"server peer 127.0.0.1:{peer_port} {_tls(caller, authority.root)} {alpn}",
     ]
-    if http1:  # HTTP/2 has no reason phrase, and h2load 1.52 counts a response without one as failed
+    if protocol != "tcp":
+        methods = " ".join(METHODS[protocol])
+        inbound.append(f"http-request deny unless {{ method {methods} }} {{ path_beg {PATHS[protocol]} }}")
+    if protocol == "http":  # HTTP/2 has no reason phrase, and h2load 1.52 fails a response without one
         outbound.append("http-response set-status 200 if { status 200 }")
     second = _run(stack, directory, "haproxy-second", inbound)
     first = _run(stack, directory, "haproxy-first", outbound)
@@ -76,7 +75,7 @@ def _tls(leaf: Leaf, root: Path) -> str:
     both = leaf.chain.with_suffix(".both.pem")
     both.touch(mode=0o600)
     both.write_bytes(leaf.chain.read_bytes() + leaf.key.read_bytes())
-    return f"ssl crt '{both}' ca-file '{root}' verify required alpn h2 ssl-min-ver TLSv1.3 no-tls-tickets"
+    return f"ssl crt '{both}' ca-file '{root}' verify required ssl-min-ver TLSv1.3 no-tls-tickets"
 
 
 def _run(stack: ExitStack, directory: Path, name: str, lines: list[str]) -> Child:

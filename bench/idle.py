@@ -51,7 +51,7 @@ def _measure(name: str, start: Start) -> tuple[float, float]:
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-bench-")))
         backend, port = start_backend(stack, directory)
-        pair = start(stack, directory, port, False)
+        pair = start(stack, directory, port, "grpc")
         Bench(backend, directory, 1.0).wait_for_answer(Side.of(name, pair))
         before = procfs.rss_mb(pair.second.pid)
         stack.enter_context(_callers(pair, directory)).hear()

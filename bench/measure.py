@@ -10,7 +10,7 @@ from .bystanders import Bystanders
 from .errors import LoadFailed
 from .pair import Pair
 from .processes import Child
-from .workloads import Load, Workload
+from .workloads import WORKLOADS, Load, Workload
 
 _REQUESTS_MIN, _REQUESTS_MAX = 200, 500_000
 _WARM_REQUESTS_PER_CALL = 20  # per call in flight: enough to open connections and fill memos
@@ -72,9 +72,9 @@ class Bench:
         self._directory = directory
         self._seconds = seconds
 
-    def wait_for_answer(self, side: Side, *, http1: bool = False) -> None:
+    def wait_for_answer(self, side: Side, like: Workload = WORKLOADS["W1"]) -> None:
         """Returns once a call through `side` succeeded. Raises NotReady."""
-        one = Workload("one call", connections=1, streams=1, http1=http1)
+        one = Workload("one call", protocol=like.protocol, is_real=like.is_real)
 
         def answers() -> bool:
             try:
@@ -96,7 +96,7 @@ class Bench:
             for name in names if number % 2 == 0 else reversed(names):
                 sample = self._sample(workload, sides[name], requests[name])
                 samples[name].append(sample)
-                progress(f"{workload.name} round {number + 1}/{count} {name:>6}: {sample}")
+                progress(f"{workload.name} round {number + 1}/{count} {name:>7}: {sample}")
         return samples
 
     def _calibrated(self, workload: Workload, side: Side) -> int:
@@ -105,7 +105,7 @@ class Bench:
         self._preflight(workload, side, in_flight)
         warm = self._run(workload, side, in_flight * _WARM_REQUESTS_PER_CALL)
         warm = self._run(workload, side, self._bounded(warm.rps * _WARM_S))
-        return self._bounded(warm.rps * self._seconds)
+        return self._bounded((workload.rate or warm.rps) * self._seconds)
 
     @staticmethod
     def _bounded(requests: float) -> int:

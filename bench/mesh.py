@@ -8,14 +8,15 @@ import urllib.request
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from copy import deepcopy
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from .errors import NotReady
-from .pair import Pair
+from .pair import Pair, Start
 from .pki import Leaf
 from .processes import Child, free_port, listening
-from .workloads import path
+from .workloads import METHODS, PATHS, Protocol
 
 CALLER, CALLEE, _SHADOW = "bench-caller", "bench-callee", "bench-shadow"
 # As `bench.envoy_config` has it: retries within a budget, instances ejected by rows and shares of failures.
@@ -45,17 +46,33 @@ _HTTP_TIMEOUT_S = 10.0
 _WEFT = (sys.executable, "-m", "weft")  # from this checkout, whether installed or not
 
 
-def start(stack: ExitStack, directory: Path, backend_port: int, http1: bool = False) -> Pair:
-    """Registers caller and callee, allows the call, starts their sidecars. Raises NotReady."""
-    return _pair(stack, directory, _registry(stack, directory), backend_port, http1)
+def start(
+    stack: ExitStack,
+    directory: Path,
+    backend_port: int,
+    protocol: Protocol = "grpc",
+    *,
+    weft: Sequence[str] = _WEFT,
+) -> Pair:
+    """Registers caller and callee, allows the call, starts their sidecars with `weft`. Raises NotReady."""
+    return _pair(stack, directory, _registry(stack, directory), backend_port, protocol, weft=weft)
+
+
+def of_checkout(checkout: Path) -> Start:
+    """As `start`, with the sidecars of another version."""
+    return partial(start, weft=("env", f"--chdir={checkout}", *_WEFT))
 
 
 def start_with(
-    stack: ExitStack, directory: Path, backend_port: int, entries: Sequence[dict[str, Any]]
+    stack: ExitStack,
+    directory: Path,
+    backend_port: int,
+    protocol: Protocol,
+    entries: Sequence[dict[str, Any]],
 ) -> tuple[Pair, str]:
     """As `start`, with these config entries instead of the usual ones; also the HTTP address."""
     http = _registry(stack, directory)
-    return _pair(stack, directory, http, backend_port, False, entries), http
+    return _pair(stack, directory, http, backend_port, protocol, entries), http
 
 
 @contextmanager
@@ -79,18 +96,20 @@ def _pair(
     directory: Path,
     http: str,
     backend_port: int,
-    http1: bool,
+    protocol: Protocol,
     entries: Sequence[dict[str, Any]] = (),
     mode: str = "",
+    weft: Sequence[str] = _WEFT,
 ) -> Pair:
     port, peer_port = free_port(), free_port()
     callee = _register(http, directory, _service(CALLEE, backend_port, peer_port, []))
     upstream = {"DestinationName": CALLEE, "LocalBindAddress": "127.0.0.1", "LocalBindPort": port}
     caller = _register(http, directory, _service(CALLER, free_port(), free_port(), [upstream], mode))
-    for entry in (_protocol(CALLEE, http1), *(entries or (*_ENTRIES, intention(CALLEE, http1)))):
+    usual = [it for it in _ENTRIES if protocol != "tcp" or it is not _ROUTER]
+    for entry in (_protocol(CALLEE, protocol), *(entries or (*usual, intention(CALLEE, protocol)))):
         _put(f"{http}/v1/config", entry)
-    second = _sidecar(stack, directory, "weft-second", callee)
-    first = _sidecar(stack, directory, "weft-first", caller)
+    second = _sidecar(stack, directory, "weft-second", callee, weft)
+    first = _sidecar(stack, directory, "weft-first", caller, weft)
     second.wait_until(listening(peer_port), "it listened")
     first.wait_until(listening(port), "it listened")
     return Pair(port, first, second, peer_port, _leaf(http, directory))
@@ -102,7 +121,7 @@ def start_with_ingress(stack: ExitStack, directory: Path, backend_port: int) -> 
     allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": "*", "Action": "allow"}]}
     listener = {"Port": port, "Protocol": "http", "Services": [{"Name": CALLEE, "Hosts": ["*"]}]}
     ingress = {"Kind": "ingress-gateway", "Name": "edge"}
-    pair = _pair(stack, directory, http, backend_port, True, [allowed, ingress | {"Listeners": [listener]}])
+    pair = _pair(stack, directory, http, backend_port, "http", [allowed, ingress | {"Listeners": [listener]}])
     credential = _register(http, directory, ingress | {"Proxy": {"Config": {"bind_address": "0.0.0.0"}}})
     run_gateway(stack, directory, credential).wait_until(listening(port), "it listened")
     return pair, port
@@ -112,7 +131,7 @@ def start_transparent(stack: ExitStack, directory: Path, backend_port: int) -> t
     """An HTTP/1.1 pair whose caller is also transparent, and the callee's virtual address."""
     http = _registry(stack, directory)
     allowed = {"Kind": "service-intentions", "Name": CALLEE, "Sources": [{"Name": CALLER, "Action": "allow"}]}
-    pair = _pair(stack, directory, http, backend_port, True, [allowed], "transparent")
+    pair = _pair(stack, directory, http, backend_port, "http", [allowed], "transparent")
     # A new cluster gives out its first virtual addresses after a second.
     pair.first.wait_until(lambda: bool(_virtual_address(http)), "the callee had a virtual address")
     return pair, _virtual_address(http)
@@ -126,13 +145,13 @@ def _virtual_address(http: str) -> str:
 def start_with_shadow(stack: ExitStack, directory: Path, backend_port: int, shadow_port: int) -> Pair:
     """As `start`; calls with `x-mirror: yes` are also copied to a third service, at `shadow_port`."""
     http, peer_port = _registry(stack, directory), free_port()
-    pair = _pair(stack, directory, http, backend_port, False)
+    pair = _pair(stack, directory, http, backend_port, "grpc")
     shadow = _register(http, directory, _service(_SHADOW, shadow_port, peer_port, []))
     match = {"HTTP": {"PathPrefix": "/", "Header": [{"Name": "x-mirror", "Exact": "yes"}]}}
     mirrors = [{"Service": _SHADOW, "Percent": 100}]
     router = deepcopy(_ROUTER)
     router["Routes"].insert(0, {"Match": match, "Destination": _RETRIES | {"Mirrors": mirrors}})
-    for entry in (_protocol(_SHADOW, False), intention(_SHADOW, False), router):
+    for entry in (_protocol(_SHADOW, "grpc"), intention(_SHADOW, "grpc"), router):
         _put(f"{http}/v1/config", entry)
     third = _sidecar(stack, directory, "weft-shadow", shadow)
     third.wait_until(listening(peer_port), "it listened")
@@ -154,10 +173,10 @@ def start_peered(stack: ExitStack, directory: Path, backend_port: int, mode: str
     callee = _register(west, directory, _service(CALLEE, backend_port, peer_port, []))
     upstream = {"DestinationName": CALLEE, "DestinationPeer": "west", "LocalBindPort": port}
     caller = _register(east, directory, _service(CALLER, free_port(), free_port(), [upstream]))
-    allowed = intention(CALLEE, False)
+    allowed = intention(CALLEE, "grpc")
     allowed["Sources"][0]["Peer"] = "east"
     export = {"Kind": "exported-services", "Services": [{"Name": CALLEE, "Consumers": [{"Peer": "east"}]}]}
-    for entry in (_protocol(CALLEE, False), *_ENTRIES, allowed, export):
+    for entry in (_protocol(CALLEE, "grpc"), *_ENTRIES, allowed, export):
         _put(f"{west}/v1/config", entry)
     for entry in (_ENTRIES[0] | {"MeshGateway": {"Mode": mode}}, _ENTRIES[1]):
         _put(f"{east}/v1/config", entry)
@@ -194,14 +213,16 @@ def _registry(stack: ExitStack, directory: Path) -> str:
     return http
 
 
-def _protocol(service: str, http1: bool) -> dict[str, Any]:
-    return {"Kind": "service-defaults", "Name": service, "Protocol": "http" if http1 else "grpc"}
+def _protocol(service: str, protocol: Protocol) -> dict[str, Any]:
+    return {"Kind": "service-defaults", "Name": service, "Protocol": protocol}
 
 
-def intention(service: str, http1: bool) -> dict[str, Any]:
+def intention(service: str, protocol: Protocol) -> dict[str, Any]:
     """Of the caller, only what it really asks."""
-    permission = {"Action": "allow", "HTTP": {"PathExact": path(http1), "Methods": ["POST"]}}
-    source = {"Name": CALLER, "Permissions": [permission]}
+    source: dict[str, Any] = {"Name": CALLER, "Action": "allow"}
+    if protocol != "tcp":
+        asked = {"PathPrefix": PATHS[protocol], "Methods": METHODS[protocol]}
+        source = {"Name": CALLER, "Permissions": [{"Action": "allow", "HTTP": asked}]}
     return {"Kind": "service-intentions", "Name": service, "Sources": [source]}
 
 
@@ -245,6 +266,8 @@ def _ask(request: urllib.request.Request) -> bytes:
         raise NotReady(f"the registry did not answer {url}: {error}") from None
 
 
-def _sidecar(stack: ExitStack, directory: Path, name: str, credential: Path) -> Child:
-    command = [*_WEFT, "sidecar", "--credential", str(credential), "--admin-address", "127.0.0.1:0"]
+def _sidecar(
+    stack: ExitStack, directory: Path, name: str, credential: Path, weft: Sequence[str] = _WEFT
+) -> Child:
+    command = [*weft, "sidecar", "--credential", str(credential), "--admin-address", "127.0.0.1:0"]
     return stack.enter_context(Child(name, command, directory))

@@ -7,11 +7,12 @@ from pathlib import Path
 
 from .pki import Leaf
 from .processes import Child
+from .workloads import Protocol
 
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """Plaintext to `first`, HTTP/2 over mTLS from there to `second`, plaintext to the backend."""
+    """Plaintext to `first`, mTLS from there to `second`, plaintext to the backend."""
 
     port: int  # where the callers connect
     first: Child
@@ -20,6 +21,5 @@ class Pair:
     caller: Leaf  # what the caller proves itself with there
 
 
-# (stack that ends the processes, directory for logs and files, port of the backend, whether callers and
-# backend speak HTTP/1.1 instead of gRPC)
-Start = Callable[[ExitStack, Path, int, bool], Pair]
+# (stack that ends the processes, directory for logs and files, port of the backend, its protocol)
+Start = Callable[[ExitStack, Path, int, Protocol], Pair]

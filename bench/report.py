@@ -16,11 +16,12 @@ PAGE = Path(__file__).parent.parent / "docs" / "reference" / "benchmarks.md"
 README = PAGE.parents[2] / "README.md"
 SIDES = {
     "weft": "Weft",
+    "before": "Weft before",
     "envoy": "Envoy",
     "haproxy": "HAProxy",
-    "haproxy-tuned": "HAProxy, tuned",
     "direct": "no proxy",
 }
+_PEERS = ("envoy", "haproxy")
 _COLUMNS = (
     *("", "side", "CPU µs/request", "Weft's CPU to it (rounds)", "p50 ms", "p99 ms (rounds)"),
     *("requests/s", "RSS MB", "others' CPU"),
@@ -30,11 +31,15 @@ _WIDTH = 160  # of the table, also where the output is not a terminal
 
 def rows(parts: Mapping[str, Json]) -> Iterator[tuple[str, ...]]:
     """One row per workload and side."""
-    for name, found in sorted(parts.items()):
-        title = f"{name} {WORKLOADS[name].shape}"
+    for name in _in_order(parts):
+        title, found = name, parts[name]
         for side in (side for side in SIDES if side in found):
             yield title, SIDES[side], *_figures(found[side])
             title = ""
+
+
+def _in_order(parts: Mapping[str, Json]) -> list[str]:
+    return [name for name in WORKLOADS if name in parts]
 
 
 def _figures(side: Json) -> Iterator[str]:
@@ -68,19 +73,19 @@ def table(columns: Sequence[str], cells: Iterable[Sequence[str]]) -> str:
 
 
 def headline(parts: Mapping[str, Json]) -> str:
-    """For the README: Weft's CPU per request to each peer's."""
-    peers = [side for side in SIDES if side not in ("weft", "direct")]
+    """For the README: Weft's CPU per request to each peer's, on real traffic."""
     cells = [
-        (WORKLOADS[name].shape, *(f"{found[it]['ratio']['cpu_us_per_request']:.2f}×" for it in peers))
-        for name, found in sorted(parts.items())
+        (WORKLOADS[name].shape, *(f"{parts[name][it]['ratio']['cpu_us_per_request']:.2f}×" for it in _PEERS))
+        for name in _in_order(parts)
+        if WORKLOADS[name].is_real
     ]
-    return table(("Connections × calls", *(SIDES[it] for it in peers)), cells)
+    return table(("Traffic", *(f"to {SIDES[it]}" for it in _PEERS)), cells)
 
 
 def markdown(parts: Mapping[str, Json], about: Mapping[str, Json]) -> str:
     """The table, then one line per distinct way of measuring."""
     by_run: dict[str, list[str]] = {}
-    for name in sorted(parts):
+    for name in _in_order(parts):
         by_run.setdefault(measured(about.get(name, {})), []).append(name)
     runs = [f"{', '.join(names)}: {how}" for how, names in by_run.items()]
     return "\n".join([table(_COLUMNS, rows(parts)), "", *runs])

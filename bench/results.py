@@ -21,7 +21,7 @@ from .measure import Sample
 Json = dict[str, Any]
 
 LATEST = Path(__file__).parent / "results" / "latest.json"
-_RATIOS = ("cpu_us_per_request", "p50_ms", "p99_ms", "rps", "rss_mb")
+_RATIOS = ("p50_ms", "p99_ms", "rps", "rss_mb")
 
 
 def figures(samples: list[Sample]) -> Json:
@@ -51,13 +51,16 @@ def figures(samples: list[Sample]) -> Json:
 
 
 def compared(samples: Mapping[str, list[Sample]]) -> Json:
-    """The figures of each side. A peer's figures include the `ratio` of Weft's to its own."""
+    """The figures of each side. A peer's figures include the `ratio` of Weft's to its own.
+
+    The machine's speed drifts, so the ratio of CPU times is the median of the ratios within a round.
+    """
     found = {name: figures(rounds) for name, rounds in samples.items()}
     for peer in found.keys() - {"weft", "direct"} if "weft" in found else ():
         pairs = zip(samples["weft"], samples[peer], strict=True)
         by_round = [_rounded(ours.cpu_us_per_request / theirs.cpu_us_per_request) for ours, theirs in pairs]
         ratios = {key: _rounded(found["weft"][key] / found[peer][key]) for key in _RATIOS}
-        found[peer]["ratio"] = ratios | {"cpu_per_round": by_round}
+        found[peer]["ratio"] = ratios | {"cpu_us_per_request": median(by_round), "cpu_per_round": by_round}
     return found
 
 

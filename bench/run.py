@@ -1,28 +1,23 @@
 """One run: starts the sides, measures the workloads, ends every process."""
 
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from functools import partial
+from itertools import groupby
 from pathlib import Path
 
-from . import envoy, haproxy, mesh, results
+from . import envoy, haproxy, mesh, real, results
 from .measure import Bench, Sample, Side
 from .pair import Start
 from .processes import start_backend
-from .workloads import WORKLOADS
+from .workloads import WORKLOADS, Workload
 
-PAIRS: dict[str, Start] = {
-    "weft": mesh.start,
-    "envoy": envoy.start,
-    "haproxy": haproxy.start,
-    "haproxy-tuned": partial(haproxy.start, reuse="always"),
-}
+PAIRS: dict[str, Start] = {"weft": mesh.start, "envoy": envoy.start, "haproxy": haproxy.start}
 
 
 def compare(
     workloads: Sequence[str],
-    pairs: Sequence[str],
+    pairs: Mapping[str, Start],
     rounds: int,
     seconds: float,
     progress: Callable[[str], None],
@@ -32,32 +27,33 @@ def compare(
     `seconds` is how long one side runs in one round, about. Raises BenchError.
     """
     found: dict[str, results.Json] = {}
-    for http1 in (False, True):
-        chosen = [name for name in workloads if WORKLOADS[name].http1 is http1]
-        if chosen:
-            measured = _measure(chosen, pairs, http1, rounds, seconds, progress)
-            found |= {name: results.compared(samples) for name, samples in measured.items()}
+    for _, alike in groupby((WORKLOADS[it] for it in workloads), lambda it: (it.protocol, it.is_real)):
+        measured = _measure(list(alike), pairs, rounds, seconds, progress)
+        found |= {name: results.compared(samples) for name, samples in measured.items()}
     return found
 
 
 def _measure(
-    workloads: Sequence[str],
-    pairs: Sequence[str],
-    http1: bool,
+    workloads: Sequence[Workload],
+    pairs: Mapping[str, Start],
     rounds: int,
     seconds: float,
     progress: Callable[[str], None],
 ) -> dict[str, dict[str, list[Sample]]]:
-    """Workload -> side -> samples. All of `workloads` are of gRPC, or with `http1` all of HTTP/1.1."""
+    """Workload -> side -> samples. The workloads share one backend."""
+    first = workloads[0]
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="weft-bench-")))
-        backend, port = start_backend(stack, directory, http1=http1)
+        if first.is_real:
+            backend, port = real.start_backend(stack, directory, first.protocol)
+        else:
+            backend, port = start_backend(stack, directory, http1=first.protocol == "http")
         bench = Bench(backend, directory, seconds)
         sides: dict[str, Side] = {}
-        for name in pairs:
+        for name, start in pairs.items():
             home = directory / name
             home.mkdir()
-            sides[name] = Side.of(name, PAIRS[name](stack, home, port, http1))
-            bench.wait_for_answer(sides[name], http1=http1)
+            sides[name] = Side.of(name, start(stack, home, port, first.protocol))
+            bench.wait_for_answer(sides[name], first)
         sides["direct"] = Side("direct", port, ())
-        return {name: bench.rounds(WORKLOADS[name], sides, rounds, progress) for name in workloads}
+        return {it.name: bench.rounds(it, sides, rounds, progress) for it in workloads}

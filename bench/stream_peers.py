@@ -14,7 +14,7 @@ from aiohttp import web
 
 from weft.kernel import open_files
 
-from .workloads import path
+from .workloads import HTTP1_PATH
 
 BYTES = 100_000_000
 _PIECE = bytes(1_000_000)
@@ -46,7 +46,7 @@ async def _hello(request: web.Request) -> web.Response:
 
 async def _serve(port: int) -> None:
     app = web.Application()
-    app.add_routes([web.post(path(True), _transfer), web.get("/socket", _echo), web.get("/", _hello)])
+    app.add_routes([web.post(HTTP1_PATH, _transfer), web.get("/socket", _echo), web.get("/", _hello)])
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", port).start()
@@ -75,7 +75,7 @@ async def _stalled(port: int, count: int) -> None:
     callers = []
     for _ in range(count):
         callers.append(caller := socket.create_connection(("127.0.0.1", port)))
-        caller.sendall(b"POST %b HTTP/1.1\r\nhost: callee\r\n\r\n" % path(True).encode())
+        caller.sendall(b"POST %b HTTP/1.1\r\nhost: callee\r\n\r\n" % HTTP1_PATH.encode())
         caller.recv(1)
     await asyncio.sleep(10)
     tcp_established = 1

@@ -19,7 +19,7 @@ from .errors import NotReady
 from .processes import Child, end_on_signals, free_port
 from .results import Json
 from .stream_peers import BYTES
-from .workloads import path
+from .workloads import HTTP1_PATH
 
 _PEERS = (sys.executable, "-m", "bench.stream_peers")
 _BETWEEN, _HTTP1, _HTTP2 = "between the proxies", "before the ingress, HTTP/1.1", "before the ingress, HTTP/2"
@@ -54,7 +54,7 @@ def _rates(where: str, rounds: int) -> Json:
         ).hear()
         (upload := directory / "upload").write_bytes(bytes(BYTES))
         weft, ingress = mesh.start_with_ingress(stack, directory, backend)
-        other = envoy.start(stack, directory, backend, True, http1_callers=where != _HTTP2)
+        other = envoy.start(stack, directory, backend, "http", http1_callers=where != _HTTP2)
         ports = {
             "weft": (weft.port, weft.peer_port) if where == _BETWEEN else (ingress, ingress),
             "envoy": (other.port, other.peer_port if where == _BETWEEN else other.port),
@@ -82,7 +82,7 @@ def _transfer(port: int, options: list[str]) -> float:
     """MB/s."""
     said = "%{time_total} %{size_download} %{size_upload}"
     command = ["curl", "-sSf", "-X", "POST", "-o", "/dev/null", "-w", said, *options]
-    seconds, *sizes = subprocess.check_output([*command, f"http://127.0.0.1:{port}{path(True)}"]).split()
+    seconds, *sizes = subprocess.check_output([*command, f"http://127.0.0.1:{port}{HTTP1_PATH}"]).split()
     assert BYTES in map(int, sizes), sizes
     return BYTES / float(seconds) / 1e6
 

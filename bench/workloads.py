@@ -1,48 +1,62 @@
 """The workloads: how many callers, and what their requests look like."""
 
 from dataclasses import dataclass
+from functools import partial
+from typing import Literal
+
+Protocol = Literal["grpc", "http", "tcp"]  # of callers and backend; "http" is HTTP/1.1
 
 MESSAGE_BYTES = 100  # of each unary request and response, before gRPC's five bytes of framing
 MIB = 1024 * 1024
 METHOD_PATH = "/weft.bench.v1.Echo/Unary"
 HTTP1_PATH = "/orders"
-
-
-def path(http1: bool) -> str:
-    """Of every request; the only one that the callee's proxy lets through, and only by POST."""
-    return HTTP1_PATH if http1 else METHOD_PATH
+# The callee's proxy lets only these methods through, and only to paths that begin so.
+METHODS = {"grpc": ("POST",), "http": ("GET", "POST")}
+PATHS = {"grpc": METHOD_PATH, "http": HTTP1_PATH}
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """`connections` callers with `streams` unary gRPC calls each in flight at all times.
-
-    With `http1` they are POSTs over HTTP/1.1, kept alive, and so is what the backend speaks.
-    """
+    """`connections` callers, each with `streams` requests in flight at all times."""
 
     name: str
-    connections: int
-    streams: int
-    varying: bool = False  # every request has its own traceparent and grpc-timeout
-    message_bytes: int = MESSAGE_BYTES  # of a request; the answer always has MESSAGE_BYTES
-    http1: bool = False
+    shape: str = ""  # in words
+    connections: int = 1
+    streams: int = 1
+    protocol: Protocol = "grpc"
+    varying: bool = False  # every gRPC call has metadata of its own
+    message_bytes: int = MESSAGE_BYTES  # of a request
+    is_real: bool = False  # clients and server are those of bench/go; only they know the fields below
+    rate: int = 0  # requests in a second, however many are in flight: an open loop
+    reconnects: bool = False  # for every request
+    token: str = ""
 
-    @property
-    def shape(self) -> str:
-        size = f" {self.message_bytes // MIB} MiB" if self.message_bytes >= MIB else ""
-        kind = " HTTP/1.1" if self.http1 else " varying" if self.varying else ""
-        return f"{self.connections}×{self.streams}{kind}{size}"
 
-
+_rest = partial(Workload, protocol="http", is_real=True)
+_grpc = partial(Workload, varying=True, is_real=True)
+_tcp = partial(Workload, protocol="tcp", is_real=True)
 WORKLOADS = {
     workload.name: workload
     for workload in (
-        Workload("W1", connections=10, streams=10),
-        Workload("W2", connections=1, streams=1),
-        Workload("W3", connections=10, streams=10, varying=True),
-        Workload("W4", connections=4, streams=4, message_bytes=MIB),
-        Workload("W6", connections=50, streams=1),
-        Workload("W7", connections=50, streams=1, http1=True),
+        _rest("rest", "REST, 50 connections", 50),
+        _rest("rest-2000", "REST, 2,000 a second", rate=2000),
+        _rest("rest-200", "REST, 200 a second", rate=200),
+        _rest("rest-one", "REST, one at a time"),
+        _rest("rest-close", "REST, a new connection each", 10, reconnects=True),
+        _grpc("grpc", "gRPC, 100 calls at a time", 10, 10),
+        _grpc("grpc-bare", "gRPC, 100 calls without metadata", 10, 10, varying=False),
+        _grpc("grpc-2000", "gRPC, 2,000 a second", rate=2000),
+        _grpc("grpc-200", "gRPC, 200 a second", rate=200),
+        _grpc("grpc-one", "gRPC, one at a time"),
+        _grpc("grpc-large", "gRPC, messages of 1 MiB", 1, 4, message_bytes=MIB),
+        _tcp("tcp", "TCP, 50 connections", 50),
+        _tcp("tcp-one", "TCP, one connection"),
+        Workload("W1", "10×10", 10, 10),
+        Workload("W2", "1×1"),
+        Workload("W3", "10×10 varying", 10, 10, varying=True),
+        Workload("W4", "4×4 1 MiB", 4, 4, message_bytes=MIB),
+        Workload("W6", "50×1", 50),
+        Workload("W7", "50×1 HTTP/1.1", 50, protocol="http"),
     )
 }
 

@@ -11,13 +11,11 @@ from typing import Any
 
 import pytest
 
-from bench import envoy, envoy_config, load
+from bench import envoy, envoy_config, load, real
 from bench.errors import LoadFailed, PeerMissing
 from bench.pki import Authority
 from bench.processes import start_backend
-from bench.workloads import Workload
-
-ONE = Workload("one call", connections=1, streams=1)
+from bench.workloads import WORKLOADS
 
 
 @pytest.fixture
@@ -42,20 +40,22 @@ def test_without_the_wheel_one_line_says_how_to_mend_it(monkeypatch: pytest.Monk
 
 
 @pytest.mark.long
+@pytest.mark.peer("go")
+@pytest.mark.parametrize(("protocol", "seen"), [("grpc", "PermissionDenied"), ("tcp", "EOF|reset")])
 def test_envoy_refuses_a_caller_that_rbac_does_not_name(
-    stack: ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    protocol, seen, stack: ExitStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     inbound: Any = envoy_config.inbound
 
-    def for_another_caller(*arguments: Any, http1: bool) -> Any:
-        return inbound(*arguments[:-1], "spiffe://bench.envoy/ns/default/dc/dc1/svc/another", http1=http1)
+    def for_another_caller(*arguments: Any) -> Any:
+        return inbound(*arguments[:-2], "spiffe://bench.envoy/ns/default/dc/dc1/svc/another", protocol)
 
     monkeypatch.setattr(envoy_config, "inbound", for_another_caller)
-    _backend, port = start_backend(stack, tmp_path)
-    pair = envoy.start(stack, tmp_path, port)
-    with pytest.raises(LoadFailed, match="without grpc-status 0"):
-        load.run_own(ONE, pair.port, 1)
+    _backend, port = real.start_backend(stack, tmp_path, protocol)
+    pair = envoy.start(stack, tmp_path, port, protocol)
+    with pytest.raises(LoadFailed, match=seen):
+        load.run(WORKLOADS[f"{protocol}-one"], pair.port, 1, tmp_path)
 
 
 @pytest.mark.long

@@ -36,7 +36,7 @@ def test_every_request_reaches_the_backend(backend: tuple[Child, int]) -> None:
 def test_http_1_1(tmp_path: Path) -> None:
     with ExitStack() as stack:
         child, port = start_backend(stack, tmp_path, http1=True)
-        seen = load.run(Workload("test", connections=3, streams=1, http1=True), port, 300, tmp_path)
+        seen = load.run(Workload("test", connections=3, protocol="http"), port, 300, tmp_path)
         assert seen.requests == 300 and 0 < seen.p50_ms <= seen.p99_ms
         assert child.ask() == {"requests": 300}
 

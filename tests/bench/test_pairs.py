@@ -32,7 +32,7 @@ def application() -> Iterator[tuple[int, list[tuple[str, str, str]]]]:
             self.send_header("content-length", "0")
             self.end_headers()
 
-        do_GET = do_POST
+        do_PUT = do_POST
 
         def log_message(self, *_: object) -> None:
             pass
@@ -62,11 +62,11 @@ def test_a_pair_asks_permission_and_joins_traces_that_nobody_samples(side: str, 
     if side == "envoy":
         pytest.importorskip("envoy", reason="needs the bench extra")
     with ExitStack() as stack, application() as (app_port, asked):
-        pair = run.PAIRS[side](stack, tmp_path, app_port, True)
+        pair = run.PAIRS[side](stack, tmp_path, app_port, "http")
         pair.first.wait_until(listening(pair.port), "it listened")
         pair.first.wait_until(lambda: call(pair.port, "POST", HTTP1_PATH) == 200, "a call succeeded")
         assert call(pair.port, "POST", HTTP1_PATH, traceparent=CONTEXT) == 200
-        assert call(pair.port, "GET", HTTP1_PATH) == 403
+        assert call(pair.port, "PUT", HTTP1_PATH) == 403
         assert call(pair.port, "POST", "/admin") == 403
     assert {(method, path) for method, path, _ in asked} == {("POST", HTTP1_PATH)}
     begun, came = (context for _, _, context in asked[-2:])
@@ -81,19 +81,19 @@ def test_haproxy_has_its_rule_and_verifies_both_certificates(stranger, tmp_path,
     other, issue = Authority(tmp_path / "other", "other"), Authority.issue
     monkeypatch.setattr(Authority, "issue", lambda own, name: issue(other if name == stranger else own, name))
     with ExitStack() as stack, application() as (app_port, asked):
-        pair = haproxy.start(stack, tmp_path, app_port, True)
+        pair = haproxy.start(stack, tmp_path, app_port, "http")
         if stranger:
             assert call(pair.port, "POST", HTTP1_PATH) >= 500
             assert not asked
         else:
-            requests = ("POST", HTTP1_PATH), ("GET", HTTP1_PATH), ("POST", "/admin")
+            requests = ("POST", HTTP1_PATH), ("PUT", HTTP1_PATH), ("POST", "/admin")
             assert [call(pair.port, *it) for it in requests] == [200, 403, 403]
 
 
-@pytest.mark.peer("h2load")
+@pytest.mark.peer("go")
 def test_every_priced_feature_is_accepted_and_carries_the_load() -> None:
-    found = features.measure(1, print, requests=200)
-    assert list(found) == list(features.features())
+    found = features.measure(1, print, requests=100)
+    assert list(found["rest"]) == list(found["grpc"]) == list(features.features("grpc"))
     assert "| mirror of every request | " in features.markdown(found)
 
 

@@ -49,10 +49,12 @@ def test_a_side_without_proxies_has_no_cpu() -> None:
 
 def test_ratios_are_weft_over_each_peer() -> None:
     sides = {"weft": samples(10.0, 12.0), "envoy": samples(40.0, 40.0), "haproxy": samples(22.0, 22.0)}
-    found = results.compared(sides | {"haproxy-tuned": samples(10.0, 10.0)})
+    found = results.compared(sides)
     assert found["envoy"]["ratio"]["cpu_us_per_request"] == pytest.approx(0.275)
     assert found["envoy"]["ratio"]["cpu_per_round"] == [0.25, 0.3]
-    assert report.headline({"W1": found}).endswith("| 10×10 | 0.28× | 0.50× | 1.10× |")
+    assert report.headline({"W1": found, "rest": found}).endswith(
+        "-|\n| REST, 50 connections | 0.28× | 0.50× |"
+    )
 
 
 def test_one_side_has_no_ratio() -> None:
@@ -107,7 +109,7 @@ def test_a_page_without_marks_is_refused(tmp_path: Path) -> None:
 def test_the_table_has_a_row_per_side_and_the_ratios() -> None:
     found = results.compared({"weft": samples(10.0), "envoy": samples(40.0), "direct": samples(0.0, hops=0)})
     text = report.markdown({"W1": found}, {})
-    assert "| W1 10×10 | Weft | 5.0 + 5.0 |  | 2.00 | 4.00 (4.00–4.00) | 2,000 | 50 + 50 | 0% |" in text
+    assert "| W1 | Weft | 5.0 + 5.0 |  | 2.00 | 4.00 (4.00–4.00) | 2,000 | 50 + 50 | 0% |" in text
     assert "| Envoy | 20.0 + 20.0 | 0.25× (0.25–0.25) |" in text
     assert "| no proxy |  |  | 2.00 |" in text
 

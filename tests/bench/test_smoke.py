@@ -13,13 +13,15 @@ def children() -> set[str]:
 
 
 @pytest.mark.long
-def test_weft_and_envoy_side_by_side() -> None:
+@pytest.mark.peer("go", "h2load", "haproxy")
+def test_weft_and_its_peers_side_by_side() -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     before, told = children(), list[str]()
-    found = run.compare(["W1", "W3", "W7"], ["weft", "envoy"], 1, 0.2, told.append)
-    assert len(told) == 3 * 3
-    for name in ("W1", "W3", "W7"):
-        for side in ("weft", "envoy"):
+    names = ["rest-2000", "tcp-one", "W1", "W3"]
+    found = run.compare(names, run.PAIRS, 1, 0.1, told.append)
+    assert len(told) == len(names) * 4
+    for name in names:
+        for side in run.PAIRS:
             figures = found[name][side]
             assert {"cpu_us_per_request", "p50_ms", "p99_ms", "rps", "rss_mb"} <= set(figures)
             assert all(hop["cpu_us_per_request"] > 0 and hop["rss_mb"] > 1 for hop in figures["hops"])

@@ -75,7 +75,7 @@ async def test_a_caller_of_ours_and_an_application_of_envoy_s(stack: ExitStack, 
     mesh, port = Mesh(), free_port()
     leaf, root = _leaf(mesh, "orders", tmp_path)
     async with aiohttp_app() as app:
-        _start(stack, tmp_path, envoy_config.inbound(port, app.port, leaf, root, "", http1=True), port)
+        _start(stack, tmp_path, envoy_config.inbound(port, app.port, leaf, root, "", "http"), port)
         try:
             ours = await port_to(mesh, port)
             await _talk(ours)
@@ -89,5 +89,5 @@ async def test_a_caller_of_envoy_s_and_an_application_of_ours(stack: ExitStack, 
     async with aiohttp_app() as app, pair(app, app_protocol=Protocol.HTTP) as there:
         leaf, root = _leaf(there.mesh, "web", tmp_path)
         peer, uri = inbound_port(there.orders), str(there.mesh.identity("orders"))
-        _start(stack, tmp_path, envoy_config.outbound(port, peer, leaf, root, uri, http1=True), port)
+        _start(stack, tmp_path, envoy_config.outbound(port, peer, leaf, root, uri, "http"), port)
         await _talk(port)

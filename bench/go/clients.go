@@ -1,0 +1,100 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"math/rand"
+	"net"
+	"net/http"
+	"time"
+
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/metadata"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+)
+
+// A call sends one request, and fails unless the answer belongs to that request.
+type call func(connection int) error
+
+var clients = map[string]func(address string) call{"grpc": grpcClient, "http": httpClient, "tcp": tcpClient}
+
+func grpcClient(address string) call {
+	pool := make([]*grpc.ClientConn, *connections)
+	for at := range pool {
+		plaintext := grpc.WithTransportCredentials(insecure.NewCredentials())
+		pool[at] = must(grpc.NewClient("passthrough:///"+address, plaintext, grpc.WithNoProxy()))
+	}
+	if *token == "" {
+		*token = hex(200)
+	}
+	return func(connection int) error {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		defer cancel()
+		if *varying {
+			ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+*token,
+				"x-request-id", uuid(), "traceparent", "00-"+hex(32)+"-"+hex(16)+"-00")
+		}
+		message, answer := wrapperspb.Bytes(make([]byte, *size)), new(wrapperspb.BytesValue)
+		copy(message.Value, hex(16))
+		if err := pool[connection].Invoke(ctx, "/"+service+"/"+method, message, answer); err != nil {
+			return err
+		}
+		return expect(answer.Value, message.Value[:messageBytes])
+	}
+}
+
+func httpClient(address string) call {
+	transport := &http.Transport{MaxIdleConnsPerHost: inFlightMax, DisableKeepAlives: *reconnects}
+	client := &http.Client{Timeout: timeout, Transport: transport}
+	return func(int) error {
+		path := fmt.Sprintf("/orders/%d", rand.Intn(1_000_000))
+		request := must(http.NewRequest("GET", "http://"+address+path, nil))
+		request.Header.Set("Accept", "application/json")
+		request.Header.Set("X-Request-Id", uuid())
+		request.Header.Set("Cookie", "session="+hex(32)+"; theme=dark")
+		if *token != "" {
+			request.Header.Set("Authorization", "Bearer "+*token)
+		}
+		answer, err := client.Do(request)
+		if err != nil {
+			return err
+		}
+		defer answer.Body.Close()
+		body, err := io.ReadAll(answer.Body)
+		if err != nil {
+			return err
+		}
+		if answer.StatusCode != http.StatusOK {
+			return fmt.Errorf("status %d: %.100q", answer.StatusCode, body)
+		}
+		return expect(body, []byte(`{"path":"`+path+`"`))
+	}
+}
+
+func tcpClient(address string) call {
+	pool := make([]net.Conn, *connections)
+	for at := range pool {
+		pool[at] = must(net.Dial("tcp", address))
+	}
+	return func(connection int) error {
+		conn, message, answer := pool[connection], []byte(hex(messageBytes)), make([]byte, messageBytes)
+		check(conn.SetDeadline(time.Now().Add(timeout)))
+		if _, err := conn.Write(message); err != nil {
+			return err
+		}
+		if _, err := io.ReadFull(conn, answer); err != nil {
+			return err
+		}
+		return expect(answer, message)
+	}
+}
+
+func expect(answer, beginning []byte) error {
+	if !bytes.HasPrefix(answer, beginning) {
+		return fmt.Errorf("wrong answer: %.100q instead of %.100q", answer, beginning)
+	}
+	return nil
+}

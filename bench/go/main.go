@@ -1,0 +1,125 @@
+// Real clients and servers for the benchmark: grpc-go, net/http and plain TCP, all on loopback.
+//
+// Without -port, the program is the server. With it, the program sends -requests and prints what it saw.
+package main
+
+import (
+	"encoding/json"
+	"flag"
+	"fmt"
+	"math/rand"
+	"os"
+	"sort"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	messageBytes = 100
+	timeout      = 10 * time.Second
+	inFlightMax  = 500 // of an open loop: a stalled machine must not trip a circuit breaker
+)
+
+var (
+	protocol    = flag.String("protocol", "grpc", "grpc, http or tcp")
+	port        = flag.Int("port", 0, "where to send requests")
+	requests    = flag.Int("requests", 1, "in all")
+	connections = flag.Int("connections", 1, "of a closed loop")
+	streams     = flag.Int("streams", 1, "in flight on each connection")
+	rate        = flag.Float64("rate", 0, "arrivals in a second; this opens the loop")
+	size        = flag.Int("bytes", messageBytes, "of a gRPC request")
+	varying     = flag.Bool("varying", false, "gRPC calls carry a token, a request id and a trace context")
+	reconnects  = flag.Bool("reconnects", false, "each HTTP request has a connection of its own")
+	token       = flag.String("token", "", "the bearer token of every request")
+)
+
+func main() {
+	flag.Parse()
+	rand.Seed(time.Now().UnixNano()) // a run must not repeat the requests of the run before
+	if *port == 0 {
+		serve()
+		return
+	}
+	call := clients[*protocol](fmt.Sprintf("127.0.0.1:%d", *port))
+	tookMs := make([]float64, *requests)
+	timed := func(number, caller int) {
+		began := time.Now()
+		check(call(caller % *connections))
+		tookMs[number] = time.Since(began).Seconds() * 1e3
+	}
+	began := time.Now()
+	if *rate > 0 {
+		openLoop(timed)
+	} else {
+		closedLoop(timed)
+	}
+	seconds := time.Since(began).Seconds()
+	sort.Float64s(tookMs)
+	tell(map[string]any{
+		"requests": *requests, "seconds": seconds,
+		"p50_ms": tookMs[*requests/2], "p99_ms": tookMs[*requests*99/100],
+	})
+}
+
+// In a closed loop, each caller waits for its answer before it asks again.
+func closedLoop(send func(number, caller int)) {
+	var sent atomic.Int64
+	var callers sync.WaitGroup
+	for caller := 0; caller < *connections**streams; caller++ {
+		callers.Add(1)
+		go func(caller int) {
+			defer callers.Done()
+			for count := int(sent.Add(1)); count <= *requests; count = int(sent.Add(1)) {
+				send(count-1, caller)
+			}
+		}(caller)
+	}
+	callers.Wait()
+}
+
+// In an open loop, requests arrive as a Poisson process, whatever became of earlier ones.
+func openLoop(send func(number, caller int)) {
+	var calls sync.WaitGroup
+	due, room := time.Now(), make(chan bool, inFlightMax)
+	for number := 0; number < *requests; number++ {
+		due = due.Add(time.Duration(rand.ExpFloat64() / *rate * float64(time.Second)))
+		time.Sleep(time.Until(due))
+		room <- true
+		calls.Add(1)
+		go func(number int) {
+			defer calls.Done()
+			send(number, number)
+			<-room
+		}(number)
+	}
+	calls.Wait()
+}
+
+func hex(digits int) string {
+	var text strings.Builder
+	for text.Len() < digits {
+		fmt.Fprintf(&text, "%016x", rand.Uint64())
+	}
+	return text.String()[:digits]
+}
+
+func uuid() string {
+	it := hex(32)
+	return strings.Join([]string{it[:8], it[8:12], it[12:16], it[16:20], it[20:]}, "-")
+}
+
+func tell(facts map[string]any) { check(json.NewEncoder(os.Stdout).Encode(facts)) }
+
+func check(err error) {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
