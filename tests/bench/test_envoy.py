@@ -56,6 +56,9 @@ def test_envoy_refuses_a_caller_that_rbac_does_not_name(
     pair = envoy.start(stack, tmp_path, port, protocol)
     with pytest.raises(LoadFailed, match=seen):
         load.run(WORKLOADS[f"{protocol}-one"], pair.port, 1, tmp_path)
+    if protocol == "grpc":
+        with pytest.raises(LoadFailed, match="without grpc-status 0"):
+            load.run_own(WORKLOADS["W2"], pair.port, 1)
 
 
 @pytest.mark.long

@@ -17,7 +17,7 @@ def children() -> set[str]:
 def test_weft_and_its_peers_side_by_side() -> None:
     pytest.importorskip("envoy", reason="needs the bench extra")
     before, told = children(), list[str]()
-    names = ["rest-2000", "tcp-one", "W1", "W3"]
+    names = ["rest-2000", "tcp-one", "W1", "W3", "W7"]
     found = run.compare(names, run.PAIRS, 1, 0.1, told.append)
     assert len(told) == len(names) * 4
     for name in names:

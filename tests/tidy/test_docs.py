@@ -97,6 +97,9 @@ def test_the_readme_names_the_test_command_that_ci_runs() -> None:
 def test_the_readmes_claim_about_speed_is_in_the_record() -> None:
     record = json.loads((PROJECT / "bench" / "results" / "latest.json").read_text())["sidecar"]
     assert report.headline(record) in (PROJECT / "README.md").read_text()
+    for workload in ("W1", "W3"):
+        weft, envoy = (record[workload][side]["cpu_us_per_request"] for side in ("weft", "envoy"))
+        assert weft < envoy / 2, f"{workload}: mend README.md or the sidecar"
 
 
 def test_every_command_is_named_in_the_reference() -> None:
