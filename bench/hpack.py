@@ -94,8 +94,7 @@ def novel_paths(count: int) -> list[bytes]:
 def our_decoder() -> Callable[[bytes], object]:
     decoder = Decoder(requests=True)
     decoder.decode(OPENING)
-    lookup, decode = decoder.memo.get, decoder.decode
-    return lambda octets: lookup(octets) or decode(octets)
+    return decoder.decode
 
 
 def library_decoder() -> Callable[[bytes], object]:
@@ -108,7 +107,7 @@ def our_encoder() -> Callable[[bytes], object]:
     encoder = Encoder()
     for _ in range(3):
         encoder.encode(REQUEST)
-    return lambda wire: encoder.encode(REQUEST, Extra(wire))
+    return lambda wire: encoder.encode(REQUEST, Extra().with_wire(wire))
 
 
 def our_encoder_of_new_lists() -> Callable[[bytes], object]:

@@ -9,10 +9,8 @@ import timeit
 from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass
-from types import SimpleNamespace
-from typing import cast
 
-from sidecar.h2.block import Block, Extra, Head
+from sidecar.h2.decoder import Decoder
 from sidecar.h2.primitives import encode_raw
 from sidecar.policy.balance import RoundRobin, least_request
 from sidecar.proxy.exchange import Exchange
@@ -49,8 +47,8 @@ def counting_us() -> float:
 
 def tracing_us(wire: bytes) -> float:
     """Joining one unsampled request with the fields `wire` to its trace; making its context included."""
-    block = Block(cast(Head, SimpleNamespace()), Extra(wire))
-    exchange = cast(Exchange, SimpleNamespace(block=block, span=None))
+    block = Decoder(requests=True).decode(b"\x83\x86\x84" + wire)
+    exchange = Exchange.__new__(Exchange)
     join = Tracer(0, random.Random(1)).join
 
     def one() -> None:

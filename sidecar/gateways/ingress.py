@@ -30,7 +30,7 @@ class IngressEngine(Engine):
         self.wall = self._clock.wall
         self.limiters: list[tuple[Limiter, Matcher]] = []
         self.verifiers: dict[str, Verifier] = {}
-        self.reads: frozenset[bytes] = frozenset()  # header names that limits and services' routes read
+        self.reads: frozenset[bytes] = frozenset()  # what limits and services' routes read
         self.detours: dict[str, Detours] = {}
         self.ports: dict[int, IngressManager] = {}
         self._admission: Admission | None = None

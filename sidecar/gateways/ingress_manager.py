@@ -18,17 +18,17 @@ from ..policy.forwarded import client_of
 from ..policy.ingress_routing import IngressRouter, Routed, Rule, as_used_by
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.rate_limit import Limiter, refused_for
-from ..policy.timeouts import read as read_timeout
 from ..proxy.connection_manager import ConnectionManager, is_grpc
 from ..proxy.detect import DetectedProtocol
 from ..proxy.downstream import Downstream
-from ..proxy.exchange import Exchange, Plan, answer
+from ..proxy.exchange import Exchange, Plan, answer, count
 from ..proxy.http1_downstream import Http1Downstream
 from ..proxy.late_callers import AwaitedRequest
 from ..proxy.listener import Refused
 from ..proxy.outbound import OutboundManager
 from ..proxy.pool import CONNECTIONS_MAX
 from ..proxy.route_action import source_of
+from ..proxy.start import start
 from ..proxy.tcp import TcpDownstream, connect_message
 from ..telemetry.counters import RATE_LIMITED
 from ..telemetry.stats import Direction
@@ -193,13 +193,13 @@ class _Gate:
             plan = manager.decide_at(exchange.conn, self.head, wall)
             if self.head.plan_for is manager.epoch:
                 self.head.plan = plan
-            _begin(exchange, plan)
+            start(exchange, plan)
         elif refusal := routed.refusal or self._over_limit(exchange.started):
-            _count(exchange)
+            count(exchange)
             answer(exchange, refusal)
         else:
             assert routed.rule is not None
-            _begin(exchange, self.plans[routed.rule.shares.at(manager.pool.draw())])
+            start(exchange, self.plans[routed.rule.shares.at(manager.pool.draw())])
 
     def _over_limit(self, now: float) -> LocalReply | None:
         refused = refused_for(self.limiters, self.client, now) if self.limiters else None
@@ -209,26 +209,3 @@ class _Gate:
         self.manager.telemetry.count(RATE_LIMITED, OUTSIDE, name).value += 1
         retry_after = (b"retry-after", b"%d" % ceil(seconds))
         return _LIMITED._replace(grpc_message=f"{_LIMITED.grpc_message} by {name}", fields=(retry_after,))
-
-
-def _begin(exchange: Exchange, plan: Plan) -> None:
-    """Does with a request what the switch does under this plan."""
-    exchange.plan = plan
-    if plan.refusal is not None:
-        _count(exchange)
-        answer(exchange, plan.refusal)
-    elif plan.begin is not None:
-        plan.begin(exchange)
-    else:
-        timeout, outbox = exchange.block.extra.timeout, exchange.conn.outbox
-        if plan.deadlines and timeout and (seconds := read_timeout(timeout)):
-            exchange.due = exchange.started + seconds
-            if exchange.due < outbox.due:
-                outbox.arm(exchange.due)
-        _count(exchange)
-        plan.pool.send(exchange)
-
-
-def _count(exchange: Exchange) -> None:
-    exchange.plan.series.requests += 1
-    exchange.plan.series.active += 1

@@ -67,7 +67,7 @@ def _waits(conn: Downstream) -> Iterator[_Wait]:
         yield _Wait(_SEND, None, conn.written - unsent - unacknowledged(conn.aio))
     elif conn.closing:
         yield _Wait(_LINGER, None, None)
-    elif isinstance(conn, Http1Downstream) and not conn.streams and conn.reader.waiting:
+    elif isinstance(conn, Http1Downstream) and not conn.streams and conn.reader.waiting():
         yield _Wait(_HEAD, None, conn.last_sid)
     elif not conn.streams:
         yield _Wait(_IDLE, None, conn.last_sid)

@@ -17,7 +17,7 @@ connection carries costs nothing or little, so that sound peers never fill a buc
 - Every client of gRPC resets a call whose deadline has passed.
 """
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from .errors import ConnectionFault, ErrorCode
 
@@ -41,7 +41,7 @@ DEADLINE_MIN_S, DEADLINE_SHARE = 0.005, 0.5
 # Pieces of so few octets, and windows for so few while an answer waits, move next to nothing and cost as much
 # as any at every hop (CVE-2019-9511). Sound callers have some, so nobody is cut off for them: who has many in
 # a second gets little time, and the next hop is not overrun, where all callers' frames stand in one line.
-DRIBBLE_BYTES = 8
+DRIBBLE_BYTES: Final = 8
 DRIBBLES_PER_S = 2000
 SETTINGS_COST = 8  # in `control`: each goes through all open streams, and clients send a few in a minute
 SETTINGS_BYTES_PER_COST = 64  # and each is read: one frame can hold 2,730

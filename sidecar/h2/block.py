@@ -1,19 +1,35 @@
-"""What a decoded header block is: a stable head and the fields that vary beside it.
+"""A decoded header block: its head, and what stands beside the head.
 
-Requests of one client say the same thing over and over, but for a literal or two (a trace id, a
-deadline). So a block has a `Head`, which the decoder interns: equal heads of one connection are one
-object, and whatever was decided for it can hang on it. And it has `Extra`: the varying fields, as the
-octets that go on to the next hop, validated but not taken apart until somebody asks.
+The `Head` holds what rules read and what seldom varies. Equal heads of one connection are one object, so a
+decision can hang on it. `Extra` holds the rest: ids, cookies, dates, the length and the end of the path.
+`placement` decides which is which.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from .primitives import decode_integer, decode_raw, decode_string, encode_raw
-from .static import STATIC_TABLE
+from .names import TRACE_CONTEXT
+from .primitives import decode_integer, decode_string, encode_raw
 
 Field = tuple[bytes, bytes]  # lower-case name, value; decoded
+
+# The roles of names. Pseudo-header fields come first, and from BESIDE on a field stands beside the head.
+PSEUDO: Final = 0
+PATH: Final = 1
+IN_HEAD: Final = 2
+CONTENT_TYPE: Final = 3
+BESIDE: Final = 4
+LENGTH: Final = 5
+TIMEOUT: Final = 6
+TRACE: Final = 7
+TRACEPARENT: Final = 8
+
+_NOTED = {b"content-length": LENGTH, b"grpc-timeout": TIMEOUT, b"traceparent": TRACEPARENT}
+
+
+def role_beside(name: bytes) -> int:
+    return _NOTED.get(name, TRACE if name in TRACE_CONTEXT else BESIDE)
 
 
 class Kind(IntEnum):
@@ -46,34 +62,21 @@ class Head:
     """The stable part of a block, valid by RFC 9113 section 8; `is` identity is a memo key."""
 
     __slots__ = (
-        "authority",
-        "content_length",
-        "fields",
-        "fields_id",
-        "grpc_status",
-        "kind",
-        "method",
-        "path",
-        "plan",
-        "plan_for",
-        "protocol",
-        "scheme",
-        "size",
-        "status",
-    )
+        "authority", "content_length", "fields", "grpc_status", "kind", "method", "path", "plan", "plan_for",
+        "protocol", "scheme", "size", "status",
+    )  # fmt: skip
 
     def __init__(self, kind: Kind, fields: tuple[Field, ...]) -> None:
         self.kind = kind
         self.fields = fields  # pseudo-header fields first, then the others, in wire order
-        self.fields_id = id(fields)  # the key of an encoder's memo; cheaper than a call for each block
         self.method = b""  # of requests, like the next three; b"" where absent
         self.scheme = b""
-        self.path = b""
+        self.path = b""  # as far as rules read it; `Block.path` is all of it
         self.protocol = b""  # of an upgrade; with extended CONNECT (RFC 8441), `method` is GET
         self.authority = b""  # :authority, or else Host
         self.status = 0  # of responses
         self.grpc_status = -1  # of responses and trailers; -1: absent, 2 (UNKNOWN): not a known code
-        self.content_length = -1  # octets; -1: absent
+        self.content_length = -1  # octets; -1: absent, or beside the head (`Block.content_length`)
         self.size = 0  # octets by RFC 9113 section 6.5.2 (32 per field on top of its strings)
         self.plan: object | None = None  # the switch's memoised decision for this head
         self.plan_for: object | None = None  # what `plan` was computed against
@@ -88,12 +91,16 @@ class Literal(NamedTuple):
     """One varying field."""
 
     name: bytes
-    raw: bytes  # the value with length and Huffman bit, as on the wire
+    raw: bytes  # the value with its length, as on the wire
     never_indexed: bool
 
     def value(self) -> bytes:
         """The decoded value."""
         return decode_string(self.raw)
+
+    def field(self) -> Field:
+        field = self.name, self.value()
+        return NeverIndexed(field) if self.never_indexed else field
 
     def wire(self) -> bytes:
         """The literal as a representation that refers to no table."""
@@ -101,65 +108,78 @@ class Literal(NamedTuple):
 
 
 class Extra:
-    """The varying fields of a block, in wire order: an iterable of Literal that is cheap to copy.
+    """What stands beside a head. It iterates over its fields, in wire order.
 
-    `wire` holds them as literals without (or never) indexing that refer to no dynamic table, so the
-    next hop's encoder appends the octets as they are. `timeout` is the value of `grpc-timeout` among them,
-    b"" where there is none: the one of them that the switch itself obeys. `trace_at` is where in `wire` the
-    last digit of a `traceparent` in its usual form stands, NO_TRACE where there surely is no context of any
-    form, and 0 where neither is known.
+    `wire` holds them as valid HPACK literals without tables and Huffman code, so an encoder appends them.
     """
 
-    __slots__ = ("timeout", "trace_at", "wire")
+    __slots__ = ("content_length", "is_traced", "lengths", "path", "timeout", "traceparent", "wire")
 
-    def __init__(self, wire: bytes, timeout: bytes = b"") -> None:
-        self.wire = wire
-        self.timeout = timeout
-        self.trace_at = 0
+    def __init__(self) -> None:
+        self.wire = b""
+        self.path = b""  # what follows the head's path
+        self.content_length = -1
+        self.lengths = 0  # how many fields have given one
+        self.timeout = b""  # the first `grpc-timeout`
+        self.is_traced = False  # a field says where the request stands in a trace
+        self.traceparent: bytes | None = None  # b"" if there are several
 
-    @classmethod
-    def of(cls, literals: Iterable[Literal]) -> "Extra":
-        """Exactly these literals."""
-        return cls(b"".join([literal.wire() for literal in literals]))
+    def note(self, role: int, value: bytes) -> None:
+        """Keeps what the switch reads of a field in `wire`."""
+        if role == LENGTH:
+            self.content_length = int(value)
+            self.lengths += 1
+        elif role == TIMEOUT:
+            self.timeout = self.timeout or value
+        elif role >= TRACE:
+            self.is_traced = True
+            if role == TRACEPARENT:
+                self.traceparent = value if self.traceparent is None else b""
+
+    def with_wire(self, wire: bytes) -> "Extra":
+        """A copy with other literals. Its path and its notes stay."""
+        made = Extra()
+        made.wire, made.path, made.timeout = wire, self.path, self.timeout
+        made.content_length, made.lengths = self.content_length, self.lengths
+        made.is_traced, made.traceparent = self.is_traced, self.traceparent
+        return made
+
+    def with_literals(self, literals: Iterable[Literal]) -> "Extra":
+        return self.with_wire(b"".join([literal.wire() for literal in literals]))
+
+    def without(self, is_dropped: Callable[[bytes], bool]) -> "Extra":
+        """Without the fields whose name `is_dropped`."""
+        wire, kept, at = self.wire, [], 0
+        while at < len(wire):
+            length, start = decode_integer(wire, at + 1, 0x7F)
+            name = wire[start : start + length]
+            length, start = decode_integer(wire, start + length, 0x7F)
+            if not is_dropped(name):
+                kept.append(wire[at : start + length])
+            at = start + length
+        return self.with_wire(b"".join(kept))
 
     def __iter__(self) -> Iterator[Literal]:
-        wire = self.wire
-        at = 0
+        wire, literals, at = self.wire, [], 0
         while at < len(wire):
-            never_indexed = wire[at] & 0x10 != 0
-            index, at = decode_integer(wire, at, 0x0F)
-            if index:
-                name = STATIC_TABLE[index - 1][0]
-            else:
-                raw, at = decode_raw(wire, at)
-                name = decode_string(raw)
-            raw, at = decode_raw(wire, at)
-            yield Literal(name, raw, never_indexed)
-
-    def __bool__(self) -> bool:
-        return self.wire != b""
+            never_indexed = wire[at] != 0
+            length, start = decode_integer(wire, at + 1, 0x7F)
+            name_end = start + length
+            length, at = decode_integer(wire, name_end, 0x7F)
+            at += length
+            literals.append(Literal(wire[start:name_end], wire[name_end:at], never_indexed))
+        return iter(literals)
 
     def value(self, name: bytes) -> bytes | None:
-        """The decoded value of the first field of that name."""
-        return next((literal.value() for literal in self if literal.name == name), None)
+        """The value of the first field of that name."""
+        if name in self.wire:
+            for literal in self:
+                if literal.name == name:
+                    return literal.value()
+        return None
 
 
-NO_EXTRA = Extra(b"")
-# The name's two strings on the wire (RFC 7541 section 5.2).
-TIMEOUT_NAMES = (b"\x0cgrpc-timeout", b"\x89\x9a\xca\xc8\xb2MIOj\x7f")
-
-
-# As it is written by all who write it: its name, and the length of its value.
-TRACE_ON_WIRE = b"\x0btraceparent\x37"
-TRACE_BYTES = 55
-NO_TRACE = -1
-
-
-def extra_of(wire: bytes) -> Extra:
-    """An Extra that knows of its `grpc-timeout`."""
-    if TIMEOUT_NAMES[0] in wire or TIMEOUT_NAMES[1] in wire:  # or a value that reads like that
-        return Extra(wire, Extra(wire).value(b"grpc-timeout") or b"")
-    return Extra(wire)
+NO_EXTRA = Extra()
 
 
 class Block:
@@ -170,3 +190,15 @@ class Block:
     def __init__(self, head: Head, extra: Extra) -> None:
         self.head = head
         self.extra = extra
+
+    def path(self) -> bytes:
+        return self.head.path + self.extra.path
+
+    def content_length(self) -> int:
+        """-1: none is declared."""
+        length = self.extra.content_length
+        return length if length >= 0 else self.head.content_length
+
+    def size(self) -> int:
+        """About how many octets it holds."""
+        return self.head.size + len(self.extra.wire) + len(self.extra.path)

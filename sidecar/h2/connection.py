@@ -6,56 +6,55 @@ streams and windows; what a header block means is its role's business (`sidecar.
 `.upstream`). RFC 9113 throughout.
 """
 
-from types import FunctionType
-from typing import ClassVar, Protocol
+from typing import ClassVar, Final, Protocol
 
 from . import control, frames, settings
 from .abuse import DRIBBLE_BYTES, FloodGuard
-from .decoder import Decoder
-from .encoder import Encoder
+from .codec import BlockDecoder, BlockEncoder
 from .errors import ConnectionFault, ErrorCode
 from .flow import CREDIT_BYTES, JOIN_BYTES, discard, park, pump, pump_blocked
 from .frames import (
+    CONTINUATION,
     DATA,
     END_HEADERS,
     END_STREAM,
     FRAME_BYTES_MAX,
-    HEADER,
     HEADERS,
     PADDED,
-    SHORT_HEADER,
+    STREAM_ID_MAX,
     WINDOW_MAX,
+    WINDOW_UPDATE,
 )
+from .octets import pack_header, part, unpack_header
 from .outbox import Outbox
+from .settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
 from .stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from .windows import Growth, credit_connection, credit_stream
 
 # Taken from the connection's window while its socket takes no bytes, so that the one comparison that the
 # fast path makes anyway also answers "can we write".
-PAUSED = 1 << 40
+PAUSED: Final = 1 << 40
 # One connection's turn, before the others get theirs: a read may hold 20,000 frames, and libuv reads 32 times
 # in a row where there is more. It ends after so many frames, as clocks are dear; how many come next time, the
 # time says that these took: 128 of what clients usually send, and 4 of what is made to be dear.
 TURN_S, SHARED_TURN_S = 0.00025, 0.001  # of a caller; of a connection whose requests are many callers'
 TURN_MIN, TURN_FIRST, TURN_MAX = 4, 32, 128
-TURN_BYTES = 128 * 1024  # a read of more is followed by others at once: the time of all ends a turn
+TURN_BYTES: Final = 128 * 1024  # a read of more is followed by others at once: the time of all ends a turn
 TURNS_AT_END_MAX = 16  # of a caller that has closed its side: it gets no answers any more
-NO_LIMIT = 1 << 31  # RFC 9113 section 6.5.2: initially there is none
+NO_LIMIT: Final = 1 << 31  # RFC 9113 section 6.5.2: initially there is none
 # A replay is for requests that fit one stream window; whatever is larger is not sent twice.
-REPLAY_BYTES_MAX = 64 * 1024
-REPLAY_SMALL_BYTES = 1024  # kept whatever else this process holds
+REPLAY_BYTES_MAX: Final = 64 * 1024
+REPLAY_SMALL_BYTES: Final = 1024  # kept whatever else this process holds
 # Header blocks from this size on are written at once, some at a time: they are not flow-controlled, and a few
 # octets of HPACK can mean 64 KiB of them (section 10.5.1). Then the socket says how much it takes.
-LARGE_BLOCK_BYTES = 4096
+LARGE_BLOCK_BYTES: Final = 4096
 LARGE_BLOCKS_BYTES = 256 * 1024
 # Streams that we reset are remembered until stragglers cannot come any more; a peer with more in flight
 # than this gets an error for them.
 RESETS_REMEMBERED_MAX = 4096
 
-_LAST_HEADERS = END_HEADERS | END_STREAM
-_CONNECTION_CREDIT_BYTES = settings.CONNECTION_WINDOW_BYTES // 2
-_unpack = HEADER.unpack_from
-_pack = SHORT_HEADER.pack
+_LAST_HEADERS: Final = END_HEADERS | END_STREAM
+_CONNECTION_CREDIT_BYTES: Final = CONNECTION_WINDOW_BYTES // 2
 
 
 class Transport(Protocol):
@@ -79,92 +78,29 @@ class Connection:
 
     # A thousand idle connections would be 1.2 MB larger with a dict each.
     __slots__ = (
-        "abuse",
-        "age_s",
-        "blocked",
-        "closing",
-        "closing_s",
-        "decoder",
-        "dirty",
-        "distant",
-        "encoded",
-        "encoder",
-        "finishing",
-        "fresh",
-        "greeted",
-        "growth",
-        "heard",
-        "large",
-        "last_sid",
-        "measured",
-        "memo",
-        "next_sid",
-        "out",
-        "outbox",
-        "owed",
-        "partial",
-        "paused",
-        "peer_header_list_max",
-        "peer_is_sidecar",
-        "probed_at",
-        "probed_received",
-        "probed_written",
-        "read_sid",
-        "reading",
-        "received",
-        "renewal",
-        "resets",
-        "rested",
-        "round_trip_s",
-        "settled",
-        "shared_max",
-        "silent_s",
-        "steps",
-        "stream_window",
-        "streams",
-        "streams_max",
-        "tail",
-        "trailer_memo",
-        "transport",
-        "turn",
-        "waiting",
-        "waits",
-        "window",
-        "written",
+        "abuse", "age_s", "blocked", "closing", "closing_s", "decoder", "distant", "encoder", "finishing",
+        "fresh", "greeted", "growth", "heard", "large", "last_sid", "measured", "next_sid", "out", "outbox",
+        "owed", "partial", "paused", "peer_header_list_max", "peer_is_sidecar", "probed_at",
+        "probed_received", "probed_written", "read_sid", "reading", "received", "renewal", "resets", "rested",
+        "round_trip_s", "settled", "shared_max", "silent_s", "stream_window", "streams", "streams_max",
+        "tail", "transport", "turn", "turn_ends", "waiting", "waits", "window", "written",
     )  # fmt: skip
 
     client: ClassVar[bool]  # we opened it
     header_list_max = settings.HEADER_LIST_BYTES_MAX  # what we announce
-    first_window = settings.STREAM_WINDOW_BYTES  # and this, of each stream
+    first_window = STREAM_WINDOW_BYTES  # and this, of each stream
     turn_s = SHARED_TURN_S
     final_sid = frames.STREAM_ID_MAX  # the last that a GOAWAY named: no later one may name a higher
 
-    def __init_subclass__(cls) -> None:
-        """Each role runs its own copy of the hot bytecode.
-
-        CPython specialises instructions per code object, and the roles' streams are of different classes:
-        with one copy every attribute of the walk is polymorphic and looked up the slow way (-30 %).
-        """
-        super().__init_subclass__()
-        for name in {"data_received", "_walk"} - vars(cls).keys():
-            shared = getattr(cls, name)  # what it inherits
-            code = shared.__code__.replace()
-            copied = FunctionType(code, shared.__globals__, name, shared.__defaults__, shared.__closure__)
-            setattr(cls, name, copied)
-
-    def __init__(self, outbox: Outbox, decoder: Decoder, encoder: Encoder) -> None:
+    def __init__(self, outbox: Outbox, decoder: BlockDecoder, encoder: BlockEncoder) -> None:
         self.outbox = outbox
-        self.dirty = outbox.dirty
         self.decoder = decoder
         self.encoder = encoder
-        self.memo = decoder.memo
-        self.trailer_memo = decoder.trailer_memo
-        self.encoded = encoder.memo  # looked up in line before `encoder.encode` is called: -0.1 µs a block
         self.transport: Transport | None = None
         self.out: list[bytes] = []
         self.tail = b""  # an incomplete frame, or what waits for our next turn
-        self.turn = range(TURN_FIRST)
-        self.steps = iter(self.turn)
+        self.turn: int = TURN_FIRST  # frames
+        self.turn_ends = 0  # after so many frames, this time
         self.rested = False  # what is walked now has waited already
         self.waits = False  # for our next turn: nothing is read meanwhile
         self.reading = True  # unless the peer does not read
@@ -176,10 +112,10 @@ class Connection:
         self.waiting = 0  # of its streams, those that wait for a connection onward
         self.last_sid = 0  # highest that the peer opened
         self.read_sid = 0  # the same before the read that is walked now
-        self.next_sid = 1 if self.client else 2  # lowest that we did not
+        self.next_sid: int = 1 if self.client else 2  # lowest that we did not
         self.streams_max = NO_LIMIT  # the peer's SETTINGS_MAX_CONCURRENT_STREAMS
-        self.window = settings.STREAM_WINDOW_BYTES  # RFC 9113 section 6.9.2: the same default
-        self.stream_window = settings.STREAM_WINDOW_BYTES  # initial, by the peer's SETTINGS
+        self.window = STREAM_WINDOW_BYTES  # RFC 9113 section 6.9.2: the same default
+        self.stream_window = STREAM_WINDOW_BYTES  # initial, by the peer's SETTINGS
         self.peer_header_list_max = NO_LIMIT
         self.peer_is_sidecar = False  # it has sent the setting SIDECAR
         self.renewal = b""  # the payload of its last RENEWAL frame, until that is accepted
@@ -274,123 +210,46 @@ class Connection:
             outbox.flush()
 
     def _walk(self, data: bytes, at: int) -> None:
-        # One loop, no object per frame, no call for a forwarded DATA frame: 1.1 µs per frame against 2.5
-        # with a method per type. Locals are bound once per read.
-        # CPython has quick instructions to compare and add small integers, but none for their bits or their
-        # truth. So the usual flags are compared, not masked, and ids from 2^30 on take the general way.
         size = len(data)
-        streams = self.streams
-        dirty = self.dirty
         partial = self.partial
-        received = 0
-        walked = 0
-        self.steps = steps = iter(self.turn)
-        for walked in steps:  # noqa: B007  # not `while`: +0.02 µs a frame, of 1.1
-            start = at + 9
-            if start > size:
+        received = walked = 0
+        self.turn_ends = self.turn
+        while at + 9 <= size:
+            if walked >= self.turn_ends:
+                self.wait_for_turn(walked)
                 break
-            high, length, kind, flags, sid = _unpack(data, at)
+            high, length, kind, flags, sid = unpack_header(data, at)
             if high != 0 or length > FRAME_BYTES_MAX:
                 raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "frame longer than SETTINGS_MAX_FRAME_SIZE")
-            stop = start + length
+            stop = at + 9 + length
             if stop > size:
                 break
+            payload = part(data, at + 9, stop)
             at = stop
-            if partial is not None:
-                partial = control.continuation(self, kind, flags, sid, data[start:stop])
+            walked += 1
+            sid &= STREAM_ID_MAX  # the reserved bit is ignored (section 4.1)
+            if partial is not None or kind == CONTINUATION:
+                partial = control.continuation(self, kind, flags, sid, payload)
             elif kind == HEADERS:
-                if flags == END_HEADERS and 0 < sid <= 0x3FFF_FFFF:
-                    self.on_block(sid, data[start:stop], 0)
-                elif flags == _LAST_HEADERS and 0 < sid <= 0x3FFF_FFFF:
-                    self.on_block(sid, data[start:stop], END_STREAM)
+                if flags | END_STREAM == _LAST_HEADERS and sid != 0:
+                    self.on_block(sid, payload, flags - END_HEADERS)
                 else:
-                    partial = control.headers(self, flags, sid & 0x7FFF_FFFF, data[start:stop])
+                    partial = control.headers(self, flags, sid, payload)
             elif kind == DATA:
                 received += length
-                stream = streams.get(sid)
+                stream: Stream | None = self.streams.get(sid)
                 if stream is None:
-                    sid &= 0x7FFF_FFFF  # the reserved bit is ignored (section 4.1)
-                    stream = streams.get(sid)
-                    if stream is None:
-                        control.stray_data(self, sid, length)
-                        continue
-                passed, end = length, flags
-                if flags > END_STREAM:
-                    end = flags & END_STREAM
-                    if flags & PADDED:
-                        if start == stop or data[start] >= length:
-                            raise control.bad_padding(length)
-                        stop -= data[start]
-                        start += 1
-                        passed = stop - start
-                # Padding is credited by being counted as passed on at once (it is never parked).
-                stream.recv_window -= length
-                payload = data[start:stop]
-                if stream.recv_window < 0 or stream.state & RECV_DONE or not stream.headed:
-                    control.refuse_data(stream)
-                    continue
-                if passed < DRIBBLE_BYTES and not end:
-                    if not passed:
-                        control.empty_data(stream, length)
-                        continue
-                    self.abuse.dribbled()
-                if stream.left >= 0:
-                    stream.left -= passed
-                    stream.grew_at = self.outbox.now
-                    if stream.left < 0 or (end and stream.left):
-                        self.on_stream_fault(
-                            stream, ErrorCode.PROTOCOL_ERROR, "content-length differs from the DATA sent"
-                        )
-                        continue
-                if stream.replay is not None:
-                    if passed > REPLAY_SMALL_BYTES or stream.replay:
-                        self.keep(stream, payload)
-                    else:  # the whole body of most calls, inlined: -0.2 µs
-                        stream.replay.append(payload)
-                        stream.replay_bytes = passed
-                        self.outbox.held += passed
-                peer = stream.peer
-                there = peer.conn
-                if peer.parked is None and passed <= peer.window and passed <= there.window:
-                    peer.window -= passed
-                    there.window -= passed
-                    out = there.out
-                    if not out:
-                        dirty.append(there)
-                    out.append(_pack(passed, DATA, end, peer.sid))
-                    out.append(payload)
-                    if end != 0:
-                        state = stream.state = stream.state | RECV_DONE
-                        peer.state |= SENT_DONE
-                        if peer.state == CLOSED:
-                            there.closed(peer)
-                        if state == CLOSED:
-                            self.closed(stream)
-                    else:
-                        stream.owed += length
-                        if stream.owed >= CREDIT_BYTES:
-                            credit_stream(stream)
+                    control.stray_data(self, sid, length)
+                elif flags & PADDED:
+                    self.on_data(stream, control.unpadded(payload), flags & END_STREAM, length)
                 else:
-                    self._park_data(stream, payload, end, length - passed)
-            elif kind == frames.CONTINUATION:
-                partial = control.continuation(self, kind, flags, sid, data[start:stop])
-            elif kind == frames.WINDOW_UPDATE and length == 4:
-                increment = frames.U32.unpack_from(data, start)[0] & WINDOW_MAX
-                if sid == 0 and increment:
-                    self.window += increment
-                    if self.window > WINDOW_MAX:
-                        raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection window over 2^31-1")
-                    if self.blocked or self.fresh:
-                        pump_blocked(self)
-                else:
-                    control.window_update(self, sid & 0x7FFF_FFFF, increment)
+                    self.on_data(stream, payload, flags & END_STREAM, length)
+            elif kind == WINDOW_UPDATE and length == 4:
+                self._widen(sid, (payload[0] & 0x7F) << 24 | payload[1] << 16 | payload[2] << 8 | payload[3])
             else:
-                control.FRAMES.get(kind, control.unknown)(self, flags, sid & 0x7FFF_FFFF, data[start:stop])
+                control.FRAMES.get(kind, control.unknown)(self, flags, sid, payload)
                 if self.closing:
                     return
-        else:
-            if at < size:
-                self.wait_for_turn(walked)
         if received:
             self.owed += received
             if self.owed > _CONNECTION_CREDIT_BYTES:
@@ -402,6 +261,62 @@ class Connection:
             if outbox.clock() - outbox.began > self.turn_s:
                 self.wait_for_turn(walked)
 
+    def _widen(self, sid: int, increment: int) -> None:
+        if sid or not increment:
+            control.window_update(self, sid, increment)
+            return
+        self.window += increment
+        if self.window > WINDOW_MAX:
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection window over 2^31-1")
+        if self.blocked or self.fresh:
+            pump_blocked(self)
+
+    def on_data(self, stream: Stream, payload: bytes, end: int, length: int) -> None:
+        """Forwards a piece of a body. `length` includes its padding, which counts as passed on at once."""
+        passed = len(payload)
+        stream.recv_window -= length
+        if stream.recv_window < 0 or stream.state & RECV_DONE or not stream.headed:
+            control.refuse_data(stream)
+            return
+        if passed < DRIBBLE_BYTES and not end:
+            if not passed:
+                control.empty_data(stream, length)
+                return
+            self.abuse.dribbled()
+        if stream.left >= 0:
+            stream.left -= passed
+            stream.grew_at = self.outbox.now
+            if stream.left < 0 or (end and stream.left):
+                problem = "content-length differs from the DATA sent"
+                self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, problem)
+                return
+        if stream.replay is not None:
+            if passed > REPLAY_SMALL_BYTES or stream.replay:
+                self.keep(stream, payload)
+            else:  # the whole body of most calls
+                stream.replay.append(payload)
+                stream.replay_bytes = passed
+                self.outbox.held += passed
+        peer = stream.peer
+        there: Connection = peer.conn
+        if peer.parked is not None or passed > peer.window or passed > there.window:
+            self._park_data(stream, payload, end, length - passed)
+            return
+        peer.window -= passed
+        there.window -= passed
+        there.send_frame(DATA, end, peer.sid, payload)
+        if end:
+            state = stream.state = stream.state | RECV_DONE
+            peer.state |= SENT_DONE
+            if peer.state == CLOSED:
+                there.closed(peer)
+            if state == CLOSED:
+                self.closed(stream)
+        else:
+            stream.owed += length
+            if stream.owed >= CREDIT_BYTES:
+                credit_stream(stream)
+
     def end_long_turn(self) -> None:
         """After something dear: the turn ends with this frame if its time is over."""
         outbox = self.outbox
@@ -410,14 +325,13 @@ class Connection:
 
     def end_turn(self) -> None:
         """With the frame that is walked now."""
-        for _ in self.steps:
-            pass
+        self.turn_ends = 0
 
     def wait_for_turn(self, walked: int) -> None:
         """There is more to walk, once the others have been served. This turn was of so many frames."""
         outbox = self.outbox
         took = max(outbox.clock() - outbox.now, 1e-6)
-        self.turn = range(max(TURN_MIN, min(TURN_MAX, int((walked + 1) * self.turn_s / took))))
+        self.turn = max(TURN_MIN, min(TURN_MAX, int(walked * self.turn_s / took)))
         self.rest()
 
     def rest(self) -> None:
@@ -503,16 +417,29 @@ class Connection:
     def send(self, frame: bytes) -> None:
         """Adds to what the next flush writes."""
         if not self.out:
-            self.dirty.append(self)
+            self.outbox.dirty.append(self)
         self.out.append(frame)
+
+    def send_frame(self, kind: int, flags: int, sid: int, payload: bytes) -> None:
+        """As `send`. The header and the payload stay two items of `out`."""
+        out = self.out
+        if not out:
+            self.outbox.dirty.append(self)
+        out.append(pack_header(len(payload), kind, flags, sid))
+        out.append(payload)
 
     def write_block(self, sid: int, block: bytes, end: int) -> None:
         """HEADERS with an encoded block. It must be the last one that the encoder made."""
-        self.send(frames.block_frames(block, end, sid))
+        if len(block) <= FRAME_BYTES_MAX:
+            self.send_frame(HEADERS, END_HEADERS + end, sid, block)
+        else:
+            self.send(frames.block_frames(block, end, sid))
 
-    def write_large(self, sid: int, block: bytes, end: int) -> None:
-        """As `write_block`, for a block over LARGE_BLOCK_BYTES."""
-        self.send(frames.block_frames(block, end, sid))
+    def forward_block(self, sid: int, block: bytes, end: int) -> None:
+        """As `write_block`, for a block whose size a peer has chosen."""
+        self.write_block(sid, block, end)
+        if len(block) <= LARGE_BLOCK_BYTES:
+            return
         self.large += len(block)
         if self.large > LARGE_BLOCKS_BYTES:
             self.large = 0
@@ -557,8 +484,8 @@ class Connection:
         if self.closing:
             return
         if self.out:
-            if self in self.dirty:
-                self.dirty.remove(self)
+            if self in self.outbox.dirty:
+                self.outbox.dirty.remove(self)
             self.flush()
         self.closing = True
         self.end_turn()  # whatever else came counts no more

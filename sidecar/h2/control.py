@@ -120,7 +120,7 @@ def headers(conn: "Connection", flags: int, sid: int, payload: bytes) -> Partial
 def continuation(conn: "Connection", kind: int, flags: int, sid: int, payload: bytes) -> PartialBlock | None:
     """CONTINUATION, or what came in its place (RFC 9113 section 6.10)."""
     partial = conn.partial
-    if partial is None or kind != CONTINUATION or sid & 0x7FFF_FFFF != partial.sid:
+    if partial is None or kind != CONTINUATION or sid != partial.sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted, or continued from nothing")
     partial.frames += 1
     partial.size += len(payload)
@@ -164,11 +164,13 @@ def straggler(conn: "Connection", sid: int) -> None:
         conn.resets[sid] = came
 
 
-def bad_padding(length: int) -> ConnectionFault:
-    """DATA whose pad length is missing, or more than what is left (RFC 9113 sections 4.2 and 6.1)."""
-    if not length:
-        return _fault(ErrorCode.FRAME_SIZE_ERROR, "DATA without its pad length")
-    return _fault(ErrorCode.PROTOCOL_ERROR, "padding longer than the frame")
+def unpadded(payload: bytes) -> bytes:
+    """Of padded DATA (RFC 9113 sections 4.2 and 6.1). Raises ConnectionFault."""
+    if not payload:
+        raise _fault(ErrorCode.FRAME_SIZE_ERROR, "DATA without its pad length")
+    if payload[0] >= len(payload):
+        raise _fault(ErrorCode.PROTOCOL_ERROR, "padding longer than the frame")
+    return payload[1 : len(payload) - payload[0]]
 
 
 def empty_data(stream: Stream, length: int) -> None:
@@ -315,7 +317,7 @@ def _ping(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     else:
         conn.abuse.pinged(conn.written)
         conn.written -= frames.HEADER_BYTES + frames.PING_BYTES  # of this answer, once it is written
-        conn.send(frames.ping(payload, ack=True))
+        conn.send_frame(frames.PING, ACK, 0, payload)
 
 
 def _goaway(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:

@@ -1,55 +1,63 @@
 # Hot path: bench/hpack.py
-"""The memoising HPACK decoder of one connection direction (RFC 7541).
+"""The HPACK decoder of one connection direction (RFC 7541). It sorts fields as `placement` says."""
 
-A block that inserts nothing into the dynamic table and does not resize it decodes to the same fields as
-long as that table is unchanged. On this rest three memos, which a change of the table empties:
+from collections.abc import Callable
+from typing import Final
 
-- of whole blocks: the exact repeat is one dict lookup;
-- of block beginnings: where a new block differs from an old one only in literals at its end, as those of
-  gRPC clients do, the beginning is looked up and only the literals are walked;
-- of the shapes of such endings: where the new values are as long as the old ones, as trace ids are, the
-  octets between the values are compared and nothing is walked at all.
+from .block import BESIDE, CONTENT_TYPE, IN_HEAD, PATH, Block, Extra, Field, Head, NeverIndexed
+from .codec import BlockDecoder
+from .errors import ConnectionFault, ErrorCode, HeaderListTooLarge, compression_error
+from .fields import FIELD_OVERHEAD_BYTES, malformed, request_head, response_head, trailers_head
+from .octets import decode_huffman, part
+from .placement import Placement, placement_of
+from .primitives import decode_integer, encode_length
+from .settings import HEADER_LIST_BYTES_MAX
+from .table import TABLE_SIZE_DEFAULT, DecoderTable, Entry
 
-Heads depend on their fields alone, so those stay interned when the table changes.
-"""
-
-from . import huffman
-from .block import NO_EXTRA, Block, Extra, Head, extra_of
-from .errors import ConnectionFault, ErrorCode, HeaderListTooLarge
-from .fields import (
-    FIELD_OVERHEAD_BYTES,
-    MARKS,
-    is_value,
-    request_head,
-    response_head,
-    size_of,
-    trailers_head,
-)
-from .memos import LIST_PER_LITERALS_MAX, MEMO_ENTRIES_MAX, MEMO_HEAD_BYTES_MAX, Constant, Section
-from .reader import Reader, Stray, in_order
-from .table import TABLE_SIZE_DEFAULT
-
-HEADER_LIST_BYTES_MAX = 64 * 1024
 # No list within its bound needs more octets on the wire: the longest Huffman code has 30 bits.
-BLOCK_PER_LIST_MAX = 4
-# A block of single octets that name this many fields, each for 32 and more: walking it costs us far more than
-# the peer, and whoever errs is not that far off.
+BLOCK_PER_LIST_MAX: Final = 4
+# A list that is too large by so many fields is no mistake. Its walk costs us far more than the peer.
 FIELDS_MAX = 4 * HEADER_LIST_BYTES_MAX // FIELD_OVERHEAD_BYTES
-FIELDS_UNCOUNTED_MAX = 64  # a list of no more fields is summed up only when its head is made
+UPDATES_MAX = 64  # of the table's size before a block. Section 4.2 needs two; some encoders tell each change.
 
-_new = object.__new__
+# A memo that is full is emptied, so a hit needs no bookkeeping.
+HEADS_MAX = BLOCKS_MAX = 64
+HEAD_BYTES_MAX = 4096
+BLOCK_BYTES_MAX: Final = 64
 
 
-class Decoder:
-    """Decodes the header blocks of one connection, in wire order.
+class Memos:
+    """Header blocks and trailers each have their own, as the same octets mean different things there."""
 
-    `memo` and `trailer_memo` map octets that were seen before to their Block; they are the same dict
-    objects for the decoder's life. The switch asks them first:
+    __slots__ = ("blocks", "heads", "make_head")
 
-        block = decoder.memo.get(octets) or decoder.decode(octets)
-    """
+    def __init__(self, make_head: Callable[[tuple[Field, ...]], Head]) -> None:
+        self.make_head = make_head
+        self.heads: dict[tuple[Field, ...], Head] = {}
+        self.blocks: dict[bytes, Block] = {}  # short ones, such as gRPC's answers; while the table stays
 
-    __slots__ = ("_header_section", "_list_max", "_reader", "_trailer_section", "memo", "trailer_memo")
+    def head(self, fields: tuple[Field, ...]) -> Head:
+        """The one head of these fields. Raises StreamFault where they are malformed."""
+        head: Head | None = self.heads.get(fields)
+        if head is None:
+            head = self.make_head(fields)
+            if head.size <= HEAD_BYTES_MAX:
+                if len(self.heads) >= HEADS_MAX:
+                    self.heads.clear()
+                self.heads[fields] = head
+        return head
+
+    def keep(self, octets: bytes, block: Block) -> None:
+        if len(octets) <= BLOCK_BYTES_MAX and block.size() <= HEAD_BYTES_MAX:
+            if len(self.blocks) >= BLOCKS_MAX:
+                self.blocks.clear()
+            self.blocks[octets] = block
+
+
+class Decoder(BlockDecoder):
+    """Decodes the header blocks of one connection, in wire order."""
+
+    __slots__ = ("_changed", "_headers", "_list_max", "_placement", "_table", "_trailers")
 
     def __init__(
         self,
@@ -64,134 +72,136 @@ class Decoder:
         The table's should not be below 4096: the peer starts from there before it has our SETTINGS.
         """
         self._list_max = header_list_max
-        self._reader = Reader(table_size_max, promoted)
-        self._header_section = Section(request_head if requests else response_head, header_list_max)
-        self._trailer_section = Section(trailers_head, header_list_max)
-        self.memo = self._header_section.memo
-        self.trailer_memo = self._trailer_section.memo
+        self._placement: Placement = placement_of(promoted)
+        self._table = DecoderTable(table_size_max, self._placement)
+        self._headers = Memos(request_head if requests else response_head)
+        self._trailers = Memos(trailers_head)
+        self._changed = False  # the last block has changed the table
 
-    def promote(self, names: frozenset[bytes]) -> None:
-        """From now on fields of exactly these names are always in the head. Clears the memos."""
-        self._reader.promote(names)
-        for section in (self._header_section, self._trailer_section):
-            section.forget_blocks()
-            section.heads.clear()
+    def promote(self, reads: frozenset[bytes]) -> None:
+        self._placement = placement_of(reads)
+        self._table.place(self._placement)
+        self._headers.heads.clear()
+        self._forget_blocks()
+
+    def _forget_blocks(self) -> None:
+        if self._headers.blocks or self._trailers.blocks:
+            self._headers.blocks.clear()
+            self._trailers.blocks.clear()
 
     def decode(self, block: bytes, trailers: bool = False) -> Block:
-        """What `block` says, by the memos of its parts or in full.
-
-        Raises ConnectionFault(COMPRESSION_ERROR or ENHANCE_YOUR_CALM), and StreamFault or
-        HeaderListTooLarge after the dynamic table has been updated.
-        """
-        section = self._trailer_section if trailers else self._header_section
-        shape = section.shapes.get(len(block))
-        if shape is None:
-            return self._decode_by_beginning(block, section)
-        run, opened, opening, head, room, constants, later, marks, timeout, trace_at = shape
-        if block[:opened] != opening:  # compared, as a look-up takes twice as long
-            other = section.beginnings.get(block[:run])
-            if other is None or other.size > room:
-                return self._decode_by_beginning(block, section)
-            head, later = other, constants
-        for start, end, octets in later:
-            if block[start:end] != octets:
-                return self._decode_by_beginning(block, section)
-        wire = block[run:]
-        if wire.translate(MARKS) != marks:
-            return self._decode_by_beginning(block, section)
-        # Without their __init__ the two objects cost 220 ns instead of 380.
-        extra = _new(Extra)
-        extra.wire = wire
-        extra.timeout = wire[timeout] if timeout is not None else b""
-        extra.trace_at = trace_at
-        decoded = _new(Block)
-        decoded.head = head
-        decoded.extra = extra
-        # Where endings vary, the memo fills up with blocks that never come back; filling it anew for ever
-        # would be a tenth of the cost. A block that does come back is in it from the full path.
-        if len(section.memo) < MEMO_ENTRIES_MAX:
-            section.keep_block(block, decoded)
-        return decoded
-
-    def _decode_by_beginning(self, block: bytes, section: Section) -> Block:
-        """Walks only the literals behind a beginning that is known."""
-        run = section.run
-        head = section.beginnings.get(block[:run])
-        if head is None or not self._may_follow(block, run, head, section):
-            return self._decode_in_full(block, section)
-        decoded = Block(head, extra_of(block[run:]) if run < len(block) else NO_EXTRA)
-        section.keep_block(block, decoded)
-        return decoded
-
-    def _may_follow(self, block: bytes, run: int, head: Head, section: Section) -> bool:
-        """Whether all from `run` on is valid literals of names that are known to be free.
-
-        That is decided on the octets; whatever is unusual is left to the full path, which judges it.
-        """
-        size = len(block)
-        if head.size + LIST_PER_LITERALS_MAX * (size - run) > self._list_max:
-            return False
-        free_names = self._reader.free_names
-        constants: list[Constant] = []
-        plain = True  # no value is Huffman coded
-        at = run
-        try:
-            while at < size:
-                start = at + 2 + (block[at + 1] & 0x7F)
-                if block[at] & 0xEF or block[at + 1 : start] not in free_names:
-                    return False
-                length = block[start]
-                constants.append((at, start + 1, block[at : start + 1]))
-                if length < 0x7F:
-                    at = start + 1 + length
-                    value = block[start + 1 : at]
-                elif 0x80 <= length < 0xFF:
-                    at = start + 1 + length - 0x80
-                    value = huffman.decode(block[start + 1 : at])
-                    plain = False
-                else:
-                    return False
-                if not is_value(value):
-                    return False
-        except IndexError:
-            return False
-        if at != size:
-            return False
-        if plain and constants:
-            section.keep_shape(block, run, head, tuple(constants))
-        return True
-
-    def _decode_in_full(self, octets: bytes, section: Section) -> Block:
-        """Decodes without memos, and teaches them."""
-        if len(octets) > max(self._list_max, HEADER_LIST_BYTES_MAX) * BLOCK_PER_LIST_MAX:
+        """Raises ConnectionFault. Raises StreamFault only after the dynamic table has been updated."""
+        memos = self._trailers if trailers else self._headers
+        if len(block) <= BLOCK_BYTES_MAX:
+            known: Block | None = memos.blocks.get(block)
+            if known is not None:
+                return known
+        if len(block) > max(self._list_max, HEADER_LIST_BYTES_MAX) * BLOCK_PER_LIST_MAX:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a header block is far over the limit")
-        fields, strays, run, still = self._reader.read(octets)
-        if not still:
-            self._header_section.forget_blocks()
-            self._trailer_section.forget_blocks()
-        # Before anything looks at all the fields: a block of indices can name the same 4 KiB 60,000 times.
-        if (count := len(fields) + len(strays)) > FIELDS_UNCOUNTED_MAX and (
-            count * FIELD_OVERHEAD_BYTES > self._list_max or size_of(fields) > self._list_max
-        ):
-            if count > FIELDS_MAX:
+        extra = Extra()
+        try:
+            fields = self._walk(block, extra)
+        except IndexError:
+            raise compression_error("a header block refers past its own end or its table's") from None
+        head = memos.head(tuple(fields))
+        if extra.lengths and not trailers and (extra.lengths > 1 or head.content_length >= 0):
+            raise malformed("content-length is not one number")
+        decoded = Block(head, extra)
+        if not (self._changed or extra.path or extra.timeout):
+            memos.keep(block, decoded)
+        return decoded
+
+    def _walk(self, block: bytes, extra: Extra) -> list[Field]:
+        """Updates the table and fills `extra`. Returns the head's fields, which are not validated yet."""
+        entries = self._table.entries
+        fields: list[Field] = []
+        beside: list[bytes] = []  # three parts for each field
+        entry: Entry
+        octet: int
+        index: int
+        length: int
+        at = self._resize(block) if block and block[0] & 0xE0 == 0x20 else 0
+        size, changed, list_size, path_at = len(block), at > 0, 0, -1
+        is_grpc = is_misplaced = False
+        while at < size:
+            octet = block[at]
+            if octet > 0x80:  # an indexed field (section 6.1)
+                if octet < 0xFF:
+                    index = octet - 0x80
+                    at += 1
+                else:
+                    index, at = decode_integer(block, at, 0x7F)
+                entry = entries[index]
+                name, value, is_beside = entry.name, entry.value, entry.is_beside
+                list_size += entry.size
+                if not is_beside:
+                    fields.append(entry.field)
+            else:  # a literal (section 6.2)
+                if octet == 0x80 or 0x20 <= octet < 0x40:
+                    raise compression_error("a header block uses index 0, or has a late table size update")
+                mask = 0x3F if octet >= 0x40 else 0x0F
+                if (index := octet & mask) < mask:
+                    at += 1
+                else:
+                    index, at = decode_integer(block, at, mask)
+                if index:
+                    entry = entries[index]
+                    name = entry.name
+                else:
+                    length, start = decode_integer(block, at, 0x7F)
+                    name = self._placement.name_in_hpack(part(block, at, start + length))
+                    at = start + length
+                is_coded = block[at] >= 0x80
+                length, start = decode_integer(block, at, 0x7F)
+                at = start + length
+                value = part(block, start, at)
+                if is_coded:
+                    value = decode_huffman(value)
+                is_beside = name.is_beside(value)
+                list_size += len(name.text) + len(value) + FIELD_OVERHEAD_BYTES
+                if octet >= 0x40:
+                    self._table.insert(Entry(name, value, is_beside))
+                    changed = True
+                if not is_beside:
+                    field = name.text, value
+                    fields.append(NeverIndexed(field) if 0x10 <= octet < 0x20 else field)
+            role = name.role
+            if is_beside:
+                beside.append(name.never_indexed if 0x10 <= octet < 0x20 else name.wire)
+                beside.append(encode_length(len(value)))
+                beside.append(value)
+                if role > BESIDE:
+                    extra.note(role, value)
+            elif role < IN_HEAD:  # a pseudo-header field
+                if beside:
+                    is_misplaced = True
+                if role == PATH and not 0x10 <= octet < 0x20:
+                    path_at = len(fields) - 1
+            elif role == CONTENT_TYPE and value.startswith(b"application/grpc"):
+                is_grpc = True
+        self._changed = changed
+        if changed:
+            self._forget_blocks()
+        if list_size > self._list_max:  # before anything is copied: indices can name 4 KiB 60,000 times
+            if len(fields) + len(beside) // 3 > FIELDS_MAX:
                 raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a header list is far over the limit")
             raise HeaderListTooLarge("the header list is too large")
-        if self._reader.indexes_traces:
-            fields, strays, run = self._reader.apart(fields, strays, run)
-        if strays and strays[0][0] < len(fields):
-            run = 0
-            merged = in_order(fields, strays)
-            if merged is not None:
-                fields, strays = merged, []
-        head = section.head(tuple(fields))
-        if head.size + _size_of_strays(strays) > self._list_max:
-            raise HeaderListTooLarge("the header list is too large")
-        block = Block(head, extra_of(b"".join([stray[3] for stray in strays])) if strays else NO_EXTRA)
-        if still and head.size <= MEMO_HEAD_BYTES_MAX:
-            section.keep_beginning(octets[:run], head)
-            section.keep_block(octets, block)
-        return block
+        if is_misplaced:
+            raise malformed("a pseudo-header field may stand in front, but not at this place")
+        extra.wire = b"".join(beside)
+        if path_at >= 0 and not is_grpc:  # gRPC has few paths, and the figures count by them
+            path: bytes = fields[path_at][1]
+            length = self._placement.stem_length(path)
+            fields[path_at], extra.path = (b":path", path[:length]), path[length:]
+        return fields
 
-
-def _size_of_strays(strays: list[Stray]) -> int:
-    return sum([len(name) + size + FIELD_OVERHEAD_BYTES for _, name, size, _ in strays])
+    def _resize(self, block: bytes) -> int:
+        """Applies the table size updates that open the block (section 6.3). Returns where they end."""
+        at = updates = 0
+        while at < len(block) and block[at] & 0xE0 == 0x20:
+            updates += 1
+            if updates > UPDATES_MAX:
+                raise compression_error("a table size update is one too many")
+            capacity, at = decode_integer(block, at, 0x1F)
+            self._table.resize(capacity)
+        return at

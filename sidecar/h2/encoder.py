@@ -7,9 +7,11 @@ same octets: one dict lookup.
 """
 
 from .block import NO_EXTRA, Extra, Field, NeverIndexed
+from .codec import BlockEncoder
 from .fields import FIELD_OVERHEAD_BYTES
 from .names import PER_REQUEST, is_sensitive
-from .primitives import encode_integer, encode_raw
+from .octets import identity
+from .primitives import encode_integer, encode_length, encode_raw
 from .static import STATIC_TABLE
 from .table import FIRST_DYNAMIC, TABLE_SIZE_DEFAULT
 
@@ -19,6 +21,7 @@ STATIC_NAMES = {field[0]: index for index, field in reversed([*enumerate(STATIC_
 NEVER_INDEXED = 0x10
 NOT_INDEXED = 0x00
 INSERTED = 0x40
+_PATH_NOT_INDEXED = encode_integer(STATIC_NAMES[b":path"], 4, NOT_INDEXED)
 
 # Bounds of the memo of blocks and of the fields met once; each is emptied when full.
 MEMO_ENTRIES_MAX = 128
@@ -28,22 +31,13 @@ SEEN_MAX = 128
 SEEN_FIELD_BYTES_MAX = 512
 
 
-class Encoder:
+class Encoder(BlockEncoder):
     """Encodes header blocks for one peer, in the order in which they are written."""
 
     __slots__ = (
-        "_capacity",
-        "_fields",
-        "_indexed",
-        "_kept",
-        "_memo_bytes",
-        "_seen",
-        "_size",
-        "_size_max",
-        "_smallest",
-        "_update",
-        "memo",
-    )
+        "_around_path", "_capacity", "_fields", "_indexed", "_kept", "_memo_bytes", "_seen", "_size",
+        "_size_max", "_smallest", "_update", "memo",
+    )  # fmt: skip
 
     def __init__(self, table_size_max: int = TABLE_SIZE_DEFAULT) -> None:
         """`table_size_max`, in octets, is what we are ready to use; the peer may allow less."""
@@ -57,11 +51,12 @@ class Encoder:
         self._seen: set[Field] = set()
         # The block of a field list by the identity of its tuple, which _kept keeps from being reused.
         self.memo: dict[int, bytes] = {}
+        self._around_path: dict[int, tuple[bytes, bytes, bytes]] = {}  # the same, where the path goes on
         self._memo_bytes = 0
         self._kept: list[tuple[Field, ...]] = []
 
     def set_table_size(self, peer_setting: int) -> None:
-        """The peer's SETTINGS_HEADER_TABLE_SIZE, in octets. The next block announces what changes."""
+        """The next block announces what changes."""
         capacity = min(peer_setting, self._size_max)
         if capacity == self._capacity:
             return
@@ -76,18 +71,32 @@ class Encoder:
         self._index()
 
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
-        """One header block: `fields`, then `extra` as it is.
+        if extra.path:
+            parts: tuple[bytes, bytes, bytes] | None = self._around_path.get(identity(fields))
+            before, stem, after = parts or self._encode_around_path(fields)
+            length = encode_length(len(stem) + len(extra.path))
+            return b"".join((before, length, stem, extra.path, after, extra.wire))
+        block: bytes | None = self.memo.get(identity(fields))
+        if block is None:
+            block, settled = self._encode(fields)
+            if settled and self._has_room(fields, len(block)):
+                self.memo[identity(fields)] = block
+        return block + extra.wire if extra.wire else block
 
-        Memoised by the identity of `fields`: pass the same tuple object for the same list.
-        """
-        block = self.memo.get(id(fields))
-        return (self._encode(fields) if block is None else block) + extra.wire
+    def _encode_around_path(self, fields: tuple[Field, ...]) -> tuple[bytes, bytes, bytes]:
+        """What stands before the value of `:path`, that value, and what stands after it."""
+        at = [field[0] for field in fields].index(b":path")
+        before, first_settled = self._encode(fields[:at])
+        after, settled = self._encode(fields[at + 1 :])
+        parts = before + _PATH_NOT_INDEXED, fields[at][1], after
+        if first_settled and settled and self._has_room(fields, sum(map(len, parts))):
+            self._around_path[identity(fields)] = parts
+        return parts
 
-    def _encode(self, fields: tuple[Field, ...]) -> bytes:
-        update, self._update = self._update, b""
-        self._smallest = self._size_max
-        settled = True
-        representations = []
+    def _encode(self, fields: tuple[Field, ...]) -> tuple[bytes, bool]:
+        """The representations, and whether they will be the same next time."""
+        representations, settled = [self._update], not self._update
+        self._update, self._smallest = b"", self._size_max
         for field in fields:
             wire = STATIC_FIELDS.get(field) or self._indexed.get(field)
             if wire is None:
@@ -97,10 +106,7 @@ class Encoder:
                 if kind == INSERTED:
                     self._insert(field)
             representations.append(wire)
-        block = b"".join(representations)
-        if settled:
-            self._keep(fields, block)
-        return update + block
+        return b"".join(representations), settled
 
     def _choose(self, field: Field) -> tuple[int, bool]:
         """How to write a field that is in no table, and whether the answer will be the same next time."""
@@ -133,16 +139,19 @@ class Encoder:
         }
         self._forget_blocks()
 
-    def _keep(self, fields: tuple[Field, ...], block: bytes) -> None:
-        if len(block) <= MEMO_BLOCK_BYTES_MAX:
-            if len(self.memo) >= MEMO_ENTRIES_MAX or self._memo_bytes > MEMO_BYTES_MAX - len(block):
-                self._forget_blocks()
-            self.memo[id(fields)] = block
-            self._memo_bytes += len(block)
-            self._kept.append(fields)
+    def _has_room(self, fields: tuple[Field, ...], size: int) -> bool:
+        """Makes room in the memos for a block of `size` octets, unless it is too large."""
+        if size > MEMO_BLOCK_BYTES_MAX:
+            return False
+        if len(self._kept) >= MEMO_ENTRIES_MAX or self._memo_bytes > MEMO_BYTES_MAX - size:
+            self._forget_blocks()
+        self._memo_bytes += size
+        self._kept.append(fields)
+        return True
 
     def _forget_blocks(self) -> None:
         self.memo.clear()
+        self._around_path.clear()
         self._memo_bytes = 0
         self._kept.clear()
 

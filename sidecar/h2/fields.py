@@ -6,13 +6,15 @@ name the field and never its value, which may be a secret.
 
 import re
 from collections.abc import Sequence
+from typing import Final
 
 from .block import Field, Head, Kind
 from .errors import ErrorCode, StreamFault
-from .names import CONNECTION_SPECIFIC, READ_ALWAYS, UPGRADE
+from .names import CONNECTION_SPECIFIC, UPGRADE, VALIDATED
+from .octets import is_value
 
-FIELD_OVERHEAD_BYTES = 32  # RFC 9113 section 6.5.2, RFC 7541 section 4.1
-CONTENT_LENGTH_DIGITS_MAX = 18  # below 2**63: no message is longer
+FIELD_OVERHEAD_BYTES: Final = 32  # RFC 9113 section 6.5.2, RFC 7541 section 4.1
+CONTENT_LENGTH_DIGITS_MAX: Final = 18  # below 2**63: no message is longer
 GRPC_STATUS_UNKNOWN = 2
 GRPC_STATUS_MAX = 16
 NAME_SHOWN_MAX = 64  # of a name in a message
@@ -27,11 +29,6 @@ _is_authority = re.compile(rb"[!$%&'()*+,\-.0-9:;=A-Z\[\]_a-z~]*").fullmatch  # 
 
 # Octets classed, for `1 in text.translate(...)`, a quarter of the cost of a match. In names 1 is wrong.
 NOT_TOKEN = bytes(octet not in b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz" for octet in range(256))
-# In values 1 is wrong and 2, white space, is wrong at the ends: as strict as nghttp2, hence as Envoy.
-CONTROL, BLANK = 1, 2
-MARKS = bytes(
-    BLANK if octet in b" \t" else CONTROL if octet < 0x20 or octet == 0x7F else 0 for octet in range(256)
-)
 
 REQUEST_PSEUDO = frozenset((b":method", b":scheme", b":path", b":authority", b":protocol"))
 RESPONSE_PSEUDO = frozenset((b":status",))
@@ -46,12 +43,6 @@ def malformed(reason: str) -> StreamFault:
 def is_name(name: bytes) -> bool:
     """Whether `name` is a lower-case token (RFC 9113 section 8.2.1)."""
     return name != b"" and 1 not in name.translate(NOT_TOKEN)
-
-
-def is_value(value: bytes) -> bool:
-    """Whether `value` may stand in a field (RFC 9113 section 8.2.1, RFC 9110 section 5.5)."""
-    marks = value.translate(MARKS)
-    return not marks or not (CONTROL in marks or marks[0] or marks[-1])
 
 
 def size_of(fields: Sequence[Field]) -> int:
@@ -155,12 +146,11 @@ def _check_regular(head: Head, first: int) -> list[Field]:
     special = []
     for field in head.fields[first:]:
         name, value = field
-        if not name or 1 in name.translate(NOT_TOKEN):
+        if not is_name(name):
             raise malformed(f"{_shown(name)} cannot be the name of a field, or not at this place")
-        marks = value.translate(MARKS)
-        if marks and (1 in marks or marks[0] or marks[-1]):  # is_value, inline: half the cost of a head
+        if not is_value(value):
             raise malformed(f"the value of {_shown(name)} has an octet that no value may have")
-        if name in READ_ALWAYS:
+        if name in VALIDATED:
             special.append(field)
     if special:
         _take_special(head, special)

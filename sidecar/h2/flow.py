@@ -6,9 +6,9 @@ A socket that does not take our bytes counts as a closed connection window (`Con
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from .frames import DATA, HEADERS, header
+from .frames import DATA, HEADERS
 from .settings import STREAM_WINDOW_BYTES
 from .stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from .windows import credit_stream
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 
 # Credit goes back in halves of the first window: the sender never stops for want of it, and small messages
 # that end their stream cost no update at all.
-CREDIT_BYTES = STREAM_WINDOW_BYTES // 2
+CREDIT_BYTES: Final = STREAM_WINDOW_BYTES // 2
 # Waiting pieces are joined up to this size: a peer that sends octet by octet (CVE-2019-9511, 9517) would
 # make each cost 150 more. Joining copies no more than this per piece.
-JOIN_BYTES = 1024
+JOIN_BYTES: Final = 1024
 # How much is moved from the streams to the socket before the socket is asked whether it takes more.
-PUMP_BYTES = 256 * 1024
+PUMP_BYTES: Final = 256 * 1024
 
 
 def park(stream: Stream, kind: int, value: Any, end: int) -> None:
@@ -89,7 +89,7 @@ def _write_data(stream: Stream, payload: bytes, end: int) -> int:
     conn.window -= size
     stream.parked_bytes -= size
     conn.outbox.held -= size
-    conn.send(header(size, DATA, end, stream.sid) + payload)
+    conn.send_frame(DATA, end, stream.sid, payload)
     credit(stream.peer, size)
     return size
 

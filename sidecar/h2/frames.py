@@ -1,37 +1,46 @@
 """Frames as bytes (RFC 9113 sections 4 and 6): the 9-byte header, and the small frames that we send.
 
-The switch has no frame objects: it reads headers with `HEADER.unpack_from` and writes them with `header`.
+The switch has no frame objects: it reads and writes their headers with `octets`.
 """
 
 from struct import Struct
+from typing import Final
 
 from .errors import ErrorCode
 
-DATA, HEADERS, PRIORITY, RST_STREAM, SETTINGS = 0x0, 0x1, 0x2, 0x3, 0x4
-PUSH_PROMISE, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0x5, 0x6, 0x7, 0x8, 0x9
+DATA: Final = 0x0
+HEADERS: Final = 0x1
+PRIORITY: Final = 0x2
+RST_STREAM: Final = 0x3
+SETTINGS: Final = 0x4
+PUSH_PROMISE: Final = 0x5
+PING: Final = 0x6
+GOAWAY: Final = 0x7
+WINDOW_UPDATE: Final = 0x8
+CONTINUATION: Final = 0x9
 
 RENEWAL = 0xF7  # our extension (section 5.5): `proxy.renewal` has its payload
 
-END_STREAM = ACK = 0x1
-END_HEADERS = 0x4
-PADDED = 0x8
-PRIORITISED = 0x20
+END_STREAM: Final = 0x1
+ACK: Final = 0x1
+END_HEADERS: Final = 0x4
+PADDED: Final = 0x8
+PRIORITISED: Final = 0x20
 
-HEADER_BYTES = 9
-FRAME_BYTES_MAX = 16_384  # RFC 9113 section 4.2: what every peer accepts, so forwarding never splits
-STREAM_ID_MAX = 0x7FFF_FFFF
-WINDOW_MAX = 0x7FFF_FFFF
+HEADER_BYTES: Final = 9
+FRAME_BYTES_MAX: Final = 16_384  # RFC 9113 section 4.2: what every peer accepts, so forwarding never splits
+STREAM_ID_MAX: Final = 0x7FFF_FFFF
+WINDOW_MAX: Final = 0x7FFF_FFFF
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 # Length (high 8 and low 16 bits), type, flags, stream id.
 HEADER = Struct(">BHBBI")
-SHORT_HEADER = Struct(">xHBBI")  # the same, to write a frame below 64 KiB
 _SMALL = Struct(">BHBBII")
 _SETTING = Struct(">HI")
 _GOAWAY = Struct(">II")
 U32 = Struct(">I")
 
-PING_BYTES = 8
+PING_BYTES: Final = 8
 SETTING_BYTES = 6
 
 

@@ -1,8 +1,7 @@
 # Hot path: bench/hpack.py
 """The Huffman code of HPACK (RFC 7541 appendix B), decoding only.
 
-We never Huffman-code what we write: plain octets cost a few bytes and no CPU time. What a peer coded
-goes on as it came, so decoding serves to check it and to read it.
+We never Huffman-code what we write: plain octets cost a few bytes and no CPU time.
 
 The decoder is an automaton that eats an octet per step. A step is worked out when an octet first meets
 a state; steps depend on the code alone, so all connections share them (at most 65,536, some 6 MB).

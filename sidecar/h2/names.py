@@ -73,10 +73,19 @@ TRACE_CONTEXT = frozenset(
 # protocol here, so every proxy judges the true method, also one that does not know this field.
 UPGRADE = b"x-weft-upgrade"
 
-# The decoder keeps these in the head whatever their representation: validation or the switch reads them.
-READ_ALWAYS = CONNECTION_SPECIFIC | {
-    b"content-length", b"grpc-retry-pushback-ms", b"grpc-status", b"host", b"te", UPGRADE
+# The validation of a head gives these a meaning.
+VALIDATED = CONNECTION_SPECIFIC | {b"content-length", b"grpc-status", b"host", b"te"}
+# The switch or its bridge to HTTP/1.1 reads these.
+_READ = {
+    b"content-type", b"expect", b"grpc-message", b"grpc-retry-pushback-ms", b"http2-settings",
+    b"proxy-authenticate", b"sec-websocket-accept", b"via", b"x-weft-status", UPGRADE,
 }  # fmt: skip
+# A program sends few values of these. From the head they go on as one octet of HPACK each.
+_STEADY = {
+    b"accept", b"accept-encoding", b"cache-control", b"content-encoding", b"grpc-accept-encoding",
+    b"grpc-encoding", b"server", b"user-agent", b"vary",
+}  # fmt: skip
+ALWAYS_IN_HEAD = (VALIDATED - {b"content-length"}) | _READ | _STEADY
 
 
 def is_sensitive(name: bytes) -> bool:

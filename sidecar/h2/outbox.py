@@ -6,7 +6,7 @@ call: uvloop tries a system call at every write, and TLS makes a record of it.
 """
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from .connection import Connection
@@ -22,7 +22,7 @@ HELD_BYTES_MAX = 256 * 1024 * 1024
 RESTS_PER_TURN = 4
 REST_MIN_S, REST_MAX_S = 0.002, 0.5
 TURN_COUNTED_S = 0.002
-NEVER = float("inf")
+NEVER: Final[float] = float("inf")
 
 
 def _nothing() -> None:
@@ -50,8 +50,8 @@ class Outbox:
         self.clock = clock
         self.soon = soon  # calls in the next turn of the loop
         self._later = False
-        self.began = clock()  # when the first of what collects now was read; what is only parked, before that
-        self.now = clock()  # read once per wake-up
+        self.began: float = clock()  # when the first of what collects now was read
+        self.now: float = clock()  # read once per wake-up
         self.dirty: list[Connection] = []
         self.held = 0  # bytes parked on streams or kept for a retry
         self.held_max = held_max
@@ -67,6 +67,11 @@ class Outbox:
         if self.held + more > self.held_max:
             self.relieve()
         return self.held + more > self.held_max
+
+    def look_at(self, due: float) -> None:
+        """A limit of a request ends then."""
+        if due < self.due:
+            self.arm(due)
 
     def rests_s(self) -> float:
         """How long a restless connection waits after the turn that it has had since `now`. All together they

@@ -1,5 +1,7 @@
 """SETTINGS (RFC 9113 section 6.5): what we announce, and what a peer may say."""
 
+from typing import Final
+
 from .errors import ConnectionFault, ErrorCode
 from .frames import FRAME_BYTES_MAX, WINDOW_MAX
 
@@ -11,15 +13,15 @@ SIDECAR = 0xF7F7  # our extension: 1 says that the sender is a sidecar that take
 FRAME_SIZE_LIMIT = 0xFF_FFFF  # RFC 9113 section 6.5.2
 
 # The protocol's own default, so that no setting is needed. It grows for a stream that drains (`windows`).
-STREAM_WINDOW_BYTES = 65_535
+STREAM_WINDOW_BYTES: Final = 65_535
 # One connection carries many streams and is credited on receipt: sixteen of them are sent at full speed. What
 # is under way stands before everybody else's answers: with 4 MiB, while one caller asked for 2,000 downloads
 # and cut them, again and again, the p99 of the others was 980 ms, with 1 MiB 170 to 200, and now it is 15
 # (`proxy.overflow`, `proxy.downstream`).
-CONNECTION_WINDOW_BYTES = 1024 * 1024
+CONNECTION_WINDOW_BYTES: Final = 1024 * 1024
 # Of one connection. A sidecar opens more connections where it needs more; a gRPC channel does not.
 STREAMS_MAX, APP_CALLER_STREAMS_MAX = 2048, 16_384
-HEADER_LIST_BYTES_MAX = 64 * 1024
+HEADER_LIST_BYTES_MAX: Final = 64 * 1024
 RESPONSE_HEADER_LIST_BYTES_MAX = 256 * 1024  # browsers and curl take no more than about this
 
 

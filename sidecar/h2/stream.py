@@ -21,16 +21,16 @@ its connection's table exactly while it is not CLOSED.
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from .settings import STREAM_WINDOW_BYTES
 
 if TYPE_CHECKING:
     from .connection import Connection
 
-RECV_DONE = 1
-SENT_DONE = 2
-CLOSED = 3
+RECV_DONE: Final = 1
+SENT_DONE: Final = 2
+CLOSED: Final = 3
 
 # What waits to be written to a stream: (DATA, payload, END_STREAM), (HEADERS, Block, END_STREAM) or
 # (RST_STREAM, code, 0). Header blocks wait decoded: they are encoded in the order they are written.

@@ -1,68 +1,55 @@
 """The decoder's indexing tables: static entries, and the dynamic ones that the peer inserts."""
 
 from functools import lru_cache
+from typing import Final
 
-from . import names
 from .block import Field
 from .errors import compression_error
-from .fields import FIELD_OVERHEAD_BYTES, is_name
-from .primitives import encode_raw
+from .fields import FIELD_OVERHEAD_BYTES
+from .placement import Name, Placement
 from .static import STATIC_TABLE
 
-TABLE_SIZE_DEFAULT = 4096  # octets; RFC 9113 section 6.5.2: what holds until a setting says otherwise
-STATIC_COUNT = len(STATIC_TABLE)
-FIRST_DYNAMIC = STATIC_COUNT + 1
-
-
-class Name:
-    """A field name as the decoder knows it."""
-
-    __slots__ = ("free", "sensitive", "text", "volatile", "wire")
-
-    def __init__(self, text: bytes, promoted: frozenset[bytes]) -> None:
-        self.text = text
-        self.wire = encode_raw(text)
-        # A free field may stand outside the head: nobody here reads it, and its name is valid.
-        self.free = is_name(text) and text not in names.READ_ALWAYS and text not in promoted
-        self.volatile = self.free and names.is_volatile(text)
-        self.sensitive = names.is_sensitive(text)
+TABLE_SIZE_DEFAULT: Final = 4096  # octets; RFC 9113 section 6.5.2: what holds until a setting says otherwise
+FIRST_DYNAMIC: Final[int] = len(STATIC_TABLE) + 1
 
 
 class Entry:
-    """A table entry. `field` is not validated: heads are, and a table must outlive a bad stream."""
+    """A table entry. Only one that `is_beside` the head is valid for sure: a table outlives a bad stream."""
 
-    __slots__ = ("field", "name", "size")
+    __slots__ = ("field", "is_beside", "name", "size", "value")
 
-    def __init__(self, name: Name, value: bytes) -> None:
+    def __init__(self, name: Name, value: bytes, is_beside: bool) -> None:
         self.name = name
+        self.value = value
+        self.is_beside = is_beside
         self.field: Field = (name.text, value)
-        self.size = len(name.text) + len(value) + FIELD_OVERHEAD_BYTES
+        self.size: int = len(name.text) + len(value) + FIELD_OVERHEAD_BYTES
 
 
-@lru_cache(maxsize=16)  # all connections of a listener promote the same names; rules change now and then
-def static_entries(promoted: frozenset[bytes]) -> tuple[Entry, ...]:
-    """The static table, shared by the decoders that promote the same names."""
-    return tuple(Entry(Name(name, promoted), value) for name, value in STATIC_TABLE)
+def _entry(field: Field, placement: Placement) -> Entry:
+    name = placement.name(field[0])
+    return Entry(name, field[1], name.is_beside(field[1]))
+
+
+@lru_cache(maxsize=16)
+def _static_entries(placement: Placement) -> list[Entry]:
+    return [_entry(field, placement) for field in (STATIC_TABLE[0], *STATIC_TABLE)]
 
 
 class DecoderTable:
     """RFC 7541 section 2.3. `entries[index]` is what an index means; entry 0 only makes it count from 1."""
 
-    __slots__ = ("_capacity", "_size", "_size_max", "entries", "traces")
+    __slots__ = ("_capacity", "_size", "_size_max", "entries")
 
-    def __init__(self, size_max: int, promoted: frozenset[bytes]) -> None:
+    def __init__(self, size_max: int, placement: Placement) -> None:
         self._size_max = size_max  # what our SETTINGS_HEADER_TABLE_SIZE allows
         self._capacity = TABLE_SIZE_DEFAULT  # what the peer's encoder uses of it
         self._size = 0
-        static = static_entries(promoted)
-        self.entries = [static[0], *static]
-        self.traces = False  # whether a field was inserted that says where a request stands in a trace
+        self.entries: list[Entry] = list(_static_entries(placement))
 
     def insert(self, entry: Entry) -> None:
         """Puts `entry` at the front and evicts what no longer fits (RFC 7541 section 4.4)."""
         self._size += entry.size
-        if entry.name.text in names.TRACE_CONTEXT:
-            self.traces = True
         self.entries.insert(FIRST_DYNAMIC, entry)
         if self._size > self._capacity:
             self._evict()
@@ -77,14 +64,12 @@ class DecoderTable:
         self._capacity = capacity
         self._evict()
 
-    def promote(self, promoted: frozenset[bytes]) -> None:
-        """Judges all names anew."""
-        static = static_entries(promoted)
-        dynamic = self.entries[FIRST_DYNAMIC:]
-        for entry in dynamic:
-            entry.name = Name(entry.name.text, promoted)
-        self.entries[:] = [static[0], *static, *dynamic]
+    def place(self, placement: Placement) -> None:
+        """Judges all entries anew."""
+        dynamic = [_entry(it.field, placement) for it in self.entries[FIRST_DYNAMIC:]]
+        self.entries = _static_entries(placement) + dynamic
 
     def _evict(self) -> None:
         while self._size > self._capacity:
-            self._size -= self.entries.pop().size
+            oldest: Entry = self.entries.pop()
+            self._size -= oldest.size

@@ -1,27 +1,28 @@
 # Hot path: bench/http1.py
 """Heads of HTTP/1.1 as the Blocks of the switch.
 
-It has the face of `h2.decoder.Decoder`, with a whole head as the "block": HTTP/1.1 has no state between
-heads, so equal octets always say the same, and the memo is never void.
+One pass takes out what stands beside the head (`h2.placement`): valid fields, the end of the path and the
+digits of the length. llhttp and `strict` judge what is left, so they alone decide how a message is framed.
+What is left mostly repeats, and the connection remembers their verdict.
 """
 
-from ..h2.block import NO_EXTRA, Block, Field, Head, extra_of
+from typing import Final
+
+from ..h2.block import BESIDE, LENGTH, NO_EXTRA, Block, Extra, Field, Head
+from ..h2.codec import BlockDecoder
 from ..h2.errors import StreamFault
-from ..h2.fields import is_name, is_value, request_head, response_head, trailers_head
-from ..h2.memos import Section
-from ..h2.names import READ_ALWAYS, UPGRADE, is_sensitive, is_volatile
-from ..h2.primitives import encode_raw
+from ..h2.fields import FIELD_OVERHEAD_BYTES, request_head, response_head, trailers_head
+from ..h2.names import UPGRADE
+from ..h2.placement import Placement, placement_of
+from ..h2.primitives import encode_length
 from . import strict, websocket
 from .errors import BadMessage
 from .heads import read_request, read_response, read_trailers
 from .hop import ClassifiedFields, keeps_alive, sort
 from .message import Message
 
-LITERAL_BYTES = 32  # that a field counts for on top of its strings (RFC 9113 section 6.5.2)
-# Bounds of the memos of one connection; each is emptied when full.
-NAMES_MAX = 128
-NAME_BYTES_MAX = 64
-STABLE_MAX = 64
+_SOME_LENGTH: Final = b"content-length: 1"  # all lengths above 0 frame a message in the same way
+STABLE_MAX = 64  # the memo of a connection is emptied when it is full
 STABLE_BYTES_MAX = 4096
 # A message cannot be framed, routed or authorised by what comes after its body (RFC 9110 section 6.5.1).
 NO_TRAILERS = frozenset(
@@ -33,22 +34,10 @@ NO_TRAILERS = frozenset(
 )
 
 
-class Decoder:
-    """Of one direction of one connection. `memo` and `trailer_memo` map octets seen to their Message."""
+class Decoder(BlockDecoder):
+    """Of one direction of one connection."""
 
-    __slots__ = (
-        "_by_stable",
-        "_head_of",
-        "_last",
-        "_last_raw",
-        "_names",
-        "_promoted",
-        "_section",
-        "list_max",
-        "memo",
-        "requests",
-        "trailer_memo",
-    )
+    __slots__ = ("_authority", "_by_stable", "_placement", "list_max", "requests")
 
     def __init__(
         self,
@@ -62,94 +51,86 @@ class Decoder:
         came and of its fields as RFC 9113 counts them."""
         self.requests = requests
         self.list_max = list_max
-        self._promoted = promoted
-        self._section = Section(request_head if requests else response_head, list_max)
-        self.memo = self._section.memo
-        self.trailer_memo: dict[bytes, Block] = {}  # stays empty: trailers are rare
-        self._by_stable: dict[bytes, Message] = {}  # heads without their varying lines
-        self._names: dict[bytes, bytes] = {}
-        self._head_of = _Requests(authority).message if requests else _response
-        self._last_raw = b""
-        self._last: Message | None = None
+        self._authority = authority
+        self._placement: Placement = placement_of(promoted)
+        self._by_stable: dict[bytes, Message] = {}
 
-    def promote(self, names: frozenset[bytes]) -> None:
-        """From now on fields of exactly these names are always in the head. Clears the memos."""
-        self._promoted = names
-        self._section.forget_blocks()
-        self._section.heads.clear()
+    def promote(self, reads: frozenset[bytes]) -> None:
+        self._placement = placement_of(reads)
         self._by_stable.clear()
-        self._names.clear()
-        self._last = None
 
-    def decode(self, raw: bytes, trailers: bool = False) -> Message:
-        """What a whole head or trailer section says. Raises BadMessage."""
-        if trailers:
-            return self._decode_trailers(raw)
-        known = self.memo.get(raw)
-        if known is not None:
-            return known  # type: ignore[return-value]  # ours are all Messages
-        if raw is self._last_raw and self._last is not None:  # too long for the memo, and asked for twice
-            return self._last
-        stable, literals = self._without_volatile(raw)
-        message = self._by_stable.get(stable) or self._decode_stable(stable)
-        if literals:
-            if message.head.size + sum([LITERAL_BYTES + len(x) for x in literals]) > self.list_max:
-                raise self._too_large()
-            message = message.beside(extra_of(b"".join(literals)))
-        else:
-            self._section.keep_block(raw, message)
-        self._last_raw, self._last = raw, message
-        return message
+    def decode(self, block: bytes, trailers: bool = False) -> Block:
+        """Raises BadMessage."""
+        return self._decode_trailers(block) if trailers else self.message(block)
 
-    def _without_volatile(self, raw: bytes) -> tuple[bytes, list[bytes]]:
-        """The head without the lines whose values differ from request to request, and those as literals.
-
-        A line that is not plainly one of them stays where it is, for llhttp to judge. 4 µs for a head that
-        differs from the last one in a trace id, against 17.
-        """
-        lines, literals = raw.split(b"\r\n"), []
-        if len(lines) * LITERAL_BYTES > self.list_max:  # before thousands of them are read
+    def message(self, raw: bytes) -> Message:
+        """What a whole head says. Raises BadMessage."""
+        lines: list[bytes] = raw.split(b"\r\n")
+        if len(lines) * FIELD_OVERHEAD_BYTES > self.list_max:  # before thousands of them are read
             raise self._too_large()
-        names = self._names
-        kept = [lines[0]]
-        for line in lines[1:]:
-            name, colon, value = line.partition(b":")
-            known = names.get(name)
-            if known is None and colon:
-                known = self._name(name)
-            if known:
+        extra = Extra()
+        kept = [self._with_stem(lines[0], extra) if self.requests else lines[0]]
+        beside: list[bytes] = []
+        length, size = b"", len(extra.path)
+        value: bytes
+        for line in lines[1:-2]:
+            spelt, colon, value = line.partition(b":")
+            name = self._placement.name_in_http1(spelt)
+            if name.role >= BESIDE and colon:
                 value = value.strip(b" \t")
-                if is_value(value):
-                    literals.append(known + encode_raw(value))
+                if name.is_beside(value):
+                    size += len(name.text) + len(value) + FIELD_OVERHEAD_BYTES
+                    if name.role > BESIDE:
+                        extra.note(name.role, value)
+                    if name.role == LENGTH:
+                        length = name.wire + encode_length(len(value)) + value
+                        kept.append(_SOME_LENGTH)
+                    else:
+                        beside += name.wire, encode_length(len(value)), value
                     continue
             kept.append(line)
-        if not literals:
-            return raw, literals
-        return b"\r\n".join(kept), literals
+        kept += lines[-2:]
+        stable = b"\r\n".join(kept)
+        known: Message | None = self._by_stable.get(stable)
+        if known is None:
+            known = self._decode_stable(stable, length != b"")
+        if known.head.size + size > self.list_max:
+            raise self._too_large()
+        message = known.beside(extra)
+        if length and known.length > 0:
+            message.length = extra.content_length
+        if known.passes_length:
+            beside.append(length)
+        else:
+            extra.content_length = -1
+        extra.wire = b"".join(beside)
+        if known.named is not None:
+            message.extra = extra.without(known.named.__contains__)
+        return message
+
+    def _with_stem(self, line: bytes, extra: Extra) -> bytes:
+        """The request line without the end of its path, which goes into `extra`."""
+        words: list[bytes] = line.split(b" ")
+        if len(words) != 3:
+            return line
+        target: bytes = words[1]
+        length = self._placement.stem_length(target)
+        words[1], extra.path = target[:length], target[length:]
+        return b" ".join(words)
 
     def _too_large(self) -> BadMessage:
         return BadMessage(f"the fields are over {self.list_max} bytes", 431)
 
-    def _name(self, name: bytes) -> bytes:
-        """The beginning of a literal of that name, or b"" where it belongs to the head."""
-        lower = name.lower()
-        wire = b""
-        if is_volatile(lower) and is_name(lower) and lower not in self._promoted and lower not in READ_ALWAYS:
-            wire = (b"\x10" if is_sensitive(lower) else b"\0") + encode_raw(lower)
-        if len(name) <= NAME_BYTES_MAX:
-            if len(self._names) >= NAMES_MAX:
-                self._names.clear()
-            self._names[name] = wire
-        return wire
-
-    def _decode_stable(self, raw: bytes) -> Message:
-        fields, message = self._head_of(raw)
+    def _decode_stable(self, raw: bytes, has_length_beside: bool) -> Message:
+        message: Message
+        fields, message = _request(raw, self._authority) if self.requests else _response(raw)
+        if has_length_beside and fields[-1][0] == b"content-length":
+            message.passes_length = True
+            del fields[-1]
         try:
-            message.head = self._section.head(tuple(fields))
+            message.head = request_head(tuple(fields)) if self.requests else response_head(tuple(fields))
         except StreamFault as fault:
             raise BadMessage(fault.reason) from None
-        if message.head.size > self.list_max:
-            raise self._too_large()
         if len(raw) <= STABLE_BYTES_MAX:
             if len(self._by_stable) >= STABLE_MAX:
                 self._by_stable.clear()
@@ -157,7 +138,7 @@ class Decoder:
         return message
 
     def _decode_trailers(self, raw: bytes) -> Message:
-        if len(raw) + raw.count(b"\n") * LITERAL_BYTES > self.list_max:
+        if len(raw) + raw.count(b"\n") * FIELD_OVERHEAD_BYTES > self.list_max:
             raise self._too_large()
         fields = tuple([(name.lower(), value) for name, value in read_trailers(raw)])
         if any(name in NO_TRAILERS for name, _ in fields):
@@ -171,31 +152,26 @@ class Decoder:
 _UNMADE = Head.__new__(Head)
 
 
-class _Requests:
-    """`authority` stands for a missing Host."""
+def _request(raw: bytes, default_host: bytes) -> tuple[list[Field], Message]:
+    method, target, version, fields = read_request(raw)
+    found = sort(fields)
+    message = Message(_UNMADE, NO_EXTRA, version)
+    message.method, message.named = method, found.named or None
+    message.keep_alive = keeps_alive(version, found.options)
+    authority, path = _target(method, target, _host(found, version, default_host))
+    _frame(message, found)
+    _expect(message, found)
+    _upgrade(message, found)
+    return _request_fields(message, found, authority, path), message
 
-    def __init__(self, authority: bytes) -> None:
-        self._authority = authority
 
-    def message(self, raw: bytes) -> tuple[list[Field], Message]:
-        method, target, version, fields = read_request(raw)
-        found = sort(fields)
-        message = Message(_UNMADE, NO_EXTRA, version)
-        message.method = method
-        message.keep_alive = keeps_alive(version, found.options)
-        authority, path = _target(method, target, self._host(found, version))
-        _frame(message, found)
-        _expect(message, found)
-        _upgrade(message, found)
-        return _request_fields(message, found, authority, path), message
-
-    def _host(self, found: ClassifiedFields, version: bytes) -> bytes:
-        """RFC 9112 section 3.2."""
-        if len(found.hosts) > 1:
-            raise BadMessage("host is given twice")
-        if not found.hosts and version == b"1.1":
-            raise BadMessage("host is missing")
-        return found.hosts[0] if found.hosts else self._authority
+def _host(found: ClassifiedFields, version: bytes, default: bytes) -> bytes:
+    """RFC 9112 section 3.2."""
+    if len(found.hosts) > 1:
+        raise BadMessage("host is given twice")
+    if not found.hosts and version == b"1.1":
+        raise BadMessage("host is missing")
+    return found.hosts[0] if found.hosts else default
 
 
 def _target(method: bytes, target: bytes, host: bytes) -> tuple[bytes, bytes]:
@@ -276,7 +252,7 @@ def _response(raw: bytes) -> tuple[list[Field], Message]:
     found = sort(fields)
     message = Message(_UNMADE, NO_EXTRA, version)
     message.keep_alive = keeps_alive(version, found.options) and found.keep_alive_s != 0
-    message.keep_alive_s = found.keep_alive_s
+    message.keep_alive_s, message.named = found.keep_alive_s, found.named or None
     if status == 101:  # RFC 8441 section 5: on the other side of the bridge it is a 200
         message.upgrade = found.upgrade.strip(b" \t").lower()
         if not message.upgrade:

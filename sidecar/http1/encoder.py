@@ -1,24 +1,29 @@
 # Hot path: bench/http1.py
 """Blocks of the switch as heads of HTTP/1.1.
 
-The encoders have the face of `h2.encoder.Encoder`. What they make is not quite a head: how the body is framed
-is known only when the block is written, so that is left to `finish_*`, told by the first octet.
+An encoder makes a head without its framing, which is known only when the head is written. The first octet
+holds the marks that the writer needs for it.
 """
 
-from ..h2.block import NO_EXTRA, TRACE_BYTES, TRACE_ON_WIRE, Extra, Field
+from typing import Final
+
+from ..h2.block import NO_EXTRA, Extra, Field
+from ..h2.codec import BlockEncoder
 from ..h2.names import UPGRADE
+from ..h2.octets import identity
+from ..h2.primitives import decode_integer
 from . import declined_upgrade, websocket
 from .statuses import REASONS
 
-HAS_LENGTH = 0x01  # content-length is among the fields
-HAS_DATE = 0x02
-INFORMATIONAL = 0x04
-BODILESS = 0x08  # by the status: 204, 304
-TRAILERS = 0x10
-TUNNEL = 0x20  # CONNECT, or an upgrade
-LENGTHLESS = 0x40  # a request whose method says that without a body there is no need to say so
-UNSWITCHED = 0x80  # a successful answer that opens no tunnel
-EXPECTS = 0x80  # a request whose body waits for 100
+HAS_LENGTH: Final = 0x01  # content-length is among the fields
+HAS_DATE: Final = 0x02
+INFORMATIONAL: Final = 0x04
+BODILESS: Final = 0x08  # by the status: 204, 304
+TRAILERS: Final = 0x10
+TUNNEL: Final = 0x20  # CONNECT, or an upgrade
+LENGTHLESS: Final = 0x40  # a request whose method says that without a body there is no need to say so
+UNSWITCHED: Final = 0x80  # a successful answer that opens no tunnel
+EXPECTS: Final = 0x80  # a request whose body waits for 100
 
 MEMO_ENTRIES_MAX = 128
 MEMO_BYTES_MAX = 64 * 1024
@@ -27,9 +32,7 @@ _BODY_IS_USUAL = frozenset((b"POST", b"PUT", b"PATCH"))
 _DROPPED = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade", b"host", UPGRADE)
 )
-_INTERPRETED = _DROPPED.union(
-    (b"content-length", b"cookie", b"date", b"expect", b"te", declined_upgrade.STATUS, websocket.ACCEPT)
-)
+_MARKS: Final[list[bytes]] = [bytes((it,)) for it in range(256)]
 
 CLOSE = b"connection: close\r\n"
 KEEP_ALIVE = b"connection: keep-alive\r\n"  # HTTP/1.0 asks for it
@@ -37,55 +40,66 @@ CHUNKED = b"transfer-encoding: chunked\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
 
 
-class Encoder:
+class _Lines:
+    """The lines of a head, cut where the end of a path goes. `fields` keeps their identity from reuse."""
+
+    __slots__ = ("after", "before", "fields", "marks")
+
+    def __init__(self, fields: tuple[Field, ...], made: bytes) -> None:
+        self.fields = fields
+        self.marks: int = made[0]
+        before, version, after = made[1:].partition(b" HTTP/1.1\r\n")
+        self.before: bytes = before
+        self.after: bytes = version + after
+
+
+class Encoder(BlockEncoder):
     """Of one direction of one connection."""
 
-    __slots__ = ("_bytes", "_kept", "marks", "memo")
+    __slots__ = ("_bytes", "marks", "memo")
 
     def __init__(self) -> None:
         self.marks = 0  # of the head that was made last
-        self.memo: dict[int, bytes] = {}  # by the identity of the field tuple, which _kept keeps alive
-        self._kept: list[tuple[Field, ...]] = []
+        self.memo: dict[int, _Lines] = {}
         self._bytes = 0
 
-    def set_table_size(self, peer_setting: int) -> None:
-        """There is no table."""
-
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
-        """The head but for its framing. The lines of `fields` are memoised by the tuple's identity."""
-        varying = _plain_lines(extra) if extra.wire else b""
-        if varying is None:
-            varied = self._encode((*fields, *((literal.name, literal.value()) for literal in extra)))
-            self.marks = varied[0]
-            return varied
-        made = self.memo.get(id(fields))
-        if made is None:
-            made = self._encode(fields)
-            if len(self.memo) >= MEMO_ENTRIES_MAX or self._bytes > MEMO_BYTES_MAX:
-                self.memo.clear()
-                self._kept.clear()
-                self._bytes = 0
-            self.memo[id(fields)] = made
-            self._kept.append(fields)
-            self._bytes += len(made)
-        self.marks = made[0]
-        return made + varying
+        """The other fields that HTTP/1.1 gives a meaning are never in `extra` (`names.ALWAYS_IN_HEAD`)."""
+        known: _Lines | None = self.memo.get(identity(fields))
+        if known is None:
+            known = self._learn(fields)
+        parts = [b"", known.before, extra.path, known.after]
+        cookies = []
+        marks, wire, at = known.marks, extra.wire, 0
+        while at < len(wire):
+            length, start = decode_integer(wire, at + 1, 0x7F)
+            name = wire[start : start + length]
+            length, start = decode_integer(wire, start + length, 0x7F)
+            at = start + length
+            if name == b"cookie":
+                cookies.append(wire[start:at])
+                continue
+            if name == b"content-length":
+                marks |= HAS_LENGTH
+            elif name == b"date":
+                marks |= HAS_DATE
+            parts += name, b": ", wire[start:at], b"\r\n"
+        if cookies:  # RFC 9113 section 8.2.3
+            parts += b"cookie: ", b"; ".join(cookies), b"\r\n"
+        self.marks, parts[0] = marks, _MARKS[marks]
+        return b"".join(parts)
+
+    def _learn(self, fields: tuple[Field, ...]) -> _Lines:
+        if len(self.memo) >= MEMO_ENTRIES_MAX or self._bytes > MEMO_BYTES_MAX:
+            self.memo.clear()
+            self._bytes = 0
+        made = self._encode(fields)
+        known = self.memo[identity(fields)] = _Lines(fields, made)
+        self._bytes += len(made)
+        return known
 
     def _encode(self, fields: tuple[Field, ...]) -> bytes:
         raise NotImplementedError
-
-
-def _plain_lines(extra: Extra) -> bytes | None:
-    """None if an encoder has to look at one of the fields."""
-    wire = extra.wire
-    if wire[1:-TRACE_BYTES] == TRACE_ON_WIRE and wire[0] == 0:  # a trace context alone, as in most requests
-        return b"traceparent: %b\r\n" % wire[-TRACE_BYTES:]
-    lines = []
-    for literal in extra:
-        if literal.name in _INTERPRETED:
-            return None
-        lines.append(b"%b: %b\r\n" % (literal.name, literal.value()))
-    return b"".join(lines)
 
 
 class ResponseEncoder(Encoder):
@@ -123,7 +137,7 @@ class RequestEncoder(Encoder):
     def _encode(self, fields: tuple[Field, ...]) -> bytes:
         pseudo = {name: value for name, value in fields if name[:1] == b":"}
         if not pseudo:
-            return bytes((TRAILERS,)) + b"".join(b"%b: %b\r\n" % field for field in fields)
+            return bytes((TRAILERS,)) + b"".join([b"%b: %b\r\n" % field for field in fields])
         method = pseudo[b":method"]
         marks, lines = self._line(method, pseudo, fields)
         cookies = []

@@ -14,6 +14,7 @@ HOP_BY_HOP = frozenset(
         *(b"transfer-encoding", b"upgrade", b"http2-settings", UPGRADE),
     )
 )
+_READ_HERE = HOP_BY_HOP | {b"content-length", b"host", b"expect"}
 # Naming these in Connection would make the next hop read another message, or another sender.
 _NOT_TO_BE_NAMED = frozenset((b"host", b"content-length", b"transfer-encoding", b"x-forwarded-client-cert"))
 _OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
@@ -28,6 +29,7 @@ class ClassifiedFields(NamedTuple):
 
     passed: list[tuple[bytes, bytes]]  # what goes on
     options: frozenset[bytes]  # of Connection
+    named: frozenset[bytes]  # those of them that name fields
     lengths: list[bytes]
     codings: list[bytes]
     hosts: list[bytes]
@@ -39,19 +41,25 @@ class ClassifiedFields(NamedTuple):
 
 def sort(fields: Fields) -> ClassifiedFields:
     """Takes the fields of the connection out. Raises BadMessage."""
-    lower = [(name.lower(), value) for name, value in fields]
-    own = {name for name, _ in lower if name in HOP_BY_HOP}
-    values = {name: [v for n, v in lower if n == name] for name in own}
+    passed: Fields = []
+    values: dict[bytes, list[bytes]] = {}
+    for spelt, value in fields:
+        name = spelt.lower()
+        if name in _READ_HERE:
+            values.setdefault(name, []).append(value)
+        else:
+            passed.append((name, value))
     options = _options(values.get(b"connection", []))
-    dropped = HOP_BY_HOP | (options - _OPTIONS) | {b"content-length", b"host", b"expect"}
+    named = options - _OPTIONS
     return ClassifiedFields(
-        passed=[field for field in lower if field[0] not in dropped],
+        passed=[field for field in passed if field[0] not in named] if named else passed,
         options=options,
-        lengths=[value for name, value in lower if name == b"content-length"],
+        named=named,
+        lengths=values.get(b"content-length", []),
         codings=values.get(b"transfer-encoding", []),
-        hosts=[value for name, value in lower if name == b"host"],
+        hosts=values.get(b"host", []),
         upgrade=b",".join(values.get(b"upgrade", [])) if b"upgrade" in options else b"",
-        expect=b",".join(value.lower() for name, value in lower if name == b"expect"),
+        expect=b",".join(values.get(b"expect", [])).lower(),
         keep_alive_s=_timeout(values.get(b"keep-alive", [])),
         te_trailers=b"trailers" in tokens(values.get(b"te", [])),
     )

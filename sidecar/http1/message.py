@@ -7,11 +7,13 @@ class Message(Block):
     """A Block as the switch knows it, and how its body is framed. Immutable by contract: memos share it."""
 
     __slots__ = (
-        "chunked", "expects", "keep_alive", "keep_alive_s", "length", "method", "upgrade", "version",
+        "chunked", "expects", "keep_alive", "keep_alive_s", "length", "method", "named", "passes_length",
+        "upgrade", "version",
     )  # fmt: skip
 
     def __init__(self, head: Head, extra: Extra, version: bytes) -> None:
-        super().__init__(head, extra)
+        self.head = head
+        self.extra = extra
         self.version = version  # b"1.1" or b"1.0"
         self.method = b""  # of a request, as it stands on its line
         self.length = -1  # content-length; -1: not given
@@ -20,6 +22,8 @@ class Message(Block):
         self.keep_alive_s = -1  # as its Keep-Alive field says; -1: not said
         self.expects = False  # its sender waits for 100 before it sends the body
         self.upgrade = b""  # the protocol asked for, or switched to
+        self.named: frozenset[bytes] | None = None  # fields that its Connection field keeps from going on
+        self.passes_length = False  # a length beside the head goes on
 
     def beside(self, extra: Extra) -> "Message":
         """The same, with other varying fields."""

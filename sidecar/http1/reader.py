@@ -5,7 +5,7 @@ The owner asks: `head`, then `body` until it has ended, then `head` again. What 
 buffer, so that whoever reads slowly is not sent on.
 """
 
-from enum import Enum
+from typing import Final
 
 from . import lenient, strict
 from .decoder import NO_TRAILERS, Decoder
@@ -16,42 +16,30 @@ from .strict import CHUNK_EXCESS_BYTES_MAX, CHUNK_LINE_BYTES_MAX
 # What framing each chunk may cost without counting as excess: an honest size line and two line ends.
 _CHUNK_FREE_BYTES = 16
 
-
-class Framing(Enum):
-    """How the end of the body is found."""
-
-    NONE = 0
-    LENGTH = 1
-    CHUNKED = 2
-    CLOSE = 3  # it ends with the connection: responses, tunnels
+# How the end of the body is found.
+_NO_BODY: Final = 0
+_BY_LENGTH: Final = 1
+_BY_CHUNKS: Final = 2
+_BY_CLOSE: Final = 3  # responses and tunnels
 
 
 class Reader:
     """One direction of one connection. Of responses it takes what `lenient` can read, and `raw` and
-    `trailers` then hold the regular form. With a subclass for them, a request took 3 % longer."""
+    `trailers` then hold the regular form."""
 
     __slots__ = (
-        "_decoder",
-        "_excess",
-        "_framing",
-        "_in_chunk",
-        "_left",
-        "_lenient",
-        "_scanned",
-        "at",
-        "buffer",
-        "raw",
-        "trailers",
-    )
+        "_decoder", "_excess", "_framing", "_in_chunk", "_left", "_lenient", "_scanned", "at", "buffer",
+        "raw", "trailers",
+    )  # fmt: skip
 
     def __init__(self, decoder: Decoder) -> None:
         self._decoder = decoder
-        self._lenient = not decoder.requests
+        self._lenient: bool = not decoder.requests
         self.buffer = b""
         self.at = 0  # what stands before it was taken
-        self.raw = b""  # octets of the last head, as the decoder's memo knows them
+        self.raw = b""  # octets of the last head
         self.trailers = b""  # octets of the trailer section of the last body; b"": none came
-        self._framing = Framing.NONE
+        self._framing = _NO_BODY
         self._left = 0  # of the body, or of the chunk
         self._in_chunk = False  # a chunk was begun, and its line end is still to come
         self._scanned = 0  # where the search for the end of the head goes on
@@ -62,7 +50,6 @@ class Reader:
         self._scanned -= self.at
         self.at = 0
 
-    @property
     def waiting(self) -> int:
         """Octets received and not taken."""
         return len(self.buffer) - self.at
@@ -80,9 +67,9 @@ class Reader:
         buffer, at = self.buffer, self.at
         if at == len(buffer):
             return None
-        if buffer[at : at + 2] == b"\r\n":  # forgiven once (RFC 9112 section 2.2)
+        if buffer.startswith(b"\r\n", at):  # forgiven once (RFC 9112 section 2.2)
             at = self.at = at + 2
-        end = buffer.find(b"\r\n\r\n", max(at, self._scanned - 3))
+        end: int = buffer.find(b"\r\n\r\n", max(at, self._scanned - 3))
         if end < 0:
             return self._unfinished_head(at)
         end += 4
@@ -92,7 +79,7 @@ class Reader:
         self.at = end
         self._scanned = 0
         try:
-            return self._decoder.memo.get(raw) or self._decoder.decode(raw)  # type: ignore[return-value]
+            return self._decoder.message(raw)
         except BadMessage as bad:
             return self._refused_head(at, bad)
 
@@ -112,45 +99,45 @@ class Reader:
 
     def frame_request(self, message: Message) -> bool:
         """What follows the head is the body of a request. Whether there is any."""
-        return self._frame(message, Framing.NONE)
+        return self._frame(message, _NO_BODY)
 
     def frame_response(self, message: Message, bodiless: bool) -> bool:
         """What follows is the body of a response; `bodiless` by its request or its status."""
         if bodiless:
-            self._framing = Framing.NONE
+            self._framing = _NO_BODY
             return False
-        return self._frame(message, Framing.CLOSE)
+        return self._frame(message, _BY_CLOSE)
 
     def frame_tunnel(self) -> None:
         """What follows is another protocol's, to the end of the connection."""
-        self._framing = Framing.CLOSE
+        self._framing = _BY_CLOSE
 
-    def _frame(self, message: Message, otherwise: Framing) -> bool:
+    def _frame(self, message: Message, otherwise: int) -> bool:
         self.trailers = b""
         if message.chunked:
-            self._framing = Framing.CHUNKED
+            self._framing = _BY_CHUNKS
             self._left, self._in_chunk, self._excess = 0, False, 0
             return True
         if message.length > 0:
-            self._framing, self._left = Framing.LENGTH, message.length
+            self._framing, self._left = _BY_LENGTH, message.length
             return True
-        self._framing = otherwise if message.length < 0 else Framing.NONE
-        return self._framing is not Framing.NONE
+        self._framing = otherwise if message.length < 0 else _NO_BODY
+        return self._framing != _NO_BODY
 
     # --- bodies --------------------------------------------------------------------------------------
 
     def body(self, limit: int) -> tuple[bytes, bool]:
         """At most `limit` octets of the body, and whether it has ended. Raises BadMessage."""
         framing = self._framing
-        if framing is Framing.LENGTH:
+        if framing == _BY_LENGTH:
             at = self.at
             piece = self.buffer[at : at + min(limit, self._left)]
             self.at = at + len(piece)
             self._left -= len(piece)
             return piece, not self._left
-        if framing is Framing.CHUNKED:
+        if framing == _BY_CHUNKS:
             return self._chunks(limit)
-        if framing is Framing.CLOSE:
+        if framing == _BY_CLOSE:
             piece = self.buffer[self.at : self.at + limit]
             self.at += len(piece)
             return piece, False
@@ -158,9 +145,9 @@ class Reader:
 
     def whole_at_end(self) -> bool:
         """The connection has ended. Was the message that was being read one that ends so?"""
-        if self._lenient and self._framing is Framing.CHUNKED and not self._in_chunk:
+        if self._lenient and self._framing == _BY_CHUNKS and not self._in_chunk:
             return lenient.is_last_chunk(self.buffer, self.at) is not None
-        return self._framing is Framing.CLOSE
+        return self._framing == _BY_CLOSE
 
     def _chunks(self, limit: int) -> tuple[bytes, bool]:
         pieces: list[bytes] = []
@@ -249,7 +236,7 @@ class Reader:
             return None
         self.raw = lenient.head(buffer[at : found.end()])
         self.at, self._scanned = found.end(), 0
-        return self._decoder.decode(self.raw)
+        return self._decoder.message(self.raw)
 
     def _response_chunk_size(self) -> int | None:
         buffer, at, most = self.buffer, self.at, self._decoder.list_max
@@ -261,7 +248,7 @@ class Reader:
         found = lenient.match_chunk_line(buffer, at, end)
         if found is None:
             raise BadMessage("a chunk size is malformed")
-        size = int(found[1], 16)
+        size = strict.from_hex(found[1])
         if size:
             self.at = end + 1
             return size

@@ -18,6 +18,7 @@ _is_request_line = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [!-~\x80-\xff]+ HT
 _is_status_line = re.compile(rb"HTTP/1\.[01] [1-9][0-9]{2}(?: [\t -~\x80-\xff]*)?").fullmatch
 _is_chunk_line = re.compile(rb"([0-9A-Fa-f]{1,16})(?:[ \t]*;[\t -~\x80-\xff]*)?").fullmatch
 _is_length = re.compile(rb"[0-9]{1,18}").fullmatch  # below 2**63: no message is longer
+_LENGTH_LIMIT = 10**18
 
 
 def check_head(raw: bytes) -> None:
@@ -92,4 +93,12 @@ def chunk_size(line: bytes) -> int:
     found = _is_chunk_line(line)
     if not found:
         raise BadMessage("a chunk size is malformed")
-    return int(found[1], 16)
+    return from_hex(found[1])
+
+
+def from_hex(digits: bytes) -> int:
+    """The size of a chunk. It has the same bound as a content-length. Raises BadMessage."""
+    size = int(digits, 16)
+    if size >= _LENGTH_LIMIT:
+        raise BadMessage("a chunk size is too large")
+    return size

@@ -29,7 +29,7 @@ class Verdict(NamedTuple):
 
 
 class Authorizer:
-    """The intentions of one destination service at one catalog index. `reads` are the header names that its
+    """The intentions of one destination service at one catalog index. `reads` is what its
     request authorizers read."""
 
     __slots__ = ("_default", "_rules", "reads", "verifiers")

@@ -10,6 +10,7 @@ from urllib.parse import parse_qsl
 
 from ..config.traffic import HashInput, HashKind, HashPolicy
 from ..h2.block import Block
+from ..h2.placement import WHOLE_PATH
 
 HASH_BITS = 64
 _SPACE = 1 << HASH_BITS
@@ -60,14 +61,11 @@ def hash_of(policy: HashPolicy, block: Block, source: str, salt: bytes = b"") ->
     return RequestHash(hash64(b"\0".join(octets), salt))
 
 
-def header_names(policies: Sequence[HashPolicy]) -> frozenset[bytes]:
-    """The header names that any of them reads."""
-    return frozenset(
-        b"cookie" if asked.kind is HashKind.COOKIE else asked.name.encode()
-        for policy in policies
-        for asked in policy
-        if asked.kind in (HashKind.HEADER, HashKind.COOKIE)
-    )
+def hashed_by(policies: Sequence[HashPolicy]) -> frozenset[bytes]:
+    """What any of them reads of a head."""
+    parts = {HashKind.COOKIE: b"cookie", HashKind.QUERY: WHOLE_PATH}
+    inputs = (it for policy in policies for it in policy if it.kind is not HashKind.SOURCE)
+    return frozenset(parts.get(it.kind, it.name.encode()) for it in inputs)
 
 
 def _value(asked: HashInput, block: Block, source: str) -> bytes | None:

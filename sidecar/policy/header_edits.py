@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from ..config.traffic import HeaderEdits
-from ..h2.block import Block, Extra, Field, Head
+from ..h2.block import Block, Field, Head
 
 EDITED_MAX = 64  # heads of answers, remembered so that the next hop's encoder knows them
 _PEER = "%DOWNSTREAM_PEER_URI%"
@@ -12,7 +12,7 @@ _PEER = "%DOWNSTREAM_PEER_URI%"
 class HeaderEditor:
     """The edits of a route and of one of its splits, in that order. `peer` is the caller's proven URI."""
 
-    __slots__ = ("_added", "_dropped", "_edited", "_set")
+    __slots__ = ("_added", "_dropped", "_edited", "_set", "names")
 
     def __init__(self, edits: Sequence[HeaderEdits], peer: str = "-") -> None:
         dropped: set[bytes] = set()
@@ -29,14 +29,10 @@ class HeaderEditor:
                 put[name.encode()] = _value(value, peer)
             added += [(name.encode(), _value(value, peer)) for name, value in edit.add]
         self._dropped = frozenset(dropped)
+        self.names = self._dropped.union(name for name, _ in added)  # must stand in the head to be found
         self._set = tuple(put.items())
         self._added = tuple(added)
         self._edited: dict[int, tuple[Head, Head]] = {}  # by the id of the head as it came
-
-    @property
-    def names(self) -> frozenset[bytes]:
-        """What must stand in the head to be found: the names that are set or removed."""
-        return self._dropped
 
     def fields(self, fields: Iterable[Field]) -> tuple[Field, ...]:
         """Of a head, pseudo-header fields included."""
@@ -45,19 +41,24 @@ class HeaderEditor:
 
     def block(self, block: Block) -> Block:
         """As `fields`, for a block whose decoder was not told to keep the names in the head."""
+        extra = block.extra
+        if any(map(extra.wire.__contains__, self.names)):
+            extra = extra.without(self.names.__contains__)
+            appended = self.names - self._dropped
+            if appended and (moved := [it.field() for it in block.extra if it.name in appended]):
+                return Block(
+                    self._head(block.head, moved), extra
+                )  # so that they stay before the added values
         old, head = self._edited.get(id(block.head), (None, None))
         if head is None or old is not block.head:  # ids come again once their object is gone
             if len(self._edited) >= EDITED_MAX:
                 self._edited.clear()
             head = self._head(block.head)
             self._edited[id(block.head)] = block.head, head
-        extra = block.extra
-        if extra.wire and self._dropped:
-            extra = Extra.of([literal for literal in extra if literal.name not in self._dropped])
         return Block(head, extra)
 
-    def _head(self, old: Head) -> Head:
-        head = Head(old.kind, self.fields(old.fields))
+    def _head(self, old: Head, more: Sequence[Field] = ()) -> Head:
+        head = Head(old.kind, self.fields((*old.fields, *more)))
         head.status, head.grpc_status = old.status, old.grpc_status
         head.content_length, head.size = old.content_length, old.size
         return head

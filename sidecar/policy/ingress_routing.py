@@ -13,6 +13,7 @@ from ..config.traffic import HeaderEdits, HttpMatch, Route, Split, TextKind, Ups
 from ..errors import AmbiguousRequest, NoRoute, RequestRefused, TokenRefused
 from ..h2.block import Field, Head
 from ..h2.fields import request_head
+from ..h2.placement import WHOLE_PATH
 from .admit import is_strict
 from .detours import NO_GUARDS, DetourFinder, Detours, Guard, Guards
 from .header_edits import editor_of, rewritten
@@ -55,13 +56,15 @@ def host_of(head: Head) -> str | None:
 class Rule(RouteRule):
     """A rule with its guard, and the request editor of each split."""
 
-    __slots__ = ("editors", "guards", "keeps_slashes", "reads")
+    __slots__ = ("editors", "guards", "keeps_slashes")
 
     def __init__(self, said: IngressRule) -> None:
         route = said.route
         super().__init__(route)
         self.editors = [editor_of(route.request_headers, it.request_headers) for it in self.splits]
-        self.reads = self.matcher.reads.union(*(it.names for it in self.editors if it))
+        self.reads = self.reads.union(*(it.names for it in self.editors if it))
+        if route.prefix_rewrite:  # the service's own routes read the result
+            self.reads |= {WHOLE_PATH}
         self.keeps_slashes = said.keep_slashes
         self.guards = NO_GUARDS
         if said.jwt or said.refusal:
@@ -90,7 +93,7 @@ class _VirtualHost(NamedTuple):
 
 
 class IngressRouter:
-    """The rules of one port. `reads` are the header names that it reads or drops."""
+    """The rules of one port. `reads` is what it reads or drops."""
 
     def __init__(
         self, port: IngressPort, admission: Admission, verifiers: Verifiers, detours: Mapping[str, Detours]

@@ -10,7 +10,28 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from .. import errors
+from ..errors import (
+    AmbiguousRequest,
+    AppUnhealthy,
+    AppUnreachable,
+    CallerDenied,
+    ConnectFailed,
+    ConnectionsFull,
+    DeadlineExceeded,
+    EgressDenied,
+    FaultInjected,
+    HeadersTooLarge,
+    MalformedRequest,
+    NoInstance,
+    NoRoute,
+    NotParsed,
+    PendingFull,
+    RateLimited,
+    RequestRefused,
+    RequestsFull,
+    TokenRefused,
+    UpstreamLost,
+)
 
 NOT_RESET = -1
 REFUSED_STREAM = 0x7  # RFC 9113 section 7
@@ -37,47 +58,39 @@ class LocalReply(NamedTuple):
         return self._replace(grpc_message=f"{self.grpc_message} ({why})", fields=(*self.fields, *detail))
 
 
-LOCAL_REPLIES: Mapping[type[errors.RequestRefused], LocalReply] = MappingProxyType(
+LOCAL_REPLIES: Mapping[type[RequestRefused], LocalReply] = MappingProxyType(
     {
-        errors.MalformedRequest: LocalReply(400, INTERNAL, "weft: malformed request", "malformed"),
-        errors.HeadersTooLarge: LocalReply(
+        MalformedRequest: LocalReply(400, INTERNAL, "weft: malformed request", "malformed"),
+        HeadersTooLarge: LocalReply(
             431, RESOURCE_EXHAUSTED, "weft: request headers too large", "headers_too_large"
         ),
-        errors.AmbiguousRequest: LocalReply(400, INTERNAL, "weft: ambiguous request", "ambiguous"),
-        errors.TokenRefused: LocalReply(
+        AmbiguousRequest: LocalReply(400, INTERNAL, "weft: ambiguous request", "ambiguous"),
+        TokenRefused: LocalReply(
             401, UNAUTHENTICATED, "weft: no valid token", "unauthenticated", fields=_BEARER
         ),
-        errors.RateLimited: LocalReply(429, RESOURCE_EXHAUSTED, "weft: rate limited", "rate_limited"),
-        errors.FaultInjected: LocalReply(503, UNAVAILABLE, "weft: fault injected", "fault"),
-        errors.CallerDenied: LocalReply(403, PERMISSION_DENIED, "weft: denied by intention", "denied"),
-        errors.NoRoute: LocalReply(404, UNIMPLEMENTED, "weft: no route matches", "no_route"),
-        errors.NoInstance: LocalReply(503, UNAVAILABLE, "weft: no healthy instance", "no_instance"),
-        errors.ConnectFailed: LocalReply(
-            503, UNAVAILABLE, "weft: connection to instance failed", "connect_failed"
-        ),
-        errors.DeadlineExceeded: LocalReply(
+        RateLimited: LocalReply(429, RESOURCE_EXHAUSTED, "weft: rate limited", "rate_limited"),
+        FaultInjected: LocalReply(503, UNAVAILABLE, "weft: fault injected", "fault"),
+        CallerDenied: LocalReply(403, PERMISSION_DENIED, "weft: denied by intention", "denied"),
+        NoRoute: LocalReply(404, UNIMPLEMENTED, "weft: no route matches", "no_route"),
+        NoInstance: LocalReply(503, UNAVAILABLE, "weft: no healthy instance", "no_instance"),
+        ConnectFailed: LocalReply(503, UNAVAILABLE, "weft: connection to instance failed", "connect_failed"),
+        DeadlineExceeded: LocalReply(
             504, DEADLINE_EXCEEDED, "weft: the deadline has passed", "deadline_exceeded"
         ),
-        errors.ConnectionsFull: LocalReply(
-            503, UNAVAILABLE, "weft: too many connections", "connections_full"
-        ),
-        errors.RequestsFull: LocalReply(
-            503, UNAVAILABLE, "weft: too many requests under way", "requests_full"
-        ),
-        errors.PendingFull: LocalReply(503, UNAVAILABLE, "weft: too many pending requests", "pending_full"),
-        errors.UpstreamLost: LocalReply(
-            502, UNAVAILABLE, "weft: connection to instance lost", "upstream_lost"
-        ),
-        errors.NotParsed: LocalReply(
+        ConnectionsFull: LocalReply(503, UNAVAILABLE, "weft: too many connections", "connections_full"),
+        RequestsFull: LocalReply(503, UNAVAILABLE, "weft: too many requests under way", "requests_full"),
+        PendingFull: LocalReply(503, UNAVAILABLE, "weft: too many pending requests", "pending_full"),
+        UpstreamLost: LocalReply(502, UNAVAILABLE, "weft: connection to instance lost", "upstream_lost"),
+        NotParsed: LocalReply(
             403, PERMISSION_DENIED, "weft: only HTTP is let through here, as rules read it", "not_parsed"
         ),
-        errors.EgressDenied: LocalReply(
+        EgressDenied: LocalReply(
             403, PERMISSION_DENIED, "weft: no egress rule admits the destination", "egress_denied"
         ),
-        errors.AppUnreachable: LocalReply(
+        AppUnreachable: LocalReply(
             503, UNAVAILABLE, "weft: application unreachable", "app_unreachable", reset_code=REFUSED_STREAM
         ),
-        errors.AppUnhealthy: LocalReply(
+        AppUnhealthy: LocalReply(
             503, UNAVAILABLE, "weft: application unhealthy", "app_unhealthy", reset_code=REFUSED_STREAM
         ),
     }

@@ -1,7 +1,6 @@
 """Sans-IO. What a request must be like: a rule is compiled, and then asked once per head.
 
-A compiled rule reads the head's method and path and the header fields that `reads` names, and nothing
-else: whoever remembers its answer must have these in the key (`Decoder.promote` keeps them in the head).
+A compiled rule reads the head's method and what its `reads` name (see `h2.placement`), and nothing else.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -15,6 +14,7 @@ from weft.proxy_rules.paths import sendable_path
 
 from ..config.traffic import HeaderMatch, HttpMatch, QueryMatch, TextKind
 from ..h2.block import Head
+from ..h2.placement import WHOLE_PATH, path_beginning
 from .multi_value import NOT, OnAmbiguity, Test, header_fits, lines, parameter_fits
 from .paths import slash_spellings
 
@@ -62,7 +62,7 @@ class Term(NamedTuple):
 
 
 class Matcher:
-    """One rule. `reads` are the header names that the answer depends on; `asks` says what all must hold.
+    """One rule. `reads` is what the answer depends on; `asks` says what all must hold.
     `on_ambiguity` is for headers and parameters with several values."""
 
     __slots__ = ("_terms", "asks", "reads")
@@ -71,7 +71,7 @@ class Matcher:
         match = match or HttpMatch()
         self._terms = tuple(_terms(match, on_ambiguity))
         self.asks = tuple(term.told for term in self._terms)
-        self.reads = frozenset(it.name.encode() for it in match.headers)
+        self.reads = frozenset(it.name.encode() for it in match.headers).union(_path_reads(match))
 
     def matches(self, head: Head, source: str = "") -> bool:
         """`source` is the calling service, where that is proven."""
@@ -80,6 +80,14 @@ class Matcher:
     def lacks(self, head: Head, source: str = "") -> str:
         """The first thing that it asks for and the request does not have; "" where it matches."""
         return next((term.told for term in self._terms if not term.holds(head, source)), "")
+
+
+def _path_reads(match: HttpMatch) -> Iterable[bytes]:
+    is_grpc = match.grpc_service is not None or match.grpc_method is not None
+    if match.query or is_grpc or match.path_kind not in (None, TextKind.EXACT, TextKind.PREFIX):
+        return (WHOLE_PATH,)
+    texts = (match.path, unquote(match.path)) if match.path_kind else ()
+    return [path_beginning(it[:-1] if match.path_kind is TextKind.PREFIX else it) for it in texts]
 
 
 def _terms(match: HttpMatch, on_ambiguity: OnAmbiguity) -> Iterator[Term]:
@@ -151,7 +159,7 @@ def _any_of(names: Iterable[str]) -> str:
 
 
 def reads_of(matchers: Iterable[Matcher]) -> frozenset[bytes]:
-    """The header names that any of them reads."""
+    """What any of them reads."""
     return frozenset().union(*(matcher.reads for matcher in matchers))
 
 

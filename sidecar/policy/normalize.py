@@ -3,7 +3,7 @@
 from collections.abc import Container, Iterable
 
 from ..config.admission import PathPolicy
-from ..h2.block import Block, Extra, Field, Head
+from ..h2.block import Block, Field, Head
 from ..h2.fields import request_head, trailers_head
 from .header_edits import rewritten
 from .paths import normalised, without_parameters
@@ -27,14 +27,13 @@ def readings(head: Head) -> tuple[Head, ...]:
 def without_fields(block: Block, names: Container[bytes]) -> Block:
     """Of trailers."""
     fields = tuple(it for it in block.head.fields if it[0] not in names)
-    return Block(trailers_head(fields), Extra.of(it for it in block.extra if it.name not in names))
+    return Block(trailers_head(fields), block.extra.without(names.__contains__))
 
 
 def as_sent(block: Block) -> Head:
     """The head with the fields that stood beside it: it may have come when rules read less than now."""
-    if not block.extra:
-        return block.head
-    return request_head((*block.head.fields, *((it.name, it.value()) for it in block.extra)))
+    fields = rewritten(block.head.fields, block.path())
+    return request_head((*fields, *((it.name, it.value()) for it in block.extra)))
 
 
 def has_underscore(fields: Iterable[Field]) -> bool:

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 
 from ..config.traffic import Route, Split, TextKind
 from ..h2.block import Block, Field, Head
-from .hashing import RequestHash, hash_of, share_of
+from ..h2.placement import path_beginning
+from .hashing import RequestHash, hash_of, hashed_by, share_of
 from .header_edits import rewritten
 from .match import Matcher
 from .split import SplitWeights
@@ -18,11 +19,14 @@ SPLIT_SALT = b"split"  # so that a user's split says nothing about the instance 
 class RouteRule:
     """A route's matcher and weights. `splits` are those that a request may take, at least one."""
 
-    __slots__ = ("_shares", "matcher", "route", "splits")
+    __slots__ = ("_shares", "matcher", "reads", "route", "splits")
 
     def __init__(self, route: Route) -> None:
         self.route = route
         self.matcher = Matcher(route.match)
+        self.reads = self.matcher.reads | hashed_by([route.sticky])
+        if route.prefix_rewrite and route.match is not None:  # a "/" behind the prefix matters
+            self.reads |= {path_beginning(route.match.path)}
         self.splits: Sequence[Split] = [it for it in route.splits if it.weight] or route.splits[:1]
         self._shares = SplitWeights([it.weight for it in self.splits])
 

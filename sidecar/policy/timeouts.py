@@ -2,7 +2,8 @@
 
 from math import ceil
 
-from ..h2.block import Block, Extra
+from ..h2.block import Block
+from ..h2.primitives import encode_raw
 
 TIMEOUT = b"grpc-timeout"
 DIGITS_MAX = 8
@@ -46,7 +47,7 @@ def write(seconds: float) -> bytes:
 
 def with_timeout(block: Block, value: bytes) -> Block:
     """The same request with this timeout, as `write` makes it, and no other."""
-    wire = block.extra.wire
-    if block.extra.timeout:
-        wire = b"".join([literal.wire() for literal in block.extra if literal.name != TIMEOUT])
-    return Block(block.head, Extra(wire + _LITERAL + bytes((len(value),)) + value, value))
+    extra = block.extra.without(TIMEOUT.__eq__) if block.extra.timeout else block.extra
+    extra = extra.with_wire(extra.wire + _LITERAL + encode_raw(value))
+    extra.timeout = value
+    return Block(block.head, extra)

@@ -13,6 +13,7 @@ from weft.proxy_rules.key_sets import Key, keys_of
 
 from ..config.admission import Claim, JwtProvider, TokenLocation, TokenSource
 from ..h2.block import Field, Head
+from ..h2.placement import WHOLE_PATH
 
 TOKEN_BYTES_MAX = 16 * 1024  # of a remembered token; a longer one is checked each time
 MEMO_MAX = 256  # tokens whose proof is remembered, per provider; a signature costs 30 to 100 µs to check
@@ -74,7 +75,7 @@ class KeySet:
 
 
 class Verifier:
-    """One provider. `reads` are the header names that its tokens may stand in."""
+    """One provider. `reads` are the parts of a head that its tokens may stand in."""
 
     __slots__ = ("_keys", "_memo", "_set", "provider", "reads")
 
@@ -83,11 +84,8 @@ class Verifier:
         self._set = key_set
         self._keys = key_set.keys  # that the memo was made with
         self._memo: dict[str, TokenResult] = {}
-        self.reads = frozenset(
-            it.name.encode() if it.place is TokenSource.HEADER else b"cookie"
-            for it in provider.locations
-            if it.place is not TokenSource.QUERY
-        )
+        parts = {TokenSource.COOKIE: b"cookie", TokenSource.QUERY: WHOLE_PATH}
+        self.reads = frozenset(parts.get(it.place, it.name.encode()) for it in provider.locations)
 
     def prove(self, head: Head) -> TokenResult:
         """What the token in the request proves. Depends on the head and the keys alone."""

@@ -155,29 +155,5 @@ def state_of(literals: Iterable[Literal]) -> str:
     return state.decode("ascii", "replace")
 
 
-NAME_ON_WIRE = encode_raw(TRACEPARENT)
-"""The name of a traceparent as it stands in a literal, unless it is Huffman coded."""
-
-LENGTH_ON_WIRE = bytes((55,))
-"""What follows it in version 00, unless the value is Huffman coded."""
-
-is_unsampled = re.compile(
-    b"%b%b00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f][02468ace](?!.*%b)"
-    % (NAME_ON_WIRE, LENGTH_ON_WIRE, NAME_ON_WIRE),
-    re.S,
-).match
-"""Whether an Extra has its only traceparent at this position, valid and not sampled. No may be wrong."""
-
-_PLAIN_HINTS = (b"\x02b3", b"x-b3-", TRACESTATE)
-# Huffman coded: traceparent, tracestate, b3, and the first three octets of "x-b3-".
-_CODED_HINTS = (
-    *(b"\x88\x4d\x83\x21\x6b\x1d\x85\xa9\x3f", b"\x87\x4d\x83\x21\x50\x91\xa4\xbf"),
-    *(b"\x82\x8d\x9f", b"\xf2\xb4\x6c"),
-)
-
-
-def may_hold_another(wire: bytes) -> bool:
-    """Whether an Extra without NAME_ON_WIRE may have a field of a trace all the same. Yes may be wrong: the
-    octets may be there by chance, in a value."""
-    hints = _PLAIN_HINTS if wire.isascii() else _PLAIN_HINTS + _CODED_HINTS
-    return max(map(wire.find, hints)) >= 0
+is_unsampled = re.compile(b"00-(?!0{32})[0-9a-f]{32}-(?!0{16})[0-9a-f]{16}-[0-9a-f][02468ace]").fullmatch
+"""Whether a traceparent has its usual form, and is not sampled."""

@@ -259,7 +259,7 @@ def _caller_caused_timeout(exchange: Exchange) -> bool:
 
 def _awaits_upload(exchange: Exchange) -> bool:
     """Whether the caller has room for the rest of its declared body, and does not wait for a 100."""
-    sent = exchange.block.head.content_length - exchange.left
+    sent = exchange.block.content_length() - exchange.left
     return (
         exchange.left > 0
         and exchange.recv_window > 0
@@ -351,7 +351,7 @@ def _explain(exchange: Exchange, reply: LocalReply) -> None:
     )
     conn.write_block(exchange.sid, conn.encoder.encode(fields), 0)
     conn.window -= len(text)
-    conn.send(frames.header(len(text), frames.DATA, frames.END_STREAM, exchange.sid) + text)
+    conn.send_frame(frames.DATA, frames.END_STREAM, exchange.sid, text)
     exchange.state |= SENT_DONE
     if exchange.state == CLOSED:
         conn.closed(exchange)

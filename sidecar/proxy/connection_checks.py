@@ -68,7 +68,7 @@ def _check_certificates(conn: Downstream | Upstream, wall: float, tls: TlsContex
     else:
         if conn.streams and conn.peer_is_sidecar and peer.shown is not tls.svid:
             payload = renewal.proof(tls.svid, peer.binding, client=conn.client)
-            conn.send(frames.header(len(payload), frames.RENEWAL, 0, 0) + payload)
+            conn.send_frame(frames.RENEWAL, 0, 0, payload)
             conn.proven = replace(peer, shown=tls.svid)
         if wall >= peer.roll_at:
             leave(conn)

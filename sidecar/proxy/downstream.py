@@ -3,7 +3,7 @@
 
 import asyncio
 from bisect import bisect_left
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from weft.kernel.histogram import FINE_BOUNDS_S
 from weft.kernel.outcomes import CANCELLED
@@ -12,6 +12,7 @@ from ..errors import DeadlineExceeded
 from ..h2 import abuse, control, frames, probes
 from ..h2.abuse import FAULT_COST, SPENT_COST
 from ..h2.block import Block
+from ..h2.codec import BlockDecoder, BlockEncoder
 from ..h2.connection import SHARED_TURN_S, TURN_S, Connection
 from ..h2.decoder import Decoder
 from ..h2.encoder import Encoder
@@ -23,13 +24,13 @@ from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
 from ..policy import timeouts
 from ..policy.local_replies import INTERNAL, LOCAL_REPLIES, RESOURCE_EXHAUSTED
 from ..policy.normalize import without_fields
-from ..policy.timeouts import read as read_timeout
 from ..telemetry.stats import OUTCOME
 from . import endings
 from .cuts import report_cut
-from .exchange import Exchange, Plan, answer, cut_off, end_upstream, notes_of, release_replay
+from .exchange import Exchange, Plan, count, cut_off, end_upstream, notes_of, release_replay
 from .open_streams import LONG_S, has_stalled
 from .refusals import TOO_LARGE, refuse_unplanned
+from .start import start
 
 if TYPE_CHECKING:
     from ..policy.authorize import Verdict
@@ -45,7 +46,7 @@ BACKLOG_BYTES_MAX = 1024 * 1024
 WRITE_HIGH_BYTES = 256 * 1024
 # A head from this size on counts while its request is open, as it is kept for a retry: 2048 of 64 KiB would
 # be 128 MiB for one caller. What one may have of them, and what a field costs beside its octets:
-LARGE_HEAD_BYTES = 4096
+LARGE_HEAD_BYTES: Final = 4096
 LARGE_HEADS_BYTES_MAX = 32 * 1024 * 1024
 LARGE_HEADS_BYTES_CALM = 1024 * 1024  # beyond this one at a time: a few octets of HPACK can mean 64 KiB
 FIELD_COST_BYTES = 100
@@ -62,25 +63,14 @@ GROWN_FIRST, GROWTH_PER_TURN = 128, 4
 LOST_PER_TURN = 16
 SLOW_S = 0.002
 _LATE = LOCAL_REPLIES[DeadlineExceeded]
-_new, _init_exchange = object.__new__, Exchange.__init__
 
 
 class Downstream(Connection, asyncio.Protocol):
     """The server role."""
 
     __slots__ = (
-        "aio",
-        "connects",
-        "drain_s",
-        "draining",
-        "final_sid",
-        "grown",
-        "header_list_max",
-        "large_heads",
-        "manager",
-        "proven",
-        "slows",
-        "verdict",
+        "aio", "connects", "drain_s", "draining", "final_sid", "grown", "header_list_max", "large_heads",
+        "manager", "proven", "slows", "verdict",
     )  # fmt: skip
 
     client = False
@@ -101,7 +91,7 @@ class Downstream(Connection, asyncio.Protocol):
         self.large_heads: dict[int, int] = {}  # bytes, by stream
         self.aio: asyncio.Transport | None = None
 
-    def codec(self, manager: "ConnectionManager") -> tuple[Decoder, Encoder]:
+    def codec(self, manager: "ConnectionManager") -> tuple[BlockDecoder, BlockEncoder]:
         """What reads heads from its peer, and what makes those that it sends."""
         return Decoder(
             requests=True, promoted=manager.reads, header_list_max=manager.header_list_max
@@ -157,83 +147,58 @@ class Downstream(Connection, asyncio.Protocol):
     # --- requests ------------------------------------------------------------------------------------
 
     def on_block(self, sid: int, block: bytes, end: int) -> None:
-        streams = self.streams
         if sid <= self.last_sid or not sid & 1:
             self._later_block(sid, block, end)
             return
         self.last_sid = sid
-        decoded = self.memo.get(block)
-        if decoded is None:
-            try:
-                decoded = self.decoder.decode(block)
-            except StreamFault as fault:
-                self._refuse_block(sid, end, fault)
+        try:
+            decoded = self.decoder.decode(block)
+        except StreamFault as fault:
+            self._refuse_block(sid, end, fault)
+            return
+        self.on_request(sid, decoded, end)
+
+    def on_request(self, sid: int, decoded: Block, end: int) -> None:
+        """A valid head opens the stream `sid`."""
+        if decoded.size() > LARGE_HEAD_BYTES:
+            self.end_long_turn()
+            if self._is_full(sid, decoded):
                 return
-            # Those of over 16 KiB are in no memo.
-            if decoded.head.size + len(decoded.extra.wire) > LARGE_HEAD_BYTES:
-                self.end_long_turn()
-                if self._is_full(sid, decoded):
-                    return
         head = decoded.head
         manager = self.manager
         if head.plan_for is not manager.epoch:
             manager.plan(self, head)
         plan: Plan = head.plan  # type: ignore[assignment]  # a slot of ours; cast() costs 0.05 µs
-        exchange = _new(Exchange)  # a call of the class enters the interpreter again from C
-        _init_exchange(exchange, self, sid, self.stream_window, plan, decoded, self.outbox.now)
-        if manager.observer is not None:
-            manager.observer.begin(exchange)
+        exchange = Exchange(self, sid, self.stream_window, plan, decoded, self.outbox.now)
+        observer = manager.observer
+        if observer is not None:
+            observer.begin(exchange)
         if end:
             exchange.state = RECV_DONE
-        if (
-            plan.refusal is not None
-            or self.draining == 2
-            or len(streams) >= self.shared_max
-            or (end and head.content_length > 0)
-        ):
-            self._begin_slowly(exchange, plan, end)
+        if (self.draining == 2 or len(self.streams) >= self.shared_max) and not self._takes(sid):
             return
-        streams[sid] = exchange
-        if plan.begin is not None:  # a route that asks for more than an instance
-            plan.begin(exchange)
-            return
-        if plan.deadlines and decoded.extra.timeout and (seconds := read_timeout(decoded.extra.timeout)):
-            due = exchange.due = exchange.started + seconds
-            if due < self.outbox.due:
-                self.outbox.arm(due)
-        series = plan.series
-        series.requests += 1
-        series.active += 1
-        pool = plan.pool
-        endpoint = pool.only or pool.pick()
-        if endpoint is not None:
-            for upstream in endpoint.conns:
-                if len(upstream.streams) < upstream.room:
-                    upstream.open(exchange, endpoint)
-                    return
-        pool.enqueue(exchange, endpoint)
+        self.streams[sid] = exchange
+        if end and exchange.left > 0 and plan.refusal is None:
+            count(exchange)
+            self.on_stream_fault(exchange, ErrorCode.PROTOCOL_ERROR, "content-length without DATA")
+        else:
+            start(exchange, plan)
 
-    def _begin_slowly(self, exchange: Exchange, plan: Plan, end: int) -> None:
-        """Refuses a request, or sends one that is beyond what its caller may have among everybody's."""
-        vain = end and exchange.block.head.content_length > 0
-        is_full = len(self.streams) >= self.manager.streams_max
-        if plan.refusal is not None or self.draining == 2 or is_full or vain:
-            self._refuse(exchange, plan)
-            return
-        if len(self.streams) >= self.grown:
-            self._grow()
-        self.streams[exchange.sid] = exchange
-        if plan.begin is not None:
-            plan.begin(exchange)
-            return
-        timeout = exchange.block.extra.timeout
-        if plan.deadlines and timeout and (seconds := read_timeout(timeout)):
-            exchange.due = exchange.started + seconds
-            if exchange.due < self.outbox.due:
-                self.outbox.arm(exchange.due)
-        plan.series.requests += 1
-        plan.series.active += 1
-        plan.pool.send(exchange)
+    def _takes(self, sid: int) -> bool:
+        """Whether a draining or busy connection takes one more stream. If not, it refuses the stream."""
+        is_unserved = self.draining == 2  # above the last stream id of our GOAWAY: not answered either
+        if not is_unserved and len(self.streams) < self.manager.streams_max:
+            if len(self.streams) >= self.grown:
+                self._grow()
+            return True
+        if self.large_heads:
+            self._forget_head(sid)
+        self._charge()
+        if not is_unserved:
+            self.report("too_many_streams", limit=self.manager.streams_max)
+            self.send(frames.rst_stream(sid, ErrorCode.REFUSED_STREAM))
+        self.remember_reset(sid)
+        return False
 
     def _grow(self) -> None:
         """It asks for more at once than ever before."""
@@ -268,8 +233,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     def _is_full(self, sid: int, decoded: Block) -> bool:
         """Counts a large head, and refuses the stream where there are too many of them."""
-        head = decoded.head
-        size = head.size + FIELD_COST_BYTES * len(head.fields) + len(decoded.extra.wire)
+        size = decoded.size() + FIELD_COST_BYTES * len(decoded.head.fields)
         held = sum(self.large_heads.values()) + size
         if held > LARGE_HEADS_BYTES_MAX or self.outbox.full(size):
             self.report("buffers_full", problem="too many open requests have large headers")
@@ -314,28 +278,6 @@ class Downstream(Connection, asyncio.Protocol):
             self.abuse.resets += 1  # judged with its next one: here another connection is read
             cut_off(exchange, ErrorCode.ENHANCE_YOUR_CALM, RESOURCE_EXHAUSTED)
 
-    def _refuse(self, exchange: Exchange, plan: Plan) -> None:
-        is_full = len(self.streams) >= self.manager.streams_max
-        if self.large_heads and (self.draining == 2 or is_full):
-            self._forget_head(exchange.sid)
-        if self.draining == 2:  # above the last stream id of our GOAWAY: not processed, not answered
-            self._charge()
-            self.remember_reset(exchange.sid)
-            return
-        if is_full:
-            self.report("too_many_streams", limit=self.manager.streams_max)
-            self._charge()
-            self.send(frames.rst_stream(exchange.sid, ErrorCode.REFUSED_STREAM))
-            self.remember_reset(exchange.sid)
-            return
-        self.streams[exchange.sid] = exchange
-        plan.series.requests += 1
-        plan.series.active += 1
-        if plan.refusal is not None:
-            answer(exchange, plan.refusal)
-        else:
-            self.on_stream_fault(exchange, ErrorCode.PROTOCOL_ERROR, "content-length without DATA")
-
     def _refuse_block(self, sid: int, end: int, fault: StreamFault) -> None:
         """The head is malformed or too large; the connection goes on."""
         unserved = self.draining == 2
@@ -358,7 +300,7 @@ class Downstream(Connection, asyncio.Protocol):
         section 5.1: after END_STREAM it is an error of the stream, once that is closed of the connection."""
         stream = self.streams.get(sid)
         try:
-            decoded: Block | None = self.trailer_memo.get(block) or self.decoder.decode(block, trailers=True)
+            decoded: Block | None = self.decoder.decode(block, trailers=True)
         except StreamFault as fault:
             if stream is not None and not stream.state & RECV_DONE:
                 self.on_stream_fault(stream, fault.code, fault.reason)
@@ -409,7 +351,8 @@ class Downstream(Connection, asyncio.Protocol):
             and endpoint is not None
             and not endpoint.failing
         ):
-            at, bucket = OUTCOME[http_status] + status, bisect_left(FINE_BOUNDS_S, seconds)
+            at: int = OUTCOME[http_status] + status
+            bucket: int = bisect_left(FINE_BOUNDS_S, seconds)
             series.ended[at] += 1
             series.fine[bucket] += 1
             series.sum_s += seconds
@@ -538,11 +481,7 @@ class Downstream(Connection, asyncio.Protocol):
     # --- back-pressure -------------------------------------------------------------------------------
 
     def flush(self) -> None:
-        written = b"".join(self.out)
-        self.out.clear()
-        if written and self.transport is not None and not self.closing:
-            self.written += len(written)
-            self.transport.write(written)
+        super().flush()
         if self.paused and self.reading and self.aio and self.aio.get_write_buffer_size() > BACKLOG_BYTES_MAX:
             # Answers and control frames are not flow-controlled: who does not read them is not read either.
             self.reading = False

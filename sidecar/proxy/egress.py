@@ -23,7 +23,7 @@ from .client_hello import Hello, server_name
 from .connection_manager import ConnectionManager
 from .downstream import Downstream
 from .endpoint import Endpoint
-from .exchange import Exchange, Plan, answer
+from .exchange import Exchange, Plan, answer, count
 from .http1_downstream import Http1Downstream
 from .http1_upstream import Http1Upstream
 from .pool import Pool
@@ -151,8 +151,7 @@ class EgressManager(ConnectionManager):
         return self._plan(head, fields, admitted.rule, pool, None)
 
     def _deny(self, address: Address, exchange: Exchange) -> None:
-        exchange.plan.series.requests += 1
-        exchange.plan.series.active += 1
+        count(exchange)
         self._count_refusal(address)
         answer(exchange, _DENIED)
 

@@ -83,7 +83,7 @@ def _add(series: Series, exchange: Exchange, result: Outcome, seconds: float) ->
 
 def _method(methods: "Methods", exchange: Exchange, result: Outcome) -> Series:
     """Only the application can prove a method, by serving it. Its failures name one for a period."""
-    path, plan = exchange.block.head.path, exchange.plan
+    path, plan = exchange.block.path(), exchange.plan
     is_served = exchange.http_status == 200 and exchange.grpc_status in (OK, CANCELLED)
     if is_served and not plan.is_tunnel and (proven := methods.prove(path)):
         plan.method, plan.usual_status = proven, OK

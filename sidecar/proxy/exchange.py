@@ -54,9 +54,9 @@ class Plan:
         self.series = series
         self.grpc = grpc
         self.head_only = head_only  # a HEAD request: the response has no body, whatever it declares
-        self.is_tunnel = _CONNECT in fields[:5]  # among the pseudo-header fields; an upgrade has it too
+        self.is_tunnel: bool = _CONNECT in fields[:5]  # among the pseudo-header fields; also of an upgrade
         # A call that ends with another gRPC status is counted by `endings`, off the fast path.
-        self.usual_status = NEVER_USUAL if self.is_tunnel else 0 if grpc else -1
+        self.usual_status: int = NEVER_USUAL if self.is_tunnel else 0 if grpc else -1
         self.method: Series | None = None  # where inbound gRPC calls are counted once more
         self.refusal: LocalReply | None = None
         # What is done with each request instead of sending it at once; it sends it, answers it or keeps it.
@@ -117,7 +117,7 @@ class Exchange(Stream):
     def __init__(
         self, conn: "Downstream", sid: int, window: int, plan: Plan, block: Block, started: float
     ) -> None:
-        # Stream.__init__ written out, so that its bytecode sees one class only: -0.3 µs.
+        # This repeats Stream.__init__, to save each request a call.
         self.conn = conn
         self.sid = sid
         self.state = 0
@@ -130,7 +130,7 @@ class Exchange(Stream):
         self.prepaid = 0
         self.parked_bytes = 0
         self.headed = True
-        self.left = block.head.content_length
+        self.left = block.content_length()
         self.credited = 0
         self.peer = GONE
         self.plan = plan
@@ -147,6 +147,13 @@ class Exchange(Stream):
         self.observer = None  # who wants to know when it is over
         self.notes = None
         self.reason = ""  # why we, or the called sidecar, answered it
+
+
+def count(exchange: Exchange) -> None:
+    """The request begins, in the series of its plan."""
+    series = exchange.plan.series
+    series.requests += 1
+    series.active += 1
 
 
 def notes_of(exchange: Exchange) -> Notes:

@@ -1,19 +1,20 @@
 # Hot path: bench/switch.py
 """Callers that speak HTTP/1.1: each request is a stream of the switch, one at a time and in order.
 
-What the switch writes to the stream are HTTP/2 frames (`written`), so everything that holds for a request
+What the switch writes to the stream are HTTP/2 frames (`unframed`), so everything that holds for a request
 over HTTP/2 holds here, in the same code.
 """
 
 import asyncio
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from weft.kernel.outcomes import CANCELLED
 
+from ..h2.codec import BlockDecoder, BlockEncoder
 from ..h2.connection import PAUSED
 from ..h2.errors import ConnectionFault, ErrorCode
-from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX, HEADER, HEADERS, RST_STREAM, WINDOW_UPDATE
-from ..h2.stream import RECV_DONE, SENT_DONE
+from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX, HEADERS, RST_STREAM, WINDOW_UPDATE
+from ..h2.stream import RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
 from ..http1.decoder import Decoder
 from ..http1.encoder import (
@@ -41,23 +42,20 @@ from .downstream import Downstream
 from .exchange import Exchange, cut_off, end_upstream
 from .http1_half_closed import still_reads
 from .socket_options import reset_at_close
-from .written_frames import OPEN_WINDOW, written
+from .unframed import FLAGS_AT, KIND_AT, OPEN_WINDOW, keep_frame, keep_head
 
 if TYPE_CHECKING:
-    from ..h2 import decoder as h2_decoder
-    from ..h2 import encoder as h2_encoder
     from ..h2.outbox import Outbox
     from .connection_manager import ConnectionManager
     from .upstream import Upstream
 
 # Bytes of requests that wait behind the one being served. Above it nothing more is read.
-WAITING_BYTES_MAX = 64 * 1024
+WAITING_BYTES_MAX: Final = 64 * 1024
 # Of a body whose answer was given before it had come: read and dropped, so that the answer arrives.
 DROPPED_BYTES_MAX = 1024 * 1024
 WRITE_HIGH_BYTES = 16 * 1024  # the kernel is the buffer; thousands of connections may be stalled
 DRAIN_IDLE_S = 2  # between requests, once we want to go: whoever asks often has asked by then, and was told
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-_pack = HEADER.pack
 # RST_STREAM before an answer: the status that stands for it.
 _RESET_STATUS: dict[int, int] = {
     ErrorCode.PROTOCOL_ERROR: 400,
@@ -68,6 +66,11 @@ _RESET_STATUS: dict[int, int] = {
 
 class Http1Downstream(Downstream):
     """The server role of one HTTP/1.1 connection."""
+
+    __slots__ = (
+        "answering", "asks_first", "chunked", "complete", "dropped", "ended", "held_back", "last_one",
+        "message", "reader", "receiving", "sid", "tunnel", "until_close", "waited_s",
+    )  # fmt: skip
 
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager") -> None:
         super().__init__(outbox, manager)
@@ -88,7 +91,7 @@ class Http1Downstream(Downstream):
         self.dropped = 0
         self.waited_s = 0
 
-    def codec(self, manager: "ConnectionManager") -> "tuple[h2_decoder.Decoder, h2_encoder.Encoder]":
+    def codec(self, manager: "ConnectionManager") -> tuple[BlockDecoder, BlockEncoder]:
         """Whole heads are its blocks (`http1.decoder`)."""
         decoder = Decoder(
             requests=True,
@@ -96,7 +99,7 @@ class Http1Downstream(Downstream):
             promoted=manager.reads,
             list_max=manager.header_list_max,
         )
-        return decoder, ResponseEncoder()  # type: ignore[return-value]  # they have the same face
+        return decoder, ResponseEncoder()
 
     # --- asyncio -------------------------------------------------------------------------------------
 
@@ -116,7 +119,7 @@ class Http1Downstream(Downstream):
             return
         self.reader.feed(data)
         self._advance()
-        outbox.flush()
+        outbox.flush_lone()
 
     def eof_received(self) -> bool:
         """The caller sends no more. It gets the answers to what it has asked, unless it went away."""
@@ -154,7 +157,7 @@ class Http1Downstream(Downstream):
         except ConnectionFault as fault:
             self.fail(fault)
         if self.aio is not None and not self.closing:
-            waiting = self.reader.waiting
+            waiting = self.reader.waiting()
             self._hold_back(waiting > WAITING_BYTES_MAX and not self._lacks_head(waiting))
 
     def _lacks_head(self, waiting: int) -> bool:
@@ -175,14 +178,14 @@ class Http1Downstream(Downstream):
 
     def _begin(self, message: Message) -> None:
         self.message = message
-        self.sid = sid = self.last_sid + 2 if self.last_sid else 1
+        self.sid = self.last_sid = self.last_sid + 2 if self.last_sid else 1
         self.answering = self.chunked = self.complete = False
         self.waited_s = 0
         self.last_one = not message.keep_alive or self.draining != 0
         self.asks_first = message.expects
         tunnel = message.upgrade != b"" or message.method == b"CONNECT"
         self.receiving = not tunnel and self.reader.frame_request(message)
-        self.on_block(sid, self.reader.raw, 0 if self.receiving or tunnel else END_STREAM)
+        self.on_request(self.sid, message, 0 if self.receiving or tunnel else END_STREAM)
         if tunnel and not self._may_switch(message):
             self._end_request()
 
@@ -204,7 +207,7 @@ class Http1Downstream(Downstream):
 
     def _forward(self) -> bool:
         """Passes a piece of the body on. False: none is there, or there is no room for it."""
-        exchange = self.streams.get(self.sid)
+        exchange: Stream | None = self.streams.get(self.sid)
         if exchange is None or exchange.state & RECV_DONE:
             return self._drop()
         room = exchange.recv_window
@@ -229,8 +232,9 @@ class Http1Downstream(Downstream):
 
     def _send_on(self, payload: bytes, end: int) -> None:
         """As if a DATA frame had come."""
-        if self.sid in self.streams:
-            self._walk(_pack(0, len(payload), DATA, end, self.sid) + payload, 0)
+        exchange: Stream | None = self.streams.get(self.sid)
+        if exchange is not None:
+            self.on_data(exchange, payload, end, len(payload))
 
     def _drop(self) -> bool:
         """The answer was given without the rest of the body."""
@@ -300,14 +304,22 @@ class Http1Downstream(Downstream):
 
     # --- answers -------------------------------------------------------------------------------------
 
+    def send(self, frame: bytes) -> None:
+        keep_frame(self, frame)
+
+    def write_block(self, sid: int, block: bytes, end: int) -> None:
+        keep_head(self, block, end)
+
     def flush(self) -> None:
-        out = b"".join(self.out)
-        self.out.clear()
+        out, self.out = self.out, []
         if self.closing or self.transport is None:
             return
         parts: list[bytes] = []
         credited = ended = False
-        for kind, end, _sid, payload in written(out):
+        for at in range(0, len(out), 2):
+            header: bytes = out[at]
+            payload: bytes = out[at + 1]
+            kind, end = header[KIND_AT], header[FLAGS_AT] & END_STREAM
             if kind == DATA:
                 if payload:
                     parts.append(chunk(payload) if self.chunked else payload)
@@ -337,7 +349,7 @@ class Http1Downstream(Downstream):
 
     def _open_windows(self) -> None:
         self.window = OPEN_WINDOW - PAUSED if self.paused else OPEN_WINDOW
-        exchange = self.streams.get(self.sid)
+        exchange: Stream | None = self.streams.get(self.sid)
         if exchange is not None:
             exchange.window = OPEN_WINDOW
 
@@ -428,7 +440,7 @@ class Http1Downstream(Downstream):
     def _answered(self) -> None:
         """The exchange is over on both sides: the next may begin."""
         if self.last_one:
-            if self.reader.waiting:
+            if self.reader.waiting():
                 self._hang_up()
             else:
                 self.finish()
@@ -489,7 +501,7 @@ class Http1Downstream(Downstream):
         if self.ended and not self.tunnel and self.aio is not None and not still_reads(self.aio):
             self.abort()  # it has gone meanwhile
         elif self.message is None:
-            if self.draining and not self.reader.waiting and self.waited_s > DRAIN_IDLE_S:
+            if self.draining and not self.reader.waiting() and self.waited_s > DRAIN_IDLE_S:
                 self.finish()
         elif self.asks_first and not self.answering and self.waited_s > CONTINUE_S:
             self.asks_first = False

@@ -2,14 +2,15 @@
 """Connections to the application over HTTP/1.1: one exchange at a time, kept alive between them."""
 
 import asyncio
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from weft.proxy_rules.inbound import KEEP_ALIVE_MS_DEFAULT
 
+from ..h2.codec import BlockDecoder, BlockEncoder
 from ..h2.connection import PAUSED
 from ..h2.errors import ConnectionFault, ErrorCode
 from ..h2.flow import discard, pump
-from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX, HEADER, HEADERS, WINDOW_UPDATE
+from ..h2.frames import DATA, END_STREAM, FRAME_BYTES_MAX, HEADERS, WINDOW_UPDATE
 from ..h2.outbox import NEVER
 from ..h2.settings import RESPONSE_HEADER_LIST_BYTES_MAX
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
@@ -24,12 +25,10 @@ from . import attempts, small_reads
 from .exchange import Exchange
 from .http1_downstream import WRITE_HIGH_BYTES
 from .socket_options import acknowledge, reset_at_close
+from .unframed import FLAGS_AT, KIND_AT, OPEN_WINDOW, keep_frame, keep_head
 from .upstream import Upstream
-from .written_frames import OPEN_WINDOW, written
 
 if TYPE_CHECKING:
-    from ..h2 import decoder as h2_decoder
-    from ..h2 import encoder as h2_encoder
     from ..h2.outbox import Outbox
     from .endpoint import Endpoint
     from .pool import Pool
@@ -37,18 +36,23 @@ if TYPE_CHECKING:
 # An application that says nothing keeps idle connections longer (gunicorn for 2 s), so we close first.
 IDLE_S = KEEP_ALIVE_MS_DEFAULT / 1000
 TIMER_GRAIN_S = 0.001
-WAITING_BYTES_MAX = 64 * 1024  # of a response that its caller is not ready for
+WAITING_BYTES_MAX: Final = 64 * 1024  # of a response that its caller is not ready for
 _SETTINGS = b"\x04\0\0\0\0\0"  # after its length, the frame with which a server of HTTP/2 begins
-_pack = HEADER.pack
 
 
 class Http1Upstream(Upstream):
     """The client role of one HTTP/1.1 connection."""
 
+    __slots__ = (
+        "aio", "answered", "chunked", "deaf", "ended", "headed", "heard_at", "held_at", "held_back",
+        "held_end", "idle_until", "keep_alive", "protocol", "reader", "said_idle_s", "served", "sid", "timer",
+        "timer_at", "tunnel", "waited_s", "websocket_key",
+    )  # fmt: skip
+
     def __init__(self, outbox: "Outbox", pool: "Pool", endpoint: "Endpoint") -> None:
         super().__init__(outbox, pool, endpoint)
         self.reader = Reader(cast(Decoder, self.decoder))
-        self.encoded = {}  # a known head is not followed by literals as they are: each goes through `encode`
+        self.aio: asyncio.Transport
         self.window = self.stream_window = OPEN_WINDOW
         self.streams_max = 1
         self.sid = 0  # the exchange being carried
@@ -72,10 +76,10 @@ class Http1Upstream(Upstream):
         self.timer: asyncio.TimerHandle | None = None
         self.timer_at = NEVER
 
-    def codec(self) -> "tuple[h2_decoder.Decoder, h2_encoder.Encoder]":
+    def codec(self) -> tuple[BlockDecoder, BlockEncoder]:
         """Whole heads are its blocks (`http1.decoder`)."""
         decoder = Decoder(requests=False, list_max=RESPONSE_HEADER_LIST_BYTES_MAX)
-        return decoder, RequestEncoder()  # type: ignore[return-value]  # they have the same face
+        return decoder, RequestEncoder()
 
     # --- asyncio -------------------------------------------------------------------------------------
 
@@ -106,13 +110,13 @@ class Http1Upstream(Upstream):
             return
         if self.sid not in self.streams:
             self.reader.feed(data)
-            if not self._speaks_http2() or self.reader.waiting > WAITING_BYTES_MAX:
+            if not self._speaks_http2() or self.reader.waiting() > WAITING_BYTES_MAX:
                 self.abort()  # an answer to nothing: whose would it be?
             return
         self.answered = True
         self.reader.feed(data)
         self._advance()
-        outbox.flush()
+        outbox.flush_lone()
         if self.streams and self.answered and self.served and not self.tunnel:  # more of the answer is due
             acknowledge(self.aio)
 
@@ -130,6 +134,7 @@ class Http1Upstream(Upstream):
 
     def _advance(self) -> None:
         sid = self.sid
+        stream: Stream | None
         try:
             while sid == self.sid and (stream := self.streams.get(sid)) is not None:
                 if stream.state & RECV_DONE:
@@ -144,7 +149,7 @@ class Http1Upstream(Upstream):
             self._malformed(sid, fault.reason)
         if self.closing or self.transport is None:
             return
-        stop = self.reader.waiting > WAITING_BYTES_MAX and not self._needs_more()
+        stop = self.reader.waiting() > WAITING_BYTES_MAX and not self._needs_more()
         if stop != self.held_back:
             self.held_back = stop
             if stop:
@@ -174,18 +179,17 @@ class Http1Upstream(Upstream):
         """Takes the head of the answer, or of an interim one. False: it is not there yet."""
         message = self.reader.head()
         if message is None:
-            if self.ended and self.reader.waiting:
+            if self.ended and self.reader.waiting():
                 raise BadMessage("the connection ended within the head")
             if self.ended:
                 self.abort()  # `connection_lost` says what becomes of the exchange
             return False
         exchange: Exchange = stream.peer  # type: ignore[assignment]  # always; cast() costs 0.05 µs
-        raw = self.reader.raw
         if message.upgrade:
-            self._switched(stream, message, raw)
+            self._switched(stream, message)
             return True
         if message.head.status < 200:
-            self.on_block(stream.sid, raw, 0)
+            self.on_response(stream, message, 0)
             if message.head.status == 100 and self.deaf and not self.protocol:
                 self._go_on(stream)
             return True
@@ -196,14 +200,15 @@ class Http1Upstream(Upstream):
         if (said_s := message.keep_alive_s) > 0:
             self.said_idle_s = said_s - 1 if said_s > 1 else 0.5
         if self.deaf:
-            raw = self._stays(stream, message, raw)
+            message = self._stays(stream, message)
         if not more:
             self._last()
-        self.on_block(stream.sid, raw, 0 if more else END_STREAM)
+        self.on_response(stream, message, 0 if more else END_STREAM)
         return True
 
-    def _switched(self, stream: Stream, message: Message, raw: bytes) -> None:
+    def _switched(self, stream: Stream, message: Message) -> None:
         """101: if it was asked for, the connection is another protocol's from here on."""
+        raw = self.reader.raw
         if message.upgrade != self.protocol:
             raise BadMessage("101 without having been asked, or to another protocol")
         if self.protocol == websocket.WEBSOCKET:
@@ -225,13 +230,15 @@ class Http1Upstream(Upstream):
         if self.held_end:
             self.write(self.held_end)
 
-    def _stays(self, stream: Stream, message: Message, raw: bytes) -> bytes:
+    def _stays(self, stream: Stream, message: Message) -> Message:
         """The application answers instead of switching, or of taking the body. What the caller sends all the
         same is dropped by `flush`. The head of the answer as the caller gets it."""
         discard(stream, self.outbox)
         self.keep_alive = False
         stream.window = OPEN_WINDOW
-        return declined_upgrade.refusal(raw) if self.protocol and message.head.status < 300 else raw
+        if self.protocol and message.head.status < 300:
+            return cast(Decoder, self.decoder).message(declined_upgrade.refusal(self.reader.raw))
+        return message
 
     def _hang_up(self, stream: Stream) -> None:
         """The answer is whole, and the caller might never end its request."""
@@ -257,20 +264,16 @@ class Http1Upstream(Upstream):
             if self.reader.trailers and not self.tunnel:
                 self.decoder.decode(self.reader.trailers, trailers=True)
                 if payload:
-                    self._send_on(payload, 0, stream.sid)
+                    self.on_data(stream, payload, 0, len(payload))
                 self.on_block(stream.sid, self.reader.trailers, END_STREAM)
                 return True
-        self._send_on(payload, END_STREAM if ended else 0, stream.sid)
+        self.on_data(stream, payload, END_STREAM if ended else 0, len(payload))
         return True
 
     def _last(self) -> None:
         """The answer is whole. What has come behind it answers nothing."""
-        if self.reader.waiting or self.ended:
+        if self.reader.waiting() or self.ended:
             self.keep_alive = False
-
-    def _send_on(self, payload: bytes, end: int, sid: int) -> None:
-        """As if a DATA frame had come."""
-        self._walk(_pack(0, len(payload), DATA, end, sid) + payload, 0)
 
     # --- requests ------------------------------------------------------------------------------------
 
@@ -281,7 +284,7 @@ class Http1Upstream(Upstream):
         head = exchange.block.head
         self.sid = self.next_sid
         self.headed = self.chunked = self.tunnel = self.answered = False
-        self.protocol = head.protocol.lower()
+        self.protocol = head.protocol and head.protocol.lower()
         super().open(exchange, endpoint)
         self.deaf = False
         if self.protocol or self.encoder.marks & EXPECTS:  # type: ignore[attr-defined]  # cast() costs 0.05 µs
@@ -296,15 +299,23 @@ class Http1Upstream(Upstream):
             self.held_end = b""
             self.waited_s = 0
 
+    def send(self, frame: bytes) -> None:
+        keep_frame(self, frame)
+
+    def write_block(self, sid: int, block: bytes, end: int) -> None:
+        keep_head(self, block, end)
+
     def flush(self) -> None:
-        out = b"".join(self.out)
-        self.out.clear()
+        out, self.out = self.out, []
         if self.closing or self.transport is None:
             return
         parts: list[bytes] = []
         credited = over = False
         deaf = self.deaf
-        for kind, end, _sid, payload in written(out):
+        for at in range(0, len(out), 2):
+            header: bytes = out[at]
+            payload: bytes = out[at + 1]
+            kind, end = header[KIND_AT], header[FLAGS_AT] & END_STREAM
             if kind == DATA:
                 if payload and not deaf:
                     parts.append(chunk(payload) if self.chunked else payload)
@@ -318,7 +329,7 @@ class Http1Upstream(Upstream):
         if parts:
             self.write(b"".join(parts))
         self.window = OPEN_WINDOW - PAUSED if self.paused else OPEN_WINDOW
-        stream = self.streams.get(self.sid)
+        stream: Stream | None = self.streams.get(self.sid)
         if stream is not None and (self.headed or not deaf):
             stream.window = OPEN_WINDOW
         if over and self.tunnel and self.aio.can_write_eof() and stream is not None:
@@ -342,7 +353,7 @@ class Http1Upstream(Upstream):
                 self._end_chunks(last_chunk(made), parts)
             return
         head, self.chunked = finish_request(made, end)
-        if self.protocol == websocket.WEBSOCKET:
+        if self.protocol and self.protocol == websocket.WEBSOCKET:
             self.websocket_key = websocket.key_in(head)
         parts.append(head)
 

@@ -11,7 +11,7 @@ from ..config.admission import Admission, Fault, JwtProvider, PathPolicy, TokenS
 from ..config.snapshot import Inbound, Protocol
 from ..control_plane.identity import TlsContexts
 from ..errors import AmbiguousRequest, AppUnhealthy, CallerDenied, NotParsed, TokenRefused
-from ..h2.block import Field, Head
+from ..h2.block import Block, Field, Head
 from ..h2.outbox import Outbox
 from ..policy.admit import AdmissionResult, RefusalKind, admit_request, is_strict, those_for
 from ..policy.authorize import Authorizer, Verdict
@@ -27,7 +27,7 @@ from .app_pools import AppPools
 from .connection_manager import ConnectionManager, is_grpc
 from .downstream import Downstream
 from .exchange import NEVER_USUAL, Exchange, Plan, answer
-from .inbound_filters import InboundFilters, MatchedFilters, said_anew
+from .inbound_filters import InboundFilters, MatchedFilters
 from .peer import prove
 from .pool import CONNECTIONS_MAX
 
@@ -170,7 +170,7 @@ class InboundManager(ConnectionManager):
             return None
         if underscored is UnderscoreAction.REJECT:
             return _AMBIGUOUS.because("a header has '_' in its name")
-        exchange.block = said_anew(exchange.block, lambda name: b"_" not in name)
+        exchange.block = Block(exchange.block.head, extra.without(lambda name: b"_" in name))
         return None
 
     def _looks_at_names(self) -> bool:

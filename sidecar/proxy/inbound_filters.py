@@ -1,20 +1,21 @@
 """Requests that arrive and need more than their head's decision: each is looked at before it is sent on."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from math import ceil
 from typing import TYPE_CHECKING, NamedTuple
 
 from ..config.admission import Fault
 from ..errors import FaultInjected, RateLimited
-from ..h2.block import Block, Extra, Head
+from ..h2.block import Head
 from ..h2.errors import ErrorCode
 from ..policy.faults import NOTHING, Injection, draw_all
 from ..policy.local_replies import LOCAL_REPLIES, LocalReply
 from ..policy.permissions import RequestVerdict
 from ..policy.rate_limit import Limiter, refused_for
 from ..telemetry.counters import INJECTED, RATE_LIMITED
-from .exchange import Exchange, answer
+from .exchange import Exchange, answer, count
 from .request_state import answer_on_purpose, end_by, hold, slow_down
+from .start import start
 
 if TYPE_CHECKING:
     from .inbound import InboundManager
@@ -58,15 +59,13 @@ class InboundFilters:
         request_verdict = self._request_verdict
         if request_verdict is not None and not request_verdict.stands(wall := self._manager.wall()):
             head = self._head
-            exchange.plan = plan = self._manager.decide_at(exchange.conn, head, wall)
+            plan = self._manager.decide_at(exchange.conn, head, wall)
             if head.plan_for is self._manager.epoch:
                 head.plan = plan
-            assert plan.begin is not None  # what depended on the time still does
-            plan.begin(exchange)
+            start(exchange, plan)
             return
         plan = exchange.plan
-        plan.series.requests += 1
-        plan.series.active += 1
+        count(exchange)
         how = self._refusal or self._manager.unnamed(exchange) or self._over_limit(exchange)
         if how is not None:
             answer(exchange, how)
@@ -118,9 +117,3 @@ def inject(exchange: Exchange, injection: Injection) -> None:
         answer_on_purpose(exchange, how)
     else:
         exchange.plan.pool.send(exchange)
-
-
-def said_anew(block: Block, keeps: Callable[[bytes], bool]) -> Block:
-    """Without the fields beside the head whose name is not kept."""
-    wire = b"".join([literal.wire() for literal in block.extra if keeps(literal.name)])
-    return Block(block.head, Extra(wire, block.extra.timeout))

@@ -4,9 +4,9 @@ from collections.abc import Callable
 from typing import cast
 
 from ..h2.block import Block, Extra, Field
+from ..h2.codec import BlockEncoder
 from ..h2.connection import Connection
 from ..h2.decoder import Decoder
-from ..h2.encoder import Encoder
 from ..h2.errors import ErrorCode
 from ..h2.flow import discard
 from ..h2.frames import DATA, FRAME_BYTES_MAX, HEADER
@@ -21,7 +21,7 @@ BODY_BYTES_MAX = 256  # of an answer that is looked at: a health check's is a fe
 Ended = Callable[[Exchange, bytes], None]
 
 
-class NullEncoder(Encoder):
+class NullEncoder(BlockEncoder):
     """Nobody reads what it would make."""
 
     def encode(self, fields: tuple[Field, ...], extra: Extra | None = None) -> bytes:

@@ -112,8 +112,7 @@ class MirrorSender:
         self._copies[copy] = gathered.plan.series, gathered.counters
         pool.enqueue(copy, pool.pick(here=True))  # not `send`: its body is here, and waits
         copy.due = copy.started + TIME_S
-        if copy.due < outbox.due:
-            outbox.arm(copy.due)
+        outbox.look_at(copy.due)
 
     def _plan(self, gathered: "_BufferedRequest") -> Plan:
         """One for all copies of requests with one head, so that it is encoded once."""

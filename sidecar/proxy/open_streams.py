@@ -25,7 +25,7 @@ def look(exchanges: Iterable[Exchange], now: float, methods: Methods, gauges: Ga
         waiting = int(has_stalled(exchange, now) or _awaits_answer(exchange, now - notes.sent_at))
         gauges.add(plan.series, 1, waiting)
         if plan.grpc and plan.series.call.direction is Direction.INBOUND:
-            gauges.add(methods.of(exchange.block.head.path, may_add=True), 1, waiting)
+            gauges.add(methods.of(exchange.block.path(), may_add=True), 1, waiting)
 
 
 def _awaits_answer(exchange: Exchange, since_sent_s: float) -> bool:

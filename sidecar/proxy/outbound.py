@@ -10,8 +10,9 @@ from ..config.snapshot import Upstream
 from ..config.traffic import Protocol, Route, Split
 from ..errors import NoRoute
 from ..h2.block import NO_EXTRA, Block, Field, Head
+from ..h2.decoder import HEAD_BYTES_MAX, HEADS_MAX
 from ..h2.outbox import Outbox
-from ..policy.hashing import hash_of, header_names
+from ..policy.hashing import hash_of, hashed_by
 from ..policy.header_edits import HeaderEditor, editor_of
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.retry import NO_POLICY, RetryBudget
@@ -85,6 +86,7 @@ class OutboundManager(ConnectionManager):
         self._source = source
         self._mirror = mirror or MirrorSender(outbox, telemetry, source)
         self._configured: object = None
+        self._plans: dict[tuple[tuple[Field, ...], str, bool], object] = {}
         self._protocol = Protocol.HTTP2
         self._parsed_only = False  # routes read requests: bytes that do not parse are refused
         self._unrouted = telemetry.series(self.direction, source, pool.name)
@@ -128,6 +130,7 @@ class OutboundManager(ConnectionManager):
         )
         self._routes = [self._compile_route(upstream, route, pools) for route in upstream.routes]
         self.epoch = object()
+        self._plans.clear()
         self.read(self._names())
 
     def _compile_route(self, upstream: Upstream, route: Route, pools: Mapping[str, Pool]) -> CompiledRoute:
@@ -152,18 +155,26 @@ class OutboundManager(ConnectionManager):
         )
 
     def _names(self) -> frozenset[bytes]:
-        """The header names that decisions read or change: they must stand in the head."""
+        """What decisions read or change must stand in the head."""
         names: frozenset[bytes] = frozenset()
         for compiled in self._routes:
-            names |= compiled.rule.matcher.reads
-            names |= header_names(
-                [compiled.rule.route.sticky, *(split.pool.hash for split in compiled.splits)]
-            )
+            names |= compiled.rule.reads | hashed_by([split.pool.hash for split in compiled.splits])
             for split in compiled.splits:
                 names |= split.request.names if split.request is not None else frozenset()
         return names
 
     # --- deciding ------------------------------------------------------------------------------------
+
+    def plan(self, conn: Downstream, head: Head) -> None:
+        """Connections share their plans, as many applications open one for each request."""
+        key = head.fields, source_of(conn), conn.connects
+        head.plan, head.plan_for = self._plans.get(key), self.epoch
+        if head.plan is None:
+            super().plan(conn, head)
+            if head.size <= HEAD_BYTES_MAX:
+                if len(self._plans) >= HEADS_MAX:
+                    self._plans.clear()
+                self._plans[key] = head.plan
 
     def decide(self, conn: Downstream, head: Head) -> Plan:
         if head.method == b"CONNECT":  # a stream of bytes has nothing that a route could read

@@ -4,7 +4,7 @@ Applications often pass on the error of a call that they made. Their sidecar mar
 denial counts only on the edge where it happened.
 """
 
-from ..h2.block import Block, Extra, Literal
+from ..h2.block import Block, Literal
 from ..h2.primitives import encode_raw
 from ..policy.local_replies import LOCAL_REPLIES
 from ..telemetry.stats import Direction
@@ -24,7 +24,7 @@ def attribute(exchange: Exchange, error: Block, from_sidecar: bool) -> Block:
     if from_sidecar:
         exchange.reason = reason
     elif exchange.plan.series.call.direction is Direction.INBOUND:
-        return Block(error.head, Extra(error.extra.wire + _MARK))
+        return Block(error.head, error.extra.with_wire(error.extra.wire + _MARK))
     return error
 
 

@@ -17,6 +17,7 @@ from weft.proxy_rules.targets import PENDING_DEFAULT
 
 from .. import errors
 from ..config.traffic import NOWHERE, Address, HashPolicy, Locality, Target
+from ..h2.connection import Connection
 from ..h2.errors import ErrorCode
 from ..h2.outbox import NEVER, Outbox
 from ..h2.stream import GONE
@@ -56,6 +57,14 @@ log = structlog.get_logger(__name__)
 
 class Pool:
     """`only` is the one endpoint that takes requests, where there is exactly one: no choice to make."""
+
+    __slots__ = (
+        "_balancer", "_beside", "_calling", "_capacity", "_connections_max", "_host_set", "_instance_wait",
+        "_joining", "_leaving", "_nobody", "_planned", "_proportional", "_returns", "_spills", "_streams_max",
+        "_tasks", "connect_timeout_s", "dialer", "draw", "ejected", "endpoints", "failover", "hash", "health",
+        "keep_alive_s", "live", "name", "only", "outbox", "pending_max", "requests", "requests_max", "series",
+        "serves_grpc", "telemetry", "unreachable",
+    )  # fmt: skip
 
     remote = False  # whether a link or a gateway lies before the instances
 
@@ -259,6 +268,7 @@ class Pool:
         request_state = exchange.request_state
         endpoint = self.only or self.pick(None if request_state is None else request_state.key)
         if endpoint is not None and exchange.peer is GONE:
+            upstream: Upstream
             for upstream in self._group(endpoint, exchange).conns:
                 if len(upstream.streams) < upstream.room:
                     upstream.open(exchange, endpoint)
@@ -267,7 +277,7 @@ class Pool:
 
     def _group(self, endpoint: Endpoint, exchange: Exchange) -> ConnectionGroup:
         """The request overflows if its caller has used up its part of the shared connections."""
-        caller = exchange.conn
+        caller: Connection = exchange.conn
         if len(caller.streams) <= caller.shared_max or not self._may_split(endpoint):
             return endpoint
         return endpoint.overflow

@@ -70,7 +70,7 @@ class RequestObserver:
         return [
             tap
             for tap in self._sinks.taps
-            if tap.wants(call, head.method, head.path, outcome) and tap.takes_one()
+            if tap.wants(call, head.method, exchange.block.path(), outcome) and tap.takes_one()
         ]
 
     def _is_logged(self, failed: bool) -> bool:
@@ -86,7 +86,7 @@ class RequestObserver:
             started_s=self._clock.wall() - seconds,
             seconds=seconds,
             method=text(head.method),
-            path=path_of(head.path),
+            path=path_of(exchange.block.path()),
             authority=text(head.authority),
             grpc=exchange.plan.grpc,
             http_status=exchange.http_status,

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from weft.kernel.outcomes import NO_GRPC_STATUS, class_of, outcome
 
 from ..config.traffic import HashInput
-from ..h2.block import Block, Extra, Literal
+from ..h2.block import Block, Literal
 from ..h2.outbox import NEVER
 from ..h2.primitives import encode_raw
 from ..h2.stream import CLOSED
@@ -111,9 +111,7 @@ def end_by(exchange: Exchange, due: float) -> None:
     exchange.due = due
     if exchange.block.head.protocol:
         request_state_of(exchange)
-    outbox = exchange.conn.outbox
-    if due < outbox.due:
-        outbox.arm(due)
+    exchange.conn.outbox.look_at(due)
 
 
 def schedule(exchange: Exchange, request_state: RequestState) -> None:
@@ -125,9 +123,7 @@ def schedule(exchange: Exchange, request_state: RequestState) -> None:
         request_state.look_at,
         request_state.step_at,
     )
-    outbox = exchange.conn.outbox
-    if due < outbox.due:
-        outbox.arm(due)
+    exchange.conn.outbox.look_at(due)
 
 
 # --- limits ------------------------------------------------------------------------------------------
@@ -153,7 +149,7 @@ def answered(exchange: Exchange, request_state: RequestState, block: Block) -> B
         return block
     asked, value = request_state.cookie
     literal = Literal(b"set-cookie", encode_raw(set_cookie(asked, value)), never_indexed=True)
-    return Block(block.head, Extra.of([*block.extra, literal]))
+    return Block(block.head, block.extra.with_wire(block.extra.wire + literal.wire()))
 
 
 def set_cookie(asked: HashInput, value: str) -> bytes:

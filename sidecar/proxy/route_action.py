@@ -12,7 +12,7 @@ from ..policy.routing import SPLIT_SALT
 from ..policy.split import SplitWeights
 from ..policy.timeouts import read, with_timeout, write
 from .downstream import Downstream
-from .exchange import Exchange, Plan, answer
+from .exchange import Exchange, Plan, answer, count
 from .mirror import MirrorSender, MirrorStats, PendingMirrors
 from .pool import Pool
 from .request_state import IDLE_LOOKS, RequestState, schedule
@@ -78,9 +78,7 @@ class RouteAction:
         request_state = exchange.request_state = RequestState()
         plan, hashed = self._choice(request_state)
         exchange.plan = plan
-        series = plan.series
-        series.requests += 1
-        series.active += 1
+        count(exchange)
         pool = plan.pool
         request_state.key = hashed.key
         if hashed.cookie is not None:

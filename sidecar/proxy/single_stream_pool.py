@@ -8,7 +8,6 @@ from weft.kernel.errors import Unavailable
 
 from ..h2.outbox import Outbox
 from .endpoint import ConnectionGroup, Endpoint
-from .exchange import Exchange
 from .http1_upstream import Http1Upstream
 from .pool import Pool
 from .upstream import Upstream
@@ -29,9 +28,9 @@ class SingleStreamPool(Pool):
         self._connecting: list[Endpoint] = []  # once for each dial; an egress gateway has several
         self.on_failed: Callable[[], None] | None = None
 
-    def _group(self, endpoint: Endpoint, exchange: Exchange) -> ConnectionGroup:
+    def _may_split(self, endpoint: Endpoint) -> bool:
         """Nothing stands behind anything else."""
-        return endpoint
+        return False
 
     def _connect_more(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
         connecting = self._connecting.count(endpoint)

@@ -24,9 +24,8 @@ if TYPE_CHECKING:
     from ..telemetry.stats import Count, Telemetry
     from .connection_manager import ConnectionManager
     from .endpoint import Endpoint
+    from .pool import Pool
 
-_RAW = b"tcp"
-_OPENED = b"opened"
 _OK = Message(response_head(((b":status", b"200"),)), NO_EXTRA, b"1.1")
 
 
@@ -46,6 +45,8 @@ def connect_message(authority: bytes) -> Message:
 class TcpDownstream(Http1Downstream):
     """A caller's connection whose bytes go on as they are."""
 
+    __slots__ = ("counts",)
+
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager") -> None:
         super().__init__(outbox, manager)
         self.connects = True
@@ -56,11 +57,11 @@ class TcpDownstream(Http1Downstream):
         if self.closing:
             return
         self.outbox.now = self.outbox.clock()
-        self.message = self.memo[_RAW] = connect_message(self.manager.authority)
-        self.sid = 1
+        self.message = connect_message(self.manager.authority)
+        self.sid = self.last_sid = 1
         self.tunnel = self.receiving = True
         self.reader.frame_tunnel()
-        self.on_block(1, _RAW, 0)
+        self.on_request(1, self.message, 0)
         if self.message.head.plan is not None:
             self.counts = counts(self.manager.telemetry, cast(Plan, self.message.head.plan).series.call)
         self.outbox.flush()
@@ -98,8 +99,12 @@ class TcpDownstream(Http1Downstream):
 class TcpUpstream(Http1Upstream):
     """A connection to the application for one stream of bytes."""
 
-    early = b""
-    counts: "tuple[Count, Count] | None" = None  # bytes to the application, and from it
+    __slots__ = ("counts", "early")
+
+    def __init__(self, outbox: "Outbox", pool: "Pool", endpoint: "Endpoint") -> None:
+        super().__init__(outbox, pool, endpoint)
+        self.early = b""
+        self.counts: tuple[Count, Count] | None = None  # bytes to the application, and from it
 
     def open(self, exchange: Exchange, endpoint: "Endpoint") -> None:
         super().open(exchange, endpoint)
@@ -107,10 +112,10 @@ class TcpUpstream(Http1Upstream):
         self.headed = self.tunnel = True
         self.keep_alive = False
         self.reader.frame_tunnel()
-        self.memo[_OPENED] = _OK
-        self.on_block(self.sid, _OPENED, 0)
+        self.on_response(exchange.peer, _OK, 0)
         if self.early:
             early, self.early = self.early, b""
+            self.outbox.flush()  # so the answer does not leave in the middle of a walk
             self.data_received(early)
 
     def data_received(self, data: bytes) -> None:

@@ -8,29 +8,21 @@ span of ours as the next hop's parent.
 
 import random
 import struct
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
-from ..h2.block import NO_TRACE, Block, Extra, Literal
+from ..h2.block import NO_EXTRA, Block, Literal
 from ..policy import trace_context
-from ..policy.trace_context import (
-    LENGTH_ON_WIRE,
-    NAME_ON_WIRE,
-    TRACESTATE,
-    Context,
-    is_unsampled,
-    may_hold_another,
-)
+from ..policy.trace_context import Context, is_unsampled
 from .exchange import Exchange
 
 if TYPE_CHECKING:
     from .request_observer import RequestObserver
 
 STOCK = 256  # contexts made at once: 30 kB
-SAMPLED_DIGIT = 0x31
-_FLAGS_AT = len(NAME_ON_WIRE) + LENGTH_ON_WIRE[0]
+SAMPLED_DIGIT: Final = 0x31
 PPM = 1_000_000
 
-_BEFORE_IDS = b"\0" + NAME_ON_WIRE + LENGTH_ON_WIRE + b"00-"
+_BEFORE_IDS = b"\0\x0btraceparent\x3700-"  # an HPACK literal with a value of 55 octets
 _BLANK = b"%b%032d-%016d-00" % (_BEFORE_IDS, 0, 0)
 # The stock is filled by words of 8 octets, so a literal takes whole ones in it and is cut out again.
 _WORDS = -(-len(_BLANK) // 8)
@@ -38,8 +30,6 @@ _SHELF = _BLANK.ljust(8 * _WORDS, b"\0") * STOCK + bytes(8 * _WORDS)
 _TRACE_ID_AT = len(_BEFORE_IDS)
 _SPAN_ID_AT = _TRACE_ID_AT + 33
 _cut = struct.Struct(f"{len(_BLANK)}s{8 * _WORDS - len(_BLANK)}x" * STOCK).unpack_from
-
-_new = object.__new__
 
 
 class SpanIds(NamedTuple):
@@ -65,31 +55,14 @@ class Tracer:
         """Gives the request its context for the next hop; a sampled one also gets its `span`."""
         block = exchange.block
         came = block.extra
-        wire = came.wire
-        trace_at = came.trace_at
-        if wire and trace_at != NO_TRACE:
-            at = trace_at - _FLAGS_AT if trace_at else wire.find(NAME_ON_WIRE)
-            if at >= 0:
-                if not is_unsampled(wire, at):
-                    self._read(exchange)
-                return
-            # The usual request needs no call. `find` takes half the time of `in`.
-            is_unusual = wire.find(b"b3") >= 0 or wire.find(TRACESTATE) >= 0 or not wire.isascii()
-            if is_unusual and may_hold_another(wire):
+        if came.is_traced:
+            if came.traceparent is None or is_unsampled(came.traceparent) is None:
                 self._read(exchange)
-                return
+            return
         if not self._fresh:
             self._restock()
-        literal = self._fresh.pop()
-        # As in Decoder.decode: without their __init__ the two objects cost half.
-        extra = _new(Extra)
-        extra.wire = wire + literal
-        extra.timeout = came.timeout
-        extra.trace_at = 0
-        made = _new(Block)
-        made.head = block.head
-        made.extra = extra
-        exchange.block = made
+        literal: bytes = self._fresh.pop()
+        exchange.block = Block(block.head, came.with_wire(came.wire + literal))
         if literal[-1] == SAMPLED_DIGIT:
             self._sample(exchange, _span_of(literal))
 
@@ -115,7 +88,7 @@ class Tracer:
         literals = list(exchange.block.extra)
         came = trace_context.read(literals)
         if came is None:
-            # Also a value that looked like a context by chance. What cannot be read is begun anew.
+            # What cannot be read is begun anew.
             self._rewrite(exchange, self._begun(exchange, trace_context.without(literals)))
         elif self._samples(came):
             span = self._span(came)
@@ -135,12 +108,11 @@ class Tracer:
         fresh = self._fresh.pop()
         if fresh[-1] == SAMPLED_DIGIT:
             self._sample(exchange, _span_of(fresh))
-        return [*literals, *Extra(fresh)]
+        return [*literals, *NO_EXTRA.with_wire(fresh)]
 
     def _rewrite(self, exchange: Exchange, literals: list[Literal]) -> None:
         block = exchange.block
-        wire = b"".join([literal.wire() for literal in literals])
-        exchange.block = Block(block.head, Extra(wire, block.extra.timeout))
+        exchange.block = Block(block.head, block.extra.with_literals(literals))
 
     def _samples(self, came: Context) -> bool:
         """The caller's decision; where it left it to us, ours."""

@@ -10,14 +10,16 @@ from weft.kernel.errors import Unavailable
 
 from ..h2 import abuse, control, frames, probes, settings
 from ..h2.abuse import INFORMATIONAL_BYTES_MAX
-from ..h2.block import Field
-from ..h2.connection import LARGE_BLOCK_BYTES, Connection
+from ..h2.block import Block, Field
+from ..h2.codec import BlockDecoder, BlockEncoder
+from ..h2.connection import Connection
 from ..h2.decoder import Decoder
 from ..h2.encoder import Encoder
 from ..h2.errors import ConnectionFault, ErrorCode, StreamFault
 from ..h2.flow import discard, park, pump
-from ..h2.frames import END_HEADERS, HEADERS, RST_STREAM, SHORT_HEADER
+from ..h2.frames import HEADERS, RST_STREAM
 from ..h2.outbox import NEVER, Outbox
+from ..h2.settings import HEADER_LIST_BYTES_MAX
 from ..h2.stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from ..http1 import websocket
 from . import attempts
@@ -48,26 +50,14 @@ APP_STREAMS_MAX = 512
 SIDECAR_SETTINGS = 2048, 65_535
 # Why a connection never became ready.
 NO_SETTINGS, NOT_HTTP2 = "the connection was closed before SETTINGS", "the answer was not HTTP/2"
-NO_CONTENT = frozenset((204, 304))
-_pack = SHORT_HEADER.pack
-_new, _init_stream = object.__new__, Stream.__init__
 
 
 class Upstream(Connection, asyncio.Protocol):
     """The client role."""
 
     __slots__ = (
-        "endpoint",
-        "group",
-        "pool",
-        "proven",
-        "ready",
-        "resets_sent",
-        "retired",
-        "room",
-        "sni",
-        "why",
-    )
+        "endpoint", "group", "pool", "proven", "ready", "resets_sent", "retired", "room", "sni", "why",
+    )  # fmt: skip
 
     client = True
     header_list_max = settings.RESPONSE_HEADER_LIST_BYTES_MAX
@@ -88,7 +78,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.why = NO_SETTINGS
         self.abuse.thresholds = abuse.SERVER
 
-    def codec(self) -> tuple[Decoder, Encoder]:
+    def codec(self) -> tuple[BlockDecoder, BlockEncoder]:
         """What reads heads from its peer, and what makes those that it sends."""
         return Decoder(requests=False, header_list_max=self.header_list_max), Encoder()
 
@@ -182,30 +172,15 @@ class Upstream(Connection, asyncio.Protocol):
         sid = self.next_sid
         self.next_sid = sid + 2
         block = exchange.block
-        plan = exchange.plan
-        half = _new(Stream)  # a call of the class enters the interpreter again from C
-        _init_stream(half, self, sid, self.stream_window)
+        half = Stream(self, sid, self.stream_window)
         half.peer = exchange
         exchange.peer = half
         exchange.endpoint = endpoint
         self.streams[sid] = half
         endpoint.active += 1
         end = exchange.state & RECV_DONE  # the same bit as END_STREAM
-        encoded = self.encoded.get(id(plan.fields))
-        if encoded is None:
-            fields = plan.fields if not block.head.protocol else self.handshake(exchange)
-            encoded = self.encoder.encode(fields, block.extra)
-        elif block.extra.wire:  # inlined: -0.1 µs
-            encoded += block.extra.wire
-        out = self.out
-        if not out:
-            self.dirty.append(self)
-        size = len(encoded)
-        if size <= LARGE_BLOCK_BYTES:
-            out.append(_pack(size, HEADERS, END_HEADERS + end, sid))
-            out.append(encoded)
-        else:
-            self.write_large(sid, encoded, end)
+        fields = self.handshake(exchange) if block.head.protocol else exchange.plan.fields
+        self.forward_block(sid, self.encoder.encode(fields, block.extra), end)
         if end:
             half.state = SENT_DONE
 
@@ -236,26 +211,28 @@ class Upstream(Connection, asyncio.Protocol):
     # --- responses -----------------------------------------------------------------------------------
 
     def on_block(self, sid: int, block: bytes, end: int) -> None:
-        stream = self.streams.get(sid)
+        stream: Stream | None = self.streams.get(sid)
         if stream is None:
             self._stray_block(sid, block)
             return
-        decoded = (self.trailer_memo if stream.headed else self.memo).get(block)
-        if decoded is None:
-            try:
-                decoded = self.decoder.decode(block, trailers=stream.headed)
-            except StreamFault as fault:
-                ended = stream.state & RECV_DONE  # RFC 9113 section 5.1: whatever it says
-                code = ErrorCode.STREAM_CLOSED if ended else ErrorCode.PROTOCOL_ERROR
-                self.on_stream_fault(stream, code, fault.reason)
-                return
-            size = decoded.head.size + len(decoded.extra.wire)
-            if size > settings.HEADER_LIST_BYTES_MAX and size > stream.peer.conn.peer_header_list_max:
-                # An older sidecar would end the connection, with all its streams.
-                self.on_stream_fault(stream, ErrorCode.CANCEL, "the caller takes no headers so large")
-                return
-        head = decoded.head
+        try:
+            decoded = self.decoder.decode(block, stream.headed)
+        except StreamFault as fault:
+            ended = stream.state & RECV_DONE  # RFC 9113 section 5.1: whatever it says
+            code = ErrorCode.STREAM_CLOSED if ended else ErrorCode.PROTOCOL_ERROR
+            self.on_stream_fault(stream, code, fault.reason)
+            return
+        self.on_response(stream, decoded, end)
+
+    def on_response(self, stream: Stream, decoded: Block, end: int) -> None:
+        """Passes on a valid head or valid trailers."""
         exchange: Exchange = stream.peer  # type: ignore[assignment]  # always; cast() costs 0.05 µs
+        there: Connection = exchange.conn
+        head, size = decoded.head, decoded.size()
+        if size > HEADER_LIST_BYTES_MAX and size > there.peer_header_list_max:
+            # An older sidecar would end the connection, with all its streams.
+            self.on_stream_fault(stream, ErrorCode.CANCEL, "the caller takes no headers so large")
+            return
         if stream.headed:
             if stream.state & RECV_DONE:
                 self.on_stream_fault(stream, ErrorCode.STREAM_CLOSED, "HEADERS after END_STREAM")
@@ -266,12 +243,12 @@ class Upstream(Connection, asyncio.Protocol):
             exchange.grpc_status = head.grpc_status
             if head.grpc_status > 0:
                 decoded = attribute(exchange, decoded, self.proven is not None)
-        elif head.kind == 2:  # Kind.INFORMATIONAL
+        elif head.status < 200:
             if end:
                 self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "1xx with END_STREAM")
                 return
             # Any value below 0 says "not declared", so it can count their octets meanwhile.
-            stream.left -= head.size + len(decoded.extra.wire)
+            stream.left -= size
             if stream.left < -1 - INFORMATIONAL_BYTES_MAX:
                 self.on_stream_fault(stream, ErrorCode.ENHANCE_YOUR_CALM, "too many 1xx responses")
                 return
@@ -297,27 +274,15 @@ class Upstream(Connection, asyncio.Protocol):
             exchange.http_status = head.status
             if head.grpc_status >= 0:
                 exchange.grpc_status = head.grpc_status
-            if head.status in NO_CONTENT or plan.head_only:
+            if head.status in (204, 304) or plan.head_only:
                 stream.left = 0  # RFC 9110 section 6.4.1: whatever content-length says, no content
-            elif head.content_length >= 0:
-                stream.left, stream.grew_at = head.content_length, self.outbox.now
+            elif (length := decoded.content_length()) >= 0:
+                stream.left, stream.grew_at = length, self.outbox.now
                 if end and stream.left:
                     self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "content-length without DATA")
                     return
         if exchange.parked is None:
-            there = exchange.conn
-            encoded = there.encoded.get(head.fields_id)
-            if encoded is None or decoded.extra.wire:
-                encoded = there.encoder.encode(head.fields, decoded.extra)
-            out = there.out
-            if not out:
-                there.dirty.append(there)
-            size = len(encoded)
-            if size <= LARGE_BLOCK_BYTES:
-                out.append(_pack(size, HEADERS, END_HEADERS + end, exchange.sid))
-                out.append(encoded)
-            else:
-                there.write_large(exchange.sid, encoded, end)
+            there.forward_block(exchange.sid, there.encoder.encode(head.fields, decoded.extra), end)
             if end:
                 state = stream.state = stream.state | RECV_DONE
                 exchange.state |= SENT_DONE

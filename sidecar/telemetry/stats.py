@@ -113,9 +113,9 @@ class Series:
     def clear(self) -> None:
         self.requests = 0  # begun
         self.active = 0
-        self.ended = [0] * (len(CLASSES) * _PER_CLASS)
-        self.buckets = [0] * (len(BOUNDS_S) + 1)
-        self.fine = [0] * FINE_BUCKETS
+        self.ended: list[int] = [0] * (len(CLASSES) * _PER_CLASS)
+        self.buckets: list[int] = [0] * (len(BOUNDS_S) + 1)
+        self.fine: list[int] = [0] * FINE_BUCKETS
         self.sum_s = 0.0
         self.reasons: dict[str, int] = {}
         self.errors: dict[str, int] = {}
@@ -161,7 +161,8 @@ class Series:
 
     def has_grpc(self) -> bool:
         """Whether a gRPC call was answered. CANCELLED says nothing: it ends calls of any protocol."""
-        ok, _cancelled, *failed = self.ended[OUTCOME[200] : OUTCOME[200] + GRPC_STATUS_MAX + 1]
+        by_status = self.ended[OUTCOME[200] : OUTCOME[200] + GRPC_STATUS_MAX + 1]
+        ok, _cancelled, *failed = by_status
         return bool(ok) or any(failed)
 
     def outcomes(self) -> Iterator[Outcome]:

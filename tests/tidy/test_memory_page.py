@@ -28,7 +28,7 @@ def test_every_bound_of_the_data_plane_is_in_a_row_or_bounds_no_buffer() -> None
         if not inside(source.name, *ROOMS):
             continue
         for node in source.tree.body:
-            targets = node.targets if isinstance(node, ast.Assign) else []
+            targets = [node.target] if isinstance(node, ast.AnnAssign) else getattr(node, "targets", [])
             for target in targets:
                 names = target.elts if isinstance(target, ast.Tuple) else [target]
                 found |= {

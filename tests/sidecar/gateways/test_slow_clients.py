@@ -17,7 +17,7 @@ SOCKET = (
     b"sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
 )
 HTTP1 = {
-    "RequestHeaders": (b"GET / HTTP/1.1\r\nHost: ", lambda conn: conn.reader.waiting),
+    "RequestHeaders": (b"GET / HTTP/1.1\r\nHost: ", lambda conn: conn.reader.waiting()),
     "Idle": (b"GET /seen HTTP/1.1\r\nhost: a\r\n\r\n", lambda conn: conn.written and not conn.streams),
     "RequestBody": (
         b"PUT /seen HTTP/1.1\r\nhost: a\r\ncontent-length: 2\r\n\r\n1",

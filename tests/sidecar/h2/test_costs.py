@@ -122,8 +122,9 @@ async def test_what_was_reset_at_once_costs_although_it_was_answered(
     """A flood waits for its turn between a call and its reset, in which the application may answer."""
     caller, app, _ = await plain.opened()
     conn = plain.conn
-    monkeypatch.setattr(type(conn), "come_back", lambda conn: None)
-    conn.turn = range(1)
+    later = conn.outbox.soon
+    monkeypatch.setattr(conn.outbox, "soon", lambda call: call == conn.go_on or later(call))
+    conn.turn = 1
     block = caller.block(GRPC)
     caller.send(frame(HEADERS, END_HEADERS | END_STREAM, 3, block) + frame(RST_STREAM, 0, 3, u32(8)))
     sid = (await app.asked(2))[1]

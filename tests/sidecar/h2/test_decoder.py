@@ -2,27 +2,22 @@
 
 import pytest
 
-from sidecar.h2.block import NO_TRACE, Block, Kind, NeverIndexed
-from sidecar.h2.decoder import BLOCK_PER_LIST_MAX, HEADER_LIST_BYTES_MAX, Decoder
+from sidecar.h2.block import Block, Kind, NeverIndexed
+from sidecar.h2.decoder import BLOCK_PER_LIST_MAX, BLOCKS_MAX, HEADS_MAX, Decoder
 from sidecar.h2.errors import ConnectionFault, ErrorCode, HeaderListTooLarge, StreamFault
-from sidecar.h2.memos import (
-    BEGINNINGS_MAX,
-    HEADS_MAX,
-    MEMO_BLOCK_BYTES_MAX,
-    MEMO_BYTES_MAX,
-    MEMO_ENTRIES_MAX,
-    SHAPES_MAX,
-)
+from sidecar.h2.placement import NAMES_MAX, WHOLE_PATH
+from sidecar.h2.settings import HEADER_LIST_BYTES_MAX
 from tests.support.hpack_peer import Field, How, Peer, Saying, integer, literal, string
 
 POST = b"\x83\x86\x44\x02/a\x41\x06orders"  # the second half inserts
 POST_FIELDS = ((b":method", b"POST"), (b":scheme", b"http"), (b":path", b"/a"), (b":authority", b"orders"))
 STABLE = b"\x83\x86\xbf\xbe"  # the same after POST
+PATHS = frozenset({WHOLE_PATH})
 
 
 @pytest.fixture
 def decoder() -> Decoder:
-    decoder = Decoder(requests=True)
+    decoder = Decoder(requests=True, promoted=PATHS)
     assert decoder.decode(POST).head.fields == POST_FIELDS
     return decoder
 
@@ -58,43 +53,49 @@ class TestMeaning:
         block = decoder.decode(STABLE + b"\x40" + string(b"traceparent") + string(b"00-1"))
         assert extras(block) == [(b"traceparent", b"00-1")]
 
-    def test_grpc_status_and_content_length_are_in_the_head(self) -> None:
+    def test_grpc_status_and_content_length_are_read(self) -> None:
         decoder = Decoder(requests=False)
         opening = decoder.decode(b"\x88" + literal(b"content-length", b"5") + literal(b"grpc-status", b"7"))
-        assert (opening.head.status, opening.head.content_length, opening.head.grpc_status) == (200, 5, 7)
+        assert (opening.head.status, opening.content_length(), opening.head.grpc_status) == (200, 5, 7)
         trailers = decoder.decode(literal(b"grpc-status", b"14") + literal(b"grpc-message", b"gone"), True)
         assert (trailers.head.kind, trailers.head.grpc_status) == (Kind.TRAILERS, 14)
-        assert extras(trailers) == [(b"grpc-message", b"gone")]
+        assert trailers.head.value(b"grpc-message") == b"gone"
 
     def test_position_decides_what_the_same_octets_mean(self) -> None:
         decoder = Decoder(requests=False)
         decoder.decode(b"\x88")
         with pytest.raises(StreamFault, match="not known"):
             decoder.decode(b"\x88", trailers=True)
-        assert decoder.trailer_memo == {}
+        assert decoder._trailers.blocks == {}
 
     def test_names_by_dynamic_index_go_on_in_full(self, decoder: Decoder) -> None:
         """The next hop has another table."""
         decoder.decode(STABLE + b"\x40" + string(b"x-a") + string(b"1"))
         block = decoder.decode(b"\x83\x86\xc0\xbf" + integer(62, 4, 0x10) + string(b"2", huffman=True))
-        assert block.extra.wire == b"\x10" + string(b"x-a") + string(b"2", huffman=True)
+        assert block.extra.wire == b"\x10" + string(b"x-a") + string(b"2")
 
     def test_fields_of_one_name_keep_their_order(self, decoder: Decoder) -> None:
         inserted = b"\x40" + string(b"x-a") + string(b"2")
         block = decoder.decode(STABLE + literal(b"x-b", b"0") + literal(b"x-a", b"1") + inserted)
-        assert block.head.fields == (*POST_FIELDS, (b"x-b", b"0"), (b"x-a", b"1"), (b"x-a", b"2"))
-        assert not block.extra
+        assert extras(block) == [(b"x-b", b"0"), (b"x-a", b"1"), (b"x-a", b"2")]
 
-    def test_fields_of_other_names_may_change_places(self, decoder: Decoder) -> None:
-        block = decoder.decode(STABLE + literal(b"x-b", b"0") + b"\x40" + string(b"x-a") + string(b"2"))
-        assert block.head.fields == (*POST_FIELDS, (b"x-a", b"2"))
-        assert extras(block) == [(b"x-b", b"0")]
+    @pytest.mark.parametrize(
+        "lengths", [(b"5", b"5"), (b"0", b"5"), (b"5", b"05"), (b"5", b"x"), (b"1" * 19,)]
+    )
+    def test_a_length_is_one_number_wherever_it_stands(self, decoder: Decoder, lengths) -> None:
+        with pytest.raises(StreamFault, match="not one number"):
+            decoder.decode(STABLE + b"".join(literal(b"content-length", it) for it in lengths))
+
+    def test_a_second_traceparent_voids_the_first(self, decoder: Decoder) -> None:
+        field = literal(b"traceparent", b"00-1", huffman=True)
+        said = [decoder.decode(STABLE + field * times).extra.traceparent for times in range(4)]
+        assert said == [None, b"00-1", b"", b""]
 
     def test_promoted_names_are_always_in_the_head(self, decoder: Decoder) -> None:
         octets = STABLE + literal(b"x-user", b"ann")
         assert extras(decoder.decode(octets)) == [(b"x-user", b"ann")]
-        decoder.promote(frozenset({b"x-user"}))
-        assert octets not in decoder.memo
+        decoder.promote(PATHS | frozenset({b"x-user"}))
+        assert octets not in decoder._headers.blocks
         assert decoder.decode(octets).head.fields == (*POST_FIELDS, (b"x-user", b"ann"))
         assert decoder.decode(STABLE + literal(b"x-user", b"bob")).head.value(b"x-user") == b"bob"
         decoder.promote(frozenset())
@@ -102,10 +103,10 @@ class TestMeaning:
 
     def test_promotion_reaches_names_in_the_dynamic_table(self, decoder: Decoder) -> None:
         decoder.decode(STABLE + b"\x40" + string(b"x-user") + string(b"ann"))
-        decoder.promote(frozenset({b"x-user"}))
+        decoder.promote(PATHS | frozenset({b"x-user"}))
         block = decoder.decode(b"\x83\x86\xc0\xbf" + integer(62, 4, 0) + string(b"bob"))
         assert block.head.value(b"x-user") == b"bob"
-        assert not block.extra
+        assert not block.extra.wire
 
     def test_an_empty_block_is_a_request_without_method(self) -> None:
         with pytest.raises(StreamFault, match=":method"):
@@ -120,7 +121,7 @@ class TestTraps:
         decoder.decode(STABLE)
         other = Decoder(requests=True)
         other.decode(POST.replace(b"orders", b"secret"))
-        assert STABLE not in other.memo
+        assert STABLE not in other._headers.blocks
         assert other.decode(STABLE).head.authority == b"secret"
 
     @pytest.mark.parametrize(
@@ -138,32 +139,32 @@ class TestTraps:
     ) -> None:
         decoder.decode(STABLE)
         decoder.decode(block)
-        assert decoder.memo == {}
-        assert block not in decoder.memo
+        assert decoder._headers.blocks == {}
+        assert block not in decoder._headers.blocks
 
     def test_trap_12_a_change_of_the_table_empties_the_memos(self, decoder: Decoder) -> None:
-        memo, trailer_memo = decoder.memo, decoder.trailer_memo
-        decoder.decode(STABLE + literal(b"x-a", b"1"))
-        decoder.decode(literal(b"x-t", b"1"), trailers=True)
+        memo, trailer_memo = decoder._headers.blocks, decoder._trailers.blocks
+        decoder.decode(STABLE)
+        decoder.decode(literal(b"grpc-status", b"0"), trailers=True)
         assert memo
         assert trailer_memo
         decoder.decode(b"\x83\x86\x44\x02/b\x41\x06orders")
-        assert decoder.memo is memo
-        assert decoder.trailer_memo is trailer_memo
+        assert decoder._headers.blocks is memo
+        assert decoder._trailers.blocks is trailer_memo
         assert memo == trailer_memo == {}
-        assert decoder.decode(STABLE + literal(b"x-a", b"1")).head.path == b"/b"
+        assert decoder.decode(STABLE).head.path == b"/b"
 
     def test_trap_12_a_malformed_block_still_updates_the_table(self, decoder: Decoder) -> None:
         bad = b"\x40" + string(b"Bad Name") + string(b"1") + b"\x40" + string(b"x-a") + string(b"2")
         with pytest.raises(StreamFault, match="Bad Name"):
             decoder.decode(STABLE + bad)
-        assert decoder.decode(b"\x83\x86\xc1\xc0\xbe").head.value(b"x-a") == b"2"
+        assert decoder.decode(b"\x83\x86\xc1\xc0\xbe").extra.value(b"x-a") == b"2"
 
     def test_trap_12_a_malformed_block_is_malformed_each_time(self, decoder: Decoder) -> None:
         for _ in range(3):
             with pytest.raises(StreamFault):
                 decoder.decode(STABLE + literal(b"x-a", b"1\r\n"))
-        assert decoder.memo == {}
+        assert decoder._headers.blocks == {}
 
     @pytest.mark.parametrize("warm", [False, True], ids=["first", "after a good one"])
     @pytest.mark.parametrize(
@@ -208,8 +209,8 @@ class TestTraps:
         for number in range(3):
             decoder.decode(STABLE + literal(b"x-a", b"%d" % number))
         inserted = b"\x40" + string(b"x-a") + string(b"3")
-        assert decoder.decode(STABLE + inserted).head.value(b"x-a") == b"3"
-        assert decoder.decode(b"\x83\x86\xc0\xbf\xbe").head.value(b"x-a") == b"3"
+        assert decoder.decode(STABLE + inserted).extra.value(b"x-a") == b"3"
+        assert decoder.decode(b"\x83\x86\xc0\xbf\xbe").extra.value(b"x-a") == b"3"
 
     def test_trap_12_a_beginning_is_known_without_what_followed_it(self, decoder: Decoder) -> None:
         te = literal(b"te", b"trailers")
@@ -223,7 +224,7 @@ class TestTraps:
         assert fault.value.code is ErrorCode.COMPRESSION_ERROR
 
     def test_trap_13_never_indexed_stays_never_indexed(self, decoder: Decoder) -> None:
-        decoder.promote(frozenset({b"x-key"}))
+        decoder.promote(PATHS | frozenset({b"x-key"}))
         for _ in range(2):
             plain = decoder.decode(STABLE + literal(b"x-key", b"1"))
             never = decoder.decode(STABLE + literal(b"x-key", b"1", never=True))
@@ -238,104 +239,6 @@ class TestTraps:
     def test_spaces_inside_a_value_are_fine(self, decoder: Decoder) -> None:
         for value in (b"identity, deflate", b"a\tb"):
             assert extras(decoder.decode(STABLE + literal(b"x-a", value))) == [(b"x-a", value)]
-
-
-class TestShapes:
-    """Values of a known length are compared, not walked: only what is surely right may pass that way."""
-
-    def known(self, decoder: Decoder) -> None:
-        for number in range(3):
-            decoder.decode(STABLE + literal(b"x-a", b"a b%d" % number) + literal(b"x-b", b"%d" % number))
-        assert decoder._header_section.shapes
-
-    def test_new_values_of_the_old_length(self, decoder: Decoder) -> None:
-        self.known(decoder)
-        block = decoder.decode(STABLE + literal(b"x-a", b"c d4") + literal(b"x-b", b"5"))
-        assert extras(block) == [(b"x-a", b"c d4"), (b"x-b", b"5")]
-        assert block.head is decoder.decode(STABLE).head
-
-    @pytest.mark.parametrize("before", [b"", literal(b"grpc-timeout", b"1S")])
-    def test_they_say_where_a_traceparent_ends(self, decoder: Decoder, before: bytes) -> None:
-        for number in range(5):
-            value = b"00-%032x-%016x-0%d" % (number + 1, number + 1, number % 2)
-            extra = decoder.decode(STABLE + before + literal(b"traceparent", value)).extra
-        assert extra.trace_at > 0 and extra.wire[: extra.trace_at + 1].endswith(value)
-        for _ in range(3):
-            extra = decoder.decode(STABLE + before + literal(b"traceparent", value[:-3])).extra
-        assert extra.trace_at == 0, "another version, perhaps"
-
-    def test_they_say_that_there_is_no_context(self, decoder: Decoder) -> None:
-        def last(name: bytes, value: bytes = b"%dS") -> int:
-            blocks = [STABLE + literal(name, value % number) for number in range(1, 6)]
-            return [decoder.decode(block).extra.trace_at for block in blocks][-1]
-
-        assert last(b"grpc-timeout") == NO_TRACE
-        assert last(b"b3", b"4bf92f3577%d") == 0, "as long as the deadline was, and a context perhaps"
-        assert last(b"x-b3-traceid") == 0
-
-    def test_the_beginning_may_be_any_known_one(self, decoder: Decoder) -> None:
-        self.known(decoder)
-        for octets in (STABLE, b"\x83\x87\xbf\xbe", STABLE, b"\x83\x87\xbf\xbe"):
-            block = decoder.decode(octets + literal(b"x-a", b"c d5") + literal(b"x-b", b"6"))
-            assert block.head.scheme == {0x86: b"http", 0x87: b"https"}[octets[1]]
-
-    @pytest.mark.parametrize(
-        "octets",
-        [
-            literal(b"x-a", b"a\nb0") + literal(b"x-b", b"0"),
-            literal(b"x-a", b"a b\r") + literal(b"x-b", b"0"),
-            literal(b"x-a", b"a b ") + literal(b"x-b", b"0"),
-            literal(b"x-a", b" a b") + literal(b"x-b", b"0"),
-            literal(b"x-a", b"a b0") + literal(b"x-b", b"\0"),
-            literal(b"x-a", b"a b0") + literal(b"x-b", b"\t"),
-            literal(b"x-A", b"a b0") + literal(b"x-b", b"0"),
-            literal(b"x-a", b"a b0") + literal(b"x:b", b"0"),
-            literal(b"x-a", b"a b0") + literal(b"te", b"00"),
-            literal(b":me", b"a b0") + literal(b"x-b", b"0"),
-        ],
-    )
-    def test_trap_13_bad_octets_of_the_old_length(self, decoder: Decoder, octets: bytes) -> None:
-        self.known(decoder)
-        with pytest.raises(StreamFault):
-            decoder.decode(STABLE + octets)
-
-    def test_another_split_of_the_same_length(self, decoder: Decoder) -> None:
-        self.known(decoder)
-        block = decoder.decode(STABLE + literal(b"x-a", b"a") + literal(b"x-b", b"0234"))
-        assert extras(block) == [(b"x-a", b"a"), (b"x-b", b"0234")]
-        never = decoder.decode(STABLE + literal(b"x-a", b"a b0", never=True) + literal(b"x-b", b"0"))
-        assert [field.never_indexed for field in never.extra] == [True, False]
-
-    def test_huffman_coded_values_are_always_decoded(self, decoder: Decoder) -> None:
-        for number in range(3):
-            decoder.decode(STABLE + literal(b"x-a", b"%d" % number, huffman=True))
-        with pytest.raises(ConnectionFault, match="padding"):
-            decoder.decode(STABLE + b"\0" + string(b"x-a", True) + b"\x81\x06")
-
-    def test_a_larger_head_leaves_less_room(self) -> None:
-        decoder = Decoder(requests=True, header_list_max=600)
-        decoder.decode(POST)
-        decoder.decode(b"\x83\x86\xbf\x41" + string(b"o" * 400))
-        large = b"\x83\x86\xc0\xbe"
-        for number in range(3):
-            decoder.decode(b"\x83\x86\xc0\xbf" + literal(b"x-a", b"1234%d" % number))
-        assert decoder.decode(large).head.size + 40 > 600
-        with pytest.raises(HeaderListTooLarge):
-            decoder.decode(large + literal(b"x-a", b"12345"))
-
-    def test_trap_12_a_change_of_the_table_empties_them(self, decoder: Decoder) -> None:
-        self.known(decoder)
-        decoder.decode(b"\x83\x86\x44\x02/b\x41\x06orders")
-        assert decoder._header_section.shapes == {}
-        assert decoder.decode(STABLE + literal(b"x-a", b"a b9") + literal(b"x-b", b"9")).head.path == b"/b"
-
-    def test_trap_11_promotion_empties_them(self, decoder: Decoder) -> None:
-        self.known(decoder)
-        decoder.promote(frozenset({b"x-b"}))
-        decoder.decode(STABLE)
-        for user in (b"1", b"2", b"3", b"2"):
-            block = decoder.decode(STABLE + literal(b"x-a", b"a b9") + literal(b"x-b", user))
-            assert block.head.value(b"x-b") == user
 
 
 class TestCompressionErrors:
@@ -387,10 +290,10 @@ class TestLimits:
                 decoder.decode(b"\x83\x86\xbf\xbe" + literal(b"x-b", b"2" * 60) + octets)
         with pytest.raises(HeaderListTooLarge):
             decoder.decode(STABLE + inserted + literal(b"x-b", b"2" * 60))
-        assert decoder.decode(b"\x83\x86\xc0\xbf\xbe").head.value(b"x-a") == b"1"
+        assert decoder.decode(b"\x83\x86\xc0\xbf\xbe").extra.value(b"x-a") == b"1"
 
     def test_the_bound_is_exact(self) -> None:
-        decoder = Decoder(requests=True)
+        decoder = Decoder(requests=True, promoted=PATHS)
         size = decoder.decode(POST).head.size
         for limit, warm in ((size + 36, False), (size + 36, True)):
             decoder = Decoder(requests=True, header_list_max=limit)
@@ -426,31 +329,18 @@ class TestLimits:
         assert fault.value.code is ErrorCode.ENHANCE_YOUR_CALM
 
     def test_a_flood_of_novel_blocks_leaves_the_memos_small(self, decoder: Decoder) -> None:
-        for number in range(3 * MEMO_ENTRIES_MAX):
+        for number in range(2 * NAMES_MAX):
             text = b"%d" % number
             decoder.decode(STABLE + literal(b"x-a", text) + literal(b"x-" + text, text))
             decoder.decode(b"\x83\x86\xbe\x04" + string(b"/" + text))
-        assert len(decoder.memo) <= MEMO_ENTRIES_MAX
-        section = decoder._header_section
-        assert len(section.beginnings) <= BEGINNINGS_MAX
-        assert len(section.shapes) <= SHAPES_MAX
-        assert len(section.heads) <= HEADS_MAX
-        assert len(decoder._reader.free_names) <= len(decoder._reader._names) <= MEMO_ENTRIES_MAX
+        assert 0 < len(decoder._headers.blocks) <= BLOCKS_MAX
+        assert 0 < len(decoder._headers.heads) <= HEADS_MAX
+        assert 0 < len(decoder._placement._by_raw) <= NAMES_MAX
 
-    @pytest.mark.parametrize("vary", ["value", "length", "path"])
-    def test_the_memo_is_bounded_in_octets(self, decoder: Decoder, vary: str) -> None:
-        for number in range(100):
-            large = literal(
-                b"x-a", b"%03d" % number + b"v" * (number if vary == "length" else 0) + b"v" * 3000
-            )
-            path = b"\x04" + string(b"/%d" % number) if vary == "path" else b"\xbf"
-            decoder.decode(b"\x83\x86" + path + b"\xbe" + large)
-            assert 0 < sum(map(len, decoder.memo)) <= MEMO_BYTES_MAX
-
-    def test_large_blocks_are_not_memoised(self, decoder: Decoder) -> None:
-        decoder.decode(STABLE + literal(b"x-a", b"v" * MEMO_BLOCK_BYTES_MAX))
-        decoder.decode(STABLE + literal(b"te", b"trailers") + literal(b"x-a", b"v" * MEMO_BLOCK_BYTES_MAX))
-        assert decoder.memo == {}
+    def test_large_heads_are_not_memoised(self, decoder: Decoder) -> None:
+        decoder.decode(STABLE + b"\x40" + string(b"accept") + string(b"v" * 3000))
+        large = decoder.decode(b"\x83\x86\xc0\xbf\xbe\xbe").head
+        assert decoder._headers.blocks == {} and large.fields not in decoder._headers.heads
 
 
 class TestAppendixC:
@@ -469,7 +359,7 @@ class TestAppendixC:
 
     @pytest.mark.parametrize("octets", [REQUESTS, REQUESTS_HUFFMAN], ids=["C.3", "C.4"])
     def test_requests(self, octets: tuple[str, str, str]) -> None:
-        decoder = Decoder(requests=True)
+        decoder = Decoder(requests=True, promoted=PATHS | {b"custom-key"})
         start = (
             (b":method", b"GET"),
             (b":scheme", b"http"),
@@ -505,14 +395,14 @@ class TestAppendixC:
 
     @pytest.mark.parametrize("octets", [RESPONSES, RESPONSES_HUFFMAN], ids=["C.5", "C.6"])
     def test_responses_with_eviction(self, octets: tuple[str, str, str]) -> None:
-        decoder = Decoder(requests=False)
+        decoder = Decoder(requests=False, promoted=frozenset({b"location"}))
         decoder.decode(integer(256, 5, 0x20) + b"\x88")
         first, second, third = [decoder.decode(bytes.fromhex(text)) for text in octets]
         assert first.head.status == 302
         assert first.head.value(b"location") == b"https://www.example.com"
         assert extras(first) == [(b"date", b"Mon, 21 Oct 2013 20:13:21 GMT")]
         assert second.head.status == 307
-        assert second.head.value(b"date") == b"Mon, 21 Oct 2013 20:13:21 GMT"
+        assert second.extra.value(b"date") == b"Mon, 21 Oct 2013 20:13:21 GMT"
         assert third.head.fields == (
             (b":status", b"200"),
             (b"cache-control", b"private"),

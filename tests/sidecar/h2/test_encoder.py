@@ -25,7 +25,7 @@ class Pair:
 
     def send(self, fields: tuple[Field, ...], extra: bytes = b"") -> bytes:
         """Checks that hpack reads `fields` and returns the block."""
-        block = self.encoder.encode(fields, Extra(extra))
+        block = self.encoder.encode(fields, Extra().with_wire(extra))
         read = [tuple(field) for field in self.decoder.decode(block, raw=True)]
         assert read[: len(fields)] == [tuple(field) for field in fields]
         return block
@@ -120,19 +120,11 @@ def test_extra_goes_on_as_octets(pair: Pair) -> None:
 
 
 def test_extra_can_be_taken_apart_and_put_together() -> None:
-    wire = (
-        literal(b"x-a", b"1", huffman=True) + literal(b"x-b", b"2", never=True) + b"\x0f\x2b" + string(b"me")
-    )
-    extra = Extra(wire)
-    assert list(extra) == [
-        Literal(b"x-a", string(b"1", True), False),
-        Literal(b"x-b", string(b"2"), True),
-        Literal(b"user-agent", string(b"me"), False),
-    ]
-    assert list(Extra.of(extra)) == list(extra)
-    assert Extra.of(field for field in extra if field.name == b"x-b").wire == literal(
-        b"x-b", b"2", never=True
-    )
+    secret = literal(b"x-b", b"2" * 200, never=True)
+    extra = Extra().with_wire(literal(b"x-a", b"1") + secret)
+    assert list(extra) == [Literal(b"x-a", string(b"1"), False), Literal(b"x-b", string(b"2" * 200), True)]
+    assert extra.with_literals(extra).wire == extra.wire
+    assert extra.without(b"x-a".__eq__).wire == secret
 
 
 def test_a_smaller_table_is_announced_and_obeyed(pair: Pair) -> None:

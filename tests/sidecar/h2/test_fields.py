@@ -4,7 +4,8 @@ import pytest
 
 from sidecar.h2.block import Head, Kind, NeverIndexed
 from sidecar.h2.errors import ErrorCode, StreamFault
-from sidecar.h2.fields import is_name, is_value, request_head, response_head, size_of, trailers_head
+from sidecar.h2.fields import is_name, request_head, response_head, size_of, trailers_head
+from sidecar.h2.octets import is_value
 
 POST = (
     (b":method", b"POST"),

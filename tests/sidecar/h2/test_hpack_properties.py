@@ -12,7 +12,7 @@ from sidecar.h2.block import Block, NeverIndexed
 from sidecar.h2.decoder import Decoder
 from sidecar.h2.encoder import Encoder
 from sidecar.h2.errors import ConnectionFault, ErrorCode, StreamFault
-from sidecar.h2.reader import Reader
+from sidecar.policy.header_edits import rewritten
 from tests.support.hpack_peer import Field, How, Peer, Saying, literal
 
 POST = ((b":method", b"POST"), (b":scheme", b"http"))
@@ -68,7 +68,10 @@ CONVERSATIONS = st.lists(requests(), min_size=1, max_size=4).flatmap(
 
 
 def flat(block: Block) -> list[Field]:
-    return [*block.head.fields, *((literal.name, literal.value()) for literal in block.extra)]
+    return [
+        *rewritten(block.head.fields, block.path()),
+        *((literal.name, literal.value()) for literal in block.extra),
+    ]
 
 
 def never_indexed(block: Block) -> set[Field]:
@@ -103,28 +106,27 @@ def test_any_stream_decodes_as_hpack_decodes_it(conversation: list[Step]) -> Non
     decoder = Decoder(requests=True, promoted=PROMOTED)
     said = [step for step in conversation if not isinstance(step, int)]
     for step, octets in zip(said, blocks_of(conversation), strict=True):
-        block = decoder.memo.get(octets) or decoder.decode(octets)
+        block = decoder.decode(octets)
         fields = flat(block)
         read = oracle.decode(octets, raw=True)
         assert by_name(fields) == by_name([(field[0], field[1]) for field in read])
         assert [(field[0], field[1]) for field in fields[:4]] == [saying.field for saying in step[:4]]
-        assert block.head.path == step[2].field[1]
+        assert block.path() == step[2].field[1]
         assert all(field.name not in PROMOTED for field in block.extra)
         expected = {tuple(field) for field in read if isinstance(field, hpack.NeverIndexedHeaderTuple)}
         assert expected <= never_indexed(block)
-        assert table_of(decoder._reader) == list(oracle.header_table.dynamic_entries)
+        assert table_of(decoder) == list(oracle.header_table.dynamic_entries)
 
 
 @given(CONVERSATIONS)
 def test_memo_on_is_memo_off(conversation: list[Step]) -> None:
     warm, cold = (Decoder(requests=True, promoted=PROMOTED) for _ in range(2))
     for octets in blocks_of(conversation):
-        fast = warm.memo.get(octets) or warm.decode(octets)
+        fast = warm.decode(octets)
         cold.promote(PROMOTED)  # which forgets everything
         full = cold.decode(octets)
         assert fast.head.fields == full.head.fields
         assert fast.extra.wire == full.extra.wire
-        assert warm.decode(octets).head is fast.head if octets in warm.memo else True
 
 
 @given(CONVERSATIONS, st.lists(st.sampled_from([0, 60, 300, 4096]), max_size=3))
@@ -136,7 +138,7 @@ def test_what_we_pass_on_is_what_hpack_reads(conversation: list[Step], sizes: li
         if number < len(sizes):
             far.max_allowed_table_size = sizes[number]
             encoder.set_table_size(sizes[number])
-        block = decoder.memo.get(octets) or decoder.decode(octets)
+        block = decoder.decode(octets)
         read = far.decode(encoder.encode(block.head.fields, block.extra), raw=True)
         assert [(field[0], field[1]) for field in read] == [(field[0], field[1]) for field in flat(block)]
         marked = {tuple(field) for field in read if isinstance(field, hpack.NeverIndexedHeaderTuple)}
@@ -152,7 +154,7 @@ def test_any_octets_end_in_a_fault_or_in_what_hpack_reads(blocks: list[bytes]) -
     oracle.max_allowed_table_size = 4096
     for octets in blocks:
         try:
-            fields = flat(decoder.trailer_memo.get(octets) or decoder.decode(octets, trailers=True))
+            fields = flat(decoder.decode(octets, trailers=True))
         except StreamFault:
             oracle.decode(octets, raw=True)
         except ConnectionFault as fault:
@@ -162,7 +164,7 @@ def test_any_octets_end_in_a_fault_or_in_what_hpack_reads(blocks: list[bytes]) -
             assert by_name(fields) == by_name(
                 [(field[0], field[1]) for field in oracle.decode(octets, raw=True)]
             )
-        assert table_of(decoder._reader) == list(oracle.header_table.dynamic_entries)
+        assert table_of(decoder) == list(oracle.header_table.dynamic_entries)
 
 
 ENDINGS = st.lists(
@@ -179,10 +181,10 @@ FLIPS = st.none() | st.none() | st.none() | st.tuples(st.integers(0, 99), st.int
 
 
 @given(st.lists(st.tuples(BEGINNINGS, ENDINGS, FLIPS), max_size=25))
-def test_shapes_and_beginnings_admit_what_the_full_path_admits(
+def test_a_warm_decoder_admits_what_a_cold_one_admits(
     blocks: list[tuple[bytes, list[tuple[bytes, bytes, str]], tuple[int, int] | None]],
 ) -> None:
-    """Valid, invalid and damaged blocks of the same few lengths, on which the memos of parts thrive."""
+    """Valid, invalid and damaged blocks."""
     warm, cold = (Decoder(requests=True, promoted=PROMOTED) for _ in range(2))
     opening = Peer().say([Saying(field) for field in (*POST, (b":path", b"/a"), (b":authority", b"orders"))])
     assert warm.decode(opening).head.fields == cold.decode(opening).head.fields
@@ -198,16 +200,16 @@ def test_shapes_and_beginnings_admit_what_the_full_path_admits(
         assert found == expected
         if expected is ErrorCode.COMPRESSION_ERROR:
             return
-        assert table_of(warm._reader) == table_of(cold._reader)
+        assert table_of(warm) == table_of(cold)
 
 
 def outcome(decoder: Decoder, octets: bytes) -> object:
     try:
-        block = decoder.memo.get(octets) or decoder.decode(octets)
+        block = decoder.decode(octets)
     except (StreamFault, ConnectionFault) as fault:
         return fault.code
     return block.head.fields, block.extra.wire
 
 
-def table_of(reader: Reader) -> list[Field]:
-    return [entry.field for entry in reader._table.entries[62:]]
+def table_of(decoder: Decoder) -> list[Field]:
+    return [entry.field for entry in decoder._table.entries[62:]]

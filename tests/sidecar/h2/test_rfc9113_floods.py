@@ -80,7 +80,7 @@ async def test_novel_blocks_do_not_fill_the_memo(plain: Plain) -> None:
         if number % 100 == 99:
             await caller.pinged()
     conn = next(iter(_downstreams(plain)))
-    assert sum(map(len, conn.memo)) < 512 * 1024
+    assert len(conn.decoder._headers.blocks) <= 64 and len(conn.decoder._headers.heads) == 1
     assert not conn.streams
 
 

@@ -23,9 +23,9 @@ def test_turns_are_shorter_where_frames_are_dear() -> None:
     now, turn_s = 0.0, Connected.turn_s
     conn = Connected(Outbox(lambda: now, lambda later: None), Decoder(requests=True), Encoder())
     for seconds_a_frame, frames in ((turn_s, TURN_MIN), (turn_s / 10.5, 10), (turn_s / 1e6, TURN_MAX)):
-        now = conn.outbox.now + seconds_a_frame * len(conn.turn)
-        conn.wait_for_turn(len(conn.turn) - 1)
-        assert len(conn.turn) == frames
+        now = conn.outbox.now + seconds_a_frame * conn.turn
+        conn.wait_for_turn(conn.turn)
+        assert conn.turn == frames
         conn.waits, conn.outbox.now = False, now
 
 
@@ -74,7 +74,7 @@ def test_who_waits_newly_goes_before_those_who_always_do() -> None:
         conn.out.clear()
         conn.window = frames * JOIN_BYTES
         pump_blocked(conn)
-        return [int.from_bytes(written[5:9], "big") for written in conn.out]
+        return [int.from_bytes(written[5:9], "big") for written in conn.out[::2]]
 
     conn.window = 0
     waits(1, 5)
@@ -118,12 +118,12 @@ def test_a_full_read_ends_a_turn_and_something_dear_does() -> None:
     assert conn.waits
     conn.waits, now = False, 0.0
     conn.outbox.now = now
-    conn.turn, conn.steps = range(TURN_MAX), iter(range(TURN_MAX))
+    conn.turn_ends = TURN_MAX
     conn.end_long_turn()
-    assert next(conn.steps) == 0
+    assert conn.turn_ends == TURN_MAX
     now = 2 * conn.turn_s
     conn.end_long_turn()
-    assert list(conn.steps) == []
+    assert conn.turn_ends == 0
 
 
 async def test_after_turns_a_connection_is_read_on(plain: Plain) -> None:

@@ -1,7 +1,5 @@
 """Windows grow for streams that drain, within the buffer budget. The clock and the link are simulated."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from sidecar.h2 import probes, windows
@@ -27,7 +25,7 @@ class Link(Connection):
 
     def stream(self):
         stream = Stream(self, 1, 0)
-        stream.peer = SimpleNamespace(parked_bytes=0)
+        stream.peer = Stream(self, 3, 0)
         return stream
 
     def carry(self, streams, bytes_per_s, seconds):

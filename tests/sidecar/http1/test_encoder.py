@@ -3,6 +3,8 @@
 import pytest
 
 from sidecar.h2.block import Extra, Literal
+from sidecar.h2.names import ALWAYS_IN_HEAD
+from sidecar.h2.placement import placement_of
 from sidecar.h2.primitives import encode_raw
 from sidecar.http1 import declined_upgrade, websocket
 from sidecar.http1.encoder import (
@@ -20,7 +22,7 @@ POST = ((b":method", b"POST"), *GET[1:])
 
 
 def _extra(*fields: tuple[bytes, bytes]) -> Extra:
-    return Extra.of(Literal(name, encode_raw(value), False) for name, value in fields)
+    return Extra().with_literals(Literal(name, encode_raw(value), False) for name, value in fields)
 
 
 def test_requests_say_how_their_body_is_framed() -> None:
@@ -39,10 +41,9 @@ def test_requests_say_how_their_body_is_framed() -> None:
 def test_trap_13_cookie_crumbs_are_joined() -> None:
     """RFC 9113 section 8.2.3, wherever the crumbs lie."""
     encoder = RequestEncoder()
-    fields = (*GET, (b"cookie", b"a=1"), (b"x-a", b"b"), (b"cookie", b"b=2"))
-    made = encoder.encode(fields, _extra((b"cookie", b"c=3"), (b"traceparent", b"00-1")))
-    assert made.count(b"cookie") == 1
-    assert made.endswith(b"x-a: b\r\ntraceparent: 00-1\r\ncookie: a=1; b=2; c=3\r\n")
+    crumbs = (b"cookie", b"a=1"), (b"x-a", b"b"), (b"cookie", b"b=2")
+    for made in encoder.encode((*GET, *crumbs)), encoder.encode(GET, _extra(*crumbs)):
+        assert made.endswith(b"orders\r\nx-a: b\r\ncookie: a=1; b=2\r\n")
 
 
 def test_te_is_named_by_connection() -> None:
@@ -89,7 +90,7 @@ def test_the_memo_is_by_identity_and_bounded() -> None:
     lists = [((b":status", b"200"), (b"x", b"%d" % number)) for number in range(1000)]
     for fields in lists:
         assert encoder.encode(fields).endswith(fields[1][1] + b"\r\n")
-        assert encoder.memo[id(fields)] is encoder.encode(fields)
+        assert encoder.memo[id(fields)].fields is fields
     assert len(encoder.memo) <= 128
 
 
@@ -99,7 +100,7 @@ def test_chunks() -> None:
     assert last_chunk(ResponseEncoder().encode(((b"x-sum", b"5"),))) == b"0\r\nx-sum: 5\r\n\r\n"
 
 
-@pytest.mark.parametrize("size", [1, 54, 55, 56, 200])
+@pytest.mark.parametrize("size", [1, 126, 127, 200])
 @pytest.mark.parametrize(
     "name",
     [
@@ -108,11 +109,14 @@ def test_chunks() -> None:
     ],
 )
 def test_a_varying_field_is_written_as_if_it_stood_in_the_head(name: bytes, size: int) -> None:
-    request = ((b":method", b"POST"), (b":path", b"/"), (b":authority", b"a"), (b"cookie", b"a=1"))
+    request = ((b":method", b"POST"), (b":path", b"/"), (b":authority", b"a"))
+    if name in ALWAYS_IN_HEAD:
+        assert not placement_of(frozenset()).name(name).is_beside(b"1" * size)
+        return
     for kind, fields in (RequestEncoder, request), (ResponseEncoder, ((b":status", b"200"),)):
         encoder = kind()
         for value in b"1" * size, b"2" * size:
             made = encoder.encode(fields, _extra((name, value)))
             whole = kind().encode((*fields, (name, value)))
-            assert sorted(made.split(b"\r\n")) == sorted(whole.split(b"\r\n"))
-            assert encoder.marks == whole[0]
+            assert made[1:] == whole[1:]
+            assert encoder.marks == made[0] == whole[0] | (HAS_DATE if name == b"date" else 0)

@@ -62,8 +62,8 @@ def _read(data: bytes, step: int) -> tuple[Message, bytes, Reader]:
 @pytest.mark.parametrize("name", IRREGULAR)
 def test_an_irregular_response_is_read_to_its_end(name: str, step: int) -> None:
     message, body, reader = _read(IRREGULAR[name], step)
-    assert (message.head.status, message.head.value(b"a"), body) == (200, b"b c", b"hello")
-    assert not reader.waiting
+    assert (message.head.status, message.extra.value(b"a"), body) == (200, b"b c", b"hello")
+    assert not reader.waiting()
     assert message.keep_alive is (name != "chunks in HTTP/1.0")
 
 
@@ -71,7 +71,7 @@ def test_an_irregular_response_is_read_to_its_end(name: str, step: int) -> None:
 def test_a_head_ends_at_its_first_empty_line(distance: int) -> None:
     body = b"a" * distance + b"B: c\r\n\r\n"
     message, read, _ = _read(b"HTTP/1.1 200 OK\nContent-Length: %d\n\n%b" % (len(body), body), 100_000)
-    assert read == body and message.head.value(b"b") is None
+    assert read == body and message.extra.value(b"b") is None
 
 
 def test_trailers_keep_the_fields_that_may_stand_there() -> None:

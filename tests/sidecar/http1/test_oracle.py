@@ -36,7 +36,7 @@ def _ours(data: bytes) -> Read | None:
     trailers = decoder.decode(reader.trailers, trailers=True) if reader.trailers else None
     return (
         message.method,
-        message.head.path,
+        message.path(),
         _plain([*message.head.fields, *((x.name, x.value()) for x in message.extra)]),
         body,
         _plain([*trailers.head.fields, *((x.name, x.value()) for x in trailers.extra)]) if trailers else [],

@@ -29,7 +29,7 @@ def _requests(data: bytes, step: int) -> list[tuple[Message, bytes, bytes]]:
             if ended:
                 found.append((message, body, reader.trailers))
                 message = None
-    assert message is None and not reader.waiting
+    assert message is None and not reader.waiting()
     return found
 
 
@@ -47,11 +47,16 @@ PIPELINE = (
 def test_a_pipeline_however_it_is_cut(step: int) -> None:
     first, second, third, fourth = _requests(PIPELINE, step)
     head = first[0].head
-    assert (head.method, head.path, head.authority, head.scheme) == (b"GET", b"/1?q=a", b"Orders:80", b"http")
+    assert (head.method, first[0].path(), head.authority, head.scheme) == (
+        b"GET",
+        b"/1?q=a",
+        b"Orders:80",
+        b"http",
+    )
     assert [literal.name for literal in first[0].extra] == [b"cookie", b"traceparent"]
     assert head.value(b"x-hop") is None and head.value(b"connection") is None
     assert second[1] == third[1] == b"hello world"
-    assert second[0].head.content_length == 11 and third[0].head.content_length == -1
+    assert second[0].content_length() == 11 and third[0].content_length() == -1
     assert third[2] == b"X-Sum: 5\r\n\r\n" and third[0].head.value(b"te") == b"trailers"
     assert (fourth[0].head.authority, fourth[0].head.path) == (b"a:1", b"/4")
     assert [m[0].keep_alive for m in (first, second, third, fourth)] == [True, True, True, False]
@@ -92,8 +97,8 @@ def test_upgrades_become_extended_connect() -> None:
     assert message.upgrade == message.head.protocol == b"websocket"
     assert dict(message.head.fields)[b":method"] == b"CONNECT"
     assert message.head.method == b"GET"  # as rules read it
-    assert message.head.value(b"sec-websocket-version") == b"13"
-    assert message.head.value(b"sec-websocket-key") == b"dGhlIHNhbXBsZSBub25jZQ=="
+    assert message.extra.value(b"sec-websocket-version") == b"13"
+    assert message.extra.value(b"sec-websocket-key") == b"dGhlIHNhbXBsZSBub25jZQ=="
 
 
 @pytest.mark.parametrize(
@@ -140,9 +145,12 @@ def test_responses() -> None:
     _, body, ended = _response(b"HTTP/1.0 200 OK\r\n\r\nto the end")
     assert (body, ended) == (b"to the end", False)
     message, body, ended = _response(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n", bodiless=True)
-    assert (message.head.content_length, body, ended) == (5, b"", True)
-    message, *_ = _response(b"HTTP/1.1 204 No Content\r\nContent-Length: 0\r\n\r\n", bodiless=True)
-    assert message.head.content_length == -1
+    assert (message.content_length(), body, ended) == (5, b"", True)
+    for length in (0, 7):
+        message, *_ = _response(
+            b"HTTP/1.1 204 No Content\r\nContent-Length: %d\r\n\r\n" % length, bodiless=True
+        )
+        assert message.content_length() == -1 and not message.extra.wire
     message, *_ = _response(
         b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n\r\n"
     )
@@ -172,7 +180,8 @@ def test_only_their_size_limits_fields_and_trailers() -> None:
     )
     trailers = b"A: %b\r\n\r\n" % (b"a" * 40_000)
     ((message, _, read),) = _requests(head + fields + b"\r\n0\r\n" + trailers, 1000)
-    assert message.head.value(b"x-499") == b"1" and read == trailers
+    assert message.extra.value(b"x-499") == b"1" and read == trailers
+    assert message.extra.value(b"x-49") is None
 
 
 @pytest.mark.parametrize(

@@ -43,10 +43,17 @@ def test_an_answer_is_edited_also_beside_its_head() -> None:
     beside = [Literal(name, encode_raw(b"v"), True) for name in (b"date", b"b")]
     editor = editor_of(HeaderEdits(set=(("b", "2"),), remove=("a",)))
     assert editor is not None
-    edited = editor.block(Block(head, Extra.of(beside)))
+    edited = editor.block(Block(head, Extra().with_literals(beside)))
     assert edited.head.fields == ((b":status", b"200"), (b"b", b"2"))
     assert (edited.head.status, edited.head.content_length) == (200, 7)
     assert [literal.name for literal in edited.extra] == [b"date"]
+
+
+def test_an_added_value_follows_those_beside_the_head() -> None:
+    beside = Extra().with_literals([Literal(b"link", encode_raw(b"1"), False)])
+    block = Block(Head(Kind.RESPONSE, ((b":status", b"200"),)), beside)
+    edited = editor_of(HeaderEdits(add=(("link", "2"),))).block(block)
+    assert edited.head.value(b"link") == b"1, 2" and not edited.extra.wire
 
 
 def test_a_path_is_rewritten_in_its_place() -> None:

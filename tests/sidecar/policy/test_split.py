@@ -9,7 +9,7 @@ import pytest
 from sidecar.config.traffic import HashInput, HashKind
 from sidecar.h2.block import NO_EXTRA, Block, Extra, Head, Kind, Literal
 from sidecar.h2.primitives import encode_raw
-from sidecar.policy.hashing import NOT_HASHED, hash64, hash_of, header_names, share_of
+from sidecar.policy.hashing import NOT_HASHED, hash64, hash_of, hashed_by, share_of
 from sidecar.policy.split import SplitWeights
 
 DRAWS = 100_000
@@ -22,7 +22,7 @@ def block(
     head = Head(Kind.REQUEST, fields)
     head.path = path
     literals = [Literal(name, encode_raw(value), False) for name, value in beside]
-    return Block(head, Extra.of(literals) if literals else NO_EXTRA)
+    return Block(head, Extra().with_literals(literals) if literals else NO_EXTRA)
 
 
 @pytest.mark.parametrize(
@@ -93,4 +93,4 @@ def test_the_salt_keeps_a_split_and_the_choice_behind_it_apart() -> None:
 
 
 def test_names_that_a_hash_reads() -> None:
-    assert header_names([(HEADER, COOKIE), (QUERY, SOURCE)]) == {b"x-user", b"cookie"}
+    assert hashed_by([(HEADER, COOKIE), (QUERY, SOURCE)]) == {b"x-user", b"cookie", b":path"}

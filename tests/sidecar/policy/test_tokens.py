@@ -160,7 +160,7 @@ def test_where_tokens_stand() -> None:
         TokenLocation(TokenSource.COOKIE, "c"),
     )
     verifier = verifier_of(provider(locations=places))
-    assert verifier.reads == {b"authorization", b"x-token", b"cookie"}
+    assert verifier.reads == {b"authorization", b"x-token", b"cookie", b":path"}
     for request, place in (
         (head(("authorization", f"bearer {said}")), places[0]),
         (head(("x-token", said), ("authorization", "Basic abc")), places[1]),

@@ -9,14 +9,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.h2.block import Literal
+from sidecar.h2.decoder import Decoder
 from sidecar.h2.primitives import encode_integer, encode_raw
 from sidecar.policy.trace_context import (
-    NAME_ON_WIRE,
     NAMES,
     Context,
     PropagationFormat,
     is_unsampled,
-    may_hold_another,
     read,
     rewritten,
     state_of,
@@ -197,7 +196,7 @@ def test_the_quick_check_passes_only_what_is_valid_and_unsampled(at, octet, ids)
     came = literals(traceparent=value[:at] + octet + value[at + 1 :])
     context = read(came)
     is_usual = context is not None and not context.sampled and came[0].value().startswith(b"00")
-    assert bool(is_unsampled(came[0].wire(), 1)) == is_usual
+    assert bool(is_unsampled(came[0].value())) == is_usual
 
 
 def test_what_is_no_context_survives_a_new_start() -> None:
@@ -232,16 +231,15 @@ def test_no_context_is_overlooked(
     around: list[tuple[bytes, bytes, bool]],
     at: random.Random,
 ) -> None:
-    """The hints that spare a walk never say no where there is one."""
     fields = [on_wire(*field) for field in around]
     fields.insert(at.randint(0, len(fields)), on_wire(name, value, huffman))
     wire = b"".join(fields)
-    assert NAME_ON_WIRE in wire or may_hold_another(wire)
+    assert Decoder(requests=True).decode(b"\x83\x86\x84" + wire).extra.is_traced
 
 
 def test_usual_fields_are_not_walked() -> None:
     wire = on_wire(b"grpc-timeout", b"100m", False) + on_wire(b"x-request-id", b"b3a1-77", False)
-    assert NAME_ON_WIRE not in wire and not may_hold_another(wire)
+    assert not Decoder(requests=True).decode(b"\x83\x86\x84" + wire).extra.is_traced
 
 
 @pytest.mark.parametrize(

@@ -1,10 +1,11 @@
 """Callers that ask for much: apart from the others, and what it costs before they have read any of it."""
 
+import asyncio
+
 import pytest
 
 from sidecar.h2.control import second_passed
 from sidecar.h2.settings import INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES
-from sidecar.h2.stream import Stream
 from sidecar.proxy import downstream, pool
 from sidecar.proxy.downstream import GROWN_FIRST, GROWTH_PER_TURN, OVERFLOW_RESETS, SHARED_STREAMS
 from sidecar.proxy.overflow import APP_FIRST_WINDOW_BYTES, FIRST_WINDOW_BYTES, UNREAD_BYTES
@@ -167,15 +168,16 @@ async def test_what_a_caller_leaves_is_ended_some_at_a_time(
     plain: Plain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(downstream, "LOST_PER_TURN", 2)
-    ended: list[int] = []
-    lose = downstream.Downstream._lose
+    left: list[int] = []
+    loop = asyncio.get_running_loop()
+    call_later = loop.call_later
 
-    def watched(conn: downstream.Downstream, streams: list[Stream]) -> None:
-        before = len(conn.streams)
-        lose(conn, streams)
-        ended.append(before - len(conn.streams))
+    def watched(seconds, call, *arguments, **more):
+        if getattr(call, "__name__", "") == "_lose":
+            left.append(len(call.__self__.streams))
+        return call_later(seconds, call, *arguments, **more)
 
-    monkeypatch.setattr(downstream.Downstream, "_lose", watched)
+    monkeypatch.setattr(loop, "call_later", watched)
     caller = await plain.caller()
     for number in range(9):
         caller.headers(2 * number + 1, end=True)
@@ -183,5 +185,5 @@ async def test_what_a_caller_leaves_is_ended_some_at_a_time(
     sids = await app.asked(9)
     caller.close()
     await until(lambda: all(app.heard(sid).reset is not None for sid in sids), "all are ended")
-    assert ended == [2, 2, 2, 2, 1]
+    assert left == [7, 5, 3, 1]
     assert next(iter(plain.engine.app.endpoints.values())).active == 0

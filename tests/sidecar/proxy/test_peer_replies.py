@@ -1,20 +1,18 @@
 """A local reply counts on the edge where it happened, and on no other."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from sidecar.h2.block import NO_EXTRA, Block
+from sidecar.h2.block import NO_EXTRA, Block, Head, Kind
 from sidecar.h2.fields import response_head
 from sidecar.policy.local_replies import LOCAL_REPLIES
-from sidecar.proxy.exchange import _ending
+from sidecar.proxy.exchange import Exchange, Plan, _ending
 from sidecar.proxy.peer_replies import attribute
 from sidecar.telemetry.stats import Direction, Telemetry
 
 
 def exchange(direction, grpc):
-    plan = SimpleNamespace(grpc=grpc, series=Telemetry().series(direction, "web", "orders"))
-    return SimpleNamespace(plan=plan, reason="", answered=False)
+    plan = Plan((), None, Telemetry().series(direction, "web", "orders"), grpc, False)
+    return Exchange(None, 1, 0, plan, Block(Head(Kind.REQUEST, ()), NO_EXTRA), 0.0)
 
 
 @pytest.mark.parametrize("grpc", [False, True])

@@ -1,6 +1,7 @@
 """Counters of workers in their supervisor: the sum of all, whatever becomes of one."""
 
 import json
+from inspect import isdatadescriptor
 
 from sidecar.telemetry.counters import TCP_BYTES
 from sidecar.telemetry.prometheus import Exposition
@@ -53,7 +54,7 @@ def test_the_sum_of_two_workers_is_what_one_would_have_counted() -> None:
 
 
 def slots(series: Series) -> dict[str, object]:
-    return {slot: getattr(series, slot) for slot in Series.__slots__}
+    return {slot: getattr(series, slot) for slot, it in vars(Series).items() if isdatadescriptor(it)}
 
 
 def test_every_field_of_a_series_is_told_and_told_once() -> None:

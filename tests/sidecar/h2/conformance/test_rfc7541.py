@@ -171,9 +171,9 @@ def test_representations() -> None:
         (b"\x10\x82\x94\xe7\x01x", (b"foo", b"x"), False),
         (b"\x7a\x01u", (b"user-agent", b"u"), True),
     ):
-        size = len(decoder._reader._table.entries)
+        size = len(decoder._table.entries)
         assert fields(decoder.decode(HEAD + octets))[4:] == [expected]
-        assert (len(decoder._reader._table.entries) > size) is inserted
+        assert (len(decoder._table.entries) > size) is inserted
 
 
 async def test_never_indexed_all_the_way(link: Link) -> None:

@@ -1,0 +1,34 @@
+"""Loops over single octets. The compiled form takes them from `octets.pyx`, which must give the same."""
+
+from struct import Struct
+
+from . import huffman
+
+_NOT_CONTROL = bytes(octet == 0x09 or (octet >= 0x20 and octet != 0x7F) for octet in range(256))
+
+pack_header = Struct(">xHBBI").pack  # of a frame below 64 KiB: length, type, flags, stream
+unpack_header = Struct(">BHBBI").unpack_from  # the length comes as its high 8 and its low 16 bits
+decode_huffman = huffman.decode
+identity = id
+
+
+def part(data: bytes, start: int, stop: int) -> bytes:
+    """A slice that must lie within `data`. Raises IndexError."""
+    if not 0 <= start <= stop <= len(data):
+        raise IndexError("a slice is out of range")
+    return data[start:stop]
+
+
+def is_value(value: bytes) -> bool:
+    """Whether `value` may stand in a field (RFC 9113 section 8.2.1). This is as strict as nghttp2."""
+    return not value or (value[0] > 0x20 and value[-1] > 0x20 and 0 not in value.translate(_NOT_CONTROL))
+
+
+def common_length(text: bytes, other: bytes) -> int:
+    """With how many octets both begin."""
+    if text.startswith(other):
+        return len(other)
+    for at, octet in enumerate(text):
+        if octet != other[at]:
+            return at
+    return len(text)

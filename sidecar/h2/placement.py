@@ -1,0 +1,104 @@
+# Hot path: bench/hpack.py
+"""Which parts of a message stand in its head, and which beside it.
+
+Decisions hang on the head, so it holds all that rules read and nothing else that varies. Rules say what they
+read as a set, `reads`. It holds names of fields, WHOLE_PATH, and results of `path_beginning`.
+"""
+
+import re
+from bisect import bisect_left
+from functools import lru_cache
+
+from . import names
+from .block import BESIDE, CONTENT_TYPE, IN_HEAD, LENGTH, PATH, PSEUDO, role_beside
+from .fields import CONTENT_LENGTH_DIGITS_MAX, is_name
+from .octets import common_length, is_value
+from .primitives import decode_string, encode_raw
+
+WHOLE_PATH = b":path"
+_BEGINNING = b":path "
+NAMES_MAX = 512  # a memo of names is emptied when it is full
+NAME_BYTES_MAX = 64
+
+# A valid path with only one reading: no escape, backslash or parameter, and no empty or dot segment.
+_is_plain_path = re.compile(rb'(?:/(?![/.])[!"$&-.0-:<->@-\[\]-~]*)+(?:\?[!"$-~\x80-\xff]*)?').fullmatch
+
+
+def path_beginning(text: str) -> bytes:
+    """For a rule that reads a path while it agrees with `text`, in any case, and one octet more."""
+    return _BEGINNING + text.lower().encode()
+
+
+class Name:
+    """The name of a field, and its role from `block`."""
+
+    __slots__ = ("never_indexed", "role", "text", "wire")
+
+    def __init__(self, text: bytes, role: int) -> None:
+        self.text = text
+        self.role = role
+        self.never_indexed: bytes = b"\x10" + encode_raw(text)  # both begin a literal for the next hop
+        self.wire: bytes = self.never_indexed if names.is_sensitive(text) else b"\0" + encode_raw(text)
+
+    def is_beside(self, value: bytes) -> bool:
+        """An invalid value stays in the head, whose validation refuses it."""
+        if self.role == LENGTH:
+            return len(value) <= CONTENT_LENGTH_DIGITS_MAX and value.isdigit() and not value.startswith(b"0")
+        return self.role >= BESIDE and is_value(value)
+
+
+class Placement:
+    """All connections with the same `reads` share one. It keeps nothing of a message but names."""
+
+    __slots__ = ("_by_raw", "_by_spelling", "_cuts_paths", "_reads", "_texts")
+
+    def __init__(self, reads: frozenset[bytes]) -> None:
+        self._reads = reads
+        self._cuts_paths: bool = WHOLE_PATH not in reads
+        texts = {it.removeprefix(_BEGINNING) for it in reads if it.startswith(_BEGINNING)}
+        self._texts: list[bytes] = sorted({b"", *texts})
+        self._by_raw: dict[bytes, Name] = {}
+        self._by_spelling: dict[bytes, Name] = {}
+
+    def name(self, text: bytes) -> Name:
+        if text.startswith(b":"):
+            return Name(text, PATH if text == b":path" else PSEUDO)
+        if text in names.ALWAYS_IN_HEAD or text in self._reads or not is_name(text):
+            return Name(text, CONTENT_TYPE if text == b"content-type" else IN_HEAD)
+        return Name(text, role_beside(text))
+
+    def name_in_hpack(self, raw: bytes) -> Name:
+        """`raw` is a string with its length. Raises ConnectionFault(COMPRESSION_ERROR)."""
+        name: Name | None = self._by_raw.get(raw)
+        return name if name is not None else _keep(self._by_raw, raw, self.name(decode_string(raw)))
+
+    def name_in_http1(self, spelt: bytes) -> Name:
+        name: Name | None = self._by_spelling.get(spelt)
+        return name if name is not None else _keep(self._by_spelling, spelt, self.name(spelt.lower()))
+
+    def stem_length(self, path: bytes) -> int:
+        """How many octets of `path` stand in the head. Rules judge this stem as they would the whole path."""
+        if not self._cuts_paths or _is_plain_path(path) is None:
+            return len(path)
+        texts = self._texts
+        if len(texts) == 1:
+            return 1
+        lower: bytes = path.lower()
+        at: int = bisect_left(texts, lower)  # no text has more in common with it than its neighbours
+        common = common_length(lower, texts[at - 1])
+        if at < len(texts):
+            common = max(common, common_length(lower, texts[at]))
+        return min(common + 1, len(path))
+
+
+def _keep(memo: dict[bytes, Name], key: bytes, name: Name) -> Name:
+    if len(key) <= NAME_BYTES_MAX:
+        if len(memo) >= NAMES_MAX:
+            memo.clear()
+        memo[key] = name
+    return name
+
+
+@lru_cache(maxsize=64)
+def placement_of(reads: frozenset[bytes]) -> Placement:
+    return Placement(reads)
