@@ -1,9 +1,10 @@
 # Builds with any engine, and without a network where wheels/ holds what pip needs (`pip download`).
 #   docker build -t weft .
 #   docker run --rm weft dev --help
-FROM python:3.11-slim AS build
+# The full image has the C compiler for the sidecar's hot path.
+FROM python:3.11 AS build
 WORKDIR /src
-COPY pyproject.toml README.md LICENSE constraints.txt ./
+COPY pyproject.toml hatch_build.py README.md LICENSE constraints.txt ./
 COPY weft weft
 COPY registry registry
 COPY sidecar sidecar

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 
+from sidecar import compiled
 from weft.kernel.errors import WeftError
 
 from . import (
@@ -99,7 +100,9 @@ def main(
 def _sidecar(workloads: list[str], pairs: dict[str, Start], rounds: int, seconds: float) -> None:
     found = run.compare(workloads, pairs, rounds, seconds, click.echo)
     report.print_table(found)
-    if pairs == run.PAIRS:
+    if compiled.load():
+        click.echo(f"Nothing is recorded: the hot path is {compiled.form()}.")
+    elif pairs == run.PAIRS:
         _record(found, rounds)
 
 

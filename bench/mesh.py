@@ -58,6 +58,9 @@ def start(
     return _pair(stack, directory, _registry(stack, directory), backend_port, protocol, weft=weft)
 
 
+start_plain = partial(start, weft=("env", "WEFT_PLAIN=1", *_WEFT))
+
+
 def of_checkout(checkout: Path) -> Start:
     """As `start`, with the sidecars of another version."""
     return partial(start, weft=("env", f"--chdir={checkout}", *_WEFT))

@@ -16,6 +16,7 @@ PAGE = Path(__file__).parent.parent / "docs" / "reference" / "benchmarks.md"
 README = PAGE.parents[2] / "README.md"
 SIDES = {
     "weft": "Weft",
+    "plain": "Weft, plain",
     "before": "Weft before",
     "envoy": "Envoy",
     "haproxy": "HAProxy",

@@ -12,7 +12,12 @@ from .pair import Start
 from .processes import start_backend
 from .workloads import WORKLOADS, Workload
 
-PAIRS: dict[str, Start] = {"weft": mesh.start, "envoy": envoy.start, "haproxy": haproxy.start}
+PAIRS: dict[str, Start] = {
+    "weft": mesh.start,
+    "plain": mesh.start_plain,
+    "envoy": envoy.start,
+    "haproxy": haproxy.start,
+}
 
 
 def compare(

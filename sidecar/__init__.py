@@ -3,3 +3,7 @@
 `app` wires a sidecar, and `worker` wires one of its worker processes. `proxy` carries requests. `h2`, `http1`
 and `policy` parse and decide for it, and do no IO. The other packages are the shell around the data path.
 """
+
+from . import compiled
+
+compiled.load()

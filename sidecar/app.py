@@ -29,6 +29,7 @@ from weft.mesh_client.session import Session
 from .admin.agent_socket import serve_agent
 from .admin.pages import Pages
 from .admin.server import Admin
+from .compiled import form
 from .config.options import SidecarConfig
 from .config.snapshot import Address, Snapshot
 from .config.state_dir import StateDir, StateWriter
@@ -294,7 +295,7 @@ class Sidecar:
     def _announce(self, admin_address: str) -> None:
         memory.settle()
         systemd.notify("READY=1", "STATUS=serving")
-        log.info("ready", admin=admin_address, instance=self._credential.instance_key)
+        log.info("ready", admin=admin_address, instance=self._credential.instance_key, hot_path=form())
         if path := self._config.ready_file:
             try:
                 path.write_text(json.dumps({"admin": admin_address}) + "\n")

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from tests.proving.scene import CODE, WHEELS, Scene, load_all
 from tests.support import peers
-from tests.support.debian import add_packages, add_venv, install_weft, make_tree
+from tests.support.debian import CACHE, add_packages, add_venv, install_weft, make_tree
 from tests.support.hosts import fit_clock
 from tests.support.released import SECOND_RELEASE, released_source
 from tests.support.sources import PROJECT
@@ -23,7 +23,6 @@ PROGRAMS = ("debootstrap", "systemd-nspawn", "go", "gcc")
 PACKAGES = ("etcd-server",)
 IDLE_UNITS = ("systemd-logind.service", "getty.target")  # they only cost time and inotify instances
 HERE = Path(__file__).parent
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft" / "proving"
 
 
 def lack() -> str:
@@ -70,6 +69,13 @@ def make(tree: Path, source: Path = PROJECT, scenes: Sequence[Scene] = ()) -> No
         (tree / "etc/systemd/system" / unit).symlink_to("/dev/null")
     (tree / "usr/local/bin/weft").symlink_to("/opt/weft/bin/weft")
     shutil.copytree(HERE, tree / CODE.lstrip("/") / "tests/proving")
+
+
+def with_compiler() -> Path:
+    """A kept tree of Debian that can compile the hot path."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with _alone():
+        return _debian(["gcc", "libc6-dev", "python3-dev"])
 
 
 def make_released(tree: Path) -> None:

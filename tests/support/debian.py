@@ -1,5 +1,8 @@
 """Debian's files, for containers of tests: with systemd and Python, and with Weft where units expect it."""
 
+import fcntl
+import hashlib
+import os
 import shutil
 import subprocess
 import sys
@@ -9,6 +12,7 @@ from pathlib import Path
 from tests.support.sources import PROJECT
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
+CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft" / "proving"
 _ADD = """
 export DEBIAN_FRONTEND=noninteractive LANG=C.UTF-8 LC_ALL=C.UTF-8
 printf '#!/bin/sh\\nexit 101\\n' > /usr/sbin/policy-rc.d && chmod +x /usr/sbin/policy-rc.d
@@ -21,9 +25,21 @@ echo '127.0.0.1 localhost' > /etc/hosts && : > /etc/resolv.conf
 
 
 def make_tree(tree: Path) -> None:
-    """Unless it is there: two minutes, 400 MB."""
+    """Unless it is there. It takes 400 MB, and the first one takes two minutes."""
     if (tree / "etc/debian_version").exists():
         return
+    kept = CACHE / f"base-{hashlib.sha256(PACKAGES.encode()).hexdigest()[:12]}"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with kept.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not kept.exists():
+            shutil.rmtree(unfinished := kept.with_suffix(".unfinished"), ignore_errors=True)
+            _bootstrap(unfinished)
+            unfinished.rename(kept)
+    subprocess.run(["cp", "--archive", "--no-target-directory", kept, tree], check=True)
+
+
+def _bootstrap(tree: Path) -> None:
     command = ["debootstrap", "--variant=minbase", f"--include={PACKAGES}", "bookworm", str(tree)]
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout[-2000:] + done.stderr[-2000:]

@@ -11,13 +11,22 @@ from pathlib import Path
 
 import pytest
 
+from tests.proving.image import with_compiler
 from tests.support import peers
 from tests.support.servers import eventually
 from tests.support.sources import PROJECT
 
-BASE = "python:3.11-slim"
+BASE, BUILD_BASE = "python:3.11-slim", "python:3.11"
 PYTHON = (3, 11)
-SOURCE = ("pyproject.toml", "README.md", "LICENSE", "constraints.txt", "Dockerfile", ".dockerignore")
+SOURCE = (
+    "pyproject.toml",
+    "hatch_build.py",
+    "README.md",
+    "LICENSE",
+    "constraints.txt",
+    "Dockerfile",
+    ".dockerignore",
+)
 PACKAGES = ("weft", "registry", "sidecar", "ca", "systemd")
 PATIENCE_S = 60.0
 
@@ -92,11 +101,16 @@ class Engine:
         return started
 
 
-def add_base(engine: Engine, tree: Path) -> None:
-    """Stands for the official image: Debian's Python under the names that this has."""
+def add_bases(engine: Engine, tree: Path) -> None:
+    """Debian's Python stands for the two official images. The compiler saves time by not optimising."""
+    _import(engine, tree, BASE)
+    _import(engine, with_compiler(), BUILD_BASE, "--change=ENV CFLAGS=-O0", "--change=ENV PATH=/usr/bin")
+
+
+def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
     left_out = [f"--exclude=./{name}" for name in ("dev", "proc", "sys", "opt")]
     tar = subprocess.Popen(["tar", "-C", str(tree), "-c", *left_out, "."], stdout=subprocess.PIPE)
-    command = ["docker", "-H", engine.host, "import", "-", BASE]
+    command = ["docker", "-H", engine.host, "import", *flags, "-", name]
     subprocess.run(command, stdin=tar.stdout, check=True, stdout=subprocess.DEVNULL)
     assert tar.stdout is not None
     tar.stdout.close()
@@ -112,8 +126,8 @@ def build(engine: Engine, context: Path) -> None:
         left_out = shutil.ignore_patterns("__pycache__")
         shutil.copytree(PROJECT / package, context / package, ignore=left_out)
     pip = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
-    wheels = ["-d", str(context / "wheels"), "-c", "constraints.txt", ".", "hatchling"]
-    subprocess.run([*pip, *wheels], cwd=context, check=True)
+    wheels = ["-d", str(context / "wheels"), "-c", "constraints.txt", ".", "hatchling", "cython"]
+    subprocess.run(["env", "WEFT_PLAIN=1", *pip, *wheels], cwd=context, check=True)
     arguments = ("--pull=false", "--build-arg", "PIP_NO_INDEX=1", "-t", "weft", str(context))
     engine.ask("build", "-q", *arguments, DOCKER_BUILDKIT="0")
 

@@ -108,8 +108,25 @@ class LazyGroup(click.Group):
             formatter.write_dl(list(COMMANDS.items()))
 
 
+def _show_version(context: click.Context, _option: click.Parameter, is_asked: bool) -> None:
+    """Scripts read the version from stdout, so the form goes to stderr."""
+    if is_asked and not context.resilient_parsing:
+        from sidecar.compiled import form
+
+        click.echo(f"weft {__version__}")
+        click.echo(f"the sidecar's hot path is {form()}", err=True)
+        context.exit()
+
+
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(__version__, message="weft %(version)s")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_version,
+    help="Show the version and exit.",
+)
 def root() -> None:
     """Weft, a service mesh for VMs, bare metal and compose files."""
 

@@ -94,6 +94,7 @@ def _findings(here: str, credential_path: Path | None) -> Iterator[Finding]:
     yield from clashes(importlib.metadata.packages_distributions())
     yield _memory_files(here)
     yield _event_loop(here)
+    yield _hot_path()
     if credential_path is not None:
         yield _credential(here, credential_path)
     yield from doctor_redirects.findings(here)
@@ -140,6 +141,20 @@ def _event_loop(here: str) -> Finding:
         step = Step(here, f"{shlex.quote(sys.executable)} -m pip install uvloop")
         return note("uvloop is not installed; a sidecar then needs far more CPU", step)
     return Finding("ok", "uvloop is installed")
+
+
+def _hot_path() -> Finding:
+    from sidecar import compiled
+
+    text = f"the sidecar's hot path is {compiled.form()}"
+    if not compiled.load():
+        return Finding("ok", text)
+    mend = (
+        "unset it"
+        if compiled.is_plain_forced()
+        else "install Weft again with build-essential and python3-dev"
+    )
+    return note(f"{text}; to save CPU, {mend}")
 
 
 def _credential(here: str, path: Path) -> Finding:

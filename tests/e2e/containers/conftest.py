@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.debian import make_tree
-from tests.support.engine import Engine, add_base, build, require
+from tests.support.engine import Engine, add_bases, build, require
 
 
 @pytest.fixture(scope="session")
@@ -20,7 +20,7 @@ def engine(request: pytest.FixtureRequest) -> Iterator[Engine]:
     running = None
     try:
         running = Engine(folder)
-        add_base(running, tree)
+        add_bases(running, tree)
         build(running, folder / "context")
         yield running
     finally:

@@ -24,6 +24,11 @@ def test_it_runs_as_a_user_of_its_own_and_is_no_larger_than_it_must_be(engine: E
     assert not {"tests", "bench", "pytest"} & set(within.split())
 
 
+def test_the_hot_path_is_compiled(engine: Engine) -> None:
+    ask = "import sidecar.proxy.tcp as it; print(it.__file__)"
+    assert engine.ask("run", "--rm", *LOCKED, "--entrypoint", "python", "weft", "-c", ask).endswith(".so")
+
+
 def test_no_start_compiles_weft_again(engine: Engine) -> None:
     ask = "import os, weft.errors as it; print(os.path.exists(it.__cached__))"
     assert engine.ask("run", "--rm", *LOCKED, "--entrypoint", "python", "weft", "-c", ask) == "True"

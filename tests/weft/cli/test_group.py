@@ -7,6 +7,7 @@ import sys
 import click
 import pytest
 
+from sidecar.compiled import form
 from weft import __version__, cli
 from weft.kernel.errors import ConfigError, InvariantBroken, PortTaken, Unavailable
 
@@ -66,7 +67,7 @@ def test_no_command_shows_the_help_and_exits_2(capsys: pytest.CaptureFixture[str
 
 def test_the_version_is_shown(capsys: pytest.CaptureFixture[str]) -> None:
     assert run("--version") == 0
-    assert capsys.readouterr().out == f"weft {__version__}\n"
+    assert capsys.readouterr() == (f"weft {__version__}\n", f"the sidecar's hot path is {form()}\n")
 
 
 @pytest.fixture

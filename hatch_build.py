@@ -1,0 +1,50 @@
+"""Adds the compiled hot path to a wheel. Where it cannot be compiled, the wheel is plain Python."""
+
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+sys.path.insert(0, str(Path(__file__).parent))
+
+from sidecar import compiled
+from sidecar.compiled import build
+
+
+class CompileHotPath(BuildHookInterface):  # type: ignore[type-arg]  # its parameters differ between releases
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        self._temporary = tempfile.TemporaryDirectory()
+        if compiled.is_plain_forced():
+            return
+        try:
+            if version == "editable":
+                build.build_in_place()
+            else:
+                self._add_extensions(build_data)
+        except build.NoCompiler as lack:
+            _tell(str(lack))
+        except build.BuildFailed as failed:
+            print(failed, file=sys.stderr)
+            _tell("weft: compiling failed, so sidecars run as plain Python; `pip install -v` shows why")
+
+    def _add_extensions(self, build_data: dict[str, Any]) -> None:
+        folder = current = compiled.current_build()
+        if not compiled.is_whole(current):
+            folder = Path(self._temporary.name)  # the checkout may be read-only, or another user's
+            build.compile_into(folder)
+        build_data["force_include"][str(folder)] = str(current.relative_to(compiled.ROOT))
+        build_data.update(pure_python=False, infer_tag=True)
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        self._temporary.cleanup()
+
+
+def _tell(line: str) -> None:
+    """pip shows a build's output only with -v, so the line goes to the terminal if there is one."""
+    try:
+        with Path("/dev/tty").open("r+b", buffering=0) as terminal:
+            terminal.write(f"\n{line}\n".encode())
+    except OSError:
+        print(line, file=sys.stderr)

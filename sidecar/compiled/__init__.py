@@ -1,0 +1,86 @@
+"""The compiled form of the hot path: C extensions that Cython makes of the modules in MODULES.
+
+`build` makes them and `declarations` tells Cython their types. This module loads them: all or none, as they
+share the layout of their classes. A build's folder is named by a digest of its sources, so an edit hides it.
+"""
+
+import hashlib
+import os
+import sys
+from functools import cache
+from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec
+from importlib.util import spec_from_file_location
+from pathlib import Path
+
+PLAIN_VARIABLE = "WEFT_PLAIN"
+TWIN = "sidecar.h2.octets"  # compiled from its .pyx
+_BY_PACKAGE = {
+    "h2": "octets primitives block codec fields placement table decoder encoder "
+    "abuse outbox stream flow connection",
+    "http1": "message decoder encoder reader",
+    "policy": "timeouts",
+    "telemetry": "stats",
+    "proxy": "exchange tracing upstream pool start downstream unframed http1_downstream http1_upstream tcp",
+}
+MODULES = tuple(f"sidecar.{package}.{it}" for package, names in _BY_PACKAGE.items() for it in names.split())
+
+_HERE = Path(__file__).parent
+ROOT = _HERE.parent.parent
+BUILDS = _HERE / "builds"
+
+
+def source_of(module: str, suffix: str = ".py", root: Path = ROOT) -> Path:
+    return root / (module.replace(".", "/") + suffix)
+
+
+def extension_of(module: str, folder: Path) -> Path:
+    return folder / f"{module}.so"
+
+
+def current_build() -> Path:
+    """The folder for these sources and this Python. It may not exist."""
+    digest = hashlib.sha256()
+    twin = source_of(TWIN, ".pyx"), source_of(TWIN, ".pxd")
+    for source in (*map(source_of, MODULES), *twin, *sorted(_HERE.glob("*.py"))):
+        digest.update(hashlib.sha256(source.read_bytes()).digest())
+    return BUILDS / f"{EXTENSION_SUFFIXES[0].split('.')[1]}-{digest.hexdigest()[:16]}"
+
+
+def is_whole(folder: Path) -> bool:
+    return all(os.access(extension_of(it, folder), os.R_OK) for it in MODULES)
+
+
+def is_plain_forced() -> bool:
+    return os.environ.get(PLAIN_VARIABLE, "").lower() not in ("", "0", "false", "no", "off")
+
+
+class Finder:
+    """Has Python import MODULES from the build in `folder`."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name not in MODULES:
+            return None
+        file = str(extension_of(name, self._folder))
+        return spec_from_file_location(name, file, loader=ExtensionFileLoader(name, file))
+
+
+@cache
+def load() -> str:
+    """Chooses the form of this process. Returns why it is the plain one, or "" for the compiled one."""
+    if is_plain_forced():
+        return f"{PLAIN_VARIABLE} is set"
+    if not BUILDS.is_dir():
+        return "it was not compiled when Weft was installed"
+    folder = current_build()
+    if not is_whole(folder):
+        return "its build is of other sources or for another Python"
+    sys.meta_path.insert(0, Finder(folder))
+    return ""
+
+
+def form() -> str:
+    """For people."""
+    return f"plain Python, as {load()}" if load() else "compiled"

@@ -1,0 +1,139 @@
+"""Compiles the hot path. pip runs this through `hatch_build.py`, and `make setup` runs it as a program."""
+
+import hashlib
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from importlib.metadata import version
+from pathlib import Path
+
+from . import (
+    BUILDS,
+    MODULES,
+    PLAIN_VARIABLE,
+    TWIN,
+    current_build,
+    extension_of,
+    is_plain_forced,
+    is_whole,
+    source_of,
+)
+from .declarations import module
+
+CHECKS = "boundscheck=True,wraparound=True,nonecheck=True,overflowcheck=True"
+_DIRECTIVES = (
+    "annotation_typing=False,infer_types=True,binding=False,auto_pickle=False,emit_code_comments=False"
+)
+_FLAGS = ("-shared", "-fPIC", "-O2", "-w", "-fwrapv", "-fno-plt", "-fstack-protector-strong", "-DNDEBUG")
+JOBS_MAX = 8  # each takes up to 300 MB
+CACHE_VARIABLE = "WEFT_BUILD_CACHE"  # a folder that keeps each extension by the digest of its inputs
+
+
+class BuildFailed(Exception):
+    """Cython or the C compiler has refused a module."""
+
+
+class NoCompiler(BuildFailed):
+    """Expected. The message is one line for the user."""
+
+
+def build_in_place() -> None:
+    """Makes `current_build()` unless it exists, and deletes stale builds. Raises BuildFailed."""
+    folder = current_build()
+    if is_whole(folder):
+        return
+    with tempfile.TemporaryDirectory() as temporary:
+        compile_into(made := Path(temporary, folder.name))
+        for stale in BUILDS.glob(f"{folder.name.rpartition('-')[0]}-*"):
+            shutil.rmtree(stale)
+        shutil.copytree(made, folder.with_suffix(".partial")).rename(folder)
+
+
+def _compiler(stage: Path) -> list[str]:
+    """The command, by the variables CC and CFLAGS. Raises NoCompiler."""
+    named = shlex.split(os.environ.get("CC", "")) or ["cc"]
+    flags = shlex.split(os.environ.get("CFLAGS", ""))
+    command = [*named, *_FLAGS, f"-I{sysconfig.get_path('include')}", *flags]
+    (stage / "probe.c").write_text("#include <Python.h>\n")
+    try:
+        _run([*command, "probe.c"], stage)
+    except (OSError, BuildFailed) as error:
+        lack = "is not installed" if isinstance(error, OSError) else "fails on Python.h"
+        raise NoCompiler(
+            f"weft: the C compiler {named[0]} {lack}, so sidecars run as plain Python and need more CPU; "
+            "install build-essential and python3-dev, then install Weft again"
+        ) from None
+    return command
+
+
+def compile_into(folder: Path) -> None:
+    """Raises BuildFailed."""
+    jobs = min(len(os.sched_getaffinity(0)), JOBS_MAX)
+    with tempfile.TemporaryDirectory() as stage, ThreadPoolExecutor(jobs) as pool:
+        command = _compiler(Path(stage))
+        sources = {it: _stage(it, Path(stage)) for it in MODULES}
+        folder.mkdir(exist_ok=True)
+        largest_first = sorted(MODULES, key=lambda it: -sources[it].stat().st_size)
+        list(pool.map(lambda it: _compile(sources[it], extension_of(it, folder), command), largest_first))
+
+
+def _stage(name: str, stage: Path) -> Path:
+    """Writes what Cython reads of a module. Returns its source."""
+    source = source_of(name, ".pyx" if name == TWIN else ".py", stage)
+    source.parent.mkdir(parents=True, exist_ok=True)
+    for package in source.parents[:2]:
+        (package / "__init__.py").touch()
+    if name == TWIN:
+        for suffix in (".pyx", ".pxd"):
+            shutil.copy(source_of(name, suffix), source.parent)
+    else:
+        source.write_text(module(name).source(), encoding="utf-8")
+        source.with_suffix(".pxd").write_text(module(name).pxd())
+    return source
+
+
+def _compile(source: Path, extension: Path, command: Sequence[str]) -> None:
+    stage = source.parents[2]
+    cython = ["-m", "cython", "-3", "-X", f"{CHECKS},{_DIRECTIVES}", str(source.relative_to(stage))]
+    inputs = [it.read_bytes() for it in (source, *sorted(_declarations(source.with_suffix(".pxd"), set())))]
+    digest = hashlib.sha256(repr((inputs, cython, command, version("cython"), sys.version)).encode())
+    kept = Path(os.environ.get(CACHE_VARIABLE) or stage, f"{digest.hexdigest()[:32]}.so").absolute()
+    if not kept.exists():
+        kept.parent.mkdir(parents=True, exist_ok=True)
+        partial = kept.with_suffix(f".{os.getpid()}")
+        _run([sys.executable, *cython], stage)
+        _run([*command, str(source.with_suffix(".c").relative_to(stage)), "-o", str(partial)], stage)
+        partial.replace(kept)
+    shutil.copy(kept, extension)
+
+
+def _declarations(pxd: Path, found: set[Path]) -> set[Path]:
+    """Adds `pxd` and all that it imports."""
+    if pxd not in found:
+        found.add(pxd)
+        for name in re.findall(r"^from (sidecar\S+) cimport", pxd.read_text(), re.MULTILINE):
+            _declarations(source_of(name, ".pxd", pxd.parents[2]), found)
+    return found
+
+
+def _run(command: Sequence[str], folder: Path) -> None:
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, errors="replace", check=False)
+    if done.returncode:
+        raise BuildFailed(f"{done.stderr}{shlex.join(command)} failed. {PLAIN_VARIABLE}=1 skips compiling.")
+
+
+if __name__ == "__main__":
+    try:
+        if not is_plain_forced():
+            build_in_place()
+    except NoCompiler as lack:
+        print(lack, file=sys.stderr)
+    except BuildFailed as failed:
+        sys.exit(str(failed))

@@ -1,0 +1,200 @@
+"""Tells Cython what mypy knows: makes a module's .pxd from its annotations.
+
+- A class with `__slots__` becomes an extension type, and functions become C functions.
+- `int` has 64 bits. A module knows another's class only if it imports that class at run time.
+- An attribute has the type of its annotation, or else of its first value, as in mypy.
+- A `Final` constant becomes a C variable, which a test cannot patch.
+- Cython infers the locals that have no annotation. Everything else stays a Python object.
+"""
+
+import ast
+import re
+from collections.abc import Iterator, Mapping
+from functools import cache, cached_property
+from importlib.util import resolve_name
+
+from . import MODULES, TWIN, source_of
+
+OBJECT = "object"
+_NUMBERS = {"int": "longlong", "float": "double", "bool": "bint"}
+_BUILT_IN = ("bytes", "str", "list", "dict", "tuple", "set", "frozenset")
+_CLOSURES = (ast.Lambda, ast.GeneratorExp, ast.FunctionDef, ast.Yield, ast.YieldFrom)
+
+
+class Module:
+    def __init__(self, name: str, text: str) -> None:
+        self.name = name
+        self._text = text
+        tree = ast.parse(text)
+        self._body = tree.body
+        self.classes = {it.name: it for it in self._body if isinstance(it, ast.ClassDef) and _slots(it)}
+        self._functions = {it.name: it for it in _c_functions(self._body)}
+        self._imports = {  # of our own modules, at run time
+            alias.asname or alias.name: (self._origin(node), alias)
+            for node in self._body
+            if isinstance(node, ast.ImportFrom) and node.level and node.module
+            for alias in node.names
+            if source_of(self._origin(node)).exists()
+        }
+        called = {it.func for it in ast.walk(tree) if isinstance(it, ast.Call)}
+        values = {it.id for it in ast.walk(tree) if isinstance(it, ast.Name) and it not in called}
+        self.cimports = {
+            name: origin
+            for name, (origin, alias) in self._imports.items()
+            if origin in MODULES and module(origin).exports(alias.name, as_value=name in values)
+        }
+
+    def _origin(self, node: ast.ImportFrom) -> str:
+        return resolve_name("." * node.level + (node.module or ""), self.name.rpartition(".")[0])
+
+    def exports(self, name: str, as_value: bool) -> bool:
+        """Another module can call a C function, but cannot pass it around."""
+        return name in self.classes or (not as_value and (self.name == TWIN or name in self._functions))
+
+    # --- types ---------------------------------------------------------------------------------------
+
+    def _named(self, name: str) -> str:
+        origin = self.cimports.get(name)
+        is_class = name in self.classes or (origin is not None and name in module(origin).classes)
+        return name if is_class or name in _BUILT_IN else _NUMBERS.get(name, OBJECT)
+
+    def _annotated(self, annotation: ast.expr | None) -> str:
+        match annotation:
+            case ast.Constant(str(text)):
+                return self._annotated(ast.parse(text, mode="eval").body)
+            case ast.Subscript(ast.Name("Final"), inner):
+                return self._annotated(inner)
+            case ast.Name(name) | ast.Subscript(ast.Name(name)):
+                return self._named(name)
+            case ast.BinOp(left, ast.BitOr(), ast.Constant(None)):
+                return OBJECT if self._annotated(left) in _NUMBERS.values() else self._annotated(left)
+        return OBJECT
+
+    def _inferred(self, value: ast.expr | None, known: Mapping[str, str]) -> str:
+        match value:
+            case ast.Constant(literal) | ast.UnaryOp(ast.USub(), ast.Constant(literal)):
+                return self._named(type(literal).__name__)
+            case ast.Name(name):
+                return known.get(name, OBJECT)
+            case ast.Call(ast.Name(name)):
+                return self._named(name)
+            case ast.BinOp(left, ast.Mult() | ast.FloorDiv() | ast.LShift() | ast.BitOr(), right):
+                if self._inferred(left, known) == self._inferred(right, known) == _NUMBERS["int"]:
+                    return _NUMBERS["int"]
+        return OBJECT
+
+    @cached_property
+    def constants(self) -> dict[str, str]:
+        found = {}
+        for name, (origin, alias) in self._imports.items():
+            if (kind := module(origin).constants.get(alias.name)) in (*_NUMBERS.values(), *_BUILT_IN):
+                found[name] = str(kind)
+        for node in self._finals():
+            is_bare = isinstance(node.annotation, ast.Name)
+            kind = self._inferred(node.value, found) if is_bare else self._annotated(node.annotation)
+            found[ast.unparse(node.target)] = kind
+        return found
+
+    def _finals(self) -> list[ast.AnnAssign]:
+        annotated = (it for it in self._body if isinstance(it, ast.AnnAssign))
+        return [it for it in annotated if ast.unparse(it.annotation).partition("[")[0] == "Final"]
+
+    def _attribute(self, owner: ast.ClassDef, name: str) -> str:
+        for member in owner.body:
+            if isinstance(member, ast.AnnAssign) and ast.unparse(member.target) == name:
+                return self._annotated(member.annotation)
+            if isinstance(member, ast.FunctionDef):
+                for node in member.body:
+                    if isinstance(node, ast.AnnAssign) and ast.unparse(node.target) == f"self.{name}":
+                        return self._annotated(node.annotation)
+                    if isinstance(node, ast.Assign) and f"self.{name}" in map(ast.unparse, node.targets):
+                        return self._inferred(node.value, self.constants | self._parameters(member))
+        return OBJECT
+
+    def _parameters(self, function: ast.FunctionDef) -> dict[str, str]:
+        return {
+            it.arg: self._annotated(it.annotation) for it in function.args.args + function.args.kwonlyargs
+        }
+
+    # --- what Cython reads ---------------------------------------------------------------------------
+
+    def pxd(self) -> str:
+        lines = ["cimport cython"]
+        lines += [
+            f"from {it} cimport {ast.unparse(self._imports[name][1])}" for name, it in self.cimports.items()
+        ]
+        lines += [f"cdef {kind} {name}" for name, kind in self.constants.items()]
+        for function in self._functions.values():
+            lines += self._declared(function)
+        for name, owner in self.classes.items():
+            slots = ast.literal_eval(_slots(owner)[0].value)
+            members = [f"cdef public {self._attribute(owner, it)} {it}" for it in slots]
+            members += [line for it in _c_functions(owner.body) for line in self._declared(it)]
+            lines.append(f"cdef class {name}{f'({ast.unparse(owner.bases[0])})' if owner.bases else ''}:")
+            lines += [f"    {it}" for it in members or ["pass"]]
+        return re.sub(r"(?<!=)\blonglong\b", "long long", "\n".join([*lines, ""]))
+
+    def _declared(self, function: ast.FunctionDef) -> Iterator[str]:
+        annotated = (it for it in ast.walk(function) if isinstance(it, ast.AnnAssign))
+        types = {
+            it.target.id: self._annotated(it.annotation)
+            for it in annotated
+            if isinstance(it.target, ast.Name)
+        }
+        if types:
+            yield f"@cython.locals({', '.join(f'{name}={kind}' for name, kind in types.items())})"
+        parameters = [
+            it if it == "self" else f"{kind} {it}" for it, kind in self._parameters(function).items()
+        ]
+        required = len(parameters) - len(function.args.defaults)
+        parameters[required:] = [f"{it}=*" for it in parameters[required:]]
+        is_pair = function.returns is not None and ast.unparse(function.returns) == "tuple[int, int]"
+        result = "(longlong, longlong)" if is_pair else self._annotated(function.returns)
+        yield f"cpdef {result} {function.name}({', '.join(parameters)})"
+
+    def source(self) -> str:
+        """The module with what the .pxd makes necessary. Each line keeps its number, for tracebacks."""
+        lines = self._text.splitlines()
+
+        def replace(node: ast.stmt, text: str) -> None:
+            lines[node.lineno - 1 : node.end_lineno] = [text] + [""] * ((node.end_lineno or 0) - node.lineno)
+
+        for node in self._body:  # Python must not import what C has
+            if isinstance(node, ast.ImportFrom):
+                names = [it for it in node.names if (it.asname or it.name) not in self.cimports]
+                replace(node, ast.unparse(ast.ImportFrom(node.module, names, node.level)) if names else "")
+        for final in self._finals():  # other modules cannot import a C variable
+            name = ast.unparse(final.target)
+            replace(final, f"{name} = {ast.unparse(final.value or final)}; globals()[{name!r}] = {name}")
+        for owner in self.classes.values():
+            for member in owner.body:
+                if member in _slots(owner) or (isinstance(member, ast.AnnAssign) and member.value is None):
+                    replace(member, "    pass")
+            for at in range(owner.lineno, owner.end_lineno or 0) if owner.bases else ():  # C has no super()
+                lines[at] = re.sub(
+                    r"\bsuper\(\)\.(\w+)\(", rf"{ast.unparse(owner.bases[0])}.\1(self, ", lines[at]
+                )
+        return "\n".join([*lines, ""])
+
+
+@cache
+def module(name: str) -> Module:
+    return Module(name, source_of(name).read_text(encoding="utf-8"))
+
+
+def _slots(owner: ast.ClassDef) -> list[ast.Assign]:
+    """The assignment of `__slots__`, if the class can be an extension type."""
+    if any(isinstance(it, ast.Subscript) for it in owner.bases):
+        return []
+    return [
+        it for it in owner.body if isinstance(it, ast.Assign) and ast.unparse(it.targets[0]) == "__slots__"
+    ]
+
+
+def _c_functions(body: list[ast.stmt]) -> Iterator[ast.FunctionDef]:
+    """Cython compiles the others as well, but calls them as Python does."""
+    for it in body:
+        if isinstance(it, ast.FunctionDef) and not it.decorator_list and not it.name.startswith("__"):
+            has_closure = any(isinstance(node, _CLOSURES) for line in it.body for node in ast.walk(line))
+            if not (has_closure or it.args.vararg or it.args.kwarg or it.args.kwonlyargs):
+                yield it

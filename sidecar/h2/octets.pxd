@@ -1,0 +1,7 @@
+cpdef bytes pack_header(long long length, long long kind, long long flags, long long sid)
+cpdef (long long, long long, long long, long long, long long) unpack_header(bytes data, Py_ssize_t at)
+cpdef bytes decode_huffman(bytes coded)
+cpdef object identity(object it)
+cpdef bytes part(bytes data, Py_ssize_t start, Py_ssize_t stop)
+cpdef bint is_value(bytes value)
+cpdef Py_ssize_t common_length(bytes text, bytes other)
