@@ -1,0 +1,18 @@
+"""One run of libFuzzer. Arguments: the parser, a folder for the corpus, and libFuzzer's flags."""
+
+import sys
+from pathlib import Path
+
+import atheris
+
+from tests.fuzz import FINDINGS, target
+
+parser, corpus, *flags = sys.argv[1:]
+with atheris.instrument_imports(include=["sidecar", "registry", "weft"], enable_loader_override=False):
+    module = target(parser)
+Path(corpus).mkdir(parents=True, exist_ok=True)
+for number, seed in enumerate(module.SEEDS):
+    Path(corpus, f"seed-{number}").write_bytes(seed)
+FINDINGS.mkdir(exist_ok=True)
+atheris.Setup([parser, corpus, f"-artifact_prefix={FINDINGS}/{parser}-", "-timeout=10", *flags], module.check)
+atheris.Fuzz()

@@ -1,0 +1,30 @@
+"""What CI runs of the fuzzers: their seeds, their findings, and seeded mutants in both forms."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from sidecar import compiled
+from tests.fuzz import COMPILED, FINDINGS, PARSERS, mutants, target
+from tests.support.sources import PROJECT
+
+
+@pytest.mark.parametrize("parser", PARSERS)
+def test_seeds_and_findings_pass(parser):
+    module = target(parser)
+    for seed in module.SEEDS:
+        assert module.check(seed) or parser not in COMPILED
+    for finding in FINDINGS.glob(f"{parser}-*"):
+        module.check(finding.read_bytes())
+
+
+@pytest.mark.parametrize("parser", COMPILED)
+def test_both_forms_make_the_same_of_each_mutant(parser):
+    ours = mutants.results(parser)
+    if not compiled.load():
+        command, plain = [sys.executable, "-m", mutants.__name__, parser], os.environ | {"WEFT_PLAIN": "1"}
+        theirs = subprocess.check_output(command, cwd=PROJECT, env=plain, text=True).splitlines()
+        for one, other in zip(ours, theirs, strict=True):
+            assert one == other
