@@ -110,6 +110,8 @@ def headers(conn: "Connection", flags: int, sid: int, payload: bytes) -> Partial
         stop -= payload[0]
         if start > stop:
             raise _fault(ErrorCode.PROTOCOL_ERROR, "padding longer than the frame")
+    if flags & PRIORITISED:
+        _check_dependency(sid, payload[start - 5 : start])
     if flags & END_HEADERS:
         conn.on_block(sid, payload[start:stop], flags & END_STREAM)
         return None
@@ -229,7 +231,15 @@ def _priority(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         if stream is None:
             raise _fault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY is not 5 bytes")
         conn.on_stream_fault(stream, ErrorCode.FRAME_SIZE_ERROR, "PRIORITY is not 5 bytes")
+    else:
+        _check_dependency(sid, payload)
     conn.abuse.said_nothing()
+
+
+def _check_dependency(sid: int, priority: bytes) -> None:
+    """RFC 7540 section 5.3.1."""
+    if int.from_bytes(priority[:4], "big") & frames.STREAM_ID_MAX == sid:
+        raise _fault(ErrorCode.PROTOCOL_ERROR, "a stream depends on itself")
 
 
 def _rst_stream(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:

@@ -53,6 +53,8 @@ EITHER_WAY = {
         P,
     ),
     "6.3 PRIORITY on stream 0": (frame(PRIORITY, 0, 0, bytes(5)), P),
+    "6.3 PRIORITY on itself": (frame(PRIORITY, 0, 99, b"\x80\0\0\x63\0"), P),
+    "6.2 HEADERS that depend on themselves": (frame(HEADERS, END_HEADERS | PRIORITISED, 1, b"\0\0\0\1\0"), P),
     "6.3 PRIORITY of 4 octets": (frame(PRIORITY, 0, 99, bytes(4)), F),
     "6.4 RST_STREAM on stream 0": (frame(RST_STREAM, 0, 0, u32(8)), P),
     "6.4 RST_STREAM on an idle stream": (frame(RST_STREAM, 0, 99, u32(8)), P),

@@ -235,11 +235,11 @@ async def test_we_keep_to_the_limit_of_the_other_side(client: Link) -> None:
 
 
 async def test_priority_changes_nothing(link: Link) -> None:
-    """RFC 9113 sections 5.3.1, 5.3.2 and 6.3: deprecated, so ignored; even of a stream on itself, or idle."""
+    """RFC 9113 sections 5.3.1, 5.3.2 and 6.3: deprecated, so ignored; even of an idle stream."""
     for side in (0, 1):
         caller, app, sid = await link.opened()
         wire, stream = ((caller, 1), (app, sid))[side]
-        for on in (0, stream, 99, 2**31 - 1):
+        for on in (0, 99, 2**31 - 1):
             wire.send(frame(PRIORITY, 0, stream, u32(0x8000_0000 | on) + b"\xff"))
             wire.send(frame(PRIORITY, 0, 77, u32(on) + b"\x00"))
         await wire.pinged()
