@@ -20,8 +20,13 @@ _BEGINNING = b":path "
 NAMES_MAX = 512  # a memo of names is emptied when it is full
 NAME_BYTES_MAX = 64
 
-# A valid path with only one reading: no escape, backslash or parameter, and no empty or dot segment.
-_is_plain_path = re.compile(rb'(?:/(?![/.])[!"$&-.0-:<->@-\[\]-~]*)+(?:\?[!"$-~\x80-\xff]*)?').fullmatch
+# A plain path is valid and has one reading: no backslash or parameter, and no empty or dot segment.
+_PLAIN = rb'[!"$&-.0-:<->@-\[\]-~]*+'
+_ESCAPE = rb"%(?:2[0-46-9ABC]|3[AD]|40|[89A-F][0-9A-F])"  # usual ones that `policy.paths` leaves alone
+_QUERY = rb'\?[!"$-~\x80-\xff]*+'
+_is_plain_path = re.compile(
+    rb"(?:/(?![/.])%b(?:%b%b)*)+(?:%b)?" % (_PLAIN, _ESCAPE, _PLAIN, _QUERY)
+).fullmatch
 
 
 def path_beginning(text: str) -> bytes:
@@ -88,7 +93,9 @@ class Placement:
         common = common_length(lower, texts[at - 1])
         if at < len(texts):
             common = max(common, common_length(lower, texts[at]))
-        return min(common + 1, len(path))
+        if common >= len(path) or 0x25 in path[: common + 1]:  # rules may decode the escape behind a "%"
+            return len(path)
+        return common + 1
 
 
 def _keep(memo: dict[bytes, Name], key: bytes, name: Name) -> Name:

@@ -16,7 +16,7 @@ from sidecar.policy.routing import RouteRule
 from tests.support.hpack_peer import literal
 
 IN_RULES = ("a", "a", "b", "A", "/", "/", ":", "%3A")
-IN_PATHS = (*IN_RULES, "?", "?q=1", ".", "/../", ";", "%61", "%2F", "\\", "é")
+IN_PATHS = (*IN_RULES, "?", "?q=1", ".", "/../", ";", "%61", "%2F", "%3B", "%3a", "%20", "%C3%A9", "\\", "é")
 
 
 def over_http2(reads):
@@ -76,7 +76,8 @@ def test_what_no_rule_reads_makes_no_new_head(over):
     decode = over(Matcher(HttpMatch(TextKind.PREFIX, "/orders/")).reads)
     names = b"content-length", b"date", b"cookie", b"x-request-id", b"x-anything"
     blocks = [
-        decode(b"/orders/%d?at=%d" % (it, it), *((name, b"%d" % it) for name in names)) for it in range(1, 99)
+        decode(b"/orders/%d%%40a?at=%d" % (it, it), *((name, b"%d" % it) for name in names))
+        for it in range(1, 99)
     ]
     assert {it.head for it in blocks} == {blocks[0].head}
     assert [it.content_length() for it in blocks] == list(range(1, 99))
