@@ -113,6 +113,9 @@ def outward(
     tried = []
     for rule in map(RouteRule, upstream.routes):
         lacks = rule.matcher.lacks(head)
+        if not lacks and rule.leaves_prefix(head):
+            tried.append(TriedRoute(rule.route.name, rule.matcher.asks, "rewritten path has no dot segment"))
+            break
         tried.append(TriedRoute(rule.route.name, rule.matcher.asks, lacks))
         if not lacks:
             splits = tuple(_splits(rule, head, source))

@@ -23,7 +23,7 @@ from .multi_value import OnAmbiguity
 from .normalize import read_once, readings
 from .paths import AmbiguousPath, refuse_hidden_segment, slash_spellings
 from .permissions import RequestAuthorizer, RequestVerdict, Verifiers, reads_path
-from .routing import RouteRule
+from .routing import LEAVES_PREFIX, RouteRule
 
 T = TypeVar("T")
 
@@ -207,7 +207,7 @@ class IngressRouter:
                 raise AmbiguousPath("the prefix to rewrite is spelt with other escapes")
             path = dict(fields)[b":path"]
             if b".." in (it.partition(b";")[0] for it in re.split(rb"/|%3B", path.partition(b"?")[0])):
-                raise AmbiguousPath("the rewritten path has a dot segment")
+                raise AmbiguousPath(LEAVES_PREFIX)
             if rule.keeps_slashes and _spellings(head):
                 refuse_hidden_segment(path.partition(b"?")[0])
         return fields

@@ -22,6 +22,7 @@ _MARKS = re.compile(rb"%|//|/\.|\\|[\x80-\xff]").search
 _ESCAPED_DOTS = re.compile(rb"/(?:\.?%2[Ee]|%2[Ee]\.)(?:%2[Ee])?(?=/|$)").search
 # "..;" is ".." to servers that know parameters of segments.
 _DOTS_WITH_PARAMETER = re.compile(rb"/\.{1,2}(?:;|%3B)").search
+_STEPS_UP = re.compile(rb"/(?:\.|%2e){2}(?=[/;\\]|%2f|%3b|%5c|$)", re.IGNORECASE).findall
 _PARAMETERS = re.compile(PARAMETERS.encode())
 _HIDDEN_SEGMENT = re.compile(HIDDEN_SEGMENT.encode()).search
 _ODD_SLASH = re.compile(ODD_SLASH).search
@@ -61,6 +62,11 @@ def refuse_hidden_segment(path: bytes) -> None:
     """Raises AmbiguousPath. `path` has no query."""
     if _HIDDEN_SEGMENT(path):
         raise AmbiguousPath("an escaped slash marks a dot segment or ends a parameter")
+
+
+def steps_up(target: bytes) -> int:
+    """How many segments of a `:path` some reader takes for ".."."""
+    return len(_STEPS_UP(target.partition(b"?")[0]))
 
 
 def slash_spellings(path: str) -> tuple[str, ...]:

@@ -11,9 +11,11 @@ from ..h2.placement import path_beginning
 from .hashing import RequestHash, hash_of, hashed_by, share_of
 from .header_edits import rewritten
 from .match import Matcher
+from .paths import steps_up
 from .split import SplitWeights
 
 SPLIT_SALT = b"split"  # so that a user's split says nothing about the instance behind it
+LEAVES_PREFIX = "the rewritten path has a dot segment"
 
 
 class RouteRule:
@@ -25,8 +27,8 @@ class RouteRule:
         self.route = route
         self.matcher = Matcher(route.match)
         self.reads = self.matcher.reads | hashed_by([route.sticky])
-        if route.prefix_rewrite and route.match is not None:  # a "/" behind the prefix matters
-            self.reads |= {path_beginning(route.match.path)}
+        if route.prefix_rewrite and route.match is not None:  # a "/" or dots behind the prefix matter
+            self.reads |= {path_beginning(route.match.path + "..")}
         self.splits: Sequence[Split] = [it for it in route.splits if it.weight] or route.splits[:1]
         self._shares = SplitWeights([it.weight for it in self.splits])
 
@@ -42,6 +44,11 @@ class RouteRule:
     def split_index(self, key: int) -> int:
         """The index among `splits` that a hash leads to."""
         return self._shares.at(share_of(key))
+
+    def leaves_prefix(self, head: Head) -> bool:
+        """Whether the rewrite makes a dot segment, as `/a` to `/b/` does in `/a../c`."""
+        put = self.route.prefix_rewrite.encode()
+        return bool(put) and steps_up(dict(self.fields(head))[b":path"]) > steps_up(head.path) + steps_up(put)
 
     def fields(self, head: Head) -> tuple[Field, ...]:
         """The head's, with the path that the route gives it."""

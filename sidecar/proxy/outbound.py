@@ -16,7 +16,7 @@ from ..policy.hashing import hash_of, hashed_by
 from ..policy.header_edits import HeaderEditor, editor_of
 from ..policy.local_replies import LOCAL_REPLIES
 from ..policy.retry import NO_POLICY, RetryBudget
-from ..policy.routing import RouteRule
+from ..policy.routing import LEAVES_PREFIX, RouteRule
 from ..policy.timeouts import TIMEOUT, read
 from ..policy.upstreams import named_targets
 from ..telemetry.stats import Direction, Series, Telemetry
@@ -179,11 +179,11 @@ class OutboundManager(ConnectionManager):
     def decide(self, conn: Downstream, head: Head) -> Plan:
         if head.method == b"CONNECT":  # a stream of bytes has nothing that a route could read
             return Plan(head.fields, self.pool, self._unrouted, grpc=False, head_only=False)
-        for compiled in self._routes:
-            if compiled.rule.matcher.matches(head):
-                return self._planned(conn, compiled, head)
+        compiled = next((it for it in self._routes if it.rule.matcher.matches(head)), None)
+        if compiled is not None and not compiled.rule.leaves_prefix(head):
+            return self._planned(conn, compiled, head)
         plan = Plan(head.fields, self.pool, self._unrouted, is_grpc(head), head_only=False)
-        plan.refusal = _NO_ROUTE
+        plan.refusal = _NO_ROUTE if compiled is None else _NO_ROUTE.because(LEAVES_PREFIX)
         return plan
 
     def _planned(self, conn: Downstream, compiled: CompiledRoute, head: Head) -> Plan:

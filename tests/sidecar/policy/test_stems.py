@@ -16,7 +16,23 @@ from sidecar.policy.routing import RouteRule
 from tests.support.hpack_peer import literal
 
 IN_RULES = ("a", "a", "b", "A", "/", "/", ":", "%3A")
-IN_PATHS = (*IN_RULES, "?", "?q=1", ".", "/../", ";", "%61", "%2F", "%3B", "%3a", "%20", "%C3%A9", "\\", "é")
+IN_PATHS = (
+    *IN_RULES,
+    "?",
+    "?q=1",
+    ".",
+    "..",
+    "/../",
+    ";",
+    "%61",
+    "%2F",
+    "%3B",
+    "%3a",
+    "%20",
+    "%C3%A9",
+    "\\",
+    "é",
+)
 
 
 def over_http2(reads):
@@ -45,7 +61,11 @@ def rule(draw):
 
 
 def judged(rules, matchers, head, rest):
-    onward = [dict(it.fields(head))[b":path"] + rest for it in rules if it.matcher.matches(head)]
+    onward = [
+        it.leaves_prefix(head) or dict(it.fields(head))[b":path"] + rest
+        for it in rules
+        if it.matcher.matches(head)
+    ]
     try:
         head = read_once(head, PathPolicy(), strict=True)
     except AmbiguousPath as error:

@@ -151,6 +151,16 @@ async def test_the_prefix_is_rewritten_and_headers_are_edited(versions: Versions
         assert "x-secret" not in head and head["x-request-id"] == str(number)
 
 
+async def test_no_request_leaves_a_rewritten_prefix(versions: Versions) -> None:
+    """An ingress has judged `/static../admin` as a public path."""
+    calls = await versions.calls(to(V1, HttpMatch(TextKind.PREFIX, "/static"), prefix_rewrite="/public/"))
+    served = ("/a", ".css", "..css", "?a=/../")
+    for rest in (*served, "../admin", "..", "..?a", ".%2E/admin", "..;a/admin", "..%2Fadmin", "..\\admin"):
+        heard = await calls.make(get(f"/static{rest}"))
+        assert heard.blocks[0][":status"] == ("200" if rest in served else "404"), rest
+    assert [it[":path"] for it in versions.v1.heads] == [f"/public/{it.lstrip('/')}" for it in served]
+
+
 async def test_a_split_divides_by_weight_and_edits_by_its_own_headers(versions: Versions) -> None:
     route = Route(
         "r",
