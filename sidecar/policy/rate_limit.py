@@ -9,6 +9,7 @@ from ..config.admission import RateLimit
 from .match import http_match
 
 CALLERS_MAX = 4096  # buckets of one limit; callers are proven identities, so there are not more by malice
+WAIT_S_MAX = 2**31 - 1  # clients read Retry-After into 32 bits
 
 
 def limit_of(said: mesh_pb2.RateLimit) -> RateLimit:
@@ -76,7 +77,7 @@ def refused_for(limiters: Sequence[Limiter], caller: str, now: float) -> tuple[L
     buckets = [limiter.bucket(caller, now) for limiter in limiters]
     for limiter, bucket in zip(limiters, buckets, strict=True):
         if wait := bucket.lacks(now):
-            return limiter, wait
+            return limiter, min(wait, WAIT_S_MAX)
     for bucket in buckets:
         bucket.take()
     return None

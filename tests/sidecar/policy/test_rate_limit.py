@@ -23,6 +23,11 @@ def test_a_burst_and_then_the_rate() -> None:
     assert [refused_for([limit], "web", 100.0) is None for _ in range(4)] == [True] * 3 + [False]
 
 
+def test_the_wait_of_a_tiny_rate_fits_retry_after() -> None:
+    limit = _limit(1e-320, 1.0)
+    assert [refused_for([limit], "web", 0.0) for _ in range(2)] == [None, (limit, 2**31 - 1)]
+
+
 def test_callers_have_buckets_of_their_own_where_that_is_said() -> None:
     shared, each = _limit(burst=1.0), _limit(burst=1.0, per_caller=True)
     assert refused_for([shared], "web", 0.0) is None
