@@ -51,7 +51,8 @@ def request_line(raw: bytes) -> bytes:
     """The first line. Raises BadMessage."""
     line = raw[: raw.index(b"\r\n")]
     if not _is_request_line(line):
-        if line.rpartition(b" ")[2].startswith(b"HTTP/") and line.count(b" ") == 2:
+        start, _, version = line.rpartition(b" ")
+        if version.startswith(b"HTTP/") and _is_request_line(start + b" HTTP/1.1"):
             raise BadMessage("the version is not HTTP/1.1 or 1.0", 505)
         raise BadMessage("the request line is malformed")
     return line

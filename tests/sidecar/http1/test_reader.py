@@ -3,6 +3,7 @@
 import pytest
 
 from sidecar.http1.decoder import Decoder
+from sidecar.http1.errors import BadMessage
 from sidecar.http1.message import Message
 from sidecar.http1.reader import Reader
 
@@ -78,6 +79,15 @@ def test_trap_11_a_promoted_field_is_in_the_head() -> None:
     decoder = Decoder(requests=True, promoted=frozenset((b"authorization",)))
     message = decoder.decode(b"GET / HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer x\r\n\r\n")
     assert message.head.value(b"authorization") == b"Bearer x"
+
+
+@pytest.mark.parametrize(
+    ("line", "status"), [(b"/a\tb HTTP/1.1", 400), (b"/\x7f HTTP/1.0", 400), (b"/ HTTP/3.0", 505)]
+)
+def test_only_a_wrong_version_is_blamed_on_the_version(line: bytes, status: int) -> None:
+    with pytest.raises(BadMessage) as raised:
+        Decoder(requests=True).decode(b"GET %b\r\nHost: a\r\n\r\n" % line)
+    assert raised.value.status == status
 
 
 def test_http_1_0() -> None:
