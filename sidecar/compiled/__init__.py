@@ -4,6 +4,7 @@
 share the layout of their classes. A build's folder is named by a digest of its sources, so an edit hides it.
 """
 
+import ctypes
 import hashlib
 import os
 import sys
@@ -47,7 +48,11 @@ def current_build() -> Path:
 
 
 def is_whole(folder: Path) -> bool:
-    return all(os.access(extension_of(it, folder), os.R_OK) for it in MODULES)
+    """Whether this machine can load each extension. None of their Python runs yet."""
+    try:
+        return all(ctypes.CDLL(str(extension_of(it, folder))) for it in MODULES)
+    except OSError:
+        return False
 
 
 def is_plain_forced() -> bool:
@@ -75,8 +80,10 @@ def load() -> str:
     if not BUILDS.is_dir():
         return "it was not compiled when Weft was installed"
     folder = current_build()
-    if not is_whole(folder):
+    if not folder.is_dir():
         return "its build is of other sources or for another Python"
+    if not is_whole(folder):
+        return "its build cannot be loaded"
     sys.meta_path.insert(0, Finder(folder))
     return ""
 

@@ -59,8 +59,7 @@ def build_in_place() -> None:
 def _compiler(stage: Path) -> list[str]:
     """The command, by the variables CC and CFLAGS. Raises NoCompiler."""
     named = shlex.split(os.environ.get("CC", "")) or ["cc"]
-    flags = shlex.split(os.environ.get("CFLAGS", ""))
-    command = [*named, *_FLAGS, f"-I{sysconfig.get_path('include')}", *flags]
+    command = [*named, *_FLAGS, f"-I{sysconfig.get_path('include')}"]
     (stage / "probe.c").write_text("#include <Python.h>\n")
     try:
         _run([*command, "probe.c"], stage)
@@ -70,7 +69,7 @@ def _compiler(stage: Path) -> list[str]:
             f"weft: the C compiler {named[0]} {lack}, so sidecars run as plain Python and need more CPU; "
             "install build-essential and python3-dev, then install Weft again"
         ) from None
-    return command
+    return command + shlex.split(os.environ.get("CFLAGS", ""))
 
 
 def compile_into(folder: Path) -> None:

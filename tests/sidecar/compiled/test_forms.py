@@ -74,9 +74,10 @@ def test_no_extension_is_loaded_after_an_edit_whatever_its_time(checkout, file):
 
 
 @needs_build
-def test_no_extension_is_loaded_if_one_is_missing(checkout):
+@pytest.mark.parametrize("damage", [os.unlink, lambda it: os.truncate(it, 0)])
+def test_no_extension_is_loaded_if_one_is_missing_or_empty(checkout, damage):
     for extension in checkout.rglob("sidecar.proxy.tcp.so"):
-        extension.unlink()
+        damage(extension)
     assert python(checkout, "-c", ASK).startswith("py plain")
 
 
