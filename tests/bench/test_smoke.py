@@ -19,7 +19,7 @@ def test_weft_and_its_peers_side_by_side() -> None:
     before, told = children(), list[str]()
     names = ["rest-2000", "tcp-one", "W1", "W3", "W7"]
     found = run.compare(names, run.PAIRS, 1, 0.1, told.append)
-    assert len(told) == len(names) * 4
+    assert len(told) == len(names) * (len(run.PAIRS) + 1)
     for name in names:
         for side in run.PAIRS:
             figures = found[name][side]
