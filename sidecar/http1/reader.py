@@ -219,6 +219,7 @@ class Reader:
                 raise BadMessage(f"the trailers are over {most} bytes", 431)
             return False
         self.trailers = buffer[at : end + 4]
+        self._decoder.decode(self.trailers, True)  # also those of a body that is dropped
         self.at = end + 4
         return True
 

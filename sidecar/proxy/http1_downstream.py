@@ -217,7 +217,6 @@ class Http1Downstream(Downstream):
         if ended:
             self.receiving = False
             if self.reader.trailers and not self.tunnel:
-                self.decoder.decode(self.reader.trailers, trailers=True)  # a fault is the message's
                 if payload:
                     self._send_on(payload, 0)
                 self.on_block(self.sid, self.reader.trailers, END_STREAM)
