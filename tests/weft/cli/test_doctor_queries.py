@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from sidecar import compiled
 from tests.support.dev import running_dev
 from tests.support.processes import free_port
 from tests.weft.cli.conftest import FakeRegistry
@@ -59,7 +60,8 @@ def test_a_sound_mesh_passes_and_is_only_read(
     assert run(["doctor"]) == 0
     found = levels(capsys)
     assert found["problem"] == []
-    assert len(found["note"]) == 1, "the shared loopback"
+    (form,) = [it for it in found["note" if compiled.load() else "ok"] if compiled.form() in it]
+    assert len([it for it in found["note"] if it != form]) == 1, "the shared loopback"
     assert {it.partition("?")[0] for it in sound.asked} == {f"GET {path}" for path in SOUND}
     assert len(sound.asked) == len(SOUND)
 
