@@ -38,7 +38,6 @@ HEADER = Struct(">BHBBI")
 _SMALL = Struct(">BHBBII")
 _SETTING = Struct(">HI")
 _GOAWAY = Struct(">II")
-U32 = Struct(">I")
 
 PING_BYTES: Final = 8
 SETTING_BYTES = 6
@@ -70,8 +69,8 @@ def read_settings(payload: bytes) -> list[tuple[int, int]]:
 SETTINGS_ACK = header(0, SETTINGS, ACK, 0)
 
 
-def ping(payload: bytes, ack: bool = False) -> bytes:
-    return header(PING_BYTES, PING, ACK if ack else 0, 0) + payload
+def ping(payload: bytes) -> bytes:
+    return header(PING_BYTES, PING, 0, 0) + payload
 
 
 def goaway(last_stream: int, code: ErrorCode | int, debug: bytes = b"") -> bytes:
@@ -79,9 +78,7 @@ def goaway(last_stream: int, code: ErrorCode | int, debug: bytes = b"") -> bytes
 
 
 def block_frames(block: bytes, flags: int, stream: int) -> bytes:
-    """HEADERS, and CONTINUATION where the block is longer than one frame (RFC 9113 section 4.3)."""
-    if len(block) <= FRAME_BYTES_MAX:
-        return header(len(block), HEADERS, flags | END_HEADERS, stream) + block
+    """HEADERS and CONTINUATION, for a block that is longer than one frame (RFC 9113 section 4.3)."""
     parts = [block[at : at + FRAME_BYTES_MAX] for at in range(0, len(block), FRAME_BYTES_MAX)]
     frames = [header(len(parts[0]), HEADERS, flags, stream) + parts[0]]
     for part in parts[1:-1]:

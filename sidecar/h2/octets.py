@@ -3,11 +3,12 @@
 from struct import Struct
 
 from . import huffman
+from .frames import HEADER
 
 _NOT_CONTROL = bytes(octet == 0x09 or (octet >= 0x20 and octet != 0x7F) for octet in range(256))
 
 pack_header = Struct(">xHBBI").pack  # of a frame below 64 KiB: length, type, flags, stream
-unpack_header = Struct(">BHBBI").unpack_from  # the length comes as its high 8 and its low 16 bits
+unpack_header = HEADER.unpack_from
 decode_huffman = huffman.decode
 identity = id
 

@@ -46,9 +46,8 @@ class HeaderEditor:
             extra = extra.without(self.names.__contains__)
             appended = self.names - self._dropped
             if appended and (moved := [it.field() for it in block.extra if it.name in appended]):
-                return Block(
-                    self._head(block.head, moved), extra
-                )  # so that they stay before the added values
+                # The values that came must stay before the added ones.
+                return Block(self._head(block.head, moved), extra)
         old, head = self._edited.get(id(block.head), (None, None))
         if head is None or old is not block.head:  # ids come again once their object is gone
             if len(self._edited) >= EDITED_MAX:
