@@ -27,8 +27,6 @@ def sanitized(folder):
     subprocess.run(
         [sys.executable, "-m", "sidecar.compiled.build"], cwd=folder, env=os.environ | flags, check=True
     )
-    if not (folder / "sidecar/compiled/builds").exists():
-        raise click.ClickException("clang has built nothing")
     return {
         "WEFT_PLAIN": "",
         "PYTHONPATH": f"{folder}:{PROJECT}",

@@ -5,11 +5,14 @@ from pathlib import Path
 
 import atheris
 
-from tests.fuzz import FINDINGS, target
+from sidecar import compiled
+from tests.fuzz import COMPILED, FINDINGS, target
 
 parser, corpus, *flags = sys.argv[1:]
 with atheris.instrument_imports(include=["sidecar", "registry", "weft"], enable_loader_override=False):
     module = target(parser)
+if parser in COMPILED and compiled.load():
+    sys.exit(f"the sanitizer would see nothing: the hot path is {compiled.form()}")
 Path(corpus).mkdir(parents=True, exist_ok=True)
 for number, seed in enumerate(module.SEEDS):
     Path(corpus, f"seed-{number}").write_bytes(seed)

@@ -20,6 +20,14 @@ def test_seeds_and_findings_pass(parser):
         module.check(finding.read_bytes())
 
 
+def test_the_seeds_of_frames_pass_through_the_switch():
+    module = target("frames")
+    for seed in module.SEEDS:
+        to_caller, to_app = module.check(seed)
+        assert b"/a/b" in to_app and b"hello" in to_app
+        assert (b"hi" if seed[0] & 2 else b"hello") in to_caller
+
+
 @pytest.mark.parametrize("parser", COMPILED)
 def test_both_forms_make_the_same_of_each_mutant(parser):
     ours = mutants.results(parser)

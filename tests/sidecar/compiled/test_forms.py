@@ -53,6 +53,7 @@ def wheel_of(checkout, **variables):
 
 
 @pytest.mark.long
+@pytest.mark.peer("gcc")
 def test_the_long_tests_run_the_compiled_form_unless_told_otherwise():
     suffix = ".py" if compiled.is_plain_forced() else ".so"
     assert all(import_module(it).__file__.endswith(suffix) for it in compiled.MODULES)
