@@ -57,13 +57,13 @@ def _crossing(it: Json) -> Node:
 
 def _gateways(rows: Sequence[Json]) -> list[Node]:
     return [
-        (f"{it['Address']} port {it['Port']}: {'healthy' if it['Healthy'] else 'critical'}", [])
+        (f"{it['Address']} port {it['Port']} is {'healthy' if it['Healthy'] else 'critical'}", [])
         for it in rows
     ]
 
 
 def _trouble(part: Json) -> list[Node]:
-    return [(f"stops here: {part['Trouble']}", [])] if part["Trouble"] else []
+    return [(f"the request stops here: {part['Trouble']}", [])] if part["Trouble"] else []
 
 
 def _ingress(it: Json) -> Node:
@@ -74,11 +74,14 @@ def _ingress(it: Json) -> Node:
         name = f"rule {rule['Name']}" if rule["Name"] else "its rule"
         why = f", because {' and '.join(rule['Asks'])}" if rule["Asks"] else ""
         under.append(
-            (f"{name} takes it{why}", [(f"{to['Percent']:g} % to {to['Name']}", []) for to in it["Services"]])
+            (
+                f"{name} takes it{why}",
+                [(f"{to['Percent']:g} % go to {to['Name']}", []) for to in it["Services"]],
+            )
         )
     under += [(_limit(limit), []) for limit in it["RateLimits"]]
     return (
-        f"enters at port {it['Port']}: {it['Protocol']}{' over TLS' if it['TLS'] else ''}",
+        f"the request enters at port {it['Port']} as {it['Protocol']}{' over TLS' if it['TLS'] else ''}",
         under + _trouble(it),
     )
 
@@ -95,16 +98,19 @@ def _export(it: Json) -> Node:
     if not it["Gateways"]:
         way = "no mesh gateway has an outside listener, so calls come directly; see `weft gateway mesh`"
     under: list[Node] = [(way, _gateways(it["Gateways"]))]
-    return f"{'exported' if it['Exported'] else 'not exported'} to {it['Peer']}", under + _trouble(it)
+    return (
+        f"the service is {'exported' if it['Exported'] else 'not exported'} to {it['Peer']}",
+        under + _trouble(it),
+    )
 
 
 def _egress(it: Json) -> Node:
     rows: list[Node] = [
-        (f"{at['Address']}: {'left out, ' + at['Out'] if at['Out'] else 'takes requests'}", [])
+        (f"{at['Address']} {'is left out: ' + at['Out'] if at['Out'] else 'takes requests'}", [])
         for at in it["Instances"]
     ]
     return (
-        f"leaves through egress gateway {it['Gateway']}{' over TLS' if it['TLS'] else ''}",
+        f"the request leaves through egress gateway {it['Gateway']}{' over TLS' if it['TLS'] else ''}",
         rows + _trouble(it),
     )
 
@@ -115,31 +121,35 @@ _GATEWAYS = {"Ingress": _ingress, "Relay": _relay, "Export": _export}
 def _routing(document: Json) -> Iterator[Node]:
     for it in document["Tried"]:
         if not it["Matches"]:
-            yield f"route {it['Route']}: no, it asks that {it['Lacks']}{_from(it['From'])}", []
+            yield f"route {it['Route']} does not match: it requires that {it['Lacks']}{_from(it['From'])}", []
     route = document["Route"]
     if route is None:
-        yield "no route takes it: 404, or UNIMPLEMENTED", []
+        yield "no route matches, so the caller gets 404 or UNIMPLEMENTED", []
         return
     asks: list[str] = next((it["Asks"] for it in document["Tried"] if it["Matches"]), [])
-    why = f"because {' and '.join(asks)}" if asks else "it takes every request"
-    name = f"route {route['Name']}: yes, {why}" if route["Name"] else "a stream of bytes: no routes"
+    why = f", because {' and '.join(asks)}" if asks else " every request"
+    name = f"route {route['Name']} matches{why}" if route["Name"] else "no route applies to a stream of bytes"
     yield f"{name}{_from(route['From'])}", [*_of_route(document, route)]
 
 
 def _of_route(document: Json, route: Json) -> Iterator[Node]:
     if route["TimeoutS"]:
-        yield f"time-out {route['TimeoutS']:g} s for all attempts", []
+        yield f"the request times out after {route['TimeoutS']:g} s, counting all attempts", []
     if route["IdleTimeoutS"]:
-        yield f"ends after {route['IdleTimeoutS']:g} s without a byte", []
+        yield f"the request ends after {route['IdleTimeoutS']:g} s without a byte", []
     if retry := route["Retry"]:
-        per_try = f", {retry['PerTryTimeoutS']:g} s each" if retry["PerTryTimeoutS"] else ""
-        budget = f"{retry['BudgetPercent']} % of active requests or {retry['BudgetMin']}"
-        yield f"{retry['Attempts']} attempts{per_try}, on {', '.join(retry['On'])}; budget {budget}", []
+        per_try = f" of {retry['PerTryTimeoutS']:g} s each" if retry["PerTryTimeoutS"] else ""
+        budget = f"{retry['BudgetPercent']} % of the active requests, or {retry['BudgetMin']} if that is more"
+        rules: list[Node] = [
+            (f"it retries on {', '.join(retry['On'])}", []),
+            (f"it limits retries to {budget}", []),
+        ]
+        yield f"the sidecar makes up to {_counted(retry['Attempts'], 'attempt')}{per_try}", rules
     if route["PrefixRewrite"]:
-        yield f"prefix rewritten to {route['PrefixRewrite']}", []
+        yield f"the prefix is rewritten to {route['PrefixRewrite']}", []
     for mirror in route["Mirrors"]:
         yield (
-            f"mirrored to {mirror['Target']}: {mirror['Percent']:g} %",
+            f"{mirror['Percent']:g} % of requests are mirrored to {mirror['Target']}",
             _of_other(document, mirror["Target"]),
         )
 
@@ -147,7 +157,7 @@ def _of_route(document: Json, route: Json) -> Iterator[Node]:
 def _sides(document: Json) -> Iterator[Node]:
     for side in document["Sides"]:
         target = document["Targets"][side["Target"]]
-        share = "by its hash" if side["ByHash"] else f"{side['Percent']:g} % of requests"
+        share = "its hash sends the request" if side["ByHash"] else f"{side['Percent']:g} % of requests go"
         origin = [*document["SplitFrom"], *target["From"]]
         under = [*_target(document, target, _arrival(document["Arrivals"][side["Target"]]))]
         yield f"{share} to {side['Target']}{_from(origin)}", under
@@ -155,17 +165,17 @@ def _sides(document: Json) -> Iterator[Node]:
 
 def _target(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]:
     """`arrival` is at the target itself, or at the one that takes its requests instead."""
-    policy = target["Policy"]
-    limits = [f"{word} {policy[key]}" for key, word in _LIMITS.items() if policy[key]]
-    told = f"{target['Balance']}, connect within {policy['ConnectTimeoutS']:g} s, out for "
-    told += f"{policy['EjectedForS']:g} s after {policy['EjectedAfterFailures']} failures in a row"
-    yield f"balance {told}{_from(target['PolicyFrom'])}", [(it, []) for it in limits]
+    rules: list[Node] = [(it, []) for it in _policy(target["Policy"])]
+    yield f"the sidecar balances by {target['Balance']}{_from(target['PolicyFrom'])}", rules
     yield _instances(target)
     instead = target["Instead"]
     if not instead and _taking(target):
         yield from arrival
     elif not instead:
-        yield "no instance is available: 503, or UNAVAILABLE", [("with an instance:", arrival)]
+        yield (
+            "no instance is available, so the caller gets 503 or UNAVAILABLE",
+            [("if there were one:", arrival)],
+        )
 
     def steps_of(name: str) -> list[Node]:
         if name == instead:
@@ -173,16 +183,18 @@ def _target(document: Json, target: Json, arrival: list[Node]) -> Iterator[Node]
         return _of_other(document, name, target)
 
     if target["Shares"]:
-        shares = [(f"{percent:g} % to {name}", steps_of(name)) for name, percent in target["Shares"].items()]
-        yield "fails over in proportion to health", shares
+        shares = [
+            (f"{percent:g} % go to {name}", steps_of(name)) for name, percent in target["Shares"].items()
+        ]
+        yield "the sidecar fails over in proportion to health", shares
     for name in target["Failover"]:
         other = document["Targets"][name]
         if name in target["Shares"]:
             continue
         if name == instead:
-            yield f"fails over to {name}{_from(target['From'])}", steps_of(name)
+            yield f"the sidecar fails over to {name}{_from(target['From'])}", steps_of(name)
         else:
-            yield f"{'would' if _taking(other) else 'cannot'} fail over to {name}", steps_of(name)
+            yield f"the sidecar {'would' if _taking(other) else 'cannot'} fail over to {name}", steps_of(name)
 
 
 def _of_other(document: Json, name: str, shown: Json | None = None) -> list[Node]:
@@ -195,21 +207,38 @@ def _of_other(document: Json, name: str, shown: Json | None = None) -> list[Node
 
 def _instances(target: Json) -> Node:
     rows: list[Node] = [(_instance(it, target["ChosenByHash"]), []) for it in target["Instances"]]
-    return f"instances: {_taking(target)} of {len(rows)} take requests", rows
+    return f"requests go to {_taking(target)} of {_counted(len(rows), 'instance')}", rows
 
 
 def _taking(target: Json) -> int:
     return sum(it["Takes"] for it in target["Instances"])
 
 
-_LIMITS = {"MaxConnections": "connections:", "MaxPendingRequests": "waiting:", "MaxRequests": "under way:"}
+_LIMITS = {
+    "MaxConnections": ("connection", "be open"),
+    "MaxPendingRequests": ("request", "wait"),
+    "MaxRequests": ("request", "be active"),
+}
+
+
+def _policy(policy: Json) -> Iterator[str]:
+    yield f"a connection must open within {policy['ConnectTimeoutS']:g} s"
+    failures = _counted(policy["EjectedAfterFailures"], "failure")
+    yield f"an instance is ejected for {policy['EjectedForS']:g} s after {failures} in a row"
+    for key, (noun, verb) in _LIMITS.items():
+        if policy[key]:
+            yield f"at most {_counted(policy[key], noun)} may {verb}"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'' if count == 1 else 's'}"
 
 
 def _instance(it: Json, chosen: str) -> str:
     told = f"{it['ServiceID']} at {it['Address']}"
     if not it["Takes"]:
-        return f"{told}: left out, {it['Out']}"
-    return f"{told}: chosen by hash" if chosen == it["Instance"] else f"{told}: takes requests"
+        return f"{told} is left out: {it['Out']}"
+    return f"{told} is chosen by hash" if chosen == it["Instance"] else f"{told} takes requests"
 
 
 def _arrival(found: Json) -> list[Node]:
@@ -221,24 +250,26 @@ def _decision(found: Json) -> Node:
         return f"the decision of {found['Service']} is not known: {found['Unknown']}", []
     if not found["Allowed"]:
         status = _ANSWERS[found["Refused"]]
-        return f"refused by {found['Service']} ({status}): {found['Reason']}{_from(found['From'])}", []
+        return f"{found['Service']} refuses it with {status}: {found['Reason']}{_from(found['From'])}", []
     under: list[Node] = [(_limit(it), []) for it in found["RateLimits"]]
     under += [(_fault(it), []) for it in found["Faults"]]
-    said = f"let in by {found['Service']} as {found['Path']}: {found['Reason']}"
+    said = f"{found['Service']} allows the request for {found['Path']}: {found['Reason']}"
     return f"{said}{_from(found['From'])}", under
 
 
 def _limit(it: Json) -> str:
     each = " for each caller" if it["PerCaller"] else ""
-    rate = f"{it['RequestsPerSecond']:g} requests/s, {it['Burst']:g} at once{each}"
-    return f"rate limit {it['Name']}: {rate}{_from(it['From'])}"
+    rate = f"{it['RequestsPerSecond']:g} requests/s and bursts of {it['Burst']:g}{each}"
+    return f"rate limit {it['Name']} allows {rate}{_from(it['From'])}"
 
 
 def _fault(it: Json) -> str:
+    abort = it["Abort"]
     does = [
-        f"delay {it['Delay']}" if it["Delay"] else "",
-        f"abort {it['Abort']['HTTPStatus']} / gRPC {it['Abort']['GRPCStatus']}" if it["Abort"] else "",
-        "reset" if it["Reset"] else "",
-        f"{it['BytesPerSecond']} bytes/s" if it["BytesPerSecond"] else "",
+        f"a delay ({it['Delay']})" if it["Delay"] else "",
+        f"status {abort['HTTPStatus']} (gRPC {abort['GRPCStatus']})" if abort else "",
+        "a reset" if it["Reset"] else "",
+        f"a limit of {it['BytesPerSecond']} bytes/s" if it["BytesPerSecond"] else "",
     ]
-    return f"fault {it['Name']} on {it['Percent']:g} %: {', '.join(filter(None, does))}{_from(it['From'])}"
+    effects = " and ".join(filter(None, does))
+    return f"fault {it['Name']} hits {it['Percent']:g} % of requests with {effects}{_from(it['From'])}"

@@ -110,31 +110,34 @@ def test_a_request_is_explained_as_a_tree(weft: Weft) -> None:
     told = weft("web", "orders", "--path", "/items")
     for line in (
         "web -> orders: GET /items",
-        "|- route orders/0: no, it asks that path begins with /admin/  [service-router/orders Routes[0]]",
-        "|- route default: yes, it takes every request"
-        "  [service-router/orders: what none of its routes takes]",
-        "|- 95 % of requests to v1.orders.default.default.dc1"
+        "|- route orders/0 does not match: it requires that path begins with /admin/"
+        "  [service-router/orders Routes[0]]",
+        "|- route default matches every request  [service-router/orders: what none of its routes takes]",
+        "|- 95 % of requests go to v1.orders.default.default.dc1"
         "  [service-splitter/orders; service-resolver/orders Subsets[v1]]",
-        "`- 5 % of requests to v2.orders.default.default.dc1"
+        "`- 5 % of requests go to v2.orders.default.default.dc1"
         "  [service-splitter/orders; service-resolver/orders Subsets[v2]]",
-        "|  |- instances: 1 of 3 take requests",
+        "|  |- requests go to 1 of 3 instances",
         "|  |  `- orders-v3 at ",
-        "left out, the subset's filter does not keep it: Service.Meta.version == v1",
-        "let in by orders as /items: permission 1 of intention ",
+        "left out: the subset's filter does not keep it: Service.Meta.version == v1",
+        "orders allows the request for /items: permission 1 of intention ",
         "[intention web => orders, precedence 9]",
-        "rate limit each: 50 requests/s, 50 at once for each caller  [service-rate-limits/orders Limits]",
-        "fault slow on 10 %: delay 0.2s  [service-faults/orders Faults]",
+        "rate limit each allows 50 requests/s and bursts of 50 for each caller"
+        "  [service-rate-limits/orders Limits]",
+        "fault slow hits 10 % of requests with a delay (0.2s)  [service-faults/orders Faults]",
     ):
         assert line in told, f"{line!r} is not in\n{told}"
 
 
 def test_a_route_that_takes_it_says_all_that_it_does(weft: Weft) -> None:
     told = weft("web", "orders", "--path", "/admin/secret", "--header", "x-beta=1")
-    assert "route orders/0: yes, because path begins with /admin/ and header x-beta is 1" in told
-    assert "time-out 3 s for all attempts" in told
-    assert "3 attempts, on connect-failure, refused-stream, unavailable; budget 20 %" in told
-    assert "prefix rewritten to /" in told
-    assert "refused by orders (403): permission 0 of intention " in told, "by the path that goes on"
+    assert "route orders/0 matches, because path begins with /admin/ and header x-beta is 1" in told
+    assert "times out after 3 s, counting all attempts" in told
+    assert "up to 3 attempts" in told
+    assert "retries on connect-failure, refused-stream, unavailable" in told
+    assert "limits retries to 20 %" in told
+    assert "prefix is rewritten to /" in told
+    assert "orders refuses it with 403: permission 0 of intention " in told, "by the path that goes on"
 
 
 def test_programs_get_json(weft: Weft) -> None:
@@ -161,8 +164,8 @@ def test_what_cannot_be_explained_is_refused_with_what_to_do(weft: Weft) -> None
 def test_an_instance_that_fails_its_check_is_left_out_by_name(dev: Dev, weft: Weft) -> None:
     dev.ok("PUT", "/v1/agent/check/fail/service:orders-v2-sidecar-proxy")
     told = weft("web", "orders", "--path", "/admin/", "--header", "x-beta=1")
-    assert "left out, check service:orders-v2-sidecar-proxy is critical" in told
-    assert "no instance is available: 503, or UNAVAILABLE" in told
+    assert "left out: check service:orders-v2-sidecar-proxy is critical" in told
+    assert "no instance is available, so the caller gets 503 or UNAVAILABLE" in told
     dev.ok("PUT", "/v1/agent/check/pass/service:orders-v2-sidecar-proxy")
 
 

@@ -63,16 +63,16 @@ async def test_an_api_gateway_shows_port_listener_host_rule_and_then_the_service
 ) -> None:
     await api_gateway(client)
     asked = "edge", "orders", "--path=/api/items"
-    has(await explain(client, *asked), "refused by orders (403): default deny")
+    has(await explain(client, *asked), "orders refuses it with 403: default deny")
     await allow(client, "edge")
     has(
         await explain(client, *asked),
-        "enters at port 8080: http",
+        "enters at port 8080 as http",
         "host shop.example.com goes to listener *.example.com, host shop.example.com",
         "rule shop/0 takes it, because",
-        "75 % to orders",
-        "time-out 5 s",
-        "let in by orders as /items",
+        "75 % go to orders",
+        "times out after 5 s",
+        "orders allows the request for /items",
     )
     body = {"Source": "edge", "Destination": "orders", "Path": "/api/items", "Port": 8080}
     served = json.loads((await client.call("POST", "/v1/mesh/explain", body))[2])
@@ -104,7 +104,7 @@ async def test_a_request_that_does_not_get_in(
     await api_gateway(client)
     told = await explain(client, *arguments.split(), code=code)
     has(told, line)
-    assert "by orders" not in told
+    assert "orders allows" not in told and "orders refuses" not in told
 
 
 async def test_a_tcp_listener_without_a_route_gives_no_answer(client: Client, explain) -> None:
@@ -129,8 +129,8 @@ async def test_an_ingress_gateway_needs_a_replica_and_its_certificate(client: Cl
     await entry(client, "ingress-gateway", "edge", Listeners=listeners)
     has(await explain(client, "edge", "orders", code=1), "gateway 'edge' has no replica")
     await client.put(REGISTER, {"Kind": "ingress-gateway", "Name": "edge"})
-    has(await explain(client, "edge", "orders"), "port 8080", "host orders.ingress.*", "1 of 1 take")
-    has(await explain(client, "edge", "orders", "--port=5432"), "port 5432: tcp", "a stream of bytes")
+    has(await explain(client, "edge", "orders"), "port 8080", "host orders.ingress.*", "1 of 1 instance")
+    has(await explain(client, "edge", "orders", "--port=5432"), "port 5432 as tcp", "a stream of bytes")
     has(await explain(client, "edge", "orders", "--port=8443"), "over TLS", "certificate shop is missing")
 
 
@@ -143,15 +143,17 @@ async def test_each_step_to_a_service_behind_an_egress_gateway(client: Client, e
     await client.put("/v1/config", LINK)
     await shows("terminating-gateway/out", "has no replica; run `weft gateway egress --service out`")
     await client.put(REGISTER, REPLICA)
-    await shows("left out, check service:out is critical")
+    await shows("left out: check service:out is critical")
     await set_check(client, "out", "passing")
-    await shows("orders has no healthy instance behind it", "api.pay.example:443: left out, not healthy")
+    await shows("orders has no healthy instance behind it", "api.pay.example:443 is left out: not healthy")
     await set_check(client, "orders", "passing")
-    await shows("1 of 1 take requests", "refused by orders (403): default deny")
+    await shows("requests go to 1 of 1 instance", "orders refuses it with 403: default deny")
     await allow(client, "web")
-    await shows("let in by orders", "intention web => orders", "api.pay.example:443: takes requests")
+    await shows("orders allows the request", "intention web => orders", "api.pay.example:443 takes requests")
     await entry(client, "egress", "global", Rules=[{"Name": "other", "Hosts": ["other.example"]}])
-    await shows("refused by orders (403)", "left out, not on the allow-list", "add a rule to egress/global")
+    await shows(
+        "orders refuses it with 403", "left out: not on the allow-list", "add a rule to egress/global"
+    )
     has(await explain(client, "out", "orders", code=1), "run `weft explain CALLER SERVICE`")
 
 
@@ -165,11 +167,11 @@ async def test_each_step_from_a_peer(pair: Pair, explain) -> None:
     await shows("not exported to east", "stops here: add orders to exported-services for east")
     await export(west, "east", "orders")
     await register_mesh_gateway(west, "")
-    await shows("- exported to east", "no mesh gateway has an outside listener")
+    await shows("is exported to east", "no mesh gateway has an outside listener")
     await register_mesh_gateway(west, "192.0.2.2", "critical")
-    await shows("192.0.2.2 port 8444: critical", "stops here: no mesh gateway is healthy")
+    await shows("192.0.2.2 port 8444 is critical", "stops here: no mesh gateway is healthy")
     await register_mesh_gateway(west, "192.0.2.2")
-    assert "stops here" not in await shows("192.0.2.2 port 8444: healthy")
+    assert "stops here" not in await shows("192.0.2.2 port 8444 is healthy")
     await set_check(west, "orders-sidecar-proxy", "critical")
     await shows("stops here: no instance of orders is healthy")
 
@@ -200,4 +202,4 @@ async def test_a_mesh_gateway_shows_where_it_relays(pair: Pair, explain) -> None
     has(await explain(west, "border", "web@east"), "east has no mesh gateway")
     has(await explain(west, "web@east", "border", code=1), "border is a gateway")
     await register_mesh_gateway(east, "192.0.2.1")
-    await says(explain, "192.0.2.1 port 8444: healthy", west, "border", "web@east")
+    await says(explain, "192.0.2.1 port 8444 is healthy", west, "border", "web@east")

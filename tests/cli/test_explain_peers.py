@@ -74,11 +74,16 @@ async def test_each_missing_step_is_named(pair: Pair, explain) -> None:
     await export(west, "east", "orders")
     await imported(east, "west", "orders")
     told = await explain(east, "web", "orders@west")
-    for line in ("the data is current", "calls go directly", "1 of 1 take", "weft explain web@PEER orders"):
+    for line in (
+        "the data is current",
+        "calls go directly",
+        "1 of 1 instance",
+        "weft explain web@PEER orders",
+    ):
         assert line in told
     assert "no intention names this service of east" in await explain(west, "web@east", "orders")
     await west.put("/v1/connect/intentions/exact?source=web@east&destination=orders", {"Action": "allow"})
-    assert "let in by orders" in await explain(west, "web@east", "orders")
+    assert "orders allows the request" in await explain(west, "web@east", "orders")
     assert "no established peering north" in await explain(west, "web@north", "orders", code=1)
 
 
@@ -104,7 +109,7 @@ async def test_shares_of_failover_and_the_age_of_imports(explain) -> None:
         for number, status in enumerate(("passing", "critical", "critical")):
             await register(east, f"orders-{number}", status)
         told = await explain(east, "web", "orders")
-    assert "66.67 % to orders.default.default.external.west" in told
+    assert "66.67 % go to orders.default.default.external.west" in told
     assert "old, because the stream is down" in told
 
 
@@ -122,7 +127,7 @@ ABROAD = [{"Service": f"orders-{it}"} for it in ("west", "north")]
         ),
         (
             {"Kind": "service-splitter", "Splits": [it | {"Weight": 50} for it in ABROAD]},
-            [f"50 % of requests to {WEST}", f"50 % of requests to {NORTH}"],
+            [f"50 % of requests go to {WEST}", f"50 % of requests go to {NORTH}"],
         ),
         (
             {

@@ -225,12 +225,12 @@ def test_the_buttons_of_a_canary_change_the_routing(tab, enter, canary, steps, w
 
 def test_explain_names_the_route_and_the_intention(tab, shop, enter):
     enter("service?name=orders&tab=explain&source=web")
-    expect(tab.get_by_text("route default: yes")).to_be_visible()
+    expect(tab.get_by_text("route default matches")).to_be_visible()
     shop.intend("web", "orders", Action="deny")
     tab.get_by_label("Headers").fill("x-beta: 1")
     button(tab, "Explain").click()
-    expect(tab.get_by_text("route orders/0: yes")).to_be_visible()
-    expect(tab.get_by_text("refused by orders (403)")).to_contain_text("intention web => orders")
+    expect(tab.get_by_text("route orders/0 matches")).to_be_visible()
+    expect(tab.get_by_text("orders refuses it with 403")).to_contain_text("intention web => orders")
     assert "x-beta" not in tab.url
 
 
