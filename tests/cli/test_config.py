@@ -35,19 +35,22 @@ def test_entries_are_written_read_listed_and_deleted(weft: Weft) -> None:
     assert weft("write", *files) == (
         "Config entry written: service-resolver/orders\nConfig entry written: service-splitter/orders\n"
     )
-    found = json.loads(weft("read", "--kind", "service-resolver", "--name", "orders"))
+    found = json.loads(weft("read", "service-resolver", "orders"))
     assert found["DefaultSubset"] == "v1"
-    assert "orders" in weft("list", "--kind", "service-splitter")
-    assert "nothing" not in weft("list", "--kind", "service-splitter", "--filter", "Name == orders")
+    assert "orders" in weft("list", "service-splitter")
+    assert "nothing" not in weft("list", "service-splitter", "--filter", "Name == orders")
+    assert [it["Kind"] for it in json.loads(weft("list", "--filter", "Name == orders", "--format=json"))] == [
+        "service-resolver",
+        "service-splitter",
+    ]
+    weft("list", "--filter", "Name ==", code=1)
     index = str(found["ModifyIndex"])
     assert "is not at index" in weft("write", files[0], "--cas", code=1)
     weft("write", files[0], "--cas", "--modify-index", index)
-    assert "does not have a subset" in weft(
-        "delete", "--kind", "service-resolver", "--name", "orders", code=1
-    )
+    assert "does not have a subset" in weft("delete", "service-resolver", "orders", code=1)
     for kind in ("service-splitter", "service-resolver"):
-        assert "deleted" in weft("delete", "--kind", kind, "--name", "orders")
-    assert "no config entry" in weft("read", "--kind", "service-resolver", "--name", "orders", code=1)
+        assert "deleted" in weft("delete", kind, "orders")
+    assert "no config entry" in weft("read", "service-resolver", "orders", code=1)
 
 
 def test_an_entry_comes_from_standard_input(weft: Weft, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -192,14 +192,13 @@ def _leaves(command: click.Command, path: tuple[str, ...] = ()) -> Iterator[tupl
 # These run things, and answer with an exit code.
 SERVING = {"run", "gateway mesh", "gateway ingress", "gateway egress"}
 SERVING |= {"connect envoy", "connect grpc", "migrate bridge"}
-ALWAYS_JSON = {"config read", "kv export"}
 
 
 def test_every_verb_that_asks_the_registry_answers_programs_too() -> None:
     names = {path: {it.name for it in found.params} for path, found in _leaves(root)}
     asking = {path for path, parameters in names.items() if "api" in parameters}
     assert len(asking) > 30
-    assert {path for path in asking if "form" not in names[path]} == ALWAYS_JSON | SERVING
+    assert {path for path in asking if "form" not in names[path]} == SERVING
 
 
 def test_what_a_verb_did_is_json_for_programs(weft: Weft, tmp_path: Path) -> None:

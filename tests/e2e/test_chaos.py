@@ -53,17 +53,17 @@ async def test_an_experiment_begins_and_is_stopped_at_once(mesh: Mesh) -> None:
     what = ("--abort", "RESOURCE_EXHAUSTED", "--from", "prober")
     async with connect(caller.to("brittle")) as client:
         await becomes(client, grpc.StatusCode.OK)
-        assert "Started: exp1 on brittle, ends at " in await weft(
+        assert "Started the experiment exp1 on brittle. It ends at " in await weft(
             mesh, "chaos", "start", "brittle", "--name", "exp1", *what
         )
         await becomes(client, grpc.StatusCode.RESOURCE_EXHAUSTED)
         listed = await weft(mesh, "chaos", "list")
-        assert 'abort RESOURCE_EXHAUSTED on 100 % of {"Sources":["prober"]}' in listed
+        assert "aborts 100 % of the requests with RESOURCE_EXHAUSTED, if the caller is prober" in listed
         explained = await weft(mesh, "explain", "prober", "brittle", "--grpc", "a.B/C")
-        assert "fault exp1 on 100 %: abort 429 / gRPC 8  [experiment exp1]" in explained, explained
-        assert await weft(mesh, "chaos", "stop", "--all") == "Stopped: exp1\n"
+        assert "exp1 hits 100 % of requests with status 429 (gRPC 8)  [experiment exp1]" in explained
+        assert await weft(mesh, "chaos", "stop", "--all") == "Stopped the experiment exp1.\n"
         await becomes(client, grpc.StatusCode.OK)
-    assert "brittle: ended, stopped (" in await weft(mesh, "chaos", "status", "exp1")
+    assert "Reason: stopped.\n" in await weft(mesh, "chaos", "status", "exp1")
 
 
 async def test_only_the_calls_that_are_named(mesh: Mesh) -> None:
@@ -111,7 +111,7 @@ async def test_it_stops_when_something_else_goes_wrong(mesh: Mesh) -> None:
         async def ended() -> bool:
             for _ in range(20):
                 await status(client)
-            return "ended, error-rate of watched is " in await weft(mesh, "chaos", "status", "exp6")
+            return "Reason: error-rate of watched is " in await weft(mesh, "chaos", "status", "exp6")
 
         await until(ended, "the failures of the application end it", 60)
 

@@ -9,9 +9,11 @@ import click
 
 from ..kernel.durations import format_duration, parse_duration_s
 from ..kernel.errors import Unavailable, WeftError
+from .aliases import command_alias, flag_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .chaos import watched_by
 from .near_names import PATIENCE_S, warn_of_unknown
+from .options import percent
 from .output import say, show, show_json, show_result, takes_format, tell_hidden
 
 KIND = "service-canary"
@@ -38,18 +40,6 @@ def command() -> None:
     """
 
 
-def _percent(_context: click.Context, option: click.Parameter, value: str | None) -> float | None:
-    if value is None:
-        return None
-    try:
-        found = float(value.strip().removesuffix("%"))
-    except ValueError:
-        found = -1.0
-    if not 0 <= found <= 100:
-        raise click.BadParameter(f"{value!r}: write a percentage, such as 1% or 0.5%", param=option)
-    return found
-
-
 def _steps(_context: click.Context, option: click.Parameter, value: str) -> list[float]:
     try:
         return [float(part.strip().removesuffix("%")) for part in value.split(",")]
@@ -71,6 +61,7 @@ def _sticky(_context: click.Context, option: click.Parameter, value: str | None)
     return [{"Field": _STICKY[kind], "FieldValue": name}]
 
 
+@flag_alias("--wait", of="--watch")
 @command.command()
 @click.argument("service")
 @click.option("--to", "subset", required=True, metavar="SUBSET", help="The new version.")
@@ -95,14 +86,14 @@ def _sticky(_context: click.Context, option: click.Parameter, value: str | None)
 @click.option(
     "--max-error-rate",
     "errors",
-    callback=_percent,
+    type=percent,
     metavar="PERCENT",
     help="Roll back if the new version's error rate is higher.  [default: compare with the old version]",
 )
 @click.option(
     "--max-4xx-rate",
     "client_errors",
-    callback=_percent,
+    type=percent,
     metavar="PERCENT",
     help="Roll back if the new version's share of 4xx is higher.  [default: compare with the old version]",
 )
@@ -148,7 +139,7 @@ def _sticky(_context: click.Context, option: click.Parameter, value: str | None)
     "random]",
 )
 @click.option(
-    "--wait", is_flag=True, help="Show progress until the canary ends. Exit 1 unless it was promoted."
+    "--watch", is_flag=True, help="Show progress until the canary ends. Exit 1 unless it was promoted."
 )
 @takes_address
 @takes_format
@@ -168,7 +159,7 @@ def start(
     min_requests: int,
     patience: str,
     sticky: list[Row],
-    wait: bool,
+    watch: bool,
 ) -> None:
     """Start a canary of SERVICE.
 
@@ -199,12 +190,13 @@ def start(
     entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
     warn_of_unknown(api, service, *watched_by(conditions))
     _asked(service, lambda: api.call("PUT", "/v1/config", {}, entry))
-    text = f"Canary started: {service} to {subset}, {', '.join(f'{step:g} %' for step in steps)}"
-    if not (wait and form == "json"):
+    shares = ", ".join(f"{step:g} %" for step in steps)
+    text = f"Started a canary of {service}. {subset} gets these shares of the calls in turn: {shares}."
+    if not (watch and form == "json"):
         show_result(form, entry, text)
     if note := needs(_rate(api, service), steps, min_requests, interval):
         say(note, err=True)
-    if wait:
+    if watch:
         _watch(api, service, form)
 
 
@@ -256,7 +248,7 @@ def _asked(service: str, ask: Any) -> Any:
 @takes_address
 @takes_format
 def status(api: ApiClient, form: str, service: str, watch: bool) -> None:
-    """Show all canaries, or the canary of SERVICE with its history."""
+    """Show the canary of SERVICE with its history, or list all canaries."""
     if watch and not service:
         raise click.UsageError("--watch shows one canary; name its service")
     if watch:
@@ -264,9 +256,18 @@ def status(api: ApiClient, form: str, service: str, watch: bool) -> None:
         return
     found = _canaries(api, service)
     show(form, found, COLUMNS, [_cells(row) for row in found], "no canaries")
-    if service and form == "table":
+    if service and form == "text":
         say("")
         show(form, found, ("Time", "Event", "Weight", "Reason"), [_event(it) for it in _history(found[0])])
+
+
+@command.command("list")
+@takes_address
+@takes_format
+@click.pass_context
+def list_all(context: click.Context, api: ApiClient, form: str) -> None:
+    """List all canaries."""
+    context.invoke(status, api=api, form=form)
 
 
 def _canaries(api: ApiClient, service: str) -> list[Row]:
@@ -373,7 +374,7 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
             return
     body = {"Reason": reason, "Force": force}
     found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body))
-    show_result(form, found, f"Canary rolled back: {service}, {found['ServiceSubset']} has 0 %")
+    show_result(form, found, f"Rolled back the canary of {service}. {found['ServiceSubset']} gets no calls.")
 
 
 def _says(verb: str, done: str, help_text: str) -> None:
@@ -386,10 +387,12 @@ def _says(verb: str, done: str, help_text: str) -> None:
         body = {"Reason": reason} if reason else None
         found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/{verb}/{service}", {}, body))
         weight = found["Status"]["History"][-1].get("Weight", 0)
-        show_result(form, found, f"Canary {done}: {service}, {weight:g} %")
+        share = f"{found['ServiceSubset']} gets {weight:g} % of the calls"
+        show_result(form, found, f"{done.capitalize()} the canary of {service}. {share}.")
 
 
 _says("abort", "aborted", "Stop the canary of SERVICE and restore the original splitter.")
+command_alias(command, "stop")(command.commands["abort"])
 _says(
     "pause", "paused", "Hold the canary of SERVICE at its current step. A paused canary does not roll back."
 )

@@ -69,12 +69,12 @@ def instances(api: ApiClient, form: str, service: str) -> None:
         service, peer = split_qualified(service)
         found = _get(api, f"/v1/health/service/{service}", peer)
     columns, rows = ["Instance", "Node", "Address", "Status", "Checks"], [_instance(row) for row in found]
-    troubles = _troubles(api, service) if rows and form == "table" and not peer else {}
+    troubles = _troubles(api, service) if rows and form == "text" and not peer else {}
     if any(row[:2] in troubles for row in rows):
         columns.append("Calls")
         rows = [(*row, troubles.get(row[:2], "")) for row in rows]
     show(form, found, columns, rows, _nothing(f"instances of {service}", peer))
-    if form == "table" and not peer:
+    if form == "text" and not peer:
         own = _agent_checks(api, found)
         for line in ailments(with_latest(found, own), last_passed(own), utc_now()):
             say(line)

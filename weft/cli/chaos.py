@@ -2,6 +2,8 @@
 
 import re
 import secrets
+from collections import defaultdict
+from collections.abc import Iterator
 from typing import Any
 
 import click
@@ -10,13 +12,14 @@ import orjson
 from ..kernel.grpc_status import STATUSES
 from .api_client import ApiClient, takes_address
 from .near_names import warn_of_unknown
-from .options import pair
+from .options import pair, percent
 from .output import say, show, show_json, show_result, takes_format, tell_hidden
 
 EXPERIMENT = "/v1/mesh/chaos/experiment"
 EXPERIMENTS = "/v1/mesh/chaos/experiments"
 CONDITIONS = (
-    "Stop early on this condition: 'error-rate>5%', 'p99>500ms', or for another service 'web error-rate>1%'."
+    "Stop early on this condition: 'error-rate>5%', 'p99>500ms', or for another service 'web error-rate>1%'. "
+    "May be repeated."
 )
 WATCHED = re.compile(r" *(\S+) +[a-z0-9-]+ *>")  # the service that a stop condition names
 UNITS = {"": 1, "k": 1000, "m": 1000_000, "ki": 1024, "mi": 1024 * 1024}
@@ -31,12 +34,22 @@ def command() -> None:
 @click.argument("service")
 @click.option("--name", metavar="NAME", help="The experiment's name.  [default: SERVICE and a random suffix]")
 @click.option("--abort", metavar="STATUS", help="Answer with this HTTP status code or gRPC status name.")
-@click.option("--delay", metavar="DELAY", help="200ms, 100ms..2s (uniform), 200ms+-50ms (normal), ~200ms "
-              "(exponential).")  # fmt: skip
+@click.option(
+    "--delay",
+    metavar="DELAY",
+    help="Delay requests by 200ms, 100ms..2s (uniform), 200ms+-50ms (normal) or ~200ms (exponential).",
+)
 @click.option("--bandwidth", metavar="BYTES", help="Limit the response body to BYTES per second: 64k, 1Mi.")
 @click.option("--reset", is_flag=True, help="Reset the stream, or the connection for TCP.")
-@click.option("--percent", type=click.FloatRange(0, 100, min_open=True), default=100.0, show_default=True,
-              help="Share of the requests.")  # fmt: skip
+@click.option(
+    "--percent",
+    "share",
+    type=percent,
+    default="100%",
+    show_default=True,
+    metavar="PERCENT",
+    help="The share of the requests that get the fault.",
+)
 @click.option(
     "--from",
     "sources",
@@ -53,9 +66,13 @@ def command() -> None:
     "headers",
     multiple=True,
     metavar="NAME=VALUE",
-    help="Only requests with this header. If repeated, all must match.",
+    help="Only requests with this header. All given headers must match. May be repeated.",
 )
-@click.option("--grpc", metavar="SERVICE/METHOD", help="Only these calls: shop.Orders/Get or shop.Orders/")
+@click.option(
+    "--grpc",
+    metavar="SERVICE/METHOD",
+    help="Only these calls: shop.Orders/Get or shop.Orders/ for all its methods.",
+)
 @click.option(
     "--for",
     "duration",
@@ -85,7 +102,7 @@ def start(
     failures do not count as errors, but calls that callers gave up do. Injected delays count as latency.
     The token needs service:write.
 
-      weft chaos start orders --abort 503 --percent 10 --from web --for 5m --stop-if 'error-rate>5%'
+      weft chaos start orders --abort 503 --percent 10% --from web --for 5m --stop-if 'error-rate>5%'
     """
     body = {
         "Name": name or f"{service}-{secrets.token_hex(3)}",
@@ -96,7 +113,7 @@ def start(
     }
     made: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
     warn_of_unknown(api, service, *asked["sources"], *watched_by(conditions))
-    text = f"Started: {made['Name']} on {service}, ends at {made['EndsAt']} by itself"
+    text = f"Started the experiment {made['Name']} on {service}. It ends at {made['EndsAt']}."
     show_result(form, made, text, f"Stop it with: weft chaos stop {made['Name']}")
 
 
@@ -110,7 +127,7 @@ def _fault(
     delay: str | None,
     bandwidth: str | None,
     reset: bool,
-    percent: float,
+    share: float,
     sources: tuple[str, ...],
     path: str | None,
     methods: tuple[str, ...],
@@ -119,7 +136,9 @@ def _fault(
 ) -> dict[str, Any]:
     if not (abort or delay or bandwidth or reset):
         raise click.UsageError("say what to do: --abort, --delay, --bandwidth or --reset")
-    fault: dict[str, Any] = {"Percent": percent, "Reset": reset}
+    if not share:
+        raise click.BadParameter("must be more than 0%", param_hint="--percent")
+    fault: dict[str, Any] = {"Percent": share, "Reset": reset}
     if abort:
         fault["Abort"] = _abort(abort)
     if delay:
@@ -198,17 +217,23 @@ def list_all(api: ApiClient, form: str, ended: bool) -> None:
         shown,
         ("Name", "Service", "Status", "Fault", "EndsAt", "Reason"),
         rows,
-        "no experiments" if ended else "no experiment runs",
+        "no experiments" if ended else "no experiment is running",
     )
 
 
 @command.command()
-@click.argument("name")
+@click.argument("name", required=False)
 @takes_address
-@click.option("--format", "form", type=click.Choice(["text", "json"]), default="text", show_default=True)
-def status(api: ApiClient, form: str, name: str) -> None:
-    """Show the state of an experiment. The output has the current value of each stop condition, or the reason
-    why the experiment ended."""
+@takes_format
+@click.pass_context
+def status(context: click.Context, api: ApiClient, form: str, name: str | None) -> None:
+    """Show the state of the experiment NAME, or list all experiments.
+
+    The output has the current value of each stop condition, or the reason why the experiment ended.
+    """
+    if name is None:
+        context.invoke(list_all, api=api, form=form, ended=True)
+        return
     found = next((it for it in api.get(EXPERIMENTS) if it["Name"] == name), None)
     if found is None:
         tell_hidden(is_empty=True)
@@ -216,38 +241,60 @@ def status(api: ApiClient, form: str, name: str) -> None:
     if form == "json":
         show_json(found)
         return
-    say(f"{name} on {found['Service']}: {found['Status']}{_because(found)}")
-    say(f"  does      {told(found['Fault'])}")
-    say(f"  started   {found['StartedAt']}{_by(found)}")
-    say(f"  ends at   {found['EndsAt']} by itself")
+    subject = f"The experiment {name} on {found['Service']}"
+    if found["Status"] == "running":
+        say(f"{subject} is running until {found['EndsAt']}.")
+    else:
+        # Until the leader records the end, only the time limit says that it is over.
+        reason = found["Reason"] or "its time was up"
+        say(f"{subject} ended at {found['EndedAt'] or found['EndsAt']}. Reason: {reason}.")
+    owner = f" by {found['Owner']}" if found["Owner"] else ""
+    say(f"It was started at {found['StartedAt']}{owner}.", f"Its fault {told(found['Fault'])}.")
     for it in found["Observed"]:
-        say(f"  stop if   {it['Condition']}: now {it['Told']}")
+        say(f"It stops if {it['Condition']}. Now: {it['Told']}.")
 
 
-def _because(found: dict[str, Any]) -> str:
-    return f", {found['Reason']} ({found['EndedAt']})" if found["Reason"] else ""
-
-
-def _by(found: dict[str, Any]) -> str:
-    return f" by {found['Owner']}" if found["Owner"] else ""
+_DELAY_WORDS = {
+    "fixed": "{Fixed}",
+    "uniform": "{Min} to {Max}",
+    "normal": "{Mean} +- {Deviation}",
+    "exponential": "{Mean} on average",
+}
 
 
 def told(fault: dict[str, Any]) -> str:
-    """A fault of service-faults in some words."""
-    abort, delay = fault.get("Abort", {}), dict(fault.get("Delay", {}))
-    kind = delay.pop("Distribution", "fixed")
-    words = [
-        f"abort {abort.get('HTTPStatus') or STATUSES[abort['GRPCStatus']]}" if abort else "",
-        f"delay {kind} {' '.join(f'{key}={value}' for key, value in delay.items())}" if delay else "",
-        f"{fault['BytesPerSecond']} bytes/s" if fault.get("BytesPerSecond") else "",
-        "reset" if fault.get("Reset") else "",
-    ]
-    match = f" of {_compact(fault['Match'])}" if fault.get("Match") else ""
-    return f"{', '.join(filter(None, words))} on {fault.get('Percent', 100):g} %{match}"
+    """What a fault of service-faults does, as in "delays 10 % of the requests by 5s"."""
+    effects = []
+    if delay := fault.get("Delay"):
+        words = _DELAY_WORDS[delay.get("Distribution") or "fixed"]
+        effects.append(("delays", " by " + words.format_map(defaultdict(lambda: "0s", delay))))
+    if abort := fault.get("Abort"):
+        effects.append(("aborts", f" with {abort.get('HTTPStatus') or STATUSES[abort['GRPCStatus']]}"))
+    if rate := fault.get("BytesPerSecond"):
+        effects.append(("slows", f" to {rate} bytes/s"))
+    if fault.get("Reset"):
+        effects.append(("resets", ""))
+    share = f"{fault.get('Percent', 100):g} % of the requests"
+    does = " and ".join(f"{verb} {'them' if at else share}{how}" for at, (verb, how) in enumerate(effects))
+    terms = " and ".join(_terms(fault.get("Match") or {}))
+    return f"{does}, if {terms}" if terms else does
 
 
-def _compact(match: dict[str, Any]) -> str:
-    return orjson.dumps(match).decode()
+def _terms(match: dict[str, Any]) -> Iterator[str]:
+    """The conditions of a fault. Those that only the API can set stay JSON."""
+    http = dict(match.get("HTTP", {}))
+    if sources := match.get("Sources"):
+        yield f"the caller is {' or '.join(sources)}"
+    if grpc := match.get("GRPC"):
+        yield f"the gRPC call is {grpc.get('Service') or '*'}/{grpc.get('Method') or '*'}"
+    if prefix := http.pop("PathPrefix", ""):
+        yield f"the path begins with {prefix}"
+    if methods := http.pop("Methods", ()):
+        yield f"the method is {' or '.join(methods)}"
+    if all(it.keys() == {"Name", "Exact"} for it in http.get("Header", ())):
+        yield from (f"the header {it['Name']} is {it['Exact']}" for it in http.pop("Header", ()))
+    if http:
+        yield f"the request matches {orjson.dumps(http).decode()}"
 
 
 @command.command()
@@ -261,7 +308,11 @@ def stop(context: click.Context, api: ApiClient, form: str, name: str | None, ev
     if bool(name) == everything:
         raise click.UsageError("give a name, or --all")
     answer = api.call("DELETE", EXPERIMENTS if everything else f"{EXPERIMENT}/{name}")
-    show_result(form, answer, *([f"Stopped: {it}" for it in answer["Stopped"]] or ["nothing ran"]))
+    show_result(
+        form,
+        answer,
+        *([f"Stopped the experiment {it}." for it in answer["Stopped"]] or ["No experiment was running."]),
+    )
     if answer["Denied"]:
-        say(f"Not stopped, because the token lacks permission: {', '.join(answer['Denied'])}", err=True)
+        say(f"The token may not stop these experiments: {', '.join(answer['Denied'])}", err=True)
         context.exit(1)

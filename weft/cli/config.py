@@ -5,10 +5,11 @@ from typing import Any
 import click
 
 from ..kernel.errors import ConfigError, UsageError
+from .aliases import flag_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .dead_ends import warn_of_dead_ends
 from .options import read_given_text
-from .output import say, show, show_json, show_result, takes_format, tell_hidden
+from .output import prints_json, say, show, show_json, show_result, takes_format, tell_hidden
 
 ENTRY_BYTES_MAX = 256 * 1024  # what the registry takes
 
@@ -16,12 +17,6 @@ ENTRY_BYTES_MAX = 256 * 1024  # what the registry takes
 @click.group()
 def command() -> None:
     """Manage config entries: routing, defaults, permissions, faults, limits."""
-
-
-def _identified(function: Any) -> Any:
-    for name, what in (("name", "The entry's name."), ("kind", "The entry's kind, such as service-router.")):
-        function = click.option(f"--{name}", required=True, metavar=name.upper(), help=what)(function)
-    return function
 
 
 @command.command()
@@ -48,7 +43,7 @@ def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_i
             written = api.call("PUT", "/v1/config", query, entry)
         except ApiError as refusal:
             raise click.ClickException(f"{file}: {refusal.text or refusal}") from None
-        named = f"{_get(entry, 'kind')}/{_get(entry, 'name') or '(its only name)'}"
+        named = "/".join(filter(None, (_get(entry, "kind"), _get(entry, "name"))))
         if not written:
             raise click.ClickException(f"{named} is not at index {modify_index}: read it again")
         done.append({"Kind": _get(entry, "kind"), "Name": _get(entry, "name")})
@@ -77,16 +72,21 @@ def _get(entry: dict[str, Any], key: str) -> str:
     return str(next((value for name, value in entry.items() if name.lower() == key), "") or "")
 
 
+@flag_alias("--kind", of="KIND")
+@flag_alias("--name", of="NAME")
 @command.command()
-@_identified
+@click.argument("kind")
+@click.argument("name")
 @takes_address
+@prints_json
 def read(api: ApiClient, kind: str, name: str) -> None:
-    """Show one entry as JSON."""
+    """Show the entry NAME of a KIND, such as service-router, as JSON."""
     show_json(_found(api, kind, name))
 
 
+@flag_alias("--kind", of="KIND")
 @command.command("list")
-@click.option("--kind", required=True, metavar="KIND", help="The kind to list, such as service-router.")
+@click.argument("kind", default="")
 @click.option(
     "--filter",
     "expression",
@@ -97,16 +97,30 @@ def read(api: ApiClient, kind: str, name: str) -> None:
 @takes_address
 @takes_format
 def list_all(api: ApiClient, form: str, kind: str, expression: str) -> None:
-    """List the entries of one kind."""
+    """List all entries, or those of one KIND, such as service-router."""
     query = {"filter": expression} if expression else {}
-    found: list[dict[str, Any]] = api.call("GET", f"/v1/config/{kind}", query)
+    found = api.call("GET", f"/v1/config/{kind}", query) if kind else _of_all_kinds(api, query)
     show(
         form,
         found,
         ("Kind", "Name", "ModifyIndex"),
         [(it["Kind"], it["Name"], it["ModifyIndex"]) for it in found],
-        f"no {'such ' if expression else ''}entries of kind {kind}",
+        f"no {'such ' if expression else ''}entries" + (f" of kind {kind}" if kind else ""),
     )
+
+
+def _of_all_kinds(api: ApiClient, query: dict[str, str]) -> list[dict[str, Any]]:
+    """Skips the kinds that an older server lacks. Raises ApiError."""
+    from registry.config_entries.kinds import KINDS
+
+    found = []
+    for kind in sorted(KINDS):
+        try:
+            found += api.call("GET", f"/v1/config/{kind}", query)
+        except ApiError as refusal:
+            if not any(it in refusal.text for it in ("invalid config entry kind", "is not supported yet")):
+                raise
+    return found
 
 
 @command.command("check-upgrade")
@@ -132,8 +146,11 @@ def check_upgrade(api: ApiClient, form: str) -> None:
         tell_hidden(is_empty=True)
 
 
+@flag_alias("--kind", of="KIND")
+@flag_alias("--name", of="NAME")
 @command.command()
-@_identified
+@click.argument("kind")
+@click.argument("name")
 @click.option("--cas", is_flag=True, help="Delete only if the entry is still at --modify-index.")
 @click.option(
     "--modify-index", type=click.IntRange(min=0), default=0, metavar="N", help="The index that --cas expects."
@@ -141,7 +158,7 @@ def check_upgrade(api: ApiClient, form: str) -> None:
 @takes_address
 @takes_format
 def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_index: int) -> None:
-    """Remove an entry."""
+    """Delete the entry NAME of a KIND, such as service-router."""
     _found(api, kind, name)
     deleted = api.call("DELETE", f"/v1/config/{kind}/{name}", {"cas": str(modify_index)} if cas else {})
     if deleted is False:
@@ -155,6 +172,6 @@ def _found(api: ApiClient, kind: str, name: str) -> Any:
     except ApiError as refusal:
         if refusal.status == 404:
             raise click.ClickException(
-                f"no config entry {kind}/{name}; see: weft config list --kind {kind}"
+                f"no config entry {kind}/{name}; see: weft config list {kind}"
             ) from None
         raise

@@ -76,7 +76,7 @@ def _nodes(api: ApiClient, service: str, expression: str, node_meta: tuple[str, 
     path = f"/v1/catalog/service/{service}" if service else "/v1/catalog/nodes"
     found = api.call("GET", path, _meta_query(node_meta) | ({"filter": [expression]} if expression else {}))
     rows = [(it["Node"], it["ID"][:8], it["Address"], it["Datacenter"]) for it in found]
-    show("table", found, ("Node", "ID", "Address", "DC"), rows, "no nodes")
+    show("text", found, ("Node", "ID", "Address", "DC"), rows, "no nodes")
 
 
 def _meta_query(pairs: tuple[str, ...]) -> dict[str, list[str]]:

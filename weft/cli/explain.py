@@ -9,7 +9,7 @@ import click
 from ..kernel.peers import PEERING
 from .api_client import ApiClient, ApiError, takes_address
 from .options import pair
-from .output import say, show_json
+from .output import say, show_json, takes_format
 
 if TYPE_CHECKING:
     from sidecar.policy.explain_request import ProxyView
@@ -23,7 +23,7 @@ GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
 @click.option(
     "--path", default="/", show_default=True, metavar="PATH", help="The request path, with its query if any."
 )
-@click.option("--method", default="GET", show_default=True, metavar="METHOD")
+@click.option("--method", default="GET", show_default=True, metavar="METHOD", help="The HTTP method.")
 @click.option(
     "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A request header. May be repeated."
 )
@@ -36,7 +36,7 @@ GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
 )
 @click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The port of an ingress gateway.")
 @takes_address
-@click.option("--format", "form", type=click.Choice(["tree", "json"]), default="tree", show_default=True)
+@takes_format
 def command(
     api: ApiClient,
     source: str,

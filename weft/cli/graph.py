@@ -11,7 +11,7 @@ from ..kernel.durations import InvalidDuration
 from .api_client import ApiClient, takes_address
 from .moments import as_rfc3339
 from .near_names import warn_of_unknown
-from .output import say, show_json, show_text, tell_hidden
+from .output import format_option, say, show_json, show_text, tell_hidden
 
 LOOK_S = 2.0  # between two pictures of --watch
 
@@ -44,13 +44,12 @@ def _moment(_context: click.Context, _option: click.Parameter, text: str) -> str
 @click.argument("service", default="")
 @span_options
 @click.option("--watch", is_flag=True, help="Redraw every two seconds, until Ctrl-C.")
-@click.option(
-    "--format",
-    "form",
-    type=click.Choice(["graph", "json", "dot", "svg"]),
-    default="graph",
-    show_default=True,
-    help="dot is the input format of Graphviz. svg is the picture of the web UI.",
+@format_option(
+    "text",
+    "json",
+    "dot",
+    "svg",
+    what="dot is the input format of Graphviz. svg is the picture of the web UI.",
 )
 @takes_address
 def command(api: ApiClient, service: str, window: str, at: str, watch: bool, form: str) -> None:
@@ -78,7 +77,7 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
             raise click.ClickException("the leader keeps no history; upgrade it, or leave out --at")
         return found
 
-    if watch and form != "graph":
+    if watch and form != "text":
         raise click.UsageError("--watch works only with the graph format; leave out --format")
     if watch and at:
         raise click.UsageError("the past does not change; leave out --watch or --at")
@@ -88,7 +87,7 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
     if watch:
         _watch(found, look)
     else:
-        _show(found | ({"At": at} if at and form == "graph" else {}), form)
+        _show(found | ({"At": at} if at and form == "text" else {}), form)
 
 
 def _show(found: dict[str, Any], form: str) -> None:
@@ -107,7 +106,7 @@ def _show(found: dict[str, Any], form: str) -> None:
     for note in found.get("Notes", ()) if form in ("dot", "svg") else ():
         say(note, err=True)
     is_empty = not found["Boxes" if form == "svg" else "Services"]
-    if not tell_hidden(is_empty=is_empty) and is_empty and form == "graph":
+    if not tell_hidden(is_empty=is_empty) and is_empty and form == "text":
         say("no services in the mesh", err=True)
 
 

@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from ..kernel.peers import qualified, source_of, split_qualified, split_source
+from .aliases import command_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .near_names import warn_of_unknown, warn_of_unknown_group
 from .output import show, show_result, takes_format
@@ -57,7 +58,7 @@ def create(
 @takes_address
 @takes_format
 def delete(api: ApiClient, form: str, source: str, destination: str) -> None:
-    """Remove the intention from SOURCE to DESTINATION."""
+    """Delete the intention from SOURCE to DESTINATION."""
     if _find(api, source, destination) is None:
         raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
     api.call("DELETE", EXACT, {"source": source, "destination": destination})
@@ -65,12 +66,13 @@ def delete(api: ApiClient, form: str, source: str, destination: str) -> None:
     show_result(form, document, f"Deleted: {source} => {destination}")
 
 
+@command_alias(command, "get")
 @command.command()
 @click.argument("source")
 @click.argument("destination")
 @takes_address
 @takes_format
-def get(api: ApiClient, form: str, source: str, destination: str) -> None:
+def read(api: ApiClient, form: str, source: str, destination: str) -> None:
     """Show the intention from SOURCE to DESTINATION."""
     found = _find(api, source, destination)
     if found is None:
@@ -105,9 +107,9 @@ def check(context: click.Context, api: ApiClient, form: str, source: str, destin
 
 @command.command()
 @click.argument("service")
-@click.option("--source", "by", flag_value="source", help="Calls that SERVICE makes.")
+@click.option("--source", "by", flag_value="source", help="Match calls that SERVICE makes.")
 @click.option(
-    "--destination", "by", flag_value="destination", default=True, help="Calls to SERVICE.  [default]"
+    "--destination", "by", flag_value="destination", default=True, help="Match calls to SERVICE.  [default]"
 )
 @takes_address
 @takes_format

@@ -11,7 +11,7 @@ from ..kernel.text import decode, decode_base64
 from . import kv_import
 from .api_client import ApiClient, ApiError, takes_address
 from .options import read_given
-from .output import say, show, show_json, show_result, show_text, takes_format, tell_hidden
+from .output import prints_json, say, show, show_json, show_result, show_text, takes_format, tell_hidden
 
 DATA_BYTES_MAX = 512 * 1024  # what the registry takes
 IMPORT_BYTES_MAX = 1024 * 1024 * 1024
@@ -149,6 +149,7 @@ def list_all(api: ApiClient, form: str, prefix: str, separator: str) -> None:
 @command.command("export")
 @click.argument("prefix", default="")
 @takes_address
+@prints_json
 def export(api: ApiClient, prefix: str) -> None:
     """Print the keys under PREFIX as JSON. `weft kv import` and `consul kv import` read this format."""
     rows = _rows(api, prefix, recurse=True)

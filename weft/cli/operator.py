@@ -176,5 +176,5 @@ def state(api: ApiClient, form: str) -> None:
         for row in found["Servers"].values()
     ]
     show(form, found, ("Node", "Address", "Role", "Health", "Last contact"), rows)
-    if form == "table":
+    if form == "text":
         say(f"{found['FailureTolerance']} more may fail")

@@ -4,6 +4,7 @@ import ipaddress
 import re
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -81,6 +82,22 @@ def seconds_between(least: float, most: float) -> Callable[[click.Context, click
         return found_s
 
     return parse
+
+
+def timeout_seconds(_context: click.Context, _option: click.Parameter, text: str) -> float:
+    """The callback of a duration that released versions took as a number of seconds."""
+    try:
+        return float(text)
+    except ValueError:
+        return seconds(text)
+
+
+def percent(text: str) -> float:
+    """The type of an option that is a percentage, with or without its sign. Raises BadParameter."""
+    with suppress(ValueError):
+        if 0 <= (found := float(text.strip().removesuffix("%"))) <= 100:
+            return found
+    raise click.BadParameter(f"{text[:40]!r}: write a percentage, such as 1% or 0.5%")
 
 
 def read_given(name: str, option: str, bytes_max: int) -> bytes:

@@ -13,14 +13,30 @@ if TYPE_CHECKING:
     from .api_client import ApiClient
 
 ASKED = "weft.api"  # in a command's context: the Api that it asks
+TEXT_ALIASES = ("table", "tree", "graph")  # what released versions call `--format text`
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def takes_format(function: F) -> F:
-    """Adds `--format table|json`."""
+class _Format(click.Choice[str]):
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        return super().convert("text" if value in TEXT_ALIASES else value, param, ctx)
+
+
+def format_option(*forms: str, what: str = "The form of the output.", **settings: Any) -> Callable[[F], F]:
+    """Adds `--format`, given to the command as `form`. The first form is the default."""
     return click.option(
-        "--format", "form", type=click.Choice(["table", "json"]), default="table", show_default=True
-    )(function)
+        "--format", "form", type=_Format(forms), default=forms[0], show_default=True, help=what, **settings
+    )
+
+
+def takes_format(function: F) -> F:
+    """Adds `--format text|json`."""
+    return format_option("text", "json")(function)
+
+
+def prints_json(function: F) -> F:
+    """Adds `--format json` to a command that has no other form."""
+    return format_option("json", what="The output is always JSON.", expose_value=False)(function)
 
 
 def say(*lines: str, err: bool = False) -> None:

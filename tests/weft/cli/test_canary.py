@@ -56,7 +56,10 @@ def test_the_verb_in_one_line_says_all_limits(weft: Weft, dev: Dev) -> None:
     )
     more = ("--min-requests", "50", "--patience", "5m", "--sticky", "header:x-user")
     told = weft("canary", "start", "orders", "--to", "v2", *limits, *more)
-    assert told == "Canary started: orders to v2, 1 %, 5 %, 25 %, 50 %, 100 %\n"
+    assert told == (
+        "Started a canary of orders. "
+        "v2 gets these shares of the calls in turn: 1 %, 5 %, 25 %, 50 %, 100 %.\n"
+    )
     entry = dev.ok("GET", "/v1/config/service-canary/orders")
     assert {key: entry[key] for key in ("Steps", "Interval", "MaxErrorPercent", "MaxP99", "MinRequests")} == {
         "Steps": [1, 5, 25, 50, 100],
@@ -72,19 +75,24 @@ def test_the_verb_in_one_line_says_all_limits(weft: Weft, dev: Dev) -> None:
     assert any(line.split()[1:3] == ["start", "0"] for line in shown[2:])
     found = json.loads(weft("canary", "status", "orders", "--format", "json"))
     assert found[0]["Live"]["Requests"] == 0
-    assert weft("canary", "pause", "orders", "--reason", "lunch").startswith("Canary paused: orders, ")
+    assert weft("canary", "pause", "orders", "--reason", "lunch").startswith("Paused the canary of orders. ")
     assert "paused, not running" in weft("canary", "pause", "orders", code=1)
     weft("canary", "resume", "orders")
-    assert weft("canary", "abort", "orders") == "Canary aborted: orders, 0 %\n"
+    assert weft("canary", "abort", "orders") == "Aborted the canary of orders. v2 gets 0 % of the calls.\n"
     assert "canary of orders aborted" in weft("canary", "status", "orders", "--watch", code=1)
     weft("canary", "start", "orders", "--to", "v2")
-    assert weft("canary", "promote", "orders") == "Canary promoted: orders, 100 %\n"
+    assert (
+        weft("canary", "promote", "orders") == "Promoted the canary of orders. v2 gets 100 % of the calls.\n"
+    )
     assert weft("canary", "status", "orders", "--watch").endswith("promote  100 %  promoted by an operator\n")
     assert json.loads(weft("canary", "status", "orders", "--watch", "--format", "json"))["Weight"] == 100
     assert "'v2' has all calls of 'orders' already" in weft("canary", "start", "orders", "--to", "v2", code=1)
     assert weft("canary", "rollback", "orders", "--only", "v3").startswith("Nothing to roll back")
     assert dev.ok("GET", "/v1/config/service-canary/orders")["Status"]["Phase"] == "promoted"
-    assert weft("canary", "rollback", "orders", "--only", "v2") == "Canary rolled back: orders, v2 has 0 %\n"
+    assert (
+        weft("canary", "rollback", "orders", "--only", "v2")
+        == "Rolled back the canary of orders. v2 gets no calls.\n"
+    )
     more = ("--max-error-rate", "1%", "--max-4xx-rate", "0", "--no-compare", "--stop-if", "web p99>1s")
     weft("canary", "start", "orders", "--to", "v2", *more)
     entry = dev.ok("GET", "/v1/config/service-canary/orders")

@@ -50,5 +50,14 @@ def test_a_fault_in_some_words() -> None:
         "Match": {"Sources": ["web"]},
     }
     assert told(fault) == (
-        'abort UNAVAILABLE, delay uniform Min=1s Max=2s, 64000 bytes/s on 2.5 % of {"Sources":["web"]}'
+        "delays 2.5 % of the requests by 1s to 2s and aborts them with UNAVAILABLE and slows them to "
+        "64000 bytes/s, if the caller is web"
+    )
+
+
+def test_no_condition_of_a_fault_is_left_out() -> None:
+    http = {"Methods": ["GET", "PUT"], "Header": [{"Name": "a", "Exact": "1"}], "PathRegex": "/x"}
+    assert told({"Delay": {"Fixed": "5s"}, "Match": {"HTTP": http}}) == (
+        "delays 100 % of the requests by 5s, if the method is GET or PUT and the header a is 1 and "
+        'the request matches {"PathRegex":"/x"}'
     )

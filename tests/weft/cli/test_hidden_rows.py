@@ -22,7 +22,10 @@ LISTS: dict[tuple[str, ...], tuple[Any, str]] = {
     ("proxies",): ({"Proxies": [], "Silent": []}, "no sidecars"),
     ("graph",): (GRAPH, "no services in the mesh"),
     ("canary", "status"): ([], "no canaries"),
-    ("chaos", "list"): ([], "no experiment runs"),
+    ("chaos", "list"): ([], "no experiment is running"),
+    ("chaos", "status"): ([], "no experiments"),
+    ("canary", "list"): ([], "no canaries"),
+    ("config", "list"): ([], "no entries"),
     ("maint",): ({}, "nothing is in maintenance"),
 }
 
