@@ -148,7 +148,7 @@ class Filters(HeaderFilters):
             "The gateway passes `%2F`, `%5C` and `//` in paths. The service's own rules still apply.",
         )
     )
-    ext_proc: None = unsupported("ExtProc", "there is no Envoy here")
+    ext_proc: None = unsupported("ExtProc", "Weft's gateways call no external processor")
     ext_authz: None = unsupported("ExtAuthz", "use JWT filters and intentions")
 
 

@@ -35,7 +35,7 @@ from .schema import refuse_unless
 
 PROTOCOLS = ("tcp", "http", "http2", "grpc")
 OVERRIDES_MAX = 256
-_ENVOY = "there is no Envoy here"
+_ENVOY = "Weft does not pass this setting to Envoy, and its own sidecar lacks it"
 _TRANSPARENT = "set `Proxy.Mode` in each service's registration"
 _EXPOSE = "checks of other machines go to the sidecar's own port"
 _MODES = ("none", "local", "remote")

@@ -20,9 +20,9 @@ Config entries configure services and the mesh. Weft has Consul's kinds, and add
 Write an entry from an HCL or JSON file:
 
     weft config write examples/config/service-defaults.hcl
-    weft config read --kind service-defaults --name orders
-    weft config list --kind service-defaults
-    weft config delete --kind service-defaults --name orders
+    weft config read service-defaults orders
+    weft config list service-defaults
+    weft config delete service-defaults orders
 
 - `PUT /v1/config` also writes an entry. `?cas=<ModifyIndex>` writes only if the entry is unchanged, and
   `?cas=0` only if it is new.
