@@ -6,9 +6,10 @@ import click
 
 from ..kernel import holders
 from ..kernel.errors import Unavailable
-from .acl_logins import GROUPS
+from .acl_logins import GROUPS, granted
+from .acl_update import grant_options, new_description, new_name, update
 from .api_client import ApiClient, about, takes_address
-from .options import read_given_text
+from .options import description_option, read_given_text
 from .output import show, show_result, show_text, takes_format
 
 TEXT_CHARS_MAX = 64 * 1024  # of rules; the registry takes as many
@@ -37,7 +38,7 @@ def token() -> None:
 
 
 @token.command("create")
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @click.option(
     "--policy", "policies", multiple=True, metavar="NAME", help="Attach this policy. May be repeated."
 )
@@ -79,8 +80,8 @@ def token_create(
 def token_list(api: ApiClient, form: str) -> None:
     """List all tokens, without their secrets."""
     rows = api.get("/v1/acl/tokens")
-    shown = [(row["AccessorID"], row["Description"], _granted(row)) for row in rows]
-    show(form, rows, ("ACCESSOR", "DESCRIPTION", "GRANTS"), shown, "no tokens")
+    shown = [(row["AccessorID"], row["Description"], granted(row)) for row in rows]
+    show(form, rows, ("Accessor", "Description", "Grants"), shown, "no tokens")
 
 
 @token.command("read")
@@ -90,6 +91,17 @@ def token_list(api: ApiClient, form: str) -> None:
 def token_read(api: ApiClient, form: str, accessor: str) -> None:
     """Show the token with the id ACCESSOR. The default is the token that this command uses."""
     _show_token(form, api.get(f"/v1/acl/token/{accessor}"))
+
+
+@token.command("update")
+@click.argument("accessor")
+@new_description
+@grant_options("policy", "role", "service_identity")
+@takes_address
+@takes_format
+def token_update(api: ApiClient, form: str, accessor: str, description: str | None, **grants: Any) -> None:
+    """Change the given fields of a token, and keep the others. Its secret and its lifetime never change."""
+    _show_token(form, update(api, "token", accessor, {"Description": description}, **grants))
 
 
 @token.command("delete")
@@ -113,9 +125,13 @@ def token_delete(api: ApiClient, form: str, accessor: str, revokes: bool) -> Non
     if held is None and revokes:
         raise Unavailable("the token is deleted, but this server cannot revoke by token: upgrade the servers")
     total, names, unlinked = held or (0, [], 0)
-    lines = [f"Deleted: {accessor}"]
+    lines = [f"Deleted: token {accessor}"]
     if total:
-        lines.append("Revoked what it got for:" if revokes else "These still hold credentials by it:")
+        lines.append(
+            "Revoked the credentials of these instances:"
+            if revokes
+            else "These still hold credentials by it:"
+        )
         lines += [f"  {name}" for name in names]
         lines += [f"  and {total - len(names)} more"] if total > len(names) else []
         lines += [] if revokes else [f"To end them: weft acl token delete --revoke-credentials {accessor}"]
@@ -132,11 +148,16 @@ def policy() -> None:
 
 @policy.command("create")
 @click.argument("name")
-@click.option("--rules", default="", metavar="TEXT", help='HCL or JSON: key_prefix "a/" { policy = "read" }')
+@click.option(
+    "--rules",
+    default="",
+    metavar="TEXT",
+    help='The rules in HCL or JSON, such as `key_prefix "a/" { policy = "read" }`.',
+)
 @click.option(
     "--rules-file", default="", metavar="FILE", help="Read the rules from FILE; - is standard input."
 )
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @takes_address
 @takes_format
 def policy_create(
@@ -158,7 +179,7 @@ def policy_list(api: ApiClient, form: str) -> None:
     """List all policies, the built-in ones first."""
     rows = api.get("/v1/acl/policies")
     shown = [(row["Name"], row["Description"], row["ID"]) for row in rows]
-    show(form, rows, ("NAME", "DESCRIPTION", "ID"), shown, "no policies")
+    show(form, rows, ("Name", "Description", "ID"), shown, "no policies")
 
 
 @policy.command("read")
@@ -170,6 +191,34 @@ def policy_read(api: ApiClient, form: str, name: str) -> None:
     _show_policy(form, api.get(f"/v1/acl/policy/name/{name}"))
 
 
+@policy.command("update")
+@click.argument("name")
+@click.option("--rules", metavar="TEXT", help="Replace all rules by this HCL or JSON.")
+@click.option(
+    "--rules-file", default="", metavar="FILE", help="Read the rules from FILE; - is standard input."
+)
+@new_name
+@new_description
+@takes_address
+@takes_format
+def policy_update(
+    api: ApiClient,
+    form: str,
+    name: str,
+    rules: str | None,
+    rules_file: str,
+    renamed: str | None,
+    description: str | None,
+) -> None:
+    """Change the given fields of the policy NAME, and keep the others. Its tokens get the new rules."""
+    if rules is not None and rules_file:
+        raise click.UsageError("give one of --rules and --rules-file")
+    text = read_given_text(rules_file, "--rules-file", 4 * TEXT_CHARS_MAX) if rules_file else rules
+    fields = {"Name": renamed, "Description": description, "Rules": text}
+    with about(rules_file):
+        _show_policy(form, update(api, "policy", f"name/{name}", fields))
+
+
 @policy.command("delete")
 @click.argument("name")
 @takes_address
@@ -178,13 +227,7 @@ def policy_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the policy NAME. Its tokens lose its permissions."""
     found = api.get(f"/v1/acl/policy/name/{name}")
     api.call("DELETE", f"/v1/acl/policy/{found['ID']}")
-    show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: {name}")
-
-
-def _granted(row: dict[str, Any]) -> str:
-    names = [it["Name"] for it in (*row["Policies"], *row["Roles"])]
-    services = [f"service:{it['ServiceName']}" for it in row["ServiceIdentities"]]
-    return ", ".join((*names, *services)) or "-"
+    show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: policy {name}")
 
 
 def _show_token(form: str, row: dict[str, Any]) -> None:
@@ -192,15 +235,15 @@ def _show_token(form: str, row: dict[str, Any]) -> None:
         ("AccessorID", row["AccessorID"]),
         ("SecretID", row["SecretID"]),
         ("Description", row["Description"] or "-"),
-        ("Grants", _granted(row)),
+        ("Grants", granted(row)),
         ("Expires", row.get("ExpirationTime", "never")),
     ]
-    show(form, row, ("TOKEN", ""), facts)
+    show(form, row, ("Token", ""), facts)
 
 
 def _show_policy(form: str, row: dict[str, Any]) -> None:
     if form == "json":
         show_result(form, row, "")
         return
-    show(form, row, ("POLICY", ""), [("Name", row["Name"]), ("ID", row["ID"])])
+    show(form, row, ("Policy", ""), [("Name", row["Name"]), ("ID", row["ID"])])
     show_text(row["Rules"])

@@ -3,13 +3,16 @@
 from typing import Any
 
 import click
+import orjson
 
 from ..kernel.text import parse_json
+from .acl_update import grant_options, new_description, new_name, update
 from .api_client import ApiClient, takes_address
-from .options import read_given_text
+from .options import description_option, read_given_text
 from .output import show, show_result, takes_format
 
 CONFIG_BYTES_MAX = 64 * 1024  # what the registry takes
+_BIND_TYPES = click.Choice(["service", "node", "role", "policy", "templated-policy"])
 Row = dict[str, Any]
 
 
@@ -20,7 +23,7 @@ def role() -> None:
 
 @role.command("create")
 @click.argument("name")
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @click.option(
     "--policy", "policies", multiple=True, metavar="NAME", help="Attach this policy. May be repeated."
 )
@@ -58,7 +61,31 @@ def role_list(api: ApiClient, form: str) -> None:
     """List all roles."""
     found: list[Row] = api.get("/v1/acl/roles")
     rows = [(row["Name"], _names(row.get("Policies")), row["Description"], row["ID"]) for row in found]
-    show(form, found, ("NAME", "POLICIES", "DESCRIPTION", "ID"), rows, "no roles")
+    show(form, found, ("Name", "Policies", "Description", "ID"), rows, "no roles")
+
+
+@role.command("read")
+@click.argument("name")
+@takes_address
+@takes_format
+def role_read(api: ApiClient, form: str, name: str) -> None:
+    """Show the role NAME with its policies and identities."""
+    _show_role(form, api.get(f"/v1/acl/role/name/{name}"))
+
+
+@role.command("update")
+@click.argument("name")
+@new_name
+@new_description
+@grant_options("policy", "service_identity")
+@takes_address
+@takes_format
+def role_update(
+    api: ApiClient, form: str, name: str, renamed: str | None, description: str | None, **grants: Any
+) -> None:
+    """Change the given fields of the role NAME, and keep the others."""
+    fields = {"Name": renamed, "Description": description}
+    _show_role(form, update(api, "role", f"name/{name}", fields, **grants))
 
 
 @role.command("delete")
@@ -90,7 +117,7 @@ def auth_method() -> None:
 
 @auth_method.command("create", epilog=METHOD_EPILOG)
 @click.argument("name")
-@click.option("--type", "kind", default="jwt", show_default=True, metavar="TYPE")
+@click.option("--type", "kind", default="jwt", show_default=True, metavar="TYPE", help="The method's type.")
 @click.option(
     "--config",
     "config",
@@ -101,7 +128,7 @@ def auth_method() -> None:
 @click.option(
     "--max-token-ttl", "ttl", default="", metavar="DURATION", help="Maximum lifetime of a login's token."
 )
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @takes_address
 @takes_format
 def method_create(
@@ -126,7 +153,31 @@ def method_list(api: ApiClient, form: str) -> None:
     """List all auth methods."""
     found: list[Row] = api.get("/v1/acl/auth-methods")
     rows = [(row["Name"], row["Type"], row.get("Description", "")) for row in found]
-    show(form, found, ("NAME", "TYPE", "DESCRIPTION"), rows, "no auth methods")
+    show(form, found, ("Name", "Type", "Description"), rows, "no auth methods")
+
+
+@auth_method.command("read")
+@click.argument("name")
+@takes_address
+@takes_format
+def method_read(api: ApiClient, form: str, name: str) -> None:
+    """Show the auth method NAME with its settings."""
+    _show_fields(form, "Auth method", api.get(f"/v1/acl/auth-method/{name}"))
+
+
+@auth_method.command("update")
+@click.argument("name")
+@click.option("--config", metavar="FILE", help="Replace all settings by this JSON; - is standard input.")
+@click.option("--max-token-ttl", "ttl", metavar="DURATION", help="Maximum lifetime of a login's token.")
+@new_description
+@takes_address
+@takes_format
+def method_update(
+    api: ApiClient, form: str, name: str, config: str | None, ttl: str | None, description: str | None
+) -> None:
+    """Change the given fields of the auth method NAME, and keep the others."""
+    fields = {"Config": _read(config) if config else None, "MaxTokenTTL": ttl, "Description": description}
+    _show_fields(form, "Auth method", update(api, "auth-method", name, fields))
 
 
 @auth_method.command("delete")
@@ -149,7 +200,7 @@ def binding_rule() -> None:
 @click.option(
     "--bind-type",
     required=True,
-    type=click.Choice(["service", "node", "role", "policy", "templated-policy"]),
+    type=_BIND_TYPES,
     help="The kind of object that --bind-name names.",
 )
 @click.option(
@@ -161,7 +212,7 @@ def binding_rule() -> None:
     metavar="EXPRESSION",
     help='Match only some logins, for example value.team == "a".  [default: all logins]',
 )
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @takes_address
 @takes_format
 def rule_create(
@@ -190,7 +241,30 @@ def rule_list(api: ApiClient, form: str, method: str) -> None:
         (row["AuthMethod"], row["BindType"], row["BindName"], row.get("Selector", ""), row["ID"])
         for row in found
     ]
-    show(form, found, ("METHOD", "TYPE", "NAME", "SELECTOR", "ID"), rows, "no binding rules")
+    show(form, found, ("Method", "Type", "Name", "Selector", "ID"), rows, "no binding rules")
+
+
+@binding_rule.command("read")
+@click.argument("rule_id", metavar="ID")
+@takes_address
+@takes_format
+def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
+    """Show a binding rule."""
+    _show_fields(form, "Binding rule", api.get(f"/v1/acl/binding-rule/{rule_id}"))
+
+
+@binding_rule.command("update")
+@click.argument("rule_id", metavar="ID")
+@click.option("--bind-type", type=_BIND_TYPES, help="The kind of object that --bind-name names.")
+@click.option("--bind-name", metavar="NAME", help="The name to bind. ${value.NAME} inserts a claim.")
+@click.option("--selector", metavar="EXPRESSION", help='Match only some logins; "" matches all.')
+@new_description
+@takes_address
+@takes_format
+def rule_update(api: ApiClient, form: str, rule_id: str, **given: str | None) -> None:
+    """Change the given fields of a binding rule, and keep the others. Existing tokens do not change."""
+    fields = {name.title().replace("_", ""): value for name, value in given.items()}
+    _show_fields(form, "Binding rule", update(api, "binding-rule", rule_id, fields))
 
 
 @binding_rule.command("delete")
@@ -205,6 +279,29 @@ def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
 
 def _made(form: str, what: str, row: Row) -> None:
     show_result(form, row, f"Created: {what} {row.get('Name') or row.get('ID')}")
+
+
+def _show_role(form: str, row: Row) -> None:
+    facts = [(name, row[name] or "-") for name in ("Name", "ID", "Description")]
+    show(form, row, ("Role", ""), [*facts, ("Grants", granted(row))])
+
+
+def _show_fields(form: str, title: str, row: Row) -> None:
+    facts = [
+        (name, orjson.dumps(value).decode() if isinstance(value, dict) else value or "-")
+        for name, value in row.items()
+        if not name.endswith("Index")
+    ]
+    show(form, row, (title, ""), facts)
+
+
+def granted(row: Row) -> str:
+    """What a token or a role holds."""
+    names = [it["Name"] for it in (*row["Policies"], *row.get("Roles", ()))]
+    names += [f"service:{it['ServiceName']}" for it in row["ServiceIdentities"]]
+    names += [f"node:{it['NodeName']}" for it in row.get("NodeIdentities", ())]
+    names += [f"template:{it['TemplateName']}" for it in row.get("TemplatedPolicies", ())]
+    return ", ".join(names) or "-"
 
 
 def _names(links: list[Row] | None) -> str:

@@ -9,6 +9,7 @@ import click
 from .. import __version__
 from . import acl, acl_logins, kv, services
 from .api_client import ApiClient, ApiError, takes_address
+from .options import description_option
 from .output import say, show, show_json, show_text, takes_format, tell_hidden
 
 _takes_node_meta = click.option("--node-meta", multiple=True, metavar="KEY=VALUE")
@@ -143,7 +144,7 @@ def _deregister(context: click.Context, api: ApiClient, files: tuple[Path, ...],
 @click.command()
 @click.option("--name", required=True, metavar="NAME")
 @click.option("--rules", default="", metavar="TEXT", help="The rules, @FILE, or - for standard input.")
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @takes_address
 @takes_format
 @click.pass_context

@@ -9,6 +9,7 @@ from ..kernel.peers import qualified, source_of, split_qualified, split_source
 from .aliases import command_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .near_names import warn_of_unknown, warn_of_unknown_group
+from .options import description_option
 from .output import show, show_result, takes_format
 
 EXACT = "/v1/connect/intentions/exact"
@@ -27,7 +28,7 @@ def command() -> None:
 @click.option("--allow", "action", flag_value="allow", default=True, help="Allow the calls.  [default]")
 @click.option("--deny", "action", flag_value="deny", help="Deny the calls.")
 @click.option("--replace", is_flag=True, help="Replace an existing intention.")
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @takes_address
 @takes_format
 def create(

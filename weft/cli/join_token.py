@@ -5,6 +5,7 @@ from typing import Any
 import click
 
 from .api_client import ApiClient, takes_address
+from .options import description_option
 from .output import say, show, show_result, takes_format
 
 
@@ -34,7 +35,7 @@ def command() -> None:
     metavar="DURATION",
     help="Lifetime of the token, 1s to 720h. With --reusable, up to 87840h. With --server, up to 24h.",
 )
-@click.option("--description", default="", metavar="TEXT")
+@description_option
 @takes_address
 @takes_format
 def create(
@@ -87,7 +88,7 @@ def list_(api: ApiClient, form: str) -> None:
         (row["ID"], _whom(row), row["ExpirationTime"], row["RedeemedBy"] or "-", row["Description"] or "-")
         for row in rows
     ]
-    show(form, rows, ("ID", "FOR", "ENDS", "USED BY", "DESCRIPTION"), shown, "no join tokens")
+    show(form, rows, ("ID", "For", "Ends", "Used by", "Description"), shown, "no join tokens")
 
 
 @command.command()

@@ -126,6 +126,20 @@ def port_option(flag: str, default: int, what: str) -> Callable[[FC], FC]:
     )
 
 
+def log_level_option(default: str = "info") -> Callable[[FC], FC]:
+    return click.option(
+        "--log-level",
+        type=click.Choice(("debug", "info", "warning", "error")),
+        default=default,
+        show_default=True,
+        help="The lowest level that the process logs.",
+    )
+
+
+description_option = click.option(
+    "--description", default="", metavar="TEXT", help="A note for other operators."
+)
+
 xds_port_option = click.option(
     "--xds-port",
     type=click.IntRange(-1, 65535),

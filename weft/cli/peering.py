@@ -163,7 +163,7 @@ def status(api: ApiClient, form: str, name: str) -> None:
         tell_hidden(is_empty=False)
         return
     rows = api.get("/v1/peerings")
-    columns = ("PEER", "STATE", "AGE", "LAST CHANGE", "WAITING", "IMPORTED", "EXPORTED")
+    columns = ("Peer", "State", "Age", "Last change", "Waiting", "Imported", "Exported")
     show(form, rows, columns, [_summary(row) for row in rows], "no peerings; see: weft peering invite --help")
     for row in rows if form != "json" else ():
         for label, text in _problems(row):

@@ -1,0 +1,70 @@
+"""What the `update` commands of `weft acl` share. The API replaces an object, so they read it first."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import click
+from click.decorators import FC
+
+from .api_client import ApiClient
+
+Row = dict[str, Any]
+_KEPT_BY_THE_SERVER = ("SecretID", "ExpirationTime")
+
+
+class _Grant(NamedTuple):
+    field: str
+    key: str
+    plural: str
+    metavar: str
+
+
+_GRANTS = {
+    "policy": _Grant("Policies", "Name", "policies", "NAME"),
+    "role": _Grant("Roles", "Name", "roles", "NAME"),
+    "service_identity": _Grant("ServiceIdentities", "ServiceName", "service identities", "SERVICE"),
+}
+
+new_description = click.option("--description", metavar="TEXT", help="The new description.")
+new_name = click.option("--name", "renamed", metavar="NAME", help="The new name.")
+
+
+def grant_options(*names: str) -> Callable[[FC], FC]:
+    """Adds a pair such as `--policy` and `--append-policy` for each name, as `consul acl token update` has."""
+
+    def add(function: FC) -> FC:
+        for name in reversed(names):
+            grant, flag = _GRANTS[name], name.replace("_", "-")
+            for spelt, what in (
+                (f"--append-{flag}", f"Add to the {grant.plural}."),
+                (f"--{flag}", f'Replace all {grant.plural}; "" leaves none.'),
+            ):
+                option = click.option(
+                    spelt, multiple=True, metavar=grant.metavar, help=f"{what} May be repeated."
+                )
+                function = option(function)
+        return function
+
+    return add
+
+
+def update(
+    api: ApiClient, kind: str, which: str, fields: Mapping[str, object], **grants: Sequence[str]
+) -> Row:
+    """Changes the object at /v1/acl/KIND/WHICH, and returns it. A field that is None keeps its value.
+
+    `grants` are the values of `grant_options`. Raises UsageError, ApiError.
+    """
+    changes = {name: value for name, value in fields.items() if value is not None}
+    if not changes and not any(grants.values()):
+        raise click.UsageError("give at least one option that changes something")
+    old = api.get(f"/v1/acl/{kind}/{which}", consistent="")
+    for name, grant in _GRANTS.items():
+        replacing, added = grants.get(name, ()), grants.get(f"append_{name}", ())
+        if replacing or added:
+            kept = [] if replacing else old[grant.field]
+            changes[grant.field] = kept + [{grant.key: it} for it in (*replacing, *added) if it]
+    body = {name: value for name, value in old.items() if name not in _KEPT_BY_THE_SERVER} | changes
+    key = old.get("AccessorID") or old.get("ID") or old["Name"]
+    new: Row = api.call("PUT", f"/v1/acl/{kind}/{key}", None, body)
+    return new
