@@ -14,6 +14,8 @@ PAGES = [
     PROJECT / "cluster-compose" / "README.md",
     PROJECT / "tests" / "FEATURES.md",
 ]
+PASTED = {PROJECT / "docs" / "getting-started.md", *(PROJECT / "docs" / "tutorials").glob("*.md")}
+"""Their commands need the page's own mesh. `tests/e2e/test_getting_started.py` runs them there."""
 WEFT = re.compile(r"^\s*(?:\$ )?(?:\.venv/bin/)?(weft (?:'[^'\n]*'|[^'|>&#\n])*)", re.M)
 
 
@@ -31,8 +33,8 @@ def commands(text: str) -> list[str]:
 
 
 def examples() -> list[str]:
-    """All of them, each once: those of the pages, then those of `--help`."""
-    shown = [text for page in PAGES for text in commands(blocks(page))]
+    """Each command once: those of the pages that no test pastes, then those of `--help`."""
+    shown = [text for page in PAGES if page not in PASTED for text in commands(blocks(page))]
     return list(dict.fromkeys([*shown, *_helped(root, click.Context(root, info_name="weft"))]))
 
 
