@@ -113,8 +113,8 @@ def _shown(seconds: float) -> str:
 
 
 def over_limit(limit: Limit, good: int, bad: int) -> str:
-    """`11 of 1000 calls failed (1.10%), allowed are 1 %`."""
-    return f"{_finding(limit.measure, good, bad)}, allowed are {limit.share * 100:g} %"
+    """`11 of 1000 calls failed (1.10%), but the limit is 1 %`."""
+    return f"{_finding(limit.measure, good, bad)}, but the limit is {limit.share * 100:g} %"
 
 
 def worse_than_old(it: Comparison, good: int, bad: int, old_bad: int) -> str:

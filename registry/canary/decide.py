@@ -183,7 +183,7 @@ def _proceed(canary: ServiceCanary, seen: Observation) -> Decision:
 
 
 def _lacking(canary: ServiceCanary, step: Measured) -> str:
-    lacking = f"{step.new.failures.good} of {canary.min_requests} calls that are needed"
+    lacking = f"{canary.subset} has {step.new.failures.good} of {canary.min_requests} calls that are needed"
     if step.new.told.calls >= canary.min_requests and step.new.unseen > step.new.confirmed:
         return f"{lacking} (callers tell of {step.new.told.calls}, the sidecars of {canary.subset} do not)"
     if canary.interval_ms / 1000 < (needed_s := _needed_s(canary, step)) < math.inf:
@@ -270,7 +270,9 @@ def _is_late(canary: ServiceCanary, seen: Observation, *, is_urgent: bool = Fals
 def _wait(canary: ServiceCanary, seen: Observation, why: str, *, is_urgent: bool = False) -> Decision:
     """Until patience is over; what is not proven is rolled back."""
     if _is_late(canary, seen, is_urgent=is_urgent):
-        return Decision(Action.ROLL_BACK, f"{why}, and not proven good within {_shown(seen.waited_s)}")
+        return Decision(
+            Action.ROLL_BACK, f"{why}, and the version was not proven good within {_shown(seen.waited_s)}"
+        )
     return Decision(Action.HOLD, why)
 
 

@@ -41,7 +41,7 @@ def test_each_redirect_rule_names_the_user_and_a_destination():
         ("names --alias 'a b=c'", "write HOST=SERVICE"),
         ("names --alias a..b=c", "label is empty"),
         ("names --alias com=c", "full host name"),
-        ("names --alias a.b=c --search 'x y'", "no --alias lies in"),
+        ("names --alias a.b=c --search 'x y'", "no --dns-alias lies in"),
     ],
 )
 def test_bad_input_is_refused(typed, problem):

@@ -71,7 +71,7 @@ async def test_no_request_fails_while_an_instance_is_drained(mesh: Mesh) -> None
         assert process.returncode is None, "it waits for the stream"
         await stream.write(b"once more")
         assert await stream.read() == b"once more", "an open stream goes on"
-        lines = await lines_until(process, "1 open")
+        lines = await lines_until(process, "1 request is open")
         before = len(load.outcomes)
         await stream.done_writing()
         assert await stream.read() is EOF

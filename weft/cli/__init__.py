@@ -1,6 +1,6 @@
 """The command line. It is the composition root, and the only package that may import every other root.
 
-Each command is a module that exports `command`, a click command or group. `COMMANDS` lists them, so `weft
+Each command is a module that exports `command`, a click command or group. `TASKS` lists them, so `weft
 --help` imports none of them. A command imports other roots only inside its functions.
 """
 
@@ -25,52 +25,68 @@ from ..kernel.text import trimmed
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
-COMMANDS = {
-    "dev": "Run registry, CA and API on this machine, with no setup.",
-    "server": "Run one server of a registry cluster.",
-    "agent": "Run this machine's agent: services, checks and the local API.",
-    "run": "Register an application and run it with its sidecar.",
-    "join": "Join this machine to a cluster, with the agent as a systemd unit.",
-    "enable": "Add a local service to the mesh, now and at each boot.",
-    "disable": "Remove an enabled service from the mesh.",
-    "redirect": "Send an application's connections to mesh names through its sidecar.",
-    "leave": "Remove this machine from its cluster.",
-    "sidecar": "Run the sidecar of one service instance.",
-    "connect": "Use Envoy or proxyless gRPC as the data plane of a service.",
-    "gateway": "Run a mesh, ingress or egress gateway.",
-    "services": "Register and deregister services of this node.",
-    "drain": "Take an instance out of use without failing a request.",
-    "maint": "Put this node or one service into maintenance.",
-    "catalog": "List services, nodes and instances.",
-    "intention": "Allow or deny calls between services.",
-    "canary": "Shift traffic to a new version, with automatic rollback.",
-    "config": "Manage config entries: routing, defaults, permissions, faults, limits.",
-    "graph": "Draw the service graph with request rates, errors and latency.",
-    "top": "Show a live table of the calls between services, worst first.",
-    "chaos": "Inject faults for a limited time: aborts, delays, resets.",
-    "explain": "Show how config entries would route and authorise a request.",
-    "tap": "Show live requests of a service.",
-    "proxies": "List sidecars and the state of their configuration.",
-    "peering": "Join this cluster to others.",
-    "migrate": "Move from App Mesh, Consul or Istio.",
-    "consul": "Run a command in Consul's spelling, or install a `consul` that does.",
-    "kv": "Read and write the key/value store.",
-    "join-token": "Manage the tokens that let agents join.",
-    "login": "Log in with an auth method and save the token.",
-    "logout": "Revoke the token of a login.",
-    "acl": "Manage access control: tokens, policies, roles.",
-    "audit": "Verify the audit logs of servers.",
-    "ca": "Configure the certificate authority and rotate its root.",
-    "members": "List the servers of the cluster, and its agents.",
-    "operator": "Manage the cluster: Raft peers, autopilot, agents.",
-    "backup": "Write all that a restore needs, and verify it.",
-    "snapshot": "Save, inspect and restore the cluster's state.",
-    "tls": "Create certificates for registry servers.",
-    "completion": "Print the completion script of a shell.",
-    "doctor": "Check this machine and the mesh for problems.",
-    "debug": "Save state, logs and metrics for a bug report, without secrets.",
+TASKS = {
+    "Run services": {
+        "dev": "Run registry, CA and API on this machine, with no setup.",
+        "run": "Register an application and run it with its sidecar.",
+        "sidecar": "Run the sidecar of one service instance.",
+        "enable": "Add a local service to the mesh, now and at each boot.",
+        "disable": "Remove an enabled service from the mesh.",
+        "connect": "Use Envoy or proxyless gRPC as the data plane of a service.",
+        "redirect": "Send an application's connections to mesh names through its sidecar.",
+        "gateway": "Run a mesh, ingress or egress gateway.",
+    },
+    "Manage services and keys": {
+        "services": "Register and deregister services of this node.",
+        "catalog": "List services, nodes and instances.",
+        "drain": "Take an instance out of use without failing a request.",
+        "maint": "Put this node or one service into maintenance.",
+        "kv": "Read and write the key/value store.",
+    },
+    "Control traffic": {
+        "intention": "Allow or deny calls between services.",
+        "config": "Manage config entries: routing, defaults, permissions, faults, limits.",
+        "explain": "Show how config entries would route and authorise a request.",
+        "canary": "Shift traffic to a new version, with automatic rollback.",
+        "chaos": "Inject faults for a limited time: aborts, delays, resets.",
+    },
+    "Observe and diagnose": {
+        "top": "Show a live table of the calls between services, worst first.",
+        "graph": "Draw the service graph with request rates, errors and latency.",
+        "tap": "Show live requests of a service.",
+        "proxies": "List sidecars and the state of their configuration.",
+        "doctor": "Check this machine and the mesh for problems.",
+        "debug": "Save state, logs and metrics for a bug report, without secrets.",
+    },
+    "Run a cluster": {
+        "server": "Run one server of a registry cluster.",
+        "agent": "Run this machine's agent: services, checks and the local API.",
+        "join": "Join this machine to a cluster, with the agent as a systemd unit.",
+        "leave": "Remove this machine from its cluster.",
+        "members": "List the servers of the cluster, and its agents.",
+        "operator": "Manage the cluster: Raft peers, autopilot, agents.",
+        "peering": "Join this cluster to others.",
+        "backup": "Write all that a restore needs, and verify it.",
+        "snapshot": "Save, inspect and restore the cluster's state.",
+    },
+    "Control access": {
+        "acl": "Manage access control: tokens, policies, roles.",
+        "login": "Log in with an auth method and save the token.",
+        "logout": "Revoke the token of a login.",
+        "join-token": "Manage the tokens that let agents join.",
+        "ca": "Configure the certificate authority and rotate its root.",
+        "tls": "Create certificates for registry servers.",
+        "audit": "Verify the audit logs of servers.",
+    },
+    "Set up and migrate": {
+        "assets": "Write the dashboards, alert rules or example entries into a directory.",
+        "completion": "Print the completion script of a shell.",
+        "migrate": "Move from App Mesh, Consul or Istio.",
+        "consul": "Run a command in Consul's spelling, or install a `consul` that does.",
+    },
 }
-"""Command name -> one line for `weft --help`."""
+"""Heading of `weft --help` -> command name -> its line there."""
+COMMANDS = {name: line for commands in TASKS.values() for name, line in commands.items()}
 
 _DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway"))
 _YOUNG_OBJECTS = 10_000  # between two collections. Imports make little garbage, and 700 slows them down
@@ -104,8 +120,10 @@ class LazyGroup(click.Group):
         return named + click.Command.shell_complete(self, ctx, incomplete)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        with formatter.section("Commands"):
-            formatter.write_dl(list(COMMANDS.items()))
+        width = max(map(len, COMMANDS))
+        for task, commands in TASKS.items():
+            with formatter.section(task):
+                formatter.write_dl([(name.ljust(width), line) for name, line in commands.items()])
 
 
 def _show_version(context: click.Context, _option: click.Parameter, is_asked: bool) -> None:

@@ -30,7 +30,7 @@ new_name = click.option("--name", "renamed", metavar="NAME", help="The new name.
 
 
 def grant_options(*names: str) -> Callable[[FC], FC]:
-    """Adds a pair such as `--policy` and `--append-policy` for each name, as `consul acl token update` has."""
+    """Adds a pair such as `--policy` and `--append-policy` for each name, as Consul has for tokens."""
 
     def add(function: FC) -> FC:
         for name in reversed(names):

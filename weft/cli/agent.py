@@ -17,6 +17,7 @@ from .options import (
     host_option,
     is_loopback,
     is_v6,
+    log_level_option,
     port_option,
     script_options,
     script_policy,
@@ -112,8 +113,8 @@ def _server(text: str) -> str:
     "server]",
 )
 @host_option("--client-address", "Listen address for DNS and HTTPS.  [default: 127.0.0.1]")
-@port_option("--http-port", 8500, "Consul's HTTP API, on 127.0.0.1")
-@port_option("--https-port", 8501, "The same API over TLS, if --tls-cert is given")
+@port_option("--http-port", 8500, "Port of the HTTP API, on 127.0.0.1")
+@port_option("--https-port", 8501, "Port of the same API over TLS, if --tls-cert is given")
 @listener_options
 @xds_port_option
 @agent_dns_options
@@ -134,7 +135,7 @@ def _server(text: str) -> str:
 )
 @click.option(
     "--join-token",
-    metavar="TEXT",
+    metavar="TOKEN",
     help="The join token. Every user of this machine can see it, so prefer --join-token-file.",
 )
 @click.option(
@@ -188,9 +189,7 @@ def _server(text: str) -> str:
     metavar="FILE",
     help="Write the agent's addresses to FILE as JSON once it listens.",
 )
-@click.option(
-    "--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info", show_default=True
-)
+@log_level_option()
 def command(**given: Any) -> None:
     """Run the agent of one machine.
 

@@ -38,6 +38,7 @@ _OPTIONS = (
         type=click.IntRange(1, 4096),
         default=64,
         show_default=True,
+        metavar="N",
         help="Rotate the file at this size, in MiB.",
     ),
     click.option(
@@ -45,6 +46,7 @@ _OPTIONS = (
         type=click.IntRange(1, 10_000),
         default=16,
         show_default=True,
+        metavar="N",
         help="Number of files to keep, including the current one. The server deletes the oldest.",
     ),
     click.option(
@@ -122,7 +124,7 @@ def verify(form: str, files: tuple[Path, ...], head: "Head | None") -> None:
         "At": str(found.place or ""),
     }
     if form == "json" or not found.wrong:
-        show(form, document, ("Of the audit log", ""), [(key, it) for key, it in document.items() if it])
+        show(form, document, ("Audit log", ""), [(key, it) for key, it in document.items() if it])
     if found.wrong:
         raise EnvironmentProblem(
             f"{found.place}: {found.wrong}; the {found.lines} lines before it are intact"

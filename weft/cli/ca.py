@@ -5,6 +5,7 @@ from typing import Any
 
 import click
 
+from .aliases import command_alias
 from .api_client import ApiClient, takes_address
 from .output import show, show_result, takes_format
 
@@ -32,7 +33,16 @@ def roots(api: ApiClient, form: str) -> None:
     show(form, found, ("Active", "ID", "Name", "NotAfter"), rows)
 
 
-@command.command()
+@command.command("get-config")
+@takes_address
+@takes_format
+def get_config(api: ApiClient, form: str) -> None:
+    """Show the CA's settings and the state of a rotation."""
+    _show_config(api, form)
+
+
+@command_alias(command, "config")
+@command.command("set-config")
 @click.option("--leaf-ttl", metavar="DURATION", help="How long a service's certificate is valid.")
 @click.option("--root-ttl", metavar="DURATION", help="How long the next root is valid.")
 @click.option(
@@ -43,14 +53,18 @@ def roots(api: ApiClient, form: str) -> None:
 )
 @takes_address
 @takes_format
-def config(
+def set_config(
     api: ApiClient, form: str, leaf_ttl: str | None, root_ttl: str | None, csr_per_second: int | None
 ) -> None:
-    """Show the CA's settings. Options change the settings first."""
+    """Change the given settings and keep the others. Then show all settings."""
     given = {"LeafCertTTL": leaf_ttl, "RootCertTTL": root_ttl, "CSRMaxPerSecond": csr_per_second}
     changes = {name: value for name, value in given.items() if value is not None}
     if changes:
         api.call("PUT", CONFIGURATION, body={"Config": changes})
+    _show_config(api, form)
+
+
+def _show_config(api: ApiClient, form: str) -> None:
     found: dict[str, Any] = api.get(CONFIGURATION)
     rows = [*found["Config"].items(), *found["State"].items()]
     show(form, found, ("Setting", "Value"), rows)
@@ -64,7 +78,7 @@ def rotate(api: ApiClient, form: str) -> None:
 
     The old root cross-signs the new root. The new root starts signing at once. The mesh trusts both until the
     old root's last certificate expires. The CA then removes the old root. It waits up to 24 hours longer for
-    peers that lack the new root; `weft ca config` names them.
+    peers that lack the new root; `weft ca get-config` names them.
     """
     before = api.get(ROOTS)["ActiveRootID"]
     api.call("PUT", CONFIGURATION, {"rotate": "true"}, {})
@@ -73,7 +87,7 @@ def rotate(api: ApiClient, form: str) -> None:
         if time.monotonic() > deadline:
             raise click.ClickException(
                 f"the rotation was requested but did not finish within {SWITCH_TIMEOUT_S:g} s; see: weft "
-                "ca config, and the server's log"
+                "ca get-config, and the server's log"
             )
         time.sleep(POLL_S)
     state = api.get(CONFIGURATION)["State"]

@@ -23,7 +23,13 @@ def _once(_context: click.Context, option: click.Parameter, values: Sequence[Any
 
 def port_option(what: str, **more: Any) -> Callable[[FC], FC]:
     return click.option(
-        "--port", type=click.IntRange(1, 65535), multiple=True, callback=_once, help=what, **more
+        "--port",
+        type=click.IntRange(1, 65535),
+        multiple=True,
+        callback=_once,
+        metavar="PORT",
+        help=what,
+        **more,
     )
 
 

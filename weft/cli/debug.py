@@ -7,6 +7,7 @@ import click
 
 from ..kernel.errors import Unavailable
 from ..kernel.files import written_whole
+from .aliases import flag_alias
 from .api_client import ApiClient, takes_address
 from .options import seconds_between
 from .output import say, show_result, takes_format
@@ -14,15 +15,19 @@ from .output import say, show_result, takes_format
 REASONS_SHOWN_MAX = 5
 
 
+@flag_alias("--output", of="--out")
+@flag_alias("--duration", of="--for")
 @click.command()
 @click.option(
-    "--output",
+    "--out",
+    "output",
     type=click.Path(dir_okay=False, path_type=Path),
     metavar="FILE",
     help="Write the archive to FILE.  [default: weft-debug-TIME.tar.gz]",
 )
 @click.option(
-    "--duration",
+    "--for",
+    "duration",
     default="10s",
     show_default=True,
     callback=seconds_between(1, 600),
@@ -44,7 +49,7 @@ def command(
     \b
     Examples:
       weft debug
-      weft debug --duration 1m --service orders --output orders.tar.gz
+      weft debug --for 1m --service orders --out orders.tar.gz
     """
     import tarfile
 

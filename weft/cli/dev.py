@@ -18,6 +18,7 @@ from .name_options import datacenter_name
 from .options import (
     host_option,
     is_loopback,
+    log_level_option,
     pair,
     script_options,
     script_policy,
@@ -70,6 +71,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     type=click.IntRange(0, 65535),
     default=8500,
     show_default=True,
+    metavar="PORT",
     help="Port of the HTTP API; 0 picks a free port.",
 )
 @click.option(
@@ -77,6 +79,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     type=click.IntRange(0, 65535),
     default=8502,
     show_default=True,
+    metavar="PORT",
     help="Port of the gRPC API; 0 picks a free port.",
 )
 @socket_options
@@ -84,7 +87,14 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
 @ui_options
 @audit_options
 @limit_options
-@click.option("--datacenter", default="dc1", show_default=True, callback=datacenter_name, metavar="NAME")
+@click.option(
+    "--datacenter",
+    default="dc1",
+    show_default=True,
+    callback=datacenter_name,
+    metavar="NAME",
+    help="The name of this datacenter.",
+)
 @click.option(
     "--node-name",
     default="",
@@ -152,6 +162,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     "--agent-port",
     type=click.IntRange(0, 65535),
     default=0,
+    metavar="PORT",
     help="Port on which agents renew their leases (mTLS); 0 picks a free port.",
 )
 @xds_port_option
@@ -159,7 +170,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
 @host_option("--client-address", "Another loopback address for HTTP and DNS, such as 127.0.0.2.")
 @click.option("--node-id", type=click.UUID, help="The id of this node.  [default: a new one]")
 @click.option(
-    "--node-meta", multiple=True, metavar="NAME=VALUE", help="Metadata of this node. May be repeated."
+    "--node-meta", multiple=True, metavar="KEY=VALUE", help="Metadata of this node. May be repeated."
 )
 @click.option(
     "--cluster-id", type=click.UUID, help="The id that names the trust domain. Used at the first start only."
@@ -171,12 +182,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     metavar="FILE",
     help="Write connection details to FILE as JSON once all ports listen: http, grpc, registry_ca_pem.",
 )
-@click.option(
-    "--log-level",
-    type=click.Choice(["debug", "info", "warning", "error"]),
-    default="warning",
-    show_default=True,
-)
+@log_level_option("warning")
 def command(
     data_dir: Path | None,
     http_port: int,

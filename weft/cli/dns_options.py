@@ -82,6 +82,7 @@ _OPTIONS = (
         type=click.IntRange(OFF, 65535),
         default=8600,
         show_default=True,
+        metavar="PORT",
         help="Port for DNS over UDP and TCP; 0 picks a free port, -1 disables DNS.",
     ),
     click.option(

@@ -27,6 +27,7 @@ LOOPBACK = (
     "--credential",
     "credential_path",
     type=click.Path(path_type=Path),
+    metavar="FILE",
     help="Also check this credential file.",
 )
 @takes_address
@@ -55,7 +56,9 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     show_result(form, [_document(it) for it in found], *(line for it in found for line in _lines(it)))
     problems = sum(it.level == "problem" for it in found)
     if problems:
-        raise EnvironmentProblem(f"{problems} problem(s) found; fix those marked above")
+        raise EnvironmentProblem(
+            f"doctor found {problems} problem{'s' * (problems > 1)}; fix what is marked above"
+        )
 
 
 def _document(finding: Finding) -> dict[str, object]:

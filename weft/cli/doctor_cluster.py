@@ -233,7 +233,8 @@ def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies
                 *remedies.new_server(),
             )
     if len(voters) < VOTERS_LEAST and not ours[0].uses_etcd:
-        text = f"the cluster has {len(voters)} voter(s), and needs {VOTERS_LEAST} to survive the loss of one"
+        count = "1 voter" if len(voters) == 1 else f"{len(voters)} voters"
+        text = f"the cluster has {count}, and needs {VOTERS_LEAST} to survive the loss of one"
         yield note(text, *remedies.new_server())
     for it in ours:
         if not it.leader:

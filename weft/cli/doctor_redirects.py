@@ -32,7 +32,7 @@ _PROBLEMS = {
         "systemctl restart weft-service@{service}",
     ),
     State.STOPPED: ("the redirect of {service} has stopped", "systemctl restart weft-redirect@{service}"),
-    State.LEFT_OVER: ("the guard of {service} is left over", "weft redirect off --service {service}"),
+    State.LEFT_OVER: ("the guard of {service} is left over", "weft redirect off {service}"),
 }
 
 

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import click
 
 from . import name_completion
+from .aliases import flag_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .options import seconds_between
 from .output import say, show_result, takes_format
@@ -23,7 +24,7 @@ _PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since")
 EPILOG = """
 \b
 Before an upgrade of one instance, on its machine:
-  weft drain orders-1 --wait 60s --keep
+  weft drain orders-1 --drain-timeout 60s --keep
   systemctl restart orders-1
   weft maint --disable --service orders-1
 
@@ -33,10 +34,11 @@ its files. To remove it permanently, delete it from the file.
 """
 
 
+@flag_alias("--wait", of="--drain-timeout")
 @click.command(epilog=EPILOG)
 @click.argument("service_id", shell_complete=name_completion.instances)
 @click.option(
-    "--wait",
+    "--drain-timeout",
     "wait_s",
     default="30s",
     show_default=True,
@@ -51,8 +53,8 @@ def command(api: ApiClient, service_id: str, wait_s: float, keep: bool, form: st
     """Take the instance SERVICE_ID out of use, wait for its open requests, then deregister it.
 
     Callers' sidecars send no new requests to the instance and let open ones finish. DNS and health queries
-    omit it. The command shows the number of open requests until that is 0 or --wait has passed. If you
-    interrupt the command, the instance stays in maintenance.
+    omit it. The command shows the number of open requests until that is 0 or --drain-timeout has passed. If
+    you interrupt the command, the instance stays in maintenance.
     """
     say = _silent if form == "json" else _say
     ids = with_sidecars(api, service_id)
@@ -118,7 +120,8 @@ class _Progress(NamedTuple):
     begun: int
 
     def __str__(self) -> str:
-        return f"{self.open} open" + (f", {self.begun} begun since" if self.begun else "")
+        told = "1 request is open" if self.open == 1 else f"{self.open} requests are open"
+        return told + (f"; {self.begun} began during the drain" if self.begun else "")
 
 
 _UNKNOWN = _Progress(-1, -1)

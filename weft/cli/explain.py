@@ -27,7 +27,9 @@ GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
 @click.option(
     "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A request header. May be repeated."
 )
-@click.option("--grpc", metavar="SERVICE/METHOD", help="Explain a gRPC call instead: --grpc shop.Orders/Get")
+@click.option(
+    "--grpc", metavar="SERVICE/METHOD", help="Explain a gRPC call instead, such as shop.Orders/Get."
+)
 @click.option(
     "--instance", default="", metavar="ID", help="The calling instance of SOURCE.  [default: the first]"
 )

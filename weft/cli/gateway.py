@@ -28,6 +28,7 @@ _OPTIONS = (
     click.option(
         "--id",
         default="",
+        metavar="ID",
         help="The replica's id.  [default: NAME-PORT, or NAME-HOSTNAME-PORT if the registry is on another "
         "machine]",
     ),
@@ -37,7 +38,7 @@ _OPTIONS = (
         "the registry]",
     ),
     click.option("--bind", default="", metavar="IP", help="Listen here.  [default: --address]"),
-    click.option("--tag", multiple=True, help="A tag for the replica. May be repeated."),
+    click.option("--tag", multiple=True, metavar="TAG", help="A tag for the replica. May be repeated."),
     sidecar_options,
     takes_address,
 )

@@ -13,8 +13,12 @@ _FILE = click.Path(dir_okay=False, path_type=Path)
 
 @click.command()
 @click.argument("name")
-@click.option("--cert-file", type=_FILE, required=True, help="The certificate chain, leaf first.")
-@click.option("--key-file", type=_FILE, required=True, help="The leaf's private key, with mode 0600.")
+@click.option(
+    "--cert-file", type=_FILE, required=True, metavar="FILE", help="The certificate chain, leaf first."
+)
+@click.option(
+    "--key-file", type=_FILE, required=True, metavar="FILE", help="The leaf's private key, with mode 0600."
+)
 @takes_address
 @takes_format
 def certificate(api: ApiClient, form: str, name: str, cert_file: Path, key_file: Path) -> None:

@@ -22,7 +22,7 @@ _POLICY_NAME_CHARS_MAX = 128
 @click.command()
 @click.argument("role", type=click.Choice(list(_ROLES)))
 @click.option("--service", default="", metavar="NAME", help="The gateway's name.  [default: its kind]")
-@click.option("--api", "is_api", is_flag=True, help="For `weft gateway ingress --api`.")
+@click.option("--api", "is_api", is_flag=True, help="Create the token for `weft gateway ingress --api`.")
 @click.option(
     "--out",
     type=click.Path(dir_okay=False, path_type=Path),

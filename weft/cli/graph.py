@@ -78,7 +78,7 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
         return found
 
     if watch and form != "text":
-        raise click.UsageError("--watch works only with the graph format; leave out --format")
+        raise click.UsageError("--watch works only with the text format; leave out --format")
     if watch and at:
         raise click.UsageError("the past does not change; leave out --watch or --at")
     found = look()

@@ -39,12 +39,13 @@ def instance_options(function: FC) -> FC:
             "--upstream",
             multiple=True,
             metavar="NAME=PORT",
-            help="Let the application call the service NAME at 127.0.0.1:PORT. Or NAME=/PATH, a Unix socket. "
-            "NAME@PEER is a service of a peered cluster. May be given more than once.",
+            help="Let the application call the service NAME at 127.0.0.1:PORT. NAME=/PATH is a Unix socket. "
+            "NAME@PEER is a service of a peered cluster. May be repeated.",
         ),
         click.option(
             "--id",
             default="",
+            metavar="ID",
             help="The instance's id.  [default: NAME-PORT, or NAME-HOSTNAME-PORT if the registry is on "
             "another machine]",
         ),
@@ -56,10 +57,11 @@ def instance_options(function: FC) -> FC:
         click.option(
             "--sidecar-port",
             type=click.IntRange(1, 65535),
+            metavar="PORT",
             help="The port at which other sidecars call this one. Give it where two clusters share a "
             "machine.  [default: from 21000]",
         ),
-        click.option("--tag", multiple=True, help="A tag for the instance. May be repeated."),
+        click.option("--tag", multiple=True, metavar="TAG", help="A tag for the instance. May be repeated."),
         meta_option,
         check_options,
     )

@@ -4,6 +4,7 @@ from typing import Any
 
 import click
 
+from .aliases import command_alias
 from .api_client import ApiClient, takes_address
 from .options import description_option
 from .output import say, show, show_result, takes_format
@@ -75,7 +76,7 @@ def create(
         return
     say(made["Token"])
     often = "any number of times" if reusable else "once"
-    say(f"Join token {made['ID']} for {_whom(made)}, {often}, until {made['ExpirationTime']}.", err=True)
+    say(f"Join token {made['ID']} admits {_whom(made)} {often}, until {made['ExpirationTime']}.", err=True)
 
 
 @command.command("list")
@@ -91,12 +92,13 @@ def list_(api: ApiClient, form: str) -> None:
     show(form, rows, ("ID", "For", "Ends", "Used by", "Description"), shown, "no join tokens")
 
 
+@command_alias(command, "revoke")
 @command.command()
 @click.argument("token_id", metavar="ID")
 @takes_address
 @takes_format
-def revoke(api: ApiClient, form: str, token_id: str) -> None:
-    """Revoke the join token ID.
+def delete(api: ApiClient, form: str, token_id: str) -> None:
+    """Delete the join token ID.
 
     Agents that joined with it stay members. To remove one, use: weft operator remove-agent
     """
@@ -104,7 +106,7 @@ def revoke(api: ApiClient, form: str, token_id: str) -> None:
     api.call("DELETE", f"/v1/join-token/{token_id}")
     if token_id not in known:
         raise click.ClickException(f"there was no join token {token_id}; see: weft join-token list")
-    show_result(form, {"ID": token_id}, f"Revoked: {token_id}")
+    show_result(form, {"ID": token_id}, f"Deleted: join token {token_id}")
 
 
 def _whom(row: dict[str, Any]) -> str:

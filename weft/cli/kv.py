@@ -9,6 +9,7 @@ import click
 from ..kernel.errors import ConfigError, UsageError, WeftError
 from ..kernel.text import decode, decode_base64
 from . import kv_import
+from .aliases import command_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .options import read_given
 from .output import prints_json, say, show, show_json, show_result, show_text, takes_format, tell_hidden
@@ -32,6 +33,7 @@ def _path(key: str) -> str:
     return f"/v1/kv/{key}"
 
 
+@command_alias(command, "read")
 @command.command()
 @click.argument("key")
 @click.option("--base64", "encoded", is_flag=True, help="Show the value in base64.")
@@ -43,11 +45,12 @@ def get(api: ApiClient, form: str, key: str, encoded: bool, detailed: bool) -> N
     row = _rows(api, key)[0]
     if detailed or form == "json":
         told = {**row, "Value": _value(row).decode(errors="replace")} if not encoded else row
-        show(form, row, ("Of the key", ""), list(told.items()))
+        show(form, row, ("Key", ""), list(told.items()))
         return
     show_text(row["Value"] or "" if encoded else _value(row))
 
 
+@command_alias(command, "write")
 @command.command()
 @click.argument("key")
 @click.argument("data", default="")
@@ -110,7 +113,7 @@ def _lost(cas: bool, modify_index: int) -> str:
 @takes_address
 @takes_format
 def delete(api: ApiClient, form: str, key: str, recurse: bool, cas: bool, modify_index: int | None) -> None:
-    """Remove KEY."""
+    """Delete KEY."""
     if cas and modify_index is None:
         raise click.UsageError("--cas needs --modify-index; see it with: weft kv get --detailed KEY")
     if cas and recurse:

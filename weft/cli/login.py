@@ -40,7 +40,12 @@ another file. --token, --token-file and their environment variables override the
     metavar="FILE",
     help="File with the identity provider's token; - is standard input.",
 )
-@click.option("--meta", multiple=True, metavar="KEY=VALUE", help="Metadata that appears in token lists.")
+@click.option(
+    "--meta",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Metadata that appears in token lists. May be repeated.",
+)
 @click.option(
     "--token-sink-file",
     "sink",

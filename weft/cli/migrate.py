@@ -72,15 +72,23 @@ def appmesh(paths: Sequence[str], mesh: str, parameter: Sequence[str], **given: 
     "--namespace",
     default="default",
     show_default=True,
-    help="Its services keep their names. Others become NAME.NAMESPACE.",
+    metavar="NAME",
+    help="The namespace whose services keep their names. Others become NAME.NAMESPACE.",
 )
 @click.option(
     "--root-namespace",
     default="istio-system",
     show_default=True,
-    help="Its policies hold for the whole mesh.",
+    metavar="NAME",
+    help="The namespace whose policies hold for the whole mesh.",
 )
-@click.option("--trust-domain", default="cluster.local", show_default=True, help="Istio's trust domain.")
+@click.option(
+    "--trust-domain",
+    default="cluster.local",
+    show_default=True,
+    metavar="DOMAIN",
+    help="Istio's trust domain.",
+)
 @click.option(
     "--identity",
     multiple=True,

@@ -38,6 +38,7 @@ WIDER = (
     type=click.IntRange(1024, 60000),
     default=23000,
     show_default=True,
+    metavar="PORT",
     help="The bridge takes free ports from here up.",
 )
 @click.option(

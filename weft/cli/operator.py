@@ -134,11 +134,31 @@ def get_config(api: ApiClient, form: str) -> None:
 
 
 @autopilot.command("set-config")
-@click.option("--cleanup-dead-servers", type=click.BOOL, metavar="true|false")
-@click.option("--min-quorum", type=click.IntRange(0, 15), metavar="N")
-@click.option("--last-contact-threshold", metavar="DURATION")
-@click.option("--max-trailing-logs", type=click.IntRange(1), metavar="N")
-@click.option("--server-stabilization-time", metavar="DURATION")
+@click.option(
+    "--cleanup-dead-servers",
+    type=click.BOOL,
+    metavar="true|false",
+    help="Whether autopilot removes dead servers.",
+)
+@click.option(
+    "--min-quorum", type=click.IntRange(0, 15), metavar="N", help="Autopilot keeps at least this many voters."
+)
+@click.option(
+    "--last-contact-threshold",
+    metavar="DURATION",
+    help="A server is unhealthy after this long without contact with the leader.",
+)
+@click.option(
+    "--max-trailing-logs",
+    type=click.IntRange(1),
+    metavar="N",
+    help="A server is unhealthy if its log lags by more entries.",
+)
+@click.option(
+    "--server-stabilization-time",
+    metavar="DURATION",
+    help="How long a new server must be healthy before it votes.",
+)
 @takes_address
 @takes_format
 def set_config(api: ApiClient, form: str, **given: Any) -> None:
@@ -177,4 +197,4 @@ def state(api: ApiClient, form: str) -> None:
     ]
     show(form, found, ("Node", "Address", "Role", "Health", "Last contact"), rows)
     if form == "text":
-        say(f"{found['FailureTolerance']} more may fail")
+        say(f"The cluster survives the loss of {found['FailureTolerance']} more of its servers.")

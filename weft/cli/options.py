@@ -122,6 +122,7 @@ def port_option(flag: str, default: int, what: str) -> Callable[[FC], FC]:
         type=click.IntRange(0, 65535),
         default=default,
         show_default=True,
+        metavar="PORT",
         help=f"{what}; 0 picks a free port.",
     )
 
@@ -143,7 +144,8 @@ description_option = click.option(
 xds_port_option = click.option(
     "--xds-port",
     type=click.IntRange(-1, 65535),
-    help="For Envoy and proxyless gRPC, on 127.0.0.1 only; 0 picks a free port, -1 turns it off.  "
+    metavar="PORT",
+    help="Port for Envoy and proxyless gRPC, on 127.0.0.1 only; 0 picks a free port, -1 turns it off.  "
     "[default: 15010, or a free port if that is taken or --http-port is 0]",
 )
 

@@ -9,6 +9,7 @@ import click
 
 from ..kernel.durations import format_duration
 from ..kernel.files import read_text
+from .aliases import command_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .output import say, show, show_result, takes_format, tell_hidden
 
@@ -34,7 +35,7 @@ def command() -> None:
     multiple=True,
     metavar="HOST:PORT",
     help="Where the peer reaches our servers' gRPC port, or our mesh gateways with PeerThroughMeshGateways. "
-    "Repeatable.  [default: their own addresses]",
+    "May be repeated.  [default: their own addresses]",
 )
 @click.option(
     "--ttl", default="24h", show_default=True, metavar="DURATION", help="Lifetime of the token, 1s to 720h."
@@ -65,7 +66,7 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     "addresses",
     multiple=True,
     metavar="HOST:PORT",
-    help="Dial this address instead of those in the token. Repeatable.",
+    help="Dial this address instead of those in the token. May be repeated.",
 )
 @click.option("--yes", is_flag=True, help="On a terminal, do not ask before existing exports take effect.")
 @takes_address
@@ -119,7 +120,7 @@ def _post(api: ApiClient, path: str, query: dict[str, str] | None, body: Row) ->
 
 def _warn(answer: Row) -> bool:
     for line in answer.get("Warnings", ()):
-        say(f"Warning: {line}.", err=True)
+        say(f"warning: {line}", err=True)
     return "Warnings" in answer
 
 
@@ -145,14 +146,15 @@ def _read(api: ApiClient, name: str) -> Row:
     return row
 
 
+@command_alias(command, "read")
 @command.command()
 @click.argument("name", default="")
 @takes_address
 @takes_format
 def status(api: ApiClient, form: str, name: str) -> None:
-    """Show all peerings, or the details of NAME.
+    """Show the state of the peering NAME, or list all peerings.
 
-    AGE is the time since the imports were last proven current. WAITING counts the changes that one side has
+    Age is the time since the imports were last proven current. Waiting counts the changes that one side has
     made and the other has not applied.
     """
     if name:
@@ -169,6 +171,15 @@ def status(api: ApiClient, form: str, name: str) -> None:
         for label, text in _problems(row):
             if label != "Last error" or row["State"] != "ACTIVE":
                 say(f"{row['Name']}: {label.lower()}: {text}")
+
+
+@command.command("list")
+@takes_address
+@takes_format
+@click.pass_context
+def list_all(context: click.Context, api: ApiClient, form: str) -> None:
+    """List all peerings."""
+    context.invoke(status, api=api, form=form)
 
 
 def _summary(row: Row) -> tuple[object, ...]:
@@ -242,4 +253,4 @@ def delete(api: ApiClient, form: str, name: str) -> None:
     """
     _read(api, name)
     api.call("DELETE", f"/v1/peering/{name}")
-    show_result(form, {"Name": name}, f"Deleted: {name}")
+    show_result(form, {"Name": name}, f"Deleted: peering {name}")

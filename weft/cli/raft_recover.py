@@ -51,4 +51,4 @@ def recover(data_dir: Path, yes: bool) -> None:
             "warning: revocations and rotations that only the lost servers had are undone; repeat them",
             err=True,
         )
-    say("It is a cluster of one now: start it" if yes else "Nothing was changed; see --help")
+    say("This server is now a cluster of one. Start it." if yes else "Nothing was changed; see --help")

@@ -17,6 +17,7 @@ from ..kernel.errors import EnvironmentProblem
 from ..kernel.transparent import LISTENER_PORT
 from ..redirect import holder, machine, nft, rules
 from . import redirect_names, redirect_units, systemd_units
+from .aliases import command_alias, flag_alias
 from .disable import enabled
 from .doctor_redirects import name_problems, states
 from .output import say, show, takes_format
@@ -33,19 +34,17 @@ EPILOG = """
 \b
 The unit web.service calls http://orders.virtual.consul/:
   weft enable web --port 8080 --token-file web.token
-  weft redirect names --token-file dns.token
-  weft redirect on --service web
+  weft redirect names --dns-token-file dns.token
+  weft redirect on web
   systemctl restart web
 """
 SIDECAR_WAIT_S = 30  # at boot; then the application starts without its sidecar
 
-_service = click.option(
-    "--service",
-    required=True,
-    metavar="NAME",
-    callback=lambda _context, _option, text: service_name(text),
-    help="The service whose sidecar takes the connections.",
-)
+
+def _checked_name(context: click.Context, parameter: click.Parameter, text: str) -> str:
+    return service_name(text, parameter.get_error_hint(context))
+
+
 _user = click.option("--user", metavar="USER", help="Catch the processes of this user.")
 
 
@@ -60,13 +59,14 @@ def command() -> None:
 command.add_command(redirect_names.command)
 
 
+@flag_alias("--service", of="SERVICE")
 @command.command()
-@_service
+@click.argument("service", callback=_checked_name)
 @click.option(
     "--unit",
     multiple=True,
     metavar="UNIT",
-    help="Catch this systemd service from its next start. May be repeated.  [default: NAME.service]",
+    help="Catch this systemd service from its next start. May be repeated.  [default: SERVICE.service]",
 )
 @_user
 @listener_options
@@ -75,7 +75,7 @@ command.add_command(redirect_names.command)
 def on(service: str, unit: tuple[str, ...], dry_run: bool, **given: Any) -> None:
     """Redirect an enabled service, now and at each boot.
 
-    The command restarts the sidecar in transparent mode, and starts weft-redirect@NAME.
+    The command restarts the sidecar in transparent mode, and starts weft-redirect@SERVICE.
     """
     if unit and given["user"]:
         raise click.UsageError("give either --unit or --user")
@@ -110,8 +110,9 @@ def on(service: str, unit: tuple[str, ...], dry_run: bool, **given: Any) -> None
         say(problem, err=True)
 
 
+@flag_alias("--service", of="SERVICE")
 @command.command()
-@_service
+@click.argument("service", callback=_checked_name)
 def off(service: str) -> None:
     """Remove a service's redirect, or what is left of it."""
     found = next((it for it in nft.loaded() if it.service == service), None)
@@ -122,12 +123,13 @@ def off(service: str) -> None:
         raise EnvironmentProblem(f"`weft run` or `weft redirect hold` redirects {service}; stop it first")
     else:
         nft.remove_guard(service)
-    say(f"Not redirected: {service}")
+    say(f"{service} is no longer redirected.")
 
 
-@command.command()
+@command_alias(command, "status")
+@command.command("list")
 @takes_format
-def status(form: str) -> None:
+def list_all(form: str) -> None:
     """List the redirects of this machine."""
     columns = ("Service", "State", "Caught", "Port", "Connections")
     rows = [(it.service, state, it.caught, it.port, it.connections) for it, state in states()]
@@ -135,7 +137,13 @@ def status(form: str) -> None:
 
 
 @command.command(context_settings={"auto_envvar_prefix": "WEFT"})
-@_service
+@click.option(
+    "--service",
+    required=True,
+    metavar="NAME",
+    callback=_checked_name,
+    help="The service whose sidecar takes the connections.",
+)
 @_user
 @click.option(
     "--slice", default="", metavar="NAME.slice", help="Catch the processes of this top-level slice."

@@ -10,6 +10,7 @@ from ..kernel.errors import EnvironmentProblem
 from ..kernel.files import read_token
 from ..redirect.machine import program
 from . import systemd_units
+from .aliases import flag_alias
 from .dns_options import read_aliases
 from .join import AGENT
 from .output import say
@@ -21,15 +22,19 @@ LINK = "weft0"
 LINK_ADDRESS = "169.254.88.53/32"  # systemd-resolved ignores a link without an address
 
 
+@flag_alias("--token-file", of="--dns-token-file")
+@flag_alias("--alias", of="--dns-alias")
 @click.command("names")
 @click.option(
-    "--token-file",
+    "--dns-token-file",
+    "token_file",
     type=click.Path(path_type=Path),
     metavar="FILE",
     help="A token that may read the services.  [default: the DNS token that the agent has]",
 )
 @click.option(
-    "--alias",
+    "--dns-alias",
+    "alias",
     multiple=True,
     metavar="HOST[=SERVICE]",
     help="Resolve the old name HOST to SERVICE, for all processes of this machine. May be repeated.",
@@ -39,10 +44,15 @@ LINK_ADDRESS = "169.254.88.53/32"  # systemd-resolved ignores a link without an 
     "--search",
     default="",
     metavar="DOMAIN",
-    help="Resolve a plain `orders` as the alias orders.DOMAIN. It goes before --short.",
+    help="Resolve a plain `orders` as the alias orders.DOMAIN. It takes precedence over --short.",
 )
 @click.option(
-    "--dns-port", type=click.IntRange(1, 65535), default=8600, show_default=True, help="The agent's."
+    "--dns-port",
+    type=click.IntRange(1, 65535),
+    default=8600,
+    show_default=True,
+    metavar="PORT",
+    help="The agent's DNS port.",
 )
 @click.option("--off", is_flag=True, help="Undo this command.")
 @dry_run_option
@@ -93,13 +103,13 @@ def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: boo
 
     No step can fail the agent. Raises BadParameter.
     """
-    hosts = [it.to_text(omit_final_dot=True) for it in read_aliases(aliases, "--alias")]
+    hosts = [it.to_text(omit_final_dot=True) for it in read_aliases(aliases, "--dns-alias")]
     if plain := [it for it in hosts if "." not in it]:
         raise click.BadParameter(
-            f"{plain[0]!r}: give the full host name, or use --short", param_hint="--alias"
+            f"{plain[0]!r}: give the full host name, or use --short", param_hint="--dns-alias"
         )
     if search and not any(it.lower().endswith(f".{search.lower()}") for it in hosts):
-        raise click.BadParameter(f"no --alias lies in {search[:80]!r}; give one", param_hint="--search")
+        raise click.BadParameter(f"no --dns-alias lies in {search[:80]!r}; give one", param_hint="--search")
     domains = [f"~{it}" for it in ("consul", "weft", *hosts)]
     domains += filter(None, (search, "virtual.consul" if is_short else ""))
     steps = (

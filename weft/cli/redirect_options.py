@@ -30,6 +30,7 @@ def listener_options(function: FC) -> FC:
     return click.option(
         "--redirect-port",
         type=click.IntRange(1, 65535),
+        metavar="PORT",
         help="The loopback port at which the sidecar takes redirected connections, usually 15001.",
     )(function)
 

@@ -1,8 +1,8 @@
 """`weft run`: registers an application and runs it with its sidecar."""
 
+import math
 import os
 import pwd
-import re
 import signal
 from typing import TYPE_CHECKING, Any
 
@@ -11,7 +11,7 @@ import click
 from ..kernel.errors import PortTaken
 from .api_client import takes_address
 from .instance_options import instance_of, instance_options, supervise
-from .options import seconds
+from .options import timeout_seconds
 from .redirect_options import fail_open_option, redirect_of
 from .sidecar_options import sidecar_options
 
@@ -38,10 +38,9 @@ def _signal(_context: click.Context, _option: click.Parameter, text: str) -> int
         raise click.BadParameter(f"{text[:80]!r} is no signal; give a name such as INT or QUIT") from None
 
 
-def _timeout(_context: click.Context, _option: click.Parameter, text: str) -> float:
-    """Seconds as --drain-timeout takes them, or a duration."""
-    found_s = float(text) if re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", text) else seconds(text)
-    if found_s <= 0:
+def _timeout(context: click.Context, option: click.Parameter, text: str) -> float:
+    found_s = timeout_seconds(context, option, text)
+    if not 0 < found_s < math.inf:
         raise click.BadParameter("must be more than 0")
     return found_s
 
@@ -60,11 +59,11 @@ def _timeout(_context: click.Context, _option: click.Parameter, text: str) -> fl
 )
 @click.option(
     "--stop-timeout",
-    default="10",
+    default="10s",
     show_default=True,
     callback=_timeout,
-    metavar="SECONDS",
-    help="How long the application may take to stop before it is killed. Also takes a duration, such as 5m.",
+    metavar="DURATION",
+    help="How long the application may take to stop before it is killed.",
 )
 @click.option(
     "--user",

@@ -18,7 +18,17 @@ from .dns_options import dns_options, dns_settings
 from .limit_options import limit_options, limit_settings
 from .listener_options import listener_options, listener_settings
 from .name_options import datacenter_name
-from .options import HOST, host, is_v6, port_option, script_options, script_policy, xds_port, xds_port_option
+from .options import (
+    HOST,
+    host,
+    is_v6,
+    log_level_option,
+    port_option,
+    script_options,
+    script_policy,
+    xds_port,
+    xds_port_option,
+)
 from .output import say
 from .snapshot_options import schedule, snapshot_options
 from .ui_options import ui_options, ui_settings
@@ -100,7 +110,8 @@ def _address(text: str) -> str:
     default="",
     callback=datacenter_name,
     metavar="NAME",
-    help="[default: that of the data directory, the join file or --tls-cert; else dc1]",
+    help="The name of this datacenter.  "
+    "[default: that of the data directory, the join file or --tls-cert; else dc1]",
 )
 @click.option(
     "--node-name",
@@ -131,12 +142,14 @@ def _address(text: str) -> str:
     metavar="HOST",
     help="Listen address for sidecars (gRPC) and clients (HTTPS).  [default: --bind]",
 )
-@port_option("--server-port", SERVER_PORT, "For other servers (mTLS)")
-@port_option("--http-port", 8500, "Plaintext HTTP, on 127.0.0.1")
-@port_option("--https-port", 8501, "The same API over TLS")
-@port_option("--grpc-port", 8502, "For sidecars and registration (TLS)")
-@port_option("--agent-port", 8301, "For agents: their leases and certificates (mTLS)")
-@port_option("--peering-port", 8504, "For mesh gateways, with PeerThroughMeshGateways: only peering (TLS)")
+@port_option("--server-port", SERVER_PORT, "Port for other servers (mTLS)")
+@port_option("--http-port", 8500, "Port of the plaintext HTTP API, on 127.0.0.1")
+@port_option("--https-port", 8501, "Port of the same API over TLS")
+@port_option("--grpc-port", 8502, "Port for sidecars and registration (TLS)")
+@port_option("--agent-port", 8301, "Port for the leases and certificates of agents (mTLS)")
+@port_option(
+    "--peering-port", 8504, "Port for peering through mesh gateways, with PeerThroughMeshGateways (TLS)"
+)
 @listener_options
 @xds_port_option
 @dns_options
@@ -209,9 +222,7 @@ def _address(text: str) -> str:
     metavar="FILE",
     help="Write the server's addresses to FILE as JSON once it listens.",
 )
-@click.option(
-    "--log-level", type=click.Choice(["debug", "info", "warning", "error"]), default="info", show_default=True
-)
+@log_level_option()
 def command(**given: Any) -> None:
     """Run one server of a registry cluster. The cluster loses no data while a majority survives.
 

@@ -24,11 +24,13 @@ def command() -> None:
 
 @command.command()
 @click.argument("file", type=click.Path(path_type=Path), required=False)
-@click.option("--name", default="", help="The service's name.")
-@click.option("--id", "service_id", default="", help="The instance's id.  [default: the name]")
+@click.option("--name", default="", metavar="NAME", help="The service's name.")
+@click.option("--id", "service_id", default="", metavar="ID", help="The instance's id.  [default: the name]")
 @port_option("The application's port.")
-@click.option("--address", default="", help="The application's address.  [default: the node's address]")
-@click.option("--tag", "tags", multiple=True, help="A tag for the instance. May be repeated.")
+@click.option(
+    "--address", default="", metavar="HOST", help="The application's address.  [default: the node's address]"
+)
+@click.option("--tag", "tags", multiple=True, metavar="TAG", help="A tag for the instance. May be repeated.")
 @meta_option
 @check_options
 @click.option("--sidecar", is_flag=True, help="Also register a sidecar. The agent picks its port.")

@@ -7,6 +7,8 @@ from typing import Any
 import click
 from click.decorators import FC
 
+from .options import log_level_option, timeout_seconds
+
 SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
 """Not a flag: after a rollback, a running supervisor starts an older sidecar from disk."""
 
@@ -15,7 +17,7 @@ _OPTIONS = (
         "--registry",
         multiple=True,
         metavar="HOST:PORT",
-        help="The registry's gRPC address, instead of those in the credential. May be given more than once.",
+        help="The registry's gRPC address, instead of those in the credential. May be repeated.",
     ),
     click.option(
         "--admin-address",
@@ -43,10 +45,10 @@ _OPTIONS = (
     ),
     click.option(
         "--drain-timeout",
-        type=float,
-        default=30.0,
+        callback=timeout_seconds,
+        default="30s",
         show_default=True,
-        metavar="SECONDS",
+        metavar="DURATION",
         help="How long open streams may run after SIGTERM. A second signal ends them at once.",
     ),
     click.option(
@@ -55,18 +57,13 @@ _OPTIONS = (
         metavar="FILE",
         help='Write {"admin": "HOST:PORT"} to FILE once the sidecar serves calls.',
     ),
-    click.option(
-        "--log-level",
-        type=click.Choice(("debug", "info", "warning", "error")),
-        default="info",
-        show_default=True,
-    ),
+    log_level_option(),
     click.option(
         "--log-format",
         type=click.Choice(("auto", "text", "json")),
         default="auto",
         show_default=True,
-        help="auto: text on a terminal, JSON lines otherwise.",
+        help="The form of the log. auto is text on a terminal, and JSON lines otherwise.",
     ),
 )
 

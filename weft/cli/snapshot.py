@@ -126,7 +126,7 @@ def inspect(form: str, file: Path) -> None:
     }
     rows = [(name, value) for name, value in document.items() if name != "Rows"]
     rows += [(f"  {kind}", number) for kind, number in kinds.items()]
-    show(form, document, ("Of the snapshot", ""), rows)
+    show(form, document, ("Snapshot", ""), rows)
 
 
 def _opened(file: Path) -> IO[bytes]:

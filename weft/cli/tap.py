@@ -13,7 +13,7 @@ from .api_client import ApiClient, takes_address
 from .figures import counted
 from .near_names import warn_of_unknown
 from .options import seconds
-from .output import say
+from .output import say, takes_format
 
 LIMIT = 100
 
@@ -34,6 +34,7 @@ LIMIT = 100
     type=click.IntRange(1, 100_000),
     default=LIMIT,
     show_default=True,
+    metavar="N",
     help="Stop after this many requests.",
 )
 @click.option(
@@ -45,9 +46,9 @@ LIMIT = 100
     help="Stop after this time, 1h at most.",
 )
 @click.option("--rate", type=click.FloatRange(0, 1000, min_open=True), default=100.0, show_default=True,
-              help="Maximum requests per second that each sidecar reports.")  # fmt: skip
+              metavar="RATE", help="Maximum requests per second that each sidecar reports.")  # fmt: skip
 @takes_address
-@click.option("--format", "form", type=click.Choice(["text", "json"]), default="text", show_default=True)
+@takes_format
 def command(
     api: ApiClient,
     service: str,

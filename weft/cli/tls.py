@@ -8,6 +8,7 @@ import click
 
 from ..kernel.clock import utc_now
 from ..kernel.errors import ConfigError
+from .aliases import flag_alias
 from .name_options import datacenter_name
 from .output import say
 
@@ -42,7 +43,8 @@ def certificate() -> None:
 
 def _directory(function: click.decorators.FC) -> click.decorators.FC:
     return click.option(
-        "--directory",
+        "--dir",
+        "directory",
         type=click.Path(path_type=Path, file_okay=False, exists=True),
         default=Path(),
         metavar="DIR",
@@ -51,13 +53,26 @@ def _directory(function: click.decorators.FC) -> click.decorators.FC:
 
 
 _DATACENTER = click.option(
-    "--datacenter", default="dc1", show_default=True, callback=datacenter_name, metavar="NAME"
+    "--datacenter",
+    default="dc1",
+    show_default=True,
+    callback=datacenter_name,
+    metavar="NAME",
+    help="The servers' datacenter.",
 )
 
 
+@flag_alias("--directory", of="--dir")
 @authority.command("create")
 @_DATACENTER
-@click.option("--days", type=click.IntRange(1, 36500), default=CA_DAYS_DEFAULT, show_default=True)
+@click.option(
+    "--days",
+    type=click.IntRange(1, 36500),
+    default=CA_DAYS_DEFAULT,
+    show_default=True,
+    metavar="N",
+    help="How many days the certificate is valid.",
+)
 @_directory
 def create_authority(datacenter: str, days: int, directory: Path) -> None:
     """Create the root certificate and its key. Keep the key off the servers: they do not need it."""
@@ -74,13 +89,24 @@ def create_authority(datacenter: str, days: int, directory: Path) -> None:
     )
 
 
+@flag_alias("--directory", of="--dir")
+@flag_alias("--ca", of="--ca-file")
+@flag_alias("--key", of="--key-file")
 @certificate.command("create")
 @_DATACENTER
 @click.option(
-    "--ca", "ca_path", type=click.Path(path_type=Path), metavar="FILE", help=f"[default: {CA_CERTIFICATE}]"
+    "--ca-file",
+    "ca_path",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help=f"The root certificate.  [default: {CA_CERTIFICATE}]",
 )
 @click.option(
-    "--key", "key_path", type=click.Path(path_type=Path), metavar="FILE", help=f"[default: {CA_KEY}]"
+    "--key-file",
+    "key_path",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help=f"The root's private key.  [default: {CA_KEY}]",
 )
 @click.option(
     "--node",
@@ -97,7 +123,14 @@ def create_authority(datacenter: str, days: int, directory: Path) -> None:
     help="A DNS name or IP address at which clients and sidecars reach this server. May be repeated. "
     "localhost is always included.",
 )
-@click.option("--days", type=click.IntRange(1, 366), default=CERTIFICATE_DAYS_DEFAULT, show_default=True)
+@click.option(
+    "--days",
+    type=click.IntRange(1, 366),
+    default=CERTIFICATE_DAYS_DEFAULT,
+    show_default=True,
+    metavar="N",
+    help="How many days the certificate is valid.",
+)
 @_directory
 def create_certificate(
     datacenter: str,
@@ -145,7 +178,7 @@ def _load(ca_path: Path, key_path: Path) -> "tuple[x509.Certificate, ec.Elliptic
     if not key_path.exists():
         raise ConfigError(f"{key_path}: is missing; make it with: weft tls ca create")
     try:
-        root = x509.load_pem_x509_certificate(read_certificates(ca_path, "--ca"))
+        root = x509.load_pem_x509_certificate(read_certificates(ca_path, "--ca-file"))
     except ValueError:
         raise ConfigError(f"{ca_path}: not a certificate; make one with: weft tls ca create") from None
     key = FileKey(key_path).key()
@@ -169,7 +202,7 @@ def _write_new(path: Path, data: bytes) -> None:
     from ..kernel.files import write_private
 
     if path.exists():
-        raise ConfigError(f"{path}: exists already; remove it, or give another --directory")
+        raise ConfigError(f"{path}: exists already; remove it, or give another --dir")
     write_private(path, data)
 
 

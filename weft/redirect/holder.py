@@ -28,7 +28,7 @@ class Holder:
         self._redirect = redirect
         self._sidecar_uid = sidecar_uid
         if any(it.is_held and it.service == redirect.service for it in nft.loaded()):
-            raise EnvironmentProblem(f"{redirect.service} is redirected already; see: weft redirect status")
+            raise EnvironmentProblem(f"{redirect.service} is redirected already; see: weft redirect list")
         check(redirect)
         self._load()
 

@@ -104,7 +104,7 @@ def _keep_nat(table: str) -> list[str]:
 
 
 def _refuse(table: str, redirect: Redirect) -> list[str]:
-    """This chain runs after NAT. `weft redirect status` reads the comment."""
+    """This chain runs after NAT. `weft redirect list` reads the comment."""
     rule, reset = f"add rule {table} refuse", "counter reject with tcp reset"
     closed = [] if redirect.fail_open else _real(redirect)
     comment = f"port {redirect.port} for {redirect.caught}"[:128]  # nft's limit

@@ -197,9 +197,11 @@ def test_a_drain_through_an_agent_sees_what_sidecars_told_the_servers(
         assert drain.stdout.readline() == "leaving takes no new requests\n"
         assert drain.stdout.readline() == "waiting for the sidecar's report\n"
         eventually(lambda: told("1 requests open, 4 begun since"), "the report stands")
-        assert drain.stdout.readline() == "1 open, 4 begun since\n"
+        assert drain.stdout.readline() == "1 request is open; 4 began during the drain\n"
         eventually(lambda: told("0 requests open, 4 begun since"), "the next report stands")
-        assert drain.stdout.read() == "0 open, 4 begun since\nleaving is deregistered\n"
+        assert (
+            drain.stdout.read() == "0 requests are open; 4 began during the drain\nleaving is deregistered\n"
+        )
         assert drain.wait(20) == 0
     finally:
         drain.kill()

@@ -279,7 +279,7 @@ def test_a_stop_leaves_nothing_and_doctor_finds_what_a_kill_leaves(vm):
     vm.run("kill $(cat shop.pid); kill -9 $(cat web.pid)")
     until(lambda: vm.run("nft list tables inet") == "table inet weft_guard_web\n", "only one guard stays")
     assert call(vm, WEB) == call(vm, WEB, OLD_ADDRESS) == REFUSED
-    assert ": weft redirect off --service web" in vm.run("weft doctor", check=False)
+    assert ": weft redirect off web" in vm.run("weft doctor", check=False)
     vm.run("weft redirect off --service web")
     assert vm.run("nft list tables inet; ip route show root 240.0.0.0/4") == ""
     assert call(vm, WEB, OLD_ADDRESS) == "plain"

@@ -122,7 +122,7 @@ async def test_a_failing_version_is_taken_back(client: Client) -> None:
         await write(client, CANARY, Interval="60s")
         status = await ended(client, "rolled-back")
     assert await weights(client) == {"v1": 100}
-    assert "calls failed (100.00%), allowed are 1 %" in status["History"][-1]["Reason"]
+    assert "calls failed (100.00%), but the limit is 1 %" in status["History"][-1]["Reason"]
 
 
 async def test_a_slow_version_is_taken_back_to_no_splitter_at_all(client: Client) -> None:

@@ -217,7 +217,7 @@ async def test_trap_37_older_servers_get_no_command_of_level_27(monkeypatch):
             await client.registry.canaries.turn()
         assert (canary(client).state.step, level_of(canary(client))) == (1, 14)
         calls_of(client, "v2", Tally(200, 100, [200]))
-        assert "allowed are 1 %" in decided(client).reason
+        assert "but the limit is 1 %" in decided(client).reason
     assert level_of(replace(canary(client), max_error_percent=1.0)) == 27
 
 

@@ -39,7 +39,7 @@ def test_a_peering_outlives_the_leader(tmp_path, capsys, cluster_dials):
         east.ok("PUT", "/v1/config", exports("west", "web"))
         follower.ok("PUT", "/v1/config", exports("east", "orders"))
         invited = weft(inviter, "invite", guest, "--address", address)
-        assert "Warning: exported-services already exports" in invited.err
+        assert "warning: exported-services already exports" in invited.err
         file.write_text(invited.out)
         assert "choose another name with --name" in weft(dialler, "accept", str(file), code=1).err
         assert invited.out[:40] not in weft(dialler, "accept", invited.out.strip(), code=2).err

@@ -94,7 +94,7 @@ async def test_one_caller_and_one_instance_take_a_bad_version_back(sidecars: Sid
     await sidecars.tell("orders", answered(good=2, failed=3), version="v2")
     await sidecars.canary(Interval="1h", Steps=[50])
     status = await ended(sidecars.client, "rolled-back")
-    assert "calls failed (60.00%), allowed are 1 %" in status["History"][-1]["Reason"]
+    assert "calls failed (60.00%), but the limit is 1 %" in status["History"][-1]["Reason"]
 
 
 async def test_a_caller_alone_does_not_stop_a_sound_version(sidecars: Sidecars) -> None:

@@ -1,0 +1,82 @@
+"""Every released spelling still works."""
+
+from pathlib import Path
+
+import click
+import pytest
+
+from tests.support.command_tree import leaves
+from weft.cli import run
+from weft.cli.aliases import FlagAlias
+
+COMMANDS = leaves()
+_LINES = Path(__file__).with_name("released_commands.txt").read_text().splitlines()
+RELEASED = dict(line.split(":") for line in _LINES if not line.startswith("#"))
+
+
+@pytest.mark.parametrize("path", RELEASED)
+def test_each_released_flag_and_argument_parses(path, monkeypatch):
+    context, words = COMMANDS[path], RELEASED[path].split()
+    for it in context.command.params:  # X is no file, port or duration
+        if not isinstance(it, FlagAlias):
+            monkeypatch.setattr(it, "callback", None)
+            if not isinstance(it.type, click.Choice) and not it.secondary_opts:
+                monkeypatch.setattr(it, "type", click.UNPROCESSED)
+
+    def spellings(word):
+        flag, equals, values = word.removesuffix("!").partition("=")
+        return [flag + equals + it for it in values.split("|")]
+
+    def parse(flags, count):
+        given = [it for it in context.command.params if isinstance(it, click.Argument)][:count]
+        assert len(given) == count
+        values = [getattr(it.type, "choices", "X")[0] for it in given]
+        parsed = context.command.make_context(path, [*flags, *values], context.parent)
+        assert not [it for it in given if "--" in str(parsed.params[it.name])]
+
+    flags, arguments = [it for it in words if it[0] == "-"], [it for it in words if it[0] != "-"]
+    parse([spellings(it)[0] for it in flags if it[-1] == "!"], sum(it[-1] == "!" for it in arguments))
+    parse([each for it in flags for each in spellings(it)], len(arguments))
+
+
+@pytest.mark.parametrize(
+    ("path", "old", "new"),
+    [
+        ("config read", "--name b --kind a", "a b"),
+        ("config list", "--kind a --format table", "a"),
+        ("canary start", "a --to b --wait", "a --to b --watch"),
+        ("chaos start", "a --percent 10", "a --percent 10%"),
+        ("debug", "--duration 1m --output a", "--for 60s --out a"),
+        ("drain", "a --wait 0s", "a --drain-timeout 0s"),
+        ("graph", "--format graph", "--format text"),
+        ("redirect on", "--service a", "a"),
+        ("redirect names", "--alias a --alias b", "--dns-alias a --dns-alias b"),
+        ("redirect names", "--token-file a", "--dns-token-file a"),
+        ("run", "--drain-timeout 90 --stop-timeout 0.5 a", "--drain-timeout 1m30s --stop-timeout 500ms a"),
+        ("tls cert create", "--ca a --key b --directory /", "--ca-file a --key-file b --dir /"),
+    ],
+)
+def test_both_spellings_mean_the_same(path, old, new):
+    def parsed(line):
+        return COMMANDS[path].command.make_context(path, line.split()).params | {"api": None}
+
+    assert parsed(old) == parsed(new)
+
+
+def test_a_name_in_both_spellings_is_refused(fake, capsys):
+    assert run(["config", "delete", "service-router", "a", "--name", "b"]) == 2
+    assert "--name is another spelling of NAME" in capsys.readouterr().err
+    assert fake.asked == []
+
+
+@pytest.mark.parametrize("verb", ["delete", "revoke"])
+def test_an_alias_runs_its_command(fake, verb):
+    fake.answers([{"ID": "a"}])
+    assert run(["join-token", verb, "a"]) == 0
+    assert fake.asked[-1] == "DELETE /v1/join-token/a"
+
+
+@pytest.mark.parametrize(("path", "alias"), [("join-token", "revoke"), ("config read", "--kind")])
+def test_help_offers_no_alias(path, alias, capsys):
+    assert run([*path.split(), "--help"]) == 0
+    assert alias not in capsys.readouterr().out

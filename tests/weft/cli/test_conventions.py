@@ -1,0 +1,87 @@
+"""Every command follows the conventions of docs/reference/cli.md."""
+
+import re
+
+import click
+
+from tests.support.command_tree import leaves, shown_options
+from weft.cli import TASKS, run
+from weft.kernel.durations import parse_duration_s
+
+WITH_ALIASES = leaves()
+COMMANDS = {path: it.command for path, it in WITH_ALIASES.items() if not it.command.hidden}
+OPTIONS = {f"{path} {it.opts[0]}": it for path, command in COMMANDS.items() for it in shown_options(command)}
+
+
+def ending(names, pattern):
+    return {it for it in names if re.search(f"({pattern})$", it)}
+
+
+def test_verbs_have_no_synonyms_but_those_of_consuls_kv():
+    found = ending(COMMANDS, " (get|show|put|set|add|edit|revoke|remove|rm|ls|config)")
+    assert found == {"kv get", "kv put"}
+    assert {"kv read", "kv write"} < WITH_ALIASES.keys()
+
+
+def test_flags_have_no_synonyms():
+    assert not ending(OPTIONS, " --(output|directory|folder|duration|wait|follow|json|kind|ca|key)")
+
+
+def test_verbs_come_with_their_partners():
+    for verb, partner in (
+        ("delete", "list"),
+        ("status", "list"),
+        ("start", "stop"),
+        ("set-config", "get-config"),
+    ):
+        assert {it.removesuffix(verb) + partner for it in ending(COMMANDS, verb)} < WITH_ALIASES.keys()
+
+
+def test_each_acl_object_has_all_five_verbs():
+    for path in ending(COMMANDS, "^acl .* create"):
+        assert {path.replace("create", it) for it in ("read", "update", "delete", "list")} < COMMANDS.keys()
+
+
+def test_the_object_of_a_verb_is_an_argument():
+    for path in ending(COMMANDS, " (read|update|delete|status|stop|on|off)"):
+        assert any(isinstance(it, click.Argument) for it in COMMANDS[path].params), path
+        assert not any(it.required for it in shown_options(COMMANDS[path])), path
+
+
+def test_list_and_status_need_no_argument():
+    for path in ending(COMMANDS, " (list|status)"):
+        assert not any(it.required for it in COMMANDS[path].params), path
+
+
+def test_the_formats_are_text_and_json():
+    for name in ending(OPTIONS, " --format"):
+        assert tuple(OPTIONS[name].type.choices[:2]) in (("text", "json"), ("json",)), name
+
+
+def test_a_percentage_may_have_its_sign():
+    for name in ending(OPTIONS, "percent|error-rate|xx-rate"):
+        assert OPTIONS[name].type("10%") == OPTIONS[name].type("10") == 10, name
+
+
+def test_a_length_of_time_is_a_duration():
+    for name in ending(OPTIONS, "-(timeout|ttl|interval|after|time|window|-for)"):
+        option = OPTIONS[name]
+        assert (option.metavar, option.type) == ("DURATION", click.STRING), name
+        if option.show_default:
+            parse_duration_s(option.default)
+
+
+def test_files_directories_and_ports_are_called_so():
+    for word in ("file", "dir", "port"):
+        assert not [it for it in ending(OPTIONS, f"-{word}") if OPTIONS[it].metavar != word.upper()]
+
+
+def test_each_command_and_flag_has_help():
+    assert not [name for name, it in (COMMANDS | OPTIONS).items() if not it.help]
+
+
+def test_help_groups_the_commands_by_task(capsys):
+    assert run(["--help"]) == 0
+    sections = dict(re.findall(r"^(\w.*):\n((?: .*\n)+)", capsys.readouterr().out, re.M))
+    for task, names in TASKS.items():
+        assert re.findall(r"^  (\S+)", sections[task], re.M) == list(names)
