@@ -1,0 +1,155 @@
+"""Writes docs/reference/flags.md from the commands: `python -m tests.tidy.flags_page`."""
+
+import re
+from collections.abc import Iterable, Iterator
+
+import click
+
+from tests.support.command_tree import leaves, shown_options
+from tests.support.sources import PROJECT
+from weft.cli import TASKS
+from weft.cli.aliases import FlagAlias
+from weft.cli.output import TEXT_ALIASES
+
+PAGE = PROJECT / "docs" / "reference" / "flags.md"
+INTRO = """\
+# Flags and variables
+
+This page lists every command, flag, alias and environment variable. [Command line](cli.md) explains the
+conventions. Each command takes `--help` or `-h`. The flag `--version` prints Weft's version.
+
+A flag overrides its variable, and a variable overrides `--config-file`. Of several variables, the first that
+is set wins. A switch's variable is `true` or `false`. Spaces separate the values of a repeated flag, and
+colons separate paths."""
+OTHER_VARIABLES = {
+    "WEFT_CA_KEY": "The operator's key itself, if no key file is named.",
+    "WEFT_LOGIN_FILE": "The file in which `weft login` saves tokens.",
+    "WEFT_PLAIN": "With `1`, the sidecar runs as plain Python even if it is compiled.",
+    "WEFT_API WEFT_CONNECT": "Old names of `WEFT_HTTP_ADDR`. `weft run` and gateways read the first, and "
+    "`weft sidecar` reads the second.",
+    "CONSUL_HTTP_SSL": "With `true`, `weft consul` uses HTTPS for an address without a scheme.",
+    "XDG_STATE_HOME": "The base directory of the login file. The default is `~/.local/state`.",
+    "XDG_RUNTIME_DIR": "The base directory for the files of `weft connect grpc`.",
+    "GRPC_VERBOSITY": "The log level of the gRPC library. Servers and sidecars default to `NONE`.",
+    "GRPC_EXPERIMENTS": "`weft connect grpc` passes it to the application, after Weft's own setting.",
+    "GRPC_XDS_BOOTSTRAP GRPC_XDS_EXPERIMENTAL_RBAC": "`weft connect grpc` sets these for the application.",
+    "PYTHONPATH": "Python's search path. Weft leaves the working directory out of it.",
+    "CREDENTIALS_DIRECTORY": "systemd sets it. A server looks there for the credential `weft-ca-key`.",
+    "NOTIFY_SOCKET WATCHDOG_USEC MAINPID": "systemd sets these for readiness, its watchdog and reloads.",
+    "WEFT_SUPERVISOR_PID _WEFT_COMPLETE": "Weft sets these itself, for its sidecar and for completion.",
+    "CC CFLAGS": "The compiler of the sidecar's hot path, and its flags.",
+    "WEFT_BUILD_CACHE": "A directory that keeps compiled modules between builds.",
+}
+_COLUMNS = ("Flag", "Meaning", "Default", "Variables")
+_NOTES = re.compile(r"\s*\[(?=env: |default: )(?:env: ([A-Z_, ]+)(?:; )?)?(?:default: |or )?(.*)\]$")
+Row = tuple[str, ...]
+
+
+def _prose(text: str) -> str:
+    """Help text as Markdown."""
+    parts = " ".join(text.split()).split("`")
+    for at in range(0, len(parts), 2):
+        escaped = re.sub(r"[*\[\]]", r"\\\g<0>", parts[at]).replace("<", "&lt;")
+        parts[at] = re.sub(r"--[a-z][a-z0-9-]*|\w+://(?:\S*[\w/])?", _literal, escaped)
+    return "`".join(parts)
+
+
+def _literal(found: re.Match[str]) -> str:
+    return _code([found[0].replace("\\", "")])
+
+
+def _code(words: Iterable[str]) -> str:
+    return ", ".join(f"`{it}`" for it in words)
+
+
+def _row(option: click.Option, context: click.Context) -> Row:
+    meaning, default = option.help or "", ""
+    variables = [option.envvar] if isinstance(option.envvar, str) else list(option.envvar or ())
+    if context.auto_envvar_prefix and option.allow_from_autoenv:
+        variables.append(f"{context.auto_envvar_prefix}_{option.name}".upper())
+    if notes := _NOTES.search(meaning):
+        meaning, default = meaning[: notes.start()], _prose(notes[2])
+        variables += notes[1].split(", ") if notes[1] else []
+    value = (
+        option.default[0] if isinstance(option.default, list | tuple) and option.default else option.default
+    )
+    if option.required:
+        default = "required"
+    elif option.is_flag:
+        meaning, default = meaning.removesuffix("[default]"), "on" if "[default]" in meaning else default
+    elif not default and isinstance(value, str | int | float) and value != "":
+        default = f"`{value}`"
+    if isinstance(option.type, click.Choice):
+        shape = ""
+        meaning += f" Values: {_code(option.type.choices)}."
+    else:
+        shape = "" if option.is_flag else option.make_metavar(context).replace("|", " or ")
+    flags = _code(f"{it} {shape}".strip() for it in (*option.opts, *option.secondary_opts))
+    return flags, _prose(meaning), default, _code(dict.fromkeys(variables))
+
+
+def _table(columns: Row, rows: list[Row]) -> str:
+    """Leaves out the columns that are empty."""
+    used = [at for at in range(len(columns)) if any(row[at] for row in rows)]
+    lines = [columns, ("---",) * len(columns), *rows]
+    return "\n".join("| " + " | ".join(line[at].replace("|", r"\|") for at in used) + " |" for line in lines)
+
+
+def _section(context: click.Context, common: list[Row]) -> Iterator[str]:
+    command = context.command
+    yield f"### {context.command_path}"
+    yield _prose((command.help or "").split("\n\n")[0])
+    rows = {it.opts[0]: _row(it, context) for it in shown_options(command)}
+    facts = []
+    if arguments := [_argument(it) for it in command.params if isinstance(it, click.Argument)]:
+        facts.append(f"Arguments: `{' '.join(arguments)}`.")
+    if shared := [flag for flag, row in rows.items() if row in common]:
+        facts.append(f"[Common flags](#common-flags): {_code(shared)}.")
+    if facts:
+        yield " ".join(facts)
+    if own := [row for row in rows.values() if row not in common]:
+        yield _table(_COLUMNS, own)
+
+
+def _argument(argument: click.Parameter) -> str:
+    """Versions of click differ in their brackets."""
+    name = argument.metavar or str(argument.name).upper() + ("..." if argument.nargs < 0 else "")
+    return name if argument.required or name.startswith("[") else f"[{name}]"
+
+
+def _aliases(commands: dict[str, click.Context]) -> Iterator[Row]:
+    names = {it.command.callback: path for path, it in commands.items() if not it.command.hidden}
+    for path, context in sorted(commands.items()):
+        if context.command.hidden:
+            yield f"`{path}`", f"`{names[context.command.callback]}`"
+            continue
+        for it in context.command.params:
+            if isinstance(it, FlagAlias):
+                target = it.target.opts[0]
+                is_flag = isinstance(it.target, click.Option)
+                yield (
+                    f"`{path} {it.opts[0]}`",
+                    f"`{target}`" if is_flag else f"the argument `{target.upper()}`",
+                )
+    yield _code(f"--format {it}" for it in TEXT_ALIASES), "`--format text`"
+
+
+def render() -> str:
+    commands = leaves()
+    plain = commands["intention list"]  # it has only the common flags
+    common = [_row(it, plain) for it in shown_options(plain.command)]
+    parts = [INTRO, "## Common flags", _table(_COLUMNS, common)]
+    for task, names in TASKS.items():
+        parts.append(f"## {task}")
+        for path, context in commands.items():
+            if path.split()[0] in names and not context.command.hidden:
+                parts += _section(context, common)
+    variables: list[Row] = [(_code(names.split()), text) for names, text in OTHER_VARIABLES.items()]
+    parts += ["## Other variables", _table(("Variable", "Meaning"), variables)]
+    parts += ["## Aliases", _table(("Alias", "Stands for"), list(_aliases(commands)))]
+    return "\n\n".join(parts) + "\n"
+
+
+if __name__ == "__main__":
+    PAGE.write_text(render())
+    print(f"wrote {PAGE.relative_to(PROJECT)}")
