@@ -50,9 +50,9 @@ def matrix_app(processes: Processes) -> str:
     return f"{HOST}:{port}"
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
-    """One registry for all tests that leave it alive. Each adds services under names of its own."""
+    """One registry for the tests of a file. A worker gets its files by chance, so files share no names."""
     folder = tmp_path_factory.mktemp("mesh")
     running = Mesh(folder, "--data-dir", str(folder / "data"))
     yield running
@@ -87,12 +87,12 @@ def new_vault(mesh: Mesh) -> Member:
     return member
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def pair(mesh: Mesh) -> Pair:
     """For tests that change nothing."""
     return new_pair(mesh)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def vault(mesh: Mesh) -> Member:
     return new_vault(mesh)

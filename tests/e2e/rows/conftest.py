@@ -179,6 +179,14 @@ def _opened(mesh: Mesh, folder: Path) -> Iterator[Shop]:
 
 
 @pytest.fixture(scope="session")
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
+    """The shop's own. It takes long to start, so the files of this folder share it."""
+    running = Mesh(tmp_path_factory.mktemp("mesh"))
+    yield running
+    assert running.close() == [], "every process ends with 0 on SIGTERM"
+
+
+@pytest.fixture(scope="session")
 def open_shop(mesh: Mesh, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shop]:
     with _opened(mesh, tmp_path_factory.mktemp("shop")) as found:
         yield found
