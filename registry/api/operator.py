@@ -8,7 +8,7 @@ from ..catalog.state import State
 from ..catalog.tables.members import MEMBERS, Member
 from ..catalog.tables.nodes import NODES, Node
 from ..operator.errors import EngineHasNoMembers
-from ..operator.servers import Members, Server, servers, servers_in_catalog
+from ..operator.servers import NODE_VERSION_META, Members, Server, servers, servers_in_catalog
 from ..raft.errors import ChangeRefused
 from . import read_rights
 from .errors import BadRequest, NoSuchPeer
@@ -127,6 +127,8 @@ def _agent(call: Call, state: State, row: Member) -> Json:
 
 def _client(name: str, node: Node | None, datacenter: str, status: int) -> Json:
     tags = {"role": "node", "dc": datacenter, "id": node.id if node else "", "vsn": "2"}
+    if node and NODE_VERSION_META in node.meta:
+        tags["build"] = node.meta[NODE_VERSION_META]
     return _member(name, node.address if node else "", 0, tags, status)
 
 

@@ -19,6 +19,7 @@ from ..replica.membership import MemberStatus
 from ..replica.port import Status
 
 GRPC_META, HTTPS_META, AGENT_META = "grpc_tls_port", "https_port", "agent_port"
+NODE_VERSION_META = "weft-version"  # of an agent's node
 API_VERSION_META, VERSION_META = "version", "weft_version"  # consul-esm compares the first with what it needs
 TOKEN_META = "management_token_code"  # says which token it is to those who hold the operator's key
 SECRETS_META = "cluster_secrets"  # present where the server can open the log's row of secrets

@@ -74,6 +74,7 @@ from ..local_services.runner import CheckRunner, Elsewhere
 from ..local_services.scripts import ScriptPolicy
 from ..local_services.service_definition import NodeRef as DefinedAt
 from ..operator.scrape_targets import agent_meta
+from ..operator.servers import NODE_VERSION_META
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import agent_report
@@ -486,4 +487,5 @@ def _alive(agent: LocalServices) -> set[str]:
 def _at(node: Node, host: str, settings: AgentSettings) -> Node:
     names = ("lan", "wan") if ":" in host else ("lan", "lan_ipv4", "wan", "wan_ipv4")
     meta = agent_meta(host, settings.client_address, settings.https.port if settings.https else 0)
+    meta[NODE_VERSION_META] = __version__
     return replace(node, address=host, tagged_addresses=dict.fromkeys(names, host), meta=meta)

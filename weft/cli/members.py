@@ -6,6 +6,7 @@ import click
 
 from .api_client import ApiClient, takes_address
 from .output import show, takes_format
+from .versions import tell_behind
 
 STATUSES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # Serf's numbers, as Consul's API has them
 
@@ -14,10 +15,12 @@ STATUSES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # Serf's numbers,
 @takes_address
 @takes_format
 def command(api: ApiClient, form: str) -> None:
-    """List the members of the cluster."""
+    """List the members of the cluster, and name those that run an older version."""
     found: list[dict[str, Any]] = api.get("/v1/agent/members")
     columns = ("Node", "Address", "Status", "Type", "Build", "DC")
     show(form, found, columns, [_row(row) for row in found], "no members")
+    if form != "json":
+        tell_behind([(it["Name"], it["Tags"].get("build", "")) for it in found])
 
 
 def _row(row: dict[str, Any]) -> tuple[str, ...]:

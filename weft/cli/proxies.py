@@ -6,6 +6,7 @@ import click
 
 from .api_client import ApiClient, takes_address
 from .output import say, show, takes_format
+from .versions import tell_behind
 
 
 @click.command()
@@ -23,7 +24,7 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     The state "refused" means that the sidecar cannot use a part of its configuration, which Reason names.
     That part keeps its last good version, and all else applies. The state "absent" means that the sidecar is
     registered but connected to no server. Index is the catalog index of the newest configuration that the
-    sidecar accepted.
+    sidecar accepted. A last line names the sidecars that run an older version.
 
     For Envoy and proxyless gRPC, the command also lists the settings that the data plane cannot carry out.
 
@@ -50,6 +51,8 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     if form != "json":
         for row in found["Proxies"]:
             _tell_problems(row)
+        sidecars = [it for it in found["Proxies"] if it["Version"] and not _is_xds(it)]
+        tell_behind([(it["Instance"], it["Version"]) for it in sidecars])
     for server in found["Silent"]:
         say(f"server {server} does not answer: its sidecars are not shown", err=True)
 

@@ -5,6 +5,7 @@ from typing import Any
 
 import pytest
 
+from weft import __version__
 from weft.cli import run
 from weft.cli.api_client import ApiClient
 
@@ -41,7 +42,10 @@ def test_the_table_has_the_reason(asked: list[Any], capsys: pytest.CaptureFixtur
     line = told.out.splitlines()[1]
     assert line.split()[:6] == ["dc1/n1/web", "web", "s1", "0.1.0", "refused", "209"]
     assert line.endswith("resource 'proxy' has port 70000")
-    assert told.err == "server s3 does not answer: its sidecars are not shown\n"
+    assert told.err.splitlines() == [
+        f"dc1/n1/web is behind version {__version__}.",
+        "server s3 does not answer: its sidecars are not shown",
+    ]
 
 
 def test_programs_get_all_of_it(asked: list[Any], capsys: pytest.CaptureFixture[str]) -> None:
