@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from ..kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
-from . import systemd_units
+from . import join_server, systemd_units
 from .api_client import ApiClient
 from .name_options import datacenter_name
 from .options import one_word
@@ -18,10 +18,13 @@ from .output import say
 
 EPILOG = """
 \b
-Copy the join token from the server that was started with --init:
-  scp s1:/var/lib/weft-server/keys/agents.join .
+The first server, a further server, and a machine with services:
+  weft join --init 10.0.0.1
+  weft join --as-server 10.0.0.1 --token-file servers.join
   weft join 10.0.0.1 --token-file agents.join
-  weft enable orders --port 9001
+
+\b
+The servers keep both files in /var/lib/weft-server/keys.
 
 \b
 After a restore at new addresses:
@@ -58,32 +61,52 @@ _GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent reme
     metavar="NAME",
     help="The servers' datacenter.  [default: that of SERVER]",
 )
-def command(servers: tuple[str, ...], token_file: Path | None, node_name: str, datacenter: str) -> None:
+@click.option("--as-server", is_flag=True, help="Run a further server here instead of an agent.")
+@click.option(
+    "--init", is_flag=True, help="Run a new cluster's first server here. SERVER is this machine's address."
+)
+def command(
+    servers: tuple[str, ...], token_file: Path | None, as_server: bool, init: bool, **named: str
+) -> None:
     """Join this machine to the cluster of SERVER, with the agent as a systemd unit.
 
     One server is enough, because the agent learns the others from it. The command writes /etc/weft/agent.toml
     and /etc/weft/join-token, and installs weft-agent.service. It returns once the servers list the node as
     alive. Run it again to give the agent other servers or another token.
+
+    With --init or --as-server, the command writes /etc/weft/server.toml and starts weft-server.service.
     """
+    servers = tuple(one_word(it, "SERVER") for it in servers)
+    named = {key: it for key, it in named.items() if it}
+    if init and (token_file or len(servers) > 1):
+        raise click.UsageError("--init takes this machine's address, and no other server or token.")
+    if init:
+        join_server.found_cluster(servers[0], named)
+    elif not as_server:
+        _join_as_agent(servers, token_file, named)
+    elif token_file:
+        join_server.join_cluster(servers[0], token_file, named)
+    else:
+        raise click.UsageError("Missing option '--token-file'.")
+
+
+def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dict[str, str]) -> None:
     from registry.identity.join_text import JoinText
 
     from ..kernel.files import read_token
 
-    servers = tuple(one_word(it, "SERVER") for it in servers)
     if token_file is None and not TOKEN_FILE.exists():
         raise click.UsageError("Missing option '--token-file'.")
     text = read_token(token_file or TOKEN_FILE)
     JoinText.parse(text)
     systemd_units.require()
     systemd_units.require_runnable()
-    named = {"node_name": node_name, "datacenter": datacenter}
-    settings = {"server": list(servers), **{key: it for key, it in named.items() if it}, **_other_settings()}
-    lines = [f"{key} = {json.dumps(it, ensure_ascii=False)}\n" for key, it in settings.items()]  # is TOML too
+    settings = {"server": list(servers), **named, **_other_settings()}
     agent = ApiClient(f"http://127.0.0.1:{settings.get('http_port', 8500)}")
     before = {path: path.read_text() for path in (TOKEN_FILE, SETTINGS_FILE) if path.exists()}
-    if node_name and SETTINGS_FILE in before:
-        _refuse_new_name(agent, node_name)
-    _write({TOKEN_FILE: f"{text}\n", SETTINGS_FILE: "".join(lines)})
+    if "node_name" in named and SETTINGS_FILE in before:
+        _refuse_new_name(agent, named["node_name"])
+    _write({TOKEN_FILE: f"{text}\n", SETTINGS_FILE: join_server.as_toml(settings)})
     systemd_units.install(AGENT)
     say(f"waiting for {', '.join(servers)}; see: systemctl status weft-agent", err=True)
     try:

@@ -29,7 +29,12 @@ def read_bounded(source: Path | BinaryIO, label: str, bytes_max: int = PRIVATE_F
 
 
 def read_private(
-    path: Path, what: str, bytes_max: int = PRIVATE_FILE_BYTES_MAX, forbidden_mode: int = 0o077
+    path: Path,
+    what: str,
+    bytes_max: int = PRIVATE_FILE_BYTES_MAX,
+    forbidden_mode: int = 0o077,
+    *,
+    may_be_pipe: bool = False,
 ) -> bytes:
     """The content of a file that only its owner may read, `bytes_max` of it at most.
 
@@ -40,7 +45,7 @@ def read_private(
     label = f"{what} file {path}"
     with _naming(label), path.open("rb") as file:
         mode = os.fstat(file.fileno()).st_mode  # of the open file: the name may be swapped meanwhile
-        if not stat.S_ISREG(mode):
+        if not (stat.S_ISREG(mode) or (may_be_pipe and stat.S_ISFIFO(mode))):
             raise ConfigError(f"{label}: is not a regular file; give the path of one")
         if mode & forbidden_mode:
             raise ConfigError(
@@ -55,16 +60,22 @@ def read_text(source: Path | BinaryIO, label: str, bytes_max: int = PRIVATE_FILE
 
 
 def read_secret(
-    path: Path, what: str, bytes_max: int = PRIVATE_FILE_BYTES_MAX, forbidden_mode: int = 0o077
+    path: Path,
+    what: str,
+    bytes_max: int = PRIVATE_FILE_BYTES_MAX,
+    forbidden_mode: int = 0o077,
+    *,
+    may_be_pipe: bool = False,
 ) -> str:
     """As `read_private`, for text in any usual spelling."""
-    return decode(read_private(path, what, bytes_max, forbidden_mode), f"{what} file {path}", is_secret=True)
+    content = read_private(path, what, bytes_max, forbidden_mode, may_be_pipe=may_be_pipe)
+    return decode(content, f"{what} file {path}", is_secret=True)
 
 
 def read_token(path: Path, *, may_be_empty: bool = False) -> str:
-    """The one token of a file that only its owner may read. Raises ConfigError."""
+    """The one token of a file or pipe that only its owner may read. Raises ConfigError."""
     label = f"token file {path}"
-    token = token_text(read_secret(path, "token"), label)
+    token = token_text(read_secret(path, "token", may_be_pipe=True), label)
     if not token and not may_be_empty:
         raise ConfigError(f"{label}: is empty; write the token into it, or leave the option out")
     return token
