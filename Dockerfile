@@ -1,22 +1,18 @@
-# Builds with any engine, and without a network where wheels/ holds what pip needs (`pip download`).
+# Builds with any engine. The context of `make dist` holds the libraries, so its build needs no network.
 #   docker build -t weft .
 #   docker run --rm weft dev --help
 # The full image has the C compiler for the sidecar's hot path.
 FROM python:3.11 AS build
 WORKDIR /src
-COPY pyproject.toml hatch_build.py README.md LICENSE constraints.txt ./
-COPY weft weft
-COPY registry registry
-COPY sidecar sidecar
-COPY ca ca
-COPY systemd systemd
-# Wheels that are beside the source are taken first; --build-arg PIP_NO_INDEX=1 takes nothing else.
-COPY wheel[s] /wheels
+COPY . .
 ARG PIP_NO_INDEX=
+ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_FIND_LINKS=/src/wheels
 # pip's bytecode stays: without it, every process would compile Weft and its libraries again.
-RUN python -m venv /opt/weft \
- && /opt/weft/bin/python -m pip install --no-cache-dir --disable-pip-version-check \
-      --find-links /wheels -c constraints.txt .
+RUN if [ -d wheels ]; then export PIP_NO_INDEX=1; fi \
+ && python -m venv /opt/weft \
+ && /opt/weft/bin/pip install --requirement release/requirements.txt \
+ && /opt/weft/bin/pip install --requirement release/build-requirements.txt --target /tools \
+ && PYTHONPATH=/tools /opt/weft/bin/pip install --no-deps --no-build-isolation .
 
 FROM python:3.11-slim
 COPY --from=build /opt/weft /opt/weft

@@ -6,6 +6,7 @@ BENCH  := $(VENV)/.installed-bench
 PYTHON ?= python3
 ARGS   ?=
 SEEDS  ?= 200
+BY_FILE := -n 3 --dist loadfile --no-loadscope-reorder
 # pip leaves the compiling to `setup`, which keeps each module's extension for the next time.
 INSTALL := WEFT_PLAIN=1 $(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt -e
 export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
@@ -13,7 +14,7 @@ export WEFT_BUILD_CACHE ?= $(abspath $(VENV))/extensions
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo demo-clusters test lowest fuzz sim sim-mutants sim-canary proving proving-figures proving-agents proving-sites chains states ci-long bench check fmt proto clean
+.PHONY: help setup demo demo-clusters test lowest newest check-scripts fuzz sim sim-mutants sim-canary proving proving-tests proving-figures proving-agents proving-sites chains states ci-long bench check fmt proto lock dist docs clean
 
 help:            ## this list
 	@grep -E '^[a-z-]+: .*##' $(MAKEFILE_LIST) | sed -E 's/:[^#]*## ?/\t/' | expand -t 15
@@ -43,7 +44,7 @@ demo-clusters: setup  ## two peered clusters on 127.0.0.x, told step by step (AR
 
 test: setup      ## lint, types and the quick tests
 	@$(PY) -m ruff check . && $(PY) -m ruff format --check . && $(PY) -m mypy
-	@$(PY) -m pytest -m 'not long' -n 3 --dist loadfile --no-loadscope-reorder $(ARGS)
+	@$(PY) -m pytest -m 'not long' $(BY_FILE) $(ARGS)
 
 lowest: setup    ## quick tests with the oldest libraries that pyproject.toml allows
 	@$(PY) -m tests.tidy.lowest > $(VENV)/lowest.txt
@@ -51,6 +52,14 @@ lowest: setup    ## quick tests with the oldest libraries that pyproject.toml al
 	@$(VENV)/lowest/bin/python -m pip install --quiet --disable-pip-version-check -c $(VENV)/lowest.txt -e '.[dev]'
 	@$(VENV)/lowest/bin/python -m pytest -q -m 'not long' -n 2 $(ARGS) \
 	  tests/weft tests/ca tests/registry/acl tests/registry/api tests/sidecar/policy
+
+newest: setup    ## quick tests with the newest Python that Weft supports; needs micromamba
+	@tools=$$(.ci/install-tools) && \
+	  $(MAKE) --no-print-directory VENV=$(VENV)/newest PYTHON="$$tools/python" $(VENV)/newest/.installed-bench
+	@$(VENV)/newest/bin/python -m pytest -m 'not long' $(BY_FILE) $(ARGS)
+
+check-scripts:   ## lint the forge's workflow and the package's scripts; needs micromamba
+	@tools=$$(.ci/install-tools) && "$$tools/actionlint" && "$$tools/shellcheck" release/debian/p*
 
 fuzz: setup      ## fuzz each of Weft's parsers for ten minutes; needs clang (ONLY=hpack,dns MINUTES=n)
 	@$(INSTALL) '.[fuzz]'
@@ -68,6 +77,9 @@ sim-canary: setup  ## judge 18,000 simulated canaries, and print how they ended 
 proving: setup   ## real programs on booted hosts under faults; needs root (SEED=n MINUTES=n SCENES=a,b STEPS=a,b)
 	@$(PY) -m tests.proving $(if $(SEED),--seed $(SEED)) $(if $(MINUTES),--minutes $(MINUTES)) \
 	  --scenes '$(SCENES)' --steps '$(STEPS)'
+
+proving-tests: $(BENCH)  ## the tests that are too long for CI, such as the package's upgrade; needs root
+	@$(PY) -m pytest -m proving $(ARGS)
 
 APPLICATION_FAULTS := applications-hang,applications-crash,routes-have-typos,restart-applications,restart-postgres
 RESTARTS := restart-called-sidecars,restart-calling-sidecar,restart-followers,restart-leader
@@ -92,16 +104,15 @@ states: setup    ## break hosts in each known way: doctor has to name and mend i
 	@WEFT_STATES=all $(PY) -m pytest -m long tests/states $(if $(STATES),-k '$(STATES)') $(ARGS)
 
 DATA_PATH_TESTS := tests/e2e/test_soak.py tests/e2e/test_abuse.py tests/e2e/rows tests/e2e/test_clients.py tests/sidecar
-ci-long: $(BENCH)  ## the long tests, and those that need other programs
-	@$(PY) -m pytest -m 'long and not (debian or heavy or alone) or (peer or both_forms) and not long' \
-	  -n 3 --dist loadfile --no-loadscope-reorder $(ARGS)
-	@WEFT_PLAIN=1 $(PY) -m pytest -m '(long or peer) and not (debian or heavy or alone)' \
-	  -n 3 --dist loadfile --no-loadscope-reorder $(ARGS) $(DATA_PATH_TESTS)
+ci-long: $(BENCH)  ## the long tests
+	@$(PY) -m pytest -m 'long and not (debian or heavy or alone or proving)' $(BY_FILE) $(ARGS)
+	@WEFT_PLAIN=1 $(PY) -m pytest -m '(long or peer) and not (debian or heavy or alone or proving)' \
+	  $(BY_FILE) $(ARGS) $(DATA_PATH_TESTS)
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync long-debian long-heavy
 	@$(MAKE) --no-print-directory long-alone
 
 long-%: $(BENCH)
-	@$(PY) -m pytest -m 'long and $*' $(ARGS)
+	@$(PY) -m pytest -m 'long and $* and not proving' $(ARGS)
 
 bench: $(BENCH)  ## side by side with Envoy, etcd and Consul (ONLY=rest, ONLY=sidecar, ONLY=registry, ONLY=agent: one part)
 	@$(PY) -m bench $(if $(ONLY),--only $(ONLY)) $(ARGS)
@@ -115,5 +126,12 @@ fmt: setup       ## format and fix what can be fixed
 proto: setup     ## regenerate weft/pb from proto/
 	@$(PY) -m tests.tidy.generate
 
+lock: setup      ## regenerate the hashes in release/ from constraints.txt
+	@$(INSTALL) '.[lock]'
+	@$(PY) -m release.lock
+
+dist: setup      ## build the wheels, the Debian package and the image's context into dist/
+	@$(PY) -m release
+
 clean:           ## remove .venv and caches
-	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache dist sidecar/compiled/builds
+	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache dist site sidecar/compiled/builds

@@ -1,4 +1,4 @@
-"""Adds the compiled hot path to a wheel. Where it cannot be compiled, the wheel is plain Python."""
+"""Writes the version into a build, and adds the compiled hot path to a wheel where it can be compiled."""
 
 import sys
 import tempfile
@@ -9,14 +9,17 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 sys.path.insert(0, str(Path(__file__).parent))
 
+from release.version import VERSION_FILE, stamped
 from sidecar import compiled
 from sidecar.compiled import build
 
 
-class CompileHotPath(BuildHookInterface):  # type: ignore[type-arg]  # its parameters differ between releases
+class BuildHook(BuildHookInterface):  # type: ignore[type-arg]  # its parameters differ between releases
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._temporary = tempfile.TemporaryDirectory()
-        if compiled.is_plain_forced():
+        if version != "editable":
+            self._add_version(build_data)
+        if self.target_name != "wheel" or compiled.is_plain_forced():
             return
         try:
             if version == "editable":
@@ -29,10 +32,16 @@ class CompileHotPath(BuildHookInterface):  # type: ignore[type-arg]  # its param
             print(failed, file=sys.stderr)
             _tell("weft: compiling failed, so sidecars run as plain Python; `pip install -v` shows why")
 
+    def _add_version(self, build_data: dict[str, Any]) -> None:
+        file = Path(self._temporary.name, "version.py")
+        file.write_text(stamped(self.metadata.version))
+        file.chmod(0o644)
+        build_data["force_include"][str(file)] = VERSION_FILE
+
     def _add_extensions(self, build_data: dict[str, Any]) -> None:
         folder = current = compiled.current_build()
         if not compiled.is_whole(current):
-            folder = Path(self._temporary.name)  # the checkout may be read-only, or another user's
+            folder = Path(self._temporary.name, "build")  # the checkout may be read-only
             build.compile_into(folder)
         build_data["force_include"][str(folder)] = str(current.relative_to(compiled.ROOT))
         build_data.update(pure_python=False, infer_tag=True)

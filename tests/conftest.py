@@ -75,13 +75,10 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
 
 CONTAINERS = "tests/e2e/containers/"
 HEAVY = ("tests/e2e/peering/", "tests/e2e/test_demo_clusters.py")
-BOTH_FORMS = ("tests/sidecar/", "tests/e2e/", "tests/fuzz/")
 LAST = (CONTAINERS, "tests/e2e/data_planes/")
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    if item.nodeid.startswith(BOTH_FORMS):
-        item.add_marker("both_forms")
     if "debian_tree" in item.fixturenames or item.nodeid.startswith(CONTAINERS):
         item.add_marker("debian")
     elif item.nodeid.startswith(HEAVY):

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 import structlog
 
 from weft.kernel.import_path import without_working_directory
-from weft.kernel.programs import ended, ourselves
+from weft.kernel.programs import current_version, ended
 
 FLAG = "--takeover"
 PID_BYTES_MAX = 20
@@ -42,7 +42,7 @@ log = structlog.get_logger(__name__)
 
 def command() -> list[str]:
     """This process's own command line, with the flag that makes it take over."""
-    words = [*ourselves(), *sys.argv[1:]]
+    words = [*current_version(), *sys.argv[1:]]
     return words if FLAG in words else [*words, FLAG]
 
 

@@ -188,7 +188,7 @@ def left_behind(machine: Booted) -> list[str]:
         "find /etc /var/lib /run -xdev -path '*weft*' 2>/dev/null; systemctl list-units -q --plain 'weft-*'"
     )
     left = machine.run("sh", "-c", look, check=False).splitlines()
-    return [it for it in left if "server" not in it and it != "/etc/weft"]
+    return [it for it in left if "server" not in it and "/dpkg/" not in it and it != "/etc/weft"]
 
 
 def test_nothing_is_left_of_a_machine_that_leaves(serving: Booted) -> None:

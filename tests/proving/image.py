@@ -6,15 +6,15 @@ import hashlib
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from tests.proving.scene import CODE, WHEELS, Scene, load_all
+from release import wheels
+from tests.proving.scene import CODE, PACKAGE, Scene, load_all
 from tests.support import peers
-from tests.support.debian import CACHE, add_packages, add_venv, install_weft, make_tree
+from tests.support.debian import CACHE, add_packages, add_venv, install_package, make_tree, package
 from tests.support.hosts import fit_clock
 from tests.support.released import SECOND_RELEASE, released_source
 from tests.support.sources import PROJECT
@@ -41,18 +41,36 @@ def folder() -> Iterator[Path]:
 
 
 def prepare() -> tuple[Path, list[Path]]:
-    """Debian's tree with Weft's libraries, and the scenes' Go programs. They are made if they are missing."""
+    """Debian's tree and the scenes' Go programs. They are made if they are missing."""
     CACHE.mkdir(parents=True, exist_ok=True)
     packages = sorted(
         {*PACKAGES, *(it for scene in load_all() if not scene.by_name for it in scene.packages)}
     )
     with _alone(), ThreadPoolExecutor() as beside:
         programs = beside.map(_go_program, [it.parent for it in HERE.glob("scenes/*/go.mod")])
-        return _with_libraries(_debian(packages)), list(programs)
+        return _debian(packages), list(programs)
 
 
-def make(tree: Path, source: Path = PROJECT, scenes: Sequence[Scene] = ()) -> None:
-    """`tree` is on the file system of CACHE, because it shares the kept files by hard links."""
+def make(tree: Path, scenes: Sequence[Scene] = ()) -> None:
+    """With today's package installed."""
+    make_fresh(tree, scenes)
+    install_package(tree)
+
+
+def make_released(tree: Path) -> None:
+    """With the last release installed as its manual says, and today's package at hand."""
+    make_fresh(tree)
+    with _alone():
+        released = _released(tree)
+    subprocess.run(["cp", "--archive", "--link", released, tree / "opt/weft"], check=True)
+    for unit in released.glob("lib/*/site-packages/weft/units/*.service"):
+        shutil.copy(unit, tree / "etc/systemd/system")
+    (tree / "usr/local/bin/weft").symlink_to("/opt/weft/bin/weft")
+    shutil.copy(package(), tree / PACKAGE.lstrip("/"))
+
+
+def make_fresh(tree: Path, scenes: Sequence[Scene] = ()) -> None:
+    """Without Weft. `tree` is on the file system of CACHE, because it shares the kept files by hard links."""
     kept, programs = prepare()
     with _alone():
         kept = _with_packages(kept, sorted({it for one in scenes if one.by_name for it in one.packages}))
@@ -63,11 +81,9 @@ def make(tree: Path, source: Path = PROJECT, scenes: Sequence[Scene] = ()) -> No
         subprocess.run(["cp", "--archive", "--link", venv, tree / "opt"], check=True)
     for program in programs:
         shutil.copy(program, tree / "usr/local/bin")
-    _install(tree, source)
     fit_clock(tree)
     for unit in IDLE_UNITS:
         (tree / "etc/systemd/system" / unit).symlink_to("/dev/null")
-    (tree / "usr/local/bin/weft").symlink_to("/opt/weft/bin/weft")
     shutil.copytree(HERE, tree / CODE.lstrip("/") / "tests/proving")
 
 
@@ -78,13 +94,6 @@ def with_compiler() -> Path:
         return _debian(["gcc", "libc6-dev", "python3-dev"])
 
 
-def make_released(tree: Path) -> None:
-    """With the last release installed, and today's Weft at hand."""
-    make(tree, released_source(tree.parent, SECOND_RELEASE, ()))
-    _build_wheel(PROJECT, tree / WHEELS.lstrip("/"))
-    shutil.copy(PROJECT / "systemd/weft-server.service", tree / WHEELS.lstrip("/"))
-
-
 @contextlib.contextmanager
 def _alone() -> Iterator[None]:
     """No other run changes CACHE meanwhile."""
@@ -93,30 +102,19 @@ def _alone() -> Iterator[None]:
         yield
 
 
-def _build_wheel(source: Path, target: Path) -> None:
-    build = [sys.executable, "-P", "-m", "hatchling", "build", "--target=wheel", f"--directory={target}"]
-    subprocess.run(build, cwd=source, check=True, capture_output=True)
-
-
-def _install(tree: Path, source: Path) -> None:
-    """Replaces Weft and its units, and keeps the libraries. pip compiles each module."""
-    _build_wheel(source, tree / "opt/wheel")
-    install = "/opt/weft/bin/pip install --quiet --no-index --no-deps --force-reinstall /opt/wheel/*.whl"
-    subprocess.run(["chroot", tree, "sh", "-c", f"{install} && rm -r /opt/wheel"], check=True)
-    for unit in (source / "systemd").glob("*.service"):
-        (tree / "etc/systemd/system" / unit.name).unlink(missing_ok=True)  # it is a link to the kept file
-        shutil.copy(unit, tree / "etc/systemd/system")
-
-
-def _with_libraries(debian: Path) -> Path:
-    kept = CACHE / f"libraries-{_digest(debian.name.encode(), (PROJECT / 'constraints.txt').read_bytes())}"
+def _released(debian: Path) -> Path:
+    """Its virtual environment, with today's libraries. It works at /opt/weft."""
+    kept = CACHE / f"released-{_digest(SECOND_RELEASE.encode(), wheels.LOCK.read_bytes())}"
     if not kept.exists():
-        print(f"installing Weft's libraries into {kept}")
         unfinished = CACHE / "unfinished"
         shutil.rmtree(unfinished, ignore_errors=True)
         subprocess.run(["cp", "--archive", "--link", debian, unfinished], check=True)
-        install_weft(unfinished)
-        unfinished.rename(kept)
+        wheels.build(unfinished / "wheels", source=released_source(unfinished, SECOND_RELEASE, ()))
+        wheels.pip("download", "--dest", unfinished / "wheels", "--requirement", wheels.LOCK)
+        install = "python3 -m venv /opt/weft && /opt/weft/bin/pip install --quiet --no-index wheels/*"
+        subprocess.run(["chroot", unfinished, "sh", "-c", install], check=True)
+        (unfinished / "opt/weft").rename(kept)
+        shutil.rmtree(unfinished)
     return kept
 
 
@@ -183,3 +181,4 @@ def _digest(*parts: bytes) -> str:
 
 if __name__ == "__main__":
     prepare()
+    package()

@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from tests.proving.scene import DATACENTER, KEYS, LEAF_S, WHEELS, Scene
+from tests.proving.scene import DATACENTER, KEYS, LEAF_S, PACKAGE, Scene
 from tests.support.hosts import WALL_CLOCK, Host, Lan
 
 SECRETS = ("operator.key", "management.token", "services.token", "agents.join", "ca.pem")
@@ -240,7 +240,7 @@ class Mesh:
 
     def _join(self, vm: Host) -> None:
         server = self.servers[0].address
-        if vm.path(WHEELS).exists():  # the last release's `weft join` knows only dc1
+        if vm.path(PACKAGE).exists():  # the last release's `weft join` knows only dc1
             vm.write("/etc/weft/agent.toml", f'server = ["{server}"]\ndatacenter = "{DATACENTER}"\n', 0o644)
             vm.run("cp agents.join /etc/weft/join-token && systemctl enable --now weft-agent")
         else:

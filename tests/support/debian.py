@@ -6,10 +6,12 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.sources import PROJECT
+from release import deb, wheels
+from release.version import build_version
 
 PACKAGES = "systemd,systemd-sysv,systemd-resolved,dbus,python3,python3-venv,ca-certificates,iproute2,nftables"
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "weft" / "proving"
@@ -58,22 +60,40 @@ def add_packages(tree: Path, packages: list[str]) -> None:
 
 def add_venv(tree: Path, inside: str, requirements: Sequence[str]) -> None:
     """With exactly these packages of PyPI, on top of Debian's. They name all that they depend on."""
-    wheels = f"{inside}-wheels"
+    folder = f"{inside}-wheels"
     pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check", "--no-deps"]
-    subprocess.run([*pip, "-w", f"{tree}{wheels}", *requirements], check=True)
+    subprocess.run([*pip, "-w", f"{tree}{folder}", *requirements], check=True)
     make = f"python3 -m venv --system-site-packages {inside}"
-    install = f"{inside}/bin/pip install --quiet --no-index --ignore-installed {wheels}/*.whl"
-    subprocess.run(["chroot", tree, "sh", "-c", f"{make} && {install} && rm -r {wheels}"], check=True)
+    install = f"{inside}/bin/pip install --quiet --no-index --ignore-installed {folder}/*.whl"
+    subprocess.run(["chroot", tree, "sh", "-c", f"{make} && {install} && rm -r {folder}"], check=True)
+
+
+def package() -> Path:
+    """The Debian package of today's sources. It is kept for a day."""
+    assert not deb.lack(), deb.lack()
+    kept = CACHE / f"package-{build_version()}-{deb.PYTHON}"
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with (CACHE / "package.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for old in CACHE.glob("package-*"):
+            if old != kept and old.stat().st_mtime < time.time() - 86_400:
+                shutil.rmtree(old)
+        if not kept.exists():
+            shutil.rmtree(unfinished := CACHE / "package-unfinished", ignore_errors=True)
+            deb.build(wheels.build(unfinished))
+            unfinished.rename(kept)
+    return next(kept.glob("*.deb"))
+
+
+def install_package(tree: Path) -> None:
+    shutil.copy(package(), tree / "weft.deb")
+    install = "dpkg --force-unsafe-io --install weft.deb >/dev/null && rm weft.deb"
+    subprocess.run(["chroot", tree, "sh", "-c", install], check=True)
 
 
 def install_weft(tree: Path) -> None:
-    """From a wheel, as docs/operating/install.md says. The tree has no network: the wheels lie in it."""
-    wheels = tree / "opt/wheels"
-    for folder in (wheels, tree / "opt/weft"):
-        shutil.rmtree(folder, ignore_errors=True)
-    pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--disable-pip-version-check"]
-    subprocess.run([*pip, "-w", str(wheels), "-c", "constraints.txt", "."], cwd=PROJECT, check=True)
-    install = "/opt/weft/bin/pip install --quiet --no-index --find-links /opt/wheels weft"
-    subprocess.run(["chroot", tree, "sh", "-c", f"python3 -m venv /opt/weft && {install}"], check=True)
-    for unit in (PROJECT / "systemd").glob("*.service"):
-        shutil.copy(unit, tree / "etc/systemd/system")
+    """As after an install from a wheel: the units are the operator's own copies."""
+    install_package(tree)
+    shutil.rmtree(tree / "usr/lib/weft")
+    for unit in (tree / "usr/lib/systemd/system").glob("weft-*.service"):
+        unit.rename(tree / "etc/systemd/system" / unit.name)

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from release import wheels
 from tests.proving.image import with_compiler
 from tests.support import peers
 from tests.support.servers import eventually
@@ -18,16 +19,6 @@ from tests.support.sources import PROJECT
 
 BASE, BUILD_BASE = "python:3.11-slim", "python:3.11"
 PYTHON = (3, 11)
-SOURCE = (
-    "pyproject.toml",
-    "hatch_build.py",
-    "README.md",
-    "LICENSE",
-    "constraints.txt",
-    "Dockerfile",
-    ".dockerignore",
-)
-PACKAGES = ("weft", "registry", "sidecar", "ca", "systemd")
 PATIENCE_S = 60.0
 
 
@@ -61,10 +52,11 @@ class Engine:
         assert not check or done.returncode == 0, f"{words}: {done.stdout[-2000:]}{done.stderr[-2000:]}"
         return done.stdout.strip() if done.returncode == 0 else ""
 
-    def build(self, dockerfile: str, tag: str) -> None:
+    def build(self, context: str | bytes, tag: str) -> None:
+        """From the text of a Dockerfile, or from an archive."""
         command = ["docker", "-H", self.host, "build", "-q", "--pull=false", "-t", tag, "-"]
         environment = {**os.environ, "DOCKER_BUILDKIT": "0"}
-        subprocess.run(command, input=dockerfile.encode(), env=environment, check=True, capture_output=True)
+        subprocess.run(command, input=os.fsencode(context), env=environment, check=True)
 
     def beside(self, *command: str) -> list[str]:
         """The command as run on the engine's machine: it reaches this engine and its published ports."""
@@ -117,19 +109,9 @@ def _import(engine: Engine, tree: Path, name: str, *flags: str) -> None:
     assert tar.wait() == 0
 
 
-def build(engine: Engine, context: Path) -> None:
-    """The image `weft`, with the wheels in the build's context: a build has no network here."""
-    context.mkdir()
-    for name in SOURCE:
-        shutil.copy(PROJECT / name, context)
-    for package in PACKAGES:
-        left_out = shutil.ignore_patterns("__pycache__")
-        shutil.copytree(PROJECT / package, context / package, ignore=left_out)
-    pip = [sys.executable, "-m", "pip", "download", "--quiet", "--disable-pip-version-check"]
-    wheels = ["-d", str(context / "wheels"), "-c", "constraints.txt", ".", "hatchling", "cython"]
-    subprocess.run(["env", "WEFT_PLAIN=1", *pip, *wheels], cwd=context, check=True)
-    arguments = ("--pull=false", "--build-arg", "PIP_NO_INDEX=1", "-t", "weft", str(context))
-    engine.ask("build", "-q", *arguments, DOCKER_BUILDKIT="0")
+def build(engine: Engine, folder: Path) -> None:
+    """The image `weft`, from the context of `make dist`: a build has no network here."""
+    engine.build(wheels.image_context(wheels.build(folder, "sdist")).read_bytes(), "weft")
 
 
 def add_prometheus(engine: Engine) -> None:

@@ -8,6 +8,7 @@ import tomllib
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from release.wheels import BUILD_LOCK, LOCK
 from tests.support.sources import PROJECT, ROOTS, sources
 
 CONFIG = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
@@ -48,3 +49,13 @@ def test_constraints_pin_all_that_is_installed_for_us() -> None:
         except importlib.metadata.PackageNotFoundError:
             continue  # the bench extra is installed by `make bench`
         waiting += [Requirement(text) for text in needs]
+
+
+def test_the_locks_have_the_pinned_versions_with_hashes():
+    pinned = set((PROJECT / "constraints.txt").read_text().lower().replace("_", "-").split())
+    for lock in (LOCK, BUILD_LOCK):
+        hashed = re.findall(r"^(\S+==\S+) .*\n +--hash=sha256:", lock.read_text(), re.M)
+        assert hashed == re.findall(r"^\w\S+", lock.read_text(), re.M)
+        assert set(hashed) <= pinned, "run: make lock"
+    for requirement in RUNTIME:
+        assert f"\n{canonicalize_name(requirement.name)}==" in LOCK.read_text(), "run: make lock"

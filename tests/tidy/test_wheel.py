@@ -1,7 +1,10 @@
 """What is installed: the four roots, and nothing that belongs to the repository only."""
 
+import subprocess
+import sys
 import tarfile
 import zipfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -9,24 +12,50 @@ from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
 from tests.support.sources import PROJECT, ROOTS, sources
-from weft import __version__
+from weft.cli import run
 
 
 @pytest.fixture(scope="module")
-def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Iterator[zipfile.ZipFile]:
     (path,) = WheelBuilder(str(PROJECT)).build(directory=str(tmp_path_factory.mktemp("wheel")))
-    return zipfile.ZipFile(path)
+    with zipfile.ZipFile(path) as archive:
+        yield archive
+
+
+def version_of(wheel):
+    return Path(wheel.filename).name.split("-")[1]
+
+
+def files_below(folder):
+    return {it.relative_to(folder): it.read_bytes() for it in folder.rglob("*") if it.is_file()}
+
+
+def test_the_installed_program_has_the_wheels_version_and_the_checkouts_assets(wheel, tmp_path):
+    wheel.extractall(tmp_path / "installed")
+
+    def weft(*words):
+        return subprocess.check_output(
+            [sys.executable, "-m", "weft", *words], cwd=tmp_path / "installed", text=True
+        )
+
+    assert weft("--version") == f"weft {version_of(wheel)}\n"
+    for kind in ("monitoring", "examples", "units"):
+        weft("assets", kind, tmp_path / "wheel" / kind)
+        assert run(["assets", kind, str(tmp_path / "checkout" / kind)]) == 0
+    assert files_below(tmp_path / "wheel") == files_below(tmp_path / "checkout")
+    assert files_below(tmp_path / "wheel") == files_below(tmp_path / "installed/weft/assets")
 
 
 def test_the_wheel_holds_the_four_roots_and_nothing_else(wheel: zipfile.ZipFile) -> None:
     top = {name.split("/")[0] for name in wheel.namelist()}
-    assert top == {*ROOTS, f"weft-{__version__}.dist-info"}
+    assert top == {*ROOTS, f"weft-{version_of(wheel)}.dist-info"}
 
 
 def test_the_wheel_holds_every_module_and_the_generated_code(wheel: zipfile.ZipFile) -> None:
     names = set(wheel.namelist())
     assert {str(source.path) for source in sources()} <= names
     assert "weft/pb/mesh/v1/mesh_pb2.py" in names
+    assert {f"{root}/py.typed" for root in ROOTS} <= names
 
 
 def test_the_wheel_holds_the_web_ui(wheel: zipfile.ZipFile) -> None:
@@ -35,7 +64,7 @@ def test_the_wheel_holds_the_web_ui(wheel: zipfile.ZipFile) -> None:
 
 
 def test_the_wheel_brings_licence_and_command(wheel: zipfile.ZipFile) -> None:
-    info = f"weft-{__version__}.dist-info"
+    info = f"weft-{version_of(wheel)}.dist-info"
     assert b"Apache License" in wheel.read(f"{info}/licenses/LICENSE")
     assert b"weft = weft.__main__:main" in wheel.read(f"{info}/entry_points.txt")
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from ..kernel.errors import EnvironmentProblem
 from ..kernel.files import written_whole
+from . import unit_program
 from .output import say
 
 NAME = "consul"
@@ -36,12 +37,13 @@ def install(folder: Path) -> None:
 
 
 def _write(program: Path) -> None:
-    """Nomad starts the script without a PATH, so it names the interpreter in full."""
+    """Nomad starts the script without a PATH, so it names the program in full."""
     try:
         program.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise EnvironmentProblem(f"cannot make {program.parent} ({error.strerror}): name another") from error
-    line = f'exec {shlex.quote(sys.executable)} -P -m weft consul -- "$@"\n'
+    weft = unit_program.USUAL if unit_program.is_current() else f"{shlex.quote(sys.executable)} -P -m weft"
+    line = f'exec {weft} consul -- "$@"\n'
     with written_whole(program) as file:
         file.write(_HEAD + os.fsencode(line))
         os.fchmod(file.fileno(), 0o755)

@@ -10,15 +10,15 @@ from pathlib import Path
 
 from ..kernel import linux
 from ..kernel.errors import EnvironmentProblem
-from . import unit_program
+from . import assets, unit_program
 from .output import say
 from .unit_state import state_of
 
 SETTINGS = Path("/etc/weft")
 UNITS = Path("/etc/systemd/system")
+PACKAGED = Path("/usr/lib/systemd/system")
 BOOTED = Path("/run/systemd/system")
 LOOK_S = 3.0  # between two looks at a unit that is starting
-_BROUGHT = (Path(__file__).parent.parent / "units", Path(__file__).parents[2] / "systemd")  # wheel, checkout
 
 
 def require() -> None:
@@ -41,18 +41,21 @@ def require_runnable(name: str = "weft-agent.service") -> None:
 def install(name: str) -> None:
     """Writes a unit, with the path of this program. A unit of that name stays if it can run its own program.
     Raises EnvironmentProblem."""
-    target, text = UNITS / name, _text_of(name)
-    if not target.exists() or target.read_text() != text:
-        write(target, text, 0o644)
+    text = _text_of(name)
+    if text != _installed(name):
+        write(UNITS / name, text, 0o644)
         reload()
 
 
+def _installed(name: str) -> str:
+    """The text that systemd would load, or ""."""
+    return next(((it / name).read_text() for it in (UNITS, PACKAGED) if (it / name).exists()), "")
+
+
 def _text_of(name: str) -> str:
-    if (UNITS / name).exists():
-        return unit_program.working_copy((UNITS / name).read_text())
-    source = next((folder / name for folder in _BROUGHT if (folder / name).exists()), None)
-    if source is None:
-        raise EnvironmentProblem(f"{name} has not been installed with Weft; copy it to {UNITS}")
+    if (UNITS / name).exists() or (PACKAGED / name).exists():
+        return unit_program.working_copy(_installed(name))
+    source = assets.folder_of("units") / name
     return source.read_text().replace(f"={unit_program.USUAL} ", f"={unit_program.ours()} ")
 
 

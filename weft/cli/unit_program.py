@@ -12,21 +12,25 @@ import click
 
 from ..kernel.errors import EnvironmentProblem
 
-USUAL = Path("/opt/weft/bin/weft")  # as the units that we bring have it
+USUAL = Path("/opt/weft/bin/weft")  # the link to the current version, which the units start
 HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")  # by ProtectHome= and PrivateTmp=
 _EXEC_START = re.compile(r'^ExecStart=("[^"\n]+/weft"|/\S+/weft) ', re.MULTILINE)
 _LINKS_MAX = 40  # as the kernel has it
 _REINSTALL = (
-    "install Weft in /opt/weft with the system's Python, and run the command from there: "
-    "/usr/bin/python3 -m venv /opt/weft && /opt/weft/bin/pip install -c constraints.txt ."
+    "install Weft in /opt/weft, from the Debian package or with the system's Python, and run it from there"
 )
+
+
+def is_current() -> bool:
+    """Whether USUAL links to this installation. What outlives an upgrade must name the link."""
+    return USUAL.resolve() == Path(sys.prefix, "bin/weft").resolve()
 
 
 def ours() -> str:
     """This program, as the first word of a command line of systemd.service(5). Raises EnvironmentProblem."""
     places = (Path(sys.executable).parent / "weft", Path(sysconfig.get_path("scripts"), "weft"))
     program = next((it for it in places if it.exists()), None)
-    path = str(program or USUAL)
+    path = str(USUAL if is_current() or not program else program)
     if re.search(r"""["'\\]""", path) or not path.isprintable():
         raise EnvironmentProblem(f"systemd cannot start {path!r}: install Weft in a folder such as /opt/weft")
     modules = (os.__file__, click.__file__, __file__) if program else ()

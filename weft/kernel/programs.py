@@ -9,6 +9,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Any
 
 from .import_path import python
@@ -20,6 +21,13 @@ def ourselves() -> list[str]:
     words = [it for it in sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1] if it != "-P"]
     is_script = words[-1:] == sys.argv[:1]  # Python then adds the script's folder, not the working directory
     return [sys.executable, *words] if is_script else [*python(), *words]
+
+
+def current_version() -> list[str]:
+    """As `ourselves`, but of the version that the program links to now. Each version has its own Python."""
+    words = ourselves()
+    is_linked = words[1:] == sys.argv[:1] and Path(words[1]).is_symlink()
+    return words[1:] if is_linked else words
 
 
 async def started(command: Sequence[str], **how: Any) -> "subprocess.Popen[bytes]":

@@ -14,7 +14,7 @@ def start(mesh):
     mesh.enable(scene, f"grpc_go serve {ADDRESS}")
 
 
-@scene.client(counted="call", steady=True, python="/opt/weft/bin/python")  # Weft's libraries have grpcio
+@scene.client(counted="call", steady=True, python="/usr/lib/weft/bin/python")  # Weft's libraries have grpcio
 def prices_by_grpcio(log):
     import grpc
     from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse

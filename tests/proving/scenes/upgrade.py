@@ -1,10 +1,10 @@
 """docs/operating/upgrading.md, in a mesh that was set up with the last release."""
 
-from tests.proving.scene import EVERY_SCENE, WHEELS, Scene
+from tests.proving.scene import EVERY_SCENE, PACKAGE, Scene
 
 scene = Scene("upgrade", on_request=True)
-INSTALL = f"/opt/weft/bin/pip install --quiet --no-index --no-deps --force-reinstall {WHEELS}/*.whl"
-INSTALL_S = 300.0  # pip compiles every module, which is slow on a busy machine
+INSTALL = f"apt-get install {PACKAGE} && rm /etc/systemd/system/weft-*.service && systemctl daemon-reload"
+INSTALL_S = 300.0
 
 
 def upgrade_servers(mesh):
@@ -12,7 +12,6 @@ def upgrade_servers(mesh):
     leader = mesh.leader()
     for server in sorted(mesh.servers, key=lambda it: it is leader):
         server.run(INSTALL, timeout_s=INSTALL_S)
-        server.run(f"cp {WHEELS}/weft-server.service /etc/systemd/system/ && systemctl daemon-reload")
         mesh.restart_server(server)
 
 

@@ -27,7 +27,7 @@ def checkout(tmp_path):
     shutil.copytree(PROJECT / "sidecar", tmp_path / "sidecar", ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "hatch_build.py", "README.md", "LICENSE"):
         shutil.copy(PROJECT / name, tmp_path)
-    for name in ("weft", "systemd"):
+    for name in ("weft", "systemd", "release", "examples", "monitoring"):
         (tmp_path / name).symlink_to(PROJECT / name)
     return tmp_path
 

@@ -1,0 +1,1 @@
+"""Builds what a release ships. `make dist` runs `__main__`."""

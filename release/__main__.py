@@ -1,0 +1,32 @@
+"""`make dist`: fills dist/ with the files of a release."""
+
+import hashlib
+import shutil
+import sys
+
+from . import deb, wheels
+from .version import PROJECT
+
+DIST = PROJECT / "dist"
+
+
+def main() -> None:
+    shutil.rmtree(DIST, ignore_errors=True)
+    wheels.image_context(wheels.build(DIST, "sdist"))
+    shutil.copy(wheels.LOCK, DIST)
+    plain, compiled = wheels.build(DIST, is_plain=True), wheels.build(DIST)
+    if compiled == plain:
+        sys.exit(
+            "the compiled wheel and the package need a compiler: install build-essential and python3-dev"
+        )
+    if deb.lack():
+        sys.exit(deb.lack())
+    deb.build(compiled)
+    files = sorted(DIST.iterdir())
+    sums = (f"{hashlib.sha256(it.read_bytes()).hexdigest()}  {it.name}\n" for it in files)
+    (DIST / "SHA256SUMS").write_text("".join(sums))
+    print(*(it.relative_to(PROJECT) for it in files), sep="\n")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,154 @@
+"""The Debian package on booted hosts, by the commands of install.md and upgrading.md."""
+
+import contextlib
+import json
+import re
+import shutil
+
+import pytest
+
+from tests.proving import image
+from tests.proving.mesh import Mesh, each
+from tests.proving.scene import KEYS, PACKAGE
+from tests.support import booted
+from tests.support.debian import package
+from tests.support.hosts import lan
+from tests.support.sources import PROJECT
+
+pytestmark = [pytest.mark.long, pytest.mark.heavy, pytest.mark.peer("go")]
+INSTALL_S = 300
+APPLICATION = "python3 -m http.server --bind 127.0.0.1 --directory /srv 9001"
+LOAD = """
+for _ in $(seq 20000); do
+  curl --silent --max-time 20 --output /dev/null --write-out '%{http_code}\\n' 127.0.0.1:9002 >> statuses
+  [ ! -e enough ] && sleep 0.05 || break
+done
+"""
+
+
+def block(page, heading):
+    text = (PROJECT / "docs/operating" / page).read_text()
+    return re.search(rf"^## {heading}\n.*?^```sh\n(.*?)^```", text, re.M | re.S)[1].replace("|\n ", "|")
+
+
+@contextlib.contextmanager
+def hosts(make):
+    booted.require()
+    with image.folder() as folder, lan(folder) as network:
+        make(folder / "tree")
+        yield Mesh(network, folder / "tree", vms=("vm1", "vm2"))
+
+
+def with_only_the_file(tree):
+    image.make_fresh(tree)
+    shutil.copy(package(), tree / "root")
+
+
+def type_line(mesh, line, names):
+    """The hosts have no sshd, so the test carries what `ssh` would print."""
+    remote = re.fullmatch(r"ssh (\w+) (.*?) (\| .*)", line)
+
+    def at(name):
+        typed = f"printf '{mesh.machine(remote[1]).run(remote[2])}' {remote[3]}" if remote else line
+        return mesh.machine(name).run(typed, timeout_s=INSTALL_S)
+
+    return each(at, names)
+
+
+def left_after_purge(host):
+    host.run("apt-get purge --yes weft", timeout_s=INSTALL_S)
+    look = """
+        find /etc /opt /run /usr /var -name '*weft*' ! -name weft-.service.d
+        systemctl list-units --quiet --plain --state=loaded,failed 'weft-*'
+        grep -ls '^/opt/wef[t]' /proc/[0-9]*/cmdline || true
+    """
+    return host.run(look).splitlines()
+
+
+def test_fifteen_commands_lead_to_the_first_call_and_a_purge_leaves_nothing():
+    with hosts(with_only_the_file) as mesh:
+        outputs = []
+        for line in block("install.md", "A cluster from the Debian package").splitlines():
+            if line.startswith("#"):
+                names = line.split()[1:]
+            else:
+                outputs += type_line(mesh, line, names)
+        assert len(outputs) <= 15
+        assert "examples/" in outputs[-1] and "monitoring/" in outputs[-1]
+        mesh.front.write("management.token", mesh.servers[0].run(f"cat {KEYS}/management.token"))
+        mesh.until(lambda: not mesh.ailments(), "three servers vote, and doctor is content")
+        version, form = mesh.front.run("weft --version 2>&1").removeprefix("weft ").splitlines()
+        assert form.endswith("compiled")
+        assert mesh.weft("members 2>&1").count(version) == 5
+        assert mesh.front.run("find /etc/systemd -type f -name 'weft-*'; dpkg --verify weft") == ""
+        assert "has a server already" in mesh.servers[0].run("weft join --init 10.0.0.1", check=False)
+        mesh.back.run("weft leave")
+        assert each(left_after_purge, mesh.hosts) == [[]] * 5
+
+
+def behind(mesh):
+    said = "".join(mesh.weft(f"{it} 2>&1", at=mesh.servers[0]) for it in ("members", "proxies"))
+    return {name for it in re.findall("(.*) (?:is|are) behind", said) for name in it.split(", ")}
+
+
+def start_shop(mesh):
+    """`orders` runs on both VMs. Its caller runs on the first server, with a sidecar that can reload."""
+    mesh.weft("intention create web orders")
+    for vm in mesh.vms:
+        mesh.start(vm, "orders", APPLICATION)
+        vm.run("weft enable orders --port 9001 --token-file services.token")
+    proxy = {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9002}]}
+    web = {"Name": "web", "Port": 9000, "Connect": {"SidecarService": {"Proxy": proxy}}}
+    caller = mesh.servers[0]
+    caller.write(
+        "/etc/weft/sidecars/web.credential", mesh.put("/v1/agent/service/register?credential", web, caller)
+    )
+    caller.run("systemctl enable --now weft-sidecar@web")
+    mesh.until(lambda: caller.run("curl --fail 127.0.0.1:9002"), "web calls orders")
+    return caller
+
+
+def restart(mesh, vm):
+    for unit in ("weft-agent", "weft-service@orders"):
+        vm.run(f"systemctl restart {unit}")
+        mesh.until(lambda: len(json.loads(mesh.get("/v1/health/connect/orders?passing"))) == 2, "both serve")
+
+
+@pytest.mark.proving
+def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
+    with hosts(image.make_released) as mesh:
+        mesh.form()
+        caller = start_shop(mesh)
+        load = caller.start(LOAD)
+        assert mesh.front.path(PACKAGE).exists()
+        for heading in ("Prepare", "Upgrading from 0.2.0"):
+            for host in mesh.hosts:
+                host.run(block("upgrading.md", heading), timeout_s=INSTALL_S)
+        assert len(behind(mesh)) == 8
+        leader = mesh.leader()
+        for server in sorted(mesh.servers, key=lambda it: it is leader):
+            mesh.restart_server(server)
+        for vm in mesh.vms:
+            restart(mesh, vm)
+        caller.run("systemctl reload weft-sidecar@web")
+        mesh.until(lambda: not behind(mesh), "all run the new version")
+
+        mesh.back.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
+        restart(mesh, mesh.back)
+        assert mesh.back.run("weft --version") == "weft 0.1.0\n"
+        mesh.until(lambda: [it[:3] for it in behind(mesh)] == ["vm1"] * 2, "vm1 and its sidecar are behind")
+        caller.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
+        caller.run("systemctl reload weft-sidecar@web && dpkg-reconfigure weft")
+        mesh.until(lambda: "s1/web" in behind(mesh), "a reload follows the link")
+        caller.run("touch enough")
+        load.wait()
+        statuses = caller.run("cat statuses").split()
+        print(f"{len(statuses)} calls")
+        assert set(statuses) == {"200"}
+
+        mesh.front.power_off()
+        mesh.front.power_on()
+        mesh.until(
+            lambda: mesh.front.run("systemctl is-active weft-service@orders"), "the units stay enabled"
+        )
+        assert each(left_after_purge, mesh.hosts) == [[]] * 5

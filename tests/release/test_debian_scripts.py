@@ -1,0 +1,67 @@
+"""Which versions the package's scripts keep. They run on a folder that stands for the root."""
+
+import re
+import shutil
+import subprocess
+
+from release.deb import TEMPLATES
+
+
+def run_script(root, name, action, version=""):
+    text = (TEMPLATES / name).read_text().replace("@VERSION@", version)
+    text = re.sub(r"/(opt|usr|etc|var|run)/", rf"{root}/\1/", text)
+    return subprocess.check_output(["sh", "-s", action], input=text, text=True)
+
+
+def write(path, text):
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(text)
+
+
+def install(root, *versions):
+    for version in versions:
+        shutil.rmtree(root / "usr", ignore_errors=True)  # as dpkg does
+        write(root / "usr/lib/weft/bin/weft", version)
+        said = run_script(root, "postinst", "configure", version)
+        assert (root / "opt/weft/bin/weft").read_text() == version
+    return said
+
+
+def kept(root):
+    return sorted(it.read_text() for it in root.glob("opt/weft/versions/*/bin/weft"))
+
+
+def test_the_previous_version_and_those_that_run_stay(tmp_path):
+    install(tmp_path, "1")
+    with subprocess.Popen(
+        [f"{tmp_path}/opt/weft/versions/1/bin/python"], executable="sh", stdin=subprocess.PIPE
+    ):
+        install(tmp_path, "2", "3", "4", "4")
+    assert kept(tmp_path) == ["1", "3", "4"]
+    install(tmp_path, "5")
+    assert kept(tmp_path) == ["4", "5"]
+
+
+def test_the_printed_command_rolls_back_and_that_version_outlives_the_next_upgrade(tmp_path):
+    subprocess.run(install(tmp_path, "1", "2").partition("run: ")[2].split(), check=True)
+    install(tmp_path, "3")
+    assert kept(tmp_path) == ["1", "3"]
+
+
+def test_only_a_purge_deletes_an_install_by_hand_and_the_state(tmp_path):
+    for name in (
+        "opt/weft/bin/weft",
+        "opt/weft/pyvenv.cfg",
+        "opt/weft/notes",
+        "var/lib/private/weft-server/log",
+    ):
+        write(tmp_path / name, "by hand")
+    install(tmp_path, "1", "2", "3")
+    run_script(tmp_path, "postrm", "upgrade")
+    assert kept(tmp_path) == ["2", "3", "by hand"]
+    run_script(tmp_path, "postrm", "remove")
+    assert kept(tmp_path) == ["by hand"] and (tmp_path / "var/lib/private/weft-server/log").exists()
+    run_script(tmp_path, "postrm", "purge")
+    assert [it.name for it in (*tmp_path.glob("opt/weft/*"), *tmp_path.glob("var/lib/private/*"))] == [
+        "notes"
+    ]

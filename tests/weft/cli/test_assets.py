@@ -1,0 +1,18 @@
+"""`weft assets`."""
+
+from weft.cli import run
+
+
+def test_an_edited_file_stays_unless_forced(tmp_path, capsys):
+    command, rules = ["assets", "monitoring", str(tmp_path)], tmp_path / "prometheus/rules.yml"
+    assert run(command) == run(command) == 0
+    rules.write_text("mine")
+    assert (run(command), rules.read_text()) == (1, "mine")
+    assert "rules.yml has other content" in capsys.readouterr().err
+    assert run([*command, "--force"]) == 0
+    assert "alert:" in rules.read_text()
+
+
+def test_a_directory_that_cannot_be_made_is_one_line(capsys):
+    assert run(["assets", "examples", "/dev/null/examples"]) == 1
+    assert capsys.readouterr().err.startswith("weft: cannot write /dev/null/examples")
