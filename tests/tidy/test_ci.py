@@ -51,7 +51,8 @@ class Runner:
 
 def test_it_runs_the_tests_and_then_the_long_ones_with_every_peer_required(ci: Runner) -> None:
     assert ci.run() == 0
-    *quick, last = ci.asked.read_text().splitlines()
+    *quick, newest, last = ci.asked.read_text().splitlines()
+    assert newest == "newest peers=1"
     assert (sorted(quick), last) == (["lowest peers=1", f"{FIRST} peers=1"], "ci-long peers=1")
 
 
@@ -61,7 +62,7 @@ def test_the_minimal_debian_has_only_what_the_readme_names() -> None:
     assert {it for it in packages.split(",") if f"`{it}`" not in readme} <= {"python3", "ca-certificates"}
 
 
-@pytest.mark.parametrize("step", [FIRST, "lowest"])
+@pytest.mark.parametrize("step", [FIRST, "lowest", "newest"])
 def test_a_failure_is_its_exit_code_and_ends_it(ci: Runner, step: str) -> None:
     assert ci.run(failing=step) == 2
     assert "ci-long" not in ci.asked.read_text()

@@ -1,0 +1,36 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: debian:12
+      # The tests boot hosts and run a container engine. Their overlays cannot lie on the container's own.
+      options: --privileged --init --shm-size 1g
+      volumes: [/tmp, /cache]
+    env:
+      XDG_CACHE_HOME: /cache
+    steps:
+      - run: apt-get update && apt-get install --yes ca-certificates git iproute2 procps
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # the tests run the released versions
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+          micromamba-binary-path: /usr/local/bin/micromamba
+      - run: chown -R root . && .ci/run
