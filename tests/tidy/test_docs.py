@@ -9,6 +9,7 @@ import click
 import pytest
 
 from bench import report
+from sidecar.policy.local_replies import LOCAL_REPLIES
 from tests.support.examples import PAGES, blocks, commands
 from tests.support.sources import PROJECT
 from weft.cli import COMMANDS, api_client, root
@@ -106,6 +107,14 @@ def test_every_command_is_named_in_the_reference() -> None:
     text = (PROJECT / "docs" / "reference" / "cli.md").read_text()
     for name in COMMANDS:
         assert f"weft {name}" in text
+
+
+def test_troubleshooting_gives_the_status_of_each_reason_as_the_sidecar_does() -> None:
+    text = (PROJECT / "docs" / "operating" / "troubleshooting.md").read_text()
+    rows = re.findall(r"^\| (\d{3}) ([^|]+)", text, re.M)
+    said = {(int(status), reason) for status, reasons in rows for reason in QUOTED.findall(reasons)}
+    assert said
+    assert said <= {(reply.http_status, reply.reason) for reply in LOCAL_REPLIES.values()}
 
 
 def code(page: Path) -> list[str]:
