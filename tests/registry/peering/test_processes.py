@@ -45,7 +45,7 @@ def test_a_peering_outlives_the_leader(tmp_path, capsys, cluster_dials):
         assert invited.out[:40] not in weft(dialler, "accept", invited.out.strip(), code=2).err
         accepted = weft(dialler, "accept", str(file), "--name", host, "--yes")
         assert accepted.out == f"Peered with {host}. Imported services: 1.\n"
-        assert "Warning" in accepted.err
+        assert "warning" in accepted.err
         eventually(lambda: all(holds(it, "east", "web") for it in west.running), "all servers agree")
         _, headers, body = follower.call("GET", "/v1/peering/east")
         assert json.loads(body)["Link"]["Connected"]

@@ -54,7 +54,7 @@ def test_help_teaches() -> None:
         "SIGTERM",
         "WEFT_CREDENTIAL",
         "weft dev",
-        "default: 30.0",
+        "default: 30s",
     ):
         assert word in " ".join(done.stdout.split())
 
