@@ -264,7 +264,9 @@ def _ask(request: urllib.request.Request) -> bytes:
         with urllib.request.urlopen(request, timeout=_HTTP_TIMEOUT_S) as response:
             return bytes(response.read())
     except urllib.error.HTTPError as error:
-        raise NotReady(f"the registry refused {url}: {error.read().decode(errors='replace')[:300]}") from None
+        with error:
+            reason = error.read().decode(errors="replace")[:300]
+        raise NotReady(f"the registry refused {url}: {reason}") from None
     except OSError as error:
         raise NotReady(f"the registry did not answer {url}: {error}") from None
 

@@ -8,7 +8,8 @@ from unittest.mock import patch
 
 import pytest
 import structlog
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, find, settings
+from hypothesis.strategies import booleans
 
 from tests.support import doors, peers
 
@@ -50,6 +51,8 @@ def pytest_collection() -> Generator[None, object, object]:
     try:
         return (yield)
     finally:
+        # At its first run, Hypothesis asks who refers to its generator. Frozen objects do not answer.
+        find(booleans(), bool)
         gc.collect()
         gc.freeze()
         gc.enable()

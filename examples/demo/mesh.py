@@ -135,7 +135,10 @@ class Mesh:
             try:
                 with urllib.request.urlopen(url, timeout=1) as answer:
                     return bool(answer.status == 200)
-            except (urllib.error.URLError, OSError):
+            except urllib.error.HTTPError as refusal:
+                refusal.close()
+                return False
+            except OSError:
                 return False
 
         await self._wait(ready, f"the sidecar of {instance.id} to be ready", instance.running_sidecar)

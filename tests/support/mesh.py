@@ -54,9 +54,12 @@ class Member:
         return f"{HOST}:{self.upstreams[destination]}"
 
     def admin(self, path: str) -> bytes:
-        with urllib.request.urlopen(f"http://{HOST}:{self.admin_port}{path}", timeout=5) as answer:
-            body: bytes = answer.read()
-            return body
+        try:
+            with urllib.request.urlopen(f"http://{HOST}:{self.admin_port}{path}", timeout=5) as answer:
+                return answer.read()
+        except urllib.error.HTTPError as refusal:
+            refusal.close()
+            raise
 
     def metric(self, name: str) -> float:
         """The sum of a metric over all its labels; 0 when it is not there."""
