@@ -133,5 +133,10 @@ lock: setup      ## regenerate the hashes in release/ from constraints.txt
 dist: setup      ## build the wheels, the Debian package and the image's context into dist/
 	@$(PY) -m release
 
+docs: setup      ## build the manual into site/; a broken link fails
+	@$(INSTALL) '.[docs]'
+	@rm -rf site && $(PY) -m sphinx --quiet --fail-on-warning --conf-dir docs . site
+	@echo "read it at http://127.0.0.1:8000 after: python3 -m http.server --bind 127.0.0.1 --directory site"
+
 clean:           ## remove .venv and caches
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache dist site sidecar/compiled/builds
