@@ -45,7 +45,7 @@ ELSEWHERE = {
 """What goes on until it is ended, or needs more than one machine, by its first word."""
 REFUSED = {
     "weft doctor": "fix what is marked above",
-    "weft join-token revoke 0123456789abcdef": "there was no join token",
+    "weft join-token delete 0123456789abcdef": "there was no join token",
     "weft operator remove-agent vm-9": "no agent had joined",
     "weft operator raft remove-peer": "was not found",
     "weft operator raft transfer-leader": "no other voter",
@@ -122,7 +122,7 @@ def test_it_does_what_it_says(place: Path) -> None:
     surprises = []
     for line in EXAMPLES:
         here = re.sub(r"/var/lib/weft(-server)?", f"{place}/data", line)
-        here = re.sub(r"(?<= )(/etc/weft|/var/backups|/mnt/keys)", str(place), here)
+        here = re.sub(r"(?<= )(/etc/weft|/etc/systemd|/var/backups|/mnt/keys)", str(place), here)
         assert not re.search(r" /(var|etc|mnt|opt|run)/", here), f"{line} would touch this machine"
         code, said = typed(here)
         refused = next((text for begin, text in REFUSED.items() if line.startswith(begin)), "")

@@ -61,7 +61,7 @@ TASKS = {
     "Run a cluster": {
         "server": "Run one server of a registry cluster.",
         "agent": "Run this machine's agent: services, checks and the local API.",
-        "join": "Join this machine to a cluster, with the agent as a systemd unit.",
+        "join": "Join this machine to a cluster, under systemd.",
         "leave": "Remove this machine from its cluster.",
         "members": "List the servers of the cluster, and its agents.",
         "operator": "Manage the cluster: Raft peers, autopilot, agents.",

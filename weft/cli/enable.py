@@ -39,7 +39,7 @@ SERVICE = "weft-service@.service"
     multiple=True,
     metavar="NAME=PORT",
     help="Let the program call the service NAME at 127.0.0.1:PORT. NAME@PEER is a service of a peered "
-    "cluster. May be given more than once.",
+    "cluster. May be repeated.",
 )
 @click.option("--tag", multiple=True, help="A tag for the instance. May be repeated.")
 @meta_option

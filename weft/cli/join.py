@@ -11,6 +11,7 @@ import click
 
 from ..kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
 from . import join_server, systemd_units
+from .aliases import flag_alias
 from .api_client import ApiClient
 from .name_options import datacenter_name
 from .options import one_word
@@ -38,6 +39,7 @@ _NEEDS_OPERATOR = ("expired", "removed", "clone")  # states of `GET /v1/agent/me
 _GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent remembers the last two by itself
 
 
+@flag_alias("--join-token-file", of="--token-file")  # as `weft agent` spells it
 @click.command(epilog=EPILOG)
 @click.argument("servers", nargs=-1, required=True, metavar="SERVER...")
 @click.option(
@@ -52,7 +54,7 @@ _GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent reme
     default="",
     callback=datacenter_name,
     metavar="NAME",
-    help="[default: the previous name, or the host name]",
+    help="This machine's name in the cluster.  [default: the previous name, or the host name]",
 )
 @click.option(
     "--datacenter",

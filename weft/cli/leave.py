@@ -56,7 +56,7 @@ def _remove_redirects() -> None:
         try:
             redirect_units.turn_off(service, keeps_sidecar=False)
         except WeftError as error:
-            say(f"warning: {error}; then run: weft redirect off --service {service}", err=True)
+            say(f"warning: {error}; then run: weft redirect off {service}", err=True)
     with contextlib.suppress(WeftError):  # without nft there are no rules
         for rules in nft.loaded():
             if not rules.is_held:
