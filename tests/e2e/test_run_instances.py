@@ -225,3 +225,12 @@ def test_a_registration_from_options_has_checks_and_metadata(dev):
     (found,) = dev.ok("GET", "/v1/health/service/plain")
     assert found["Service"]["Meta"] == {"a": "1"}
     assert {it["Type"] for it in found["Checks"] if it["ServiceID"]} == {"http", "grpc"}
+
+
+def test_an_instance_is_in_service_only_after_the_registry_has_probed_its_sidecar(dev):
+    for number in range(3):
+        port, name = free_port(), f"prompt-{number}"
+        with started(run(dev, name, server("127.0.0.1", port), f"--port={port}")) as (_, output):
+            output.expect("in service")
+            checks = dev.ok("GET", f"/v1/health/checks/{name}-sidecar-proxy")
+            assert [it["Status"] for it in checks if it["Type"] == "tcp"] == ["passing"]

@@ -144,7 +144,6 @@ class Reader:
     def _settle(self) -> None:
         if self._ready_files:
             self._until(lambda: all(it.exists() for it in self._ready_files), "all instances are in service")
-            # The registry's check of a sidecar's port can pass a second later.
             self._until(lambda: not any(self._ask("/v1/health/state/critical")), "all checks pass")
             self._until(self._is_synced, "all sidecars are synced")
 

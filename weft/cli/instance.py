@@ -105,7 +105,7 @@ class Registration:
         return f"{self._api.registry.replace('//localhost:', '//127.0.0.1:')} {self.instance.id}"
 
     def seems_alive(self) -> bool:
-        """Whether the checks of an earlier registration show that it still runs. False without an answer."""
+        """Whether the registry's checks show that an instance of this id runs. False without an answer."""
         instance, api = self.instance, self._api.anew(ENDING_S)
         sidecar_id = f"service:{instance.id}-sidecar-proxy:1"
         asked = " or ".join(

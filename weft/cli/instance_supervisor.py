@@ -48,6 +48,7 @@ AGAIN_S = 1.0  # before a sidecar is started again that has died soon after its 
 STEADY_S = 5.0  # one that has run for longer is started again at once
 CONNECTED_S = 2.0  # between two looks at whether the sidecar has a server
 STRANDED_S = 30.0  # for a sidecar to reach servers that answer; it tries one at least every 10 s
+PROBED_S = 3.0  # the registry probes a new sidecar each second, but may be unable to reach it
 UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
 SILENT_S = 10.0  # for the application to listen, before the log says that it does not
 NOTICE_S = 1.0  # for callers, also those of peers, to hear that a gateway leaves
@@ -329,11 +330,24 @@ class InstanceSupervisor:
 
     def _announce(self) -> None:
         self._announced = True
-        log.info("in service", instance=self._registration.instance.id)
+        self._spawn(
+            self._say_in_service(self._ready.read_bytes() if self._plan.ready_file else b""), "announcement"
+        )
+
+    async def _say_in_service(self, ready: bytes) -> None:
+        """Callers get the instance only after the registry's next probe of the sidecar's port."""
+        instance, ends = self._registration.instance, time.monotonic() + PROBED_S
+        while instance.port and not instance.kind and not self._must_resume and time.monotonic() < ends:
+            if await asyncio.to_thread(self._registration.seems_alive):
+                break
+            await asyncio.sleep(LOOK_S)
+        if self._over.done():
+            return
+        log.info("in service", instance=instance.id)
         systemd.notify("READY=1", "STATUS=in service")
         self._tasks.spawn(systemd.feed_watchdog(), "watchdog")
         if self._plan.ready_file is not None:
-            write_private(self._plan.ready_file, self._ready.read_bytes())
+            write_private(self._plan.ready_file, ready)
 
     # --- end ---
 
