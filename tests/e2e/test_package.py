@@ -9,7 +9,7 @@ import pytest
 
 from tests.proving import image
 from tests.proving.mesh import Mesh, each
-from tests.proving.scene import KEYS, PACKAGE
+from tests.proving.scene import DATACENTER, KEYS, PACKAGE
 from tests.support import booted
 from tests.support.debian import package
 from tests.support.hosts import lan
@@ -136,10 +136,12 @@ def test_an_upgrade_and_a_rollback_under_load_fail_no_call():
         mesh.back.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
         restart(mesh, mesh.back)
         assert mesh.back.run("weft --version") == "weft 0.1.0\n"
-        mesh.until(lambda: [it[:3] for it in behind(mesh)] == ["vm1"] * 2, "vm1 and its sidecar are behind")
+        mesh.until(
+            lambda: ["vm1" in it for it in behind(mesh)] == [True] * 2, "vm1 and its sidecar are behind"
+        )
         caller.run(block("upgrading.md", "Roll back").replace("VERSION", "old"))
         caller.run("systemctl reload weft-sidecar@web && dpkg-reconfigure weft")
-        mesh.until(lambda: "s1/web" in behind(mesh), "a reload follows the link")
+        mesh.until(lambda: f"{DATACENTER}/s1/web" in behind(mesh), "a reload follows the link")
         caller.run("touch enough")
         load.wait()
         statuses = caller.run("cat statuses").split()
