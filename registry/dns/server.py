@@ -110,8 +110,6 @@ class DnsServer:
         for transport in self._sockets:
             transport.close()
         await self._tasks.close()
-        for server in self._servers:
-            await server.wait_closed()
 
     # UDP
 
