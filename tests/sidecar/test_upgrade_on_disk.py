@@ -73,6 +73,7 @@ def children(pid: int) -> set[int]:
     }
 
 
+@pytest.mark.skipif(not hasattr(os, "memfd_create"), reason="the released sidecar cannot run on this Python")
 async def test_the_released_supervisor_starts_new_workers(installed: Path, tmp_path: Path) -> None:
     registry, ready = FakeRegistry(), tmp_path / "ready"
     admin, orders = free_port(), free_port()
@@ -98,7 +99,8 @@ async def test_the_released_supervisor_starts_new_workers(installed: Path, tmp_p
 
         await until(counted, "the supervisor shows what a new worker counted")
     finally:
-        old.terminate()
+        if old.returncode is None:
+            old.terminate()
         code = await old.wait()
         await registry.stop()
     assert code == 0

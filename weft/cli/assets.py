@@ -4,7 +4,7 @@ from pathlib import Path
 
 import click
 
-from ..kernel.errors import ConfigError, EnvironmentProblem
+from ..kernel.errors import EnvironmentProblem
 from .output import say
 
 _IN_WHEEL, _CHECKOUT = Path(__file__).parents[1] / "assets", Path(__file__).parents[2]
@@ -34,7 +34,7 @@ def command(kind: str, directory: Path, force: bool) -> None:
     try:
         edited = [path for path, content in files.items() if path.exists() and path.read_bytes() != content]
         if edited and not force:
-            raise ConfigError(f"{edited[0]} has other content: name another directory, or add --force")
+            raise EnvironmentProblem(f"{edited[0]} has other content: name another directory, or add --force")
         for path, content in files.items():
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_bytes(content)

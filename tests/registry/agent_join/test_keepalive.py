@@ -159,8 +159,9 @@ async def test_a_server_that_never_answers_is_left_too(
         addresses = (address, client.registry.agents)
         async with kept(replace(member, agent_addresses=addresses), tmp_path) as keep_alive:
             await until(lambda: keep_alive.held_at == client.registry.agents)
-    for writer in held:
-        writer.close()
+        silent.close()
+        for writer in held:  # the server waits for its connections
+            writer.close()
 
 
 async def test_a_lease_is_taken_up_again_when_the_registry_comes_back(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import subprocess
+import urllib.error
 import urllib.parse
 import urllib.request
 from bisect import bisect_left
@@ -146,5 +147,8 @@ def answer(listen: str, query: str) -> list[str]:
     try:
         with urllib.request.urlopen(url, timeout=5) as found:
             return [series["value"][1] for series in json.load(found)["data"]["result"]]
+    except urllib.error.HTTPError as refusal:
+        refusal.close()
+        return []
     except OSError:
         return []
