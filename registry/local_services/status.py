@@ -55,7 +55,8 @@ class Tracker:
         elif self.critical_since is None:
             self.critical_since = now
         late = self.output != self.written_output and now - self.written_at >= OUTPUT_SYNC_S
-        return self.status != self.written_status or late
+        is_first_reason = self.definition.ttl_ms and self.status == CRITICAL and not self.written_output
+        return self.status != self.written_status or late or bool(is_first_reason and self.output)
 
     def written(self, status: str, output: str, now: float) -> None:
         """The log has this status and output. Until then `observe` keeps asking."""

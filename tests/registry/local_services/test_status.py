@@ -55,3 +55,10 @@ def test_a_service_is_removed_after_so_long_critical() -> None:
     subject.observe(Outcome(CRITICAL, ""), 1000.0)
     assert not subject.to_be_removed(1059.0)
     assert not tracker().to_be_removed(1e9)
+
+
+def test_the_first_reason_that_a_failing_application_reports_is_written_at_once():
+    subject = tracker(ttl_ms=10_000)
+    assert subject.observe(Outcome(CRITICAL, "nothing listens"), 1.0)
+    subject.written(CRITICAL, "nothing listens", 1.0)
+    assert not subject.observe(Outcome(CRITICAL, "still nothing"), 2.0)
