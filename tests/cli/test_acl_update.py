@@ -92,3 +92,25 @@ def test_the_anonymous_token_gets_a_policy(acl):
 def test_an_update_needs_a_change_and_an_object(acl, kind):
     assert "at least one option" in acl(f"{kind} update x", code=2)
     assert "not found" in acl(f"{kind} update {uuid.uuid4()} --description new", code=1)
+
+
+def test_an_identity_that_is_named_again_keeps_its_datacenters(acl, made):
+    said = acl(f"role update {made('role')} --service-identity web --service-identity db")
+    assert "service:web in dc1," in said and "service:db," in said
+
+
+def test_an_empty_file_erases_no_rules_and_an_id_stands_for_a_name(acl, made):
+    row = json.loads(acl(f"policy read {made('policy')} --format json"))
+    assert "is empty" in acl(f"policy update {row['ID']} --rules-file /dev/null", code=2)
+    assert row["Rules"] in acl(f"policy read {row['ID']}")
+
+
+def test_a_templated_rule_can_take_another_type(acl, guarded):
+    templated = {"BindType": "templated-policy", "BindName": "builtin/service", "BindVars": {"Name": "a"}}
+    row = guarded.ok("PUT", f"/v1/acl/binding-rule?token={MANAGEMENT}", BODIES["binding-rule"] | templated)
+    assert "templated" not in acl(f"binding-rule update {row['ID']} --bind-type role --bind-name r")
+
+
+def test_the_check_before_an_upgrade_fails_if_it_may_not_read(guarded, capsys):
+    assert run(["config", "check-upgrade", "--http-addr", guarded.http]) == 1
+    assert "cannot check every entry, because no token" in capsys.readouterr().err

@@ -7,7 +7,7 @@ import click
 from ..kernel import holders
 from ..kernel.errors import Unavailable
 from .acl_logins import GROUPS, granted
-from .acl_update import grant_options, new_description, new_name, update
+from .acl_update import grant_options, named, new_description, new_name, update
 from .api_client import ApiClient, about, takes_address
 from .options import description_option, read_given_text
 from .output import show, show_result, show_text, takes_format
@@ -188,7 +188,7 @@ def policy_list(api: ApiClient, form: str) -> None:
 @takes_format
 def policy_read(api: ApiClient, form: str, name: str) -> None:
     """Show the policy NAME with its rules."""
-    _show_policy(form, api.get(f"/v1/acl/policy/name/{name}"))
+    _show_policy(form, named(api, "policy", name))
 
 
 @policy.command("update")
@@ -214,9 +214,11 @@ def policy_update(
     if rules is not None and rules_file:
         raise click.UsageError("give one of --rules and --rules-file")
     text = read_given_text(rules_file, "--rules-file", 4 * TEXT_CHARS_MAX) if rules_file else rules
+    if rules_file and not (text and text.strip()):
+        raise click.UsageError("--rules-file is empty; to remove all rules, give --rules ''")
     fields = {"Name": renamed, "Description": description, "Rules": text}
     with about(rules_file):
-        _show_policy(form, update(api, "policy", f"name/{name}", fields))
+        _show_policy(form, update(api, "policy", name, fields))
 
 
 @policy.command("delete")
@@ -225,7 +227,7 @@ def policy_update(
 @takes_format
 def policy_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the policy NAME. Its tokens lose its permissions."""
-    found = api.get(f"/v1/acl/policy/name/{name}")
+    found = named(api, "policy", name)
     api.call("DELETE", f"/v1/acl/policy/{found['ID']}")
     show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: policy {name}")
 

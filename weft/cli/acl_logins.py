@@ -6,7 +6,7 @@ import click
 import orjson
 
 from ..kernel.text import parse_json
-from .acl_update import grant_options, new_description, new_name, update
+from .acl_update import grant_options, named, new_description, new_name, update
 from .api_client import ApiClient, takes_address
 from .options import description_option, read_given_text
 from .output import show, show_result, takes_format
@@ -70,7 +70,7 @@ def role_list(api: ApiClient, form: str) -> None:
 @takes_format
 def role_read(api: ApiClient, form: str, name: str) -> None:
     """Show the role NAME with its policies and identities."""
-    _show_role(form, api.get(f"/v1/acl/role/name/{name}"))
+    _show_role(form, named(api, "role", name))
 
 
 @role.command("update")
@@ -85,7 +85,7 @@ def role_update(
 ) -> None:
     """Change the given fields of the role NAME, and keep the others."""
     fields = {"Name": renamed, "Description": description}
-    _show_role(form, update(api, "role", f"name/{name}", fields, **grants))
+    _show_role(form, update(api, "role", name, fields, **grants))
 
 
 @role.command("delete")
@@ -94,7 +94,7 @@ def role_update(
 @takes_format
 def role_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the role NAME. Its tokens lose its permissions."""
-    found = api.get(f"/v1/acl/role/name/{name}")
+    found = named(api, "role", name)
     api.call("DELETE", f"/v1/acl/role/{found['ID']}")
     show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: role {name}")
 
@@ -263,7 +263,9 @@ def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
 @takes_format
 def rule_update(api: ApiClient, form: str, rule_id: str, **given: str | None) -> None:
     """Change the given fields of a binding rule, and keep the others. Existing tokens do not change."""
-    fields = {name.title().replace("_", ""): value for name, value in given.items()}
+    fields: Row = {name.title().replace("_", ""): value for name, value in given.items()}
+    if given["bind_type"] not in (None, "templated-policy"):
+        fields["BindVars"] = {}  # only a templated policy has them
     _show_fields(form, "Binding rule", update(api, "binding-rule", rule_id, fields))
 
 
@@ -298,7 +300,9 @@ def _show_fields(form: str, title: str, row: Row) -> None:
 def granted(row: Row) -> str:
     """What a token or a role holds."""
     names = [it["Name"] for it in (*row["Policies"], *row.get("Roles", ()))]
-    names += [f"service:{it['ServiceName']}" for it in row["ServiceIdentities"]]
+    for identity in row["ServiceIdentities"]:
+        only = f" in {' and '.join(identity['Datacenters'])}" if identity.get("Datacenters") else ""
+        names.append(f"service:{identity['ServiceName']}{only}")
     names += [f"node:{it['NodeName']}" for it in row.get("NodeIdentities", ())]
     names += [f"template:{it['TemplateName']}" for it in row.get("TemplatedPolicies", ())]
     return ", ".join(names) or "-"

@@ -9,7 +9,7 @@ from .aliases import flag_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .dead_ends import warn_of_dead_ends
 from .options import read_given_text
-from .output import prints_json, say, show, show_json, show_result, takes_format, tell_hidden
+from .output import prints_json, say, show, show_json, show_result, takes_format
 
 ENTRY_BYTES_MAX = 256 * 1024  # what the registry takes
 
@@ -139,11 +139,12 @@ def check_upgrade(api: ApiClient, form: str) -> None:
     found = [it for kind in KINDS for entry in api.get(f"/v1/config/{kind}") for it in changed(entry)]
     columns = ("Kind", "Name", "Place", "Header", "Without")
     documents = [dict(zip(columns, it, strict=True)) for it in found]
+    if not found and (why := api.why_missing(is_empty=True)):
+        raise click.ClickException(f"cannot check every entry, because {why}")
     if found or form == "json":
         show(form, documents, (*columns[:-1], "Requests without the header"), found)
     else:
         say("Nothing changes: no entry has such a condition.")
-        tell_hidden(is_empty=True)
 
 
 @flag_alias("--kind", of="KIND")
