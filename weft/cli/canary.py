@@ -9,6 +9,7 @@ import click
 
 from ..kernel.durations import format_duration, parse_duration_s
 from ..kernel.errors import Unavailable, WeftError
+from . import name_completion
 from .aliases import command_alias, flag_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .chaos import watched_by
@@ -63,7 +64,7 @@ def _sticky(_context: click.Context, option: click.Parameter, value: str | None)
 
 @flag_alias("--wait", of="--watch")
 @command.command()
-@click.argument("service")
+@click.argument("service", shell_complete=name_completion.services)
 @click.option("--to", "subset", required=True, metavar="SUBSET", help="The new version.")
 @click.option(
     "--from",
@@ -239,7 +240,7 @@ def _asked(service: str, ask: Any) -> Any:
 
 
 @command.command()
-@click.argument("service", default="")
+@click.argument("service", default="", shell_complete=name_completion.services)
 @click.option(
     "--watch",
     is_flag=True,
@@ -352,7 +353,7 @@ def _logged(rows: Iterator[Row], *, err: bool) -> Row:
 
 
 @command.command()
-@click.argument("service")
+@click.argument("service", shell_complete=name_completion.services)
 @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
 @click.option(
     "--only", default="", metavar="SUBSET", help="Do nothing unless the last canary was for this version."
@@ -379,7 +380,7 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
 
 def _says(verb: str, done: str, help_text: str) -> None:
     @command.command(verb, help=help_text)
-    @click.argument("service")
+    @click.argument("service", shell_complete=name_completion.services)
     @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
     @takes_address
     @takes_format

@@ -10,6 +10,7 @@ import click
 import orjson
 
 from ..kernel.grpc_status import STATUSES
+from . import name_completion
 from .api_client import ApiClient, takes_address
 from .near_names import warn_of_unknown
 from .options import pair, percent
@@ -31,7 +32,7 @@ def command() -> None:
 
 
 @command.command()
-@click.argument("service")
+@click.argument("service", shell_complete=name_completion.services)
 @click.option("--name", metavar="NAME", help="The experiment's name.  [default: SERVICE and a random suffix]")
 @click.option("--abort", metavar="STATUS", help="Answer with this HTTP status code or gRPC status name.")
 @click.option(

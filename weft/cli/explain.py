@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ..kernel.peers import PEERING
+from . import name_completion
 from .api_client import ApiClient, ApiError, takes_address
 from .options import pair
 from .output import say, show_json, takes_format
@@ -18,8 +19,8 @@ GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
 
 
 @click.command()
-@click.argument("source")
-@click.argument("destination")
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
 @click.option(
     "--path", default="/", show_default=True, metavar="PATH", help="The request path, with its query if any."
 )

@@ -8,6 +8,7 @@ import click
 
 from ..kernel.clock import utc_now
 from ..kernel.durations import InvalidDuration
+from . import name_completion
 from .api_client import ApiClient, takes_address
 from .moments import as_rfc3339
 from .near_names import warn_of_unknown
@@ -41,7 +42,7 @@ def _moment(_context: click.Context, _option: click.Parameter, text: str) -> str
 
 
 @click.command()
-@click.argument("service", default="")
+@click.argument("service", default="", shell_complete=name_completion.services)
 @span_options
 @click.option("--watch", is_flag=True, help="Redraw every two seconds, until Ctrl-C.")
 @format_option(

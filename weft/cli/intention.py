@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from ..kernel.peers import qualified, source_of, split_qualified, split_source
+from . import name_completion
 from .aliases import command_alias
 from .api_client import ApiClient, ApiError, takes_address
 from .near_names import warn_of_unknown, warn_of_unknown_group
@@ -23,8 +24,8 @@ def command() -> None:
 
 
 @command.command()
-@click.argument("source")
-@click.argument("destination")
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
 @click.option("--allow", "action", flag_value="allow", default=True, help="Allow the calls.  [default]")
 @click.option("--deny", "action", flag_value="deny", help="Deny the calls.")
 @click.option("--replace", is_flag=True, help="Replace an existing intention.")
@@ -54,8 +55,8 @@ def create(
 
 
 @command.command()
-@click.argument("source")
-@click.argument("destination")
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
 @takes_address
 @takes_format
 def delete(api: ApiClient, form: str, source: str, destination: str) -> None:
@@ -69,8 +70,8 @@ def delete(api: ApiClient, form: str, source: str, destination: str) -> None:
 
 @command_alias(command, "get")
 @command.command()
-@click.argument("source")
-@click.argument("destination")
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
 @takes_address
 @takes_format
 def read(api: ApiClient, form: str, source: str, destination: str) -> None:
@@ -91,8 +92,8 @@ def list_all(api: ApiClient, form: str) -> None:
 
 
 @command.command()
-@click.argument("source")
-@click.argument("destination")
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
 @takes_address
 @takes_format
 @click.pass_context
@@ -107,7 +108,7 @@ def check(context: click.Context, api: ApiClient, form: str, source: str, destin
 
 
 @command.command()
-@click.argument("service")
+@click.argument("service", shell_complete=name_completion.services)
 @click.option("--source", "by", flag_value="source", help="Match calls that SERVICE makes.")
 @click.option(
     "--destination", "by", flag_value="destination", default=True, help="Match calls to SERVICE.  [default]"

@@ -4,13 +4,14 @@ from typing import Any
 
 import click
 
+from . import name_completion
 from .api_client import ApiClient, takes_address
 from .output import say, show, takes_format
 from .versions import tell_behind
 
 
 @click.command()
-@click.argument("service", default="")
+@click.argument("service", default="", shell_complete=name_completion.services)
 @click.option(
     "--state",
     type=click.Choice(["synced", "waiting", "refused", "absent"]),

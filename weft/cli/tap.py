@@ -9,6 +9,7 @@ import click
 import orjson
 
 from ..kernel.escape import printable_json
+from . import name_completion
 from .api_client import ApiClient, takes_address
 from .figures import counted
 from .near_names import warn_of_unknown
@@ -19,7 +20,7 @@ LIMIT = 100
 
 
 @click.command()
-@click.argument("service")
+@click.argument("service", shell_complete=name_completion.services)
 @click.option(
     "--status", metavar="STATUS", help="Only these statuses, separated by commas: UNAVAILABLE, 503, 5xx."
 )

@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from ..kernel.errors import WeftError
+from . import name_completion
 from .api_client import ApiClient, ApiError, takes_address
 from .graph import LOOK_S, span_options
 from .near_names import warn_of_unknown
@@ -17,7 +18,7 @@ ORDERS = ("state", "requests", "errors", "given-up", "refused", "p99", "name")
 
 
 @click.command()
-@click.argument("service", default="")
+@click.argument("service", default="", shell_complete=name_completion.services)
 @span_options
 @click.option(
     "--sort", type=click.Choice(ORDERS), default="state", show_default=True, help="The order of rows."
