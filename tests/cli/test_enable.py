@@ -1,6 +1,7 @@
 """The files that `weft enable` and `weft join` write: names are checked, and text stays text."""
 
 import shlex
+import socket
 import sys
 import tomllib
 from pathlib import Path
@@ -9,9 +10,12 @@ from types import SimpleNamespace
 import pytest
 
 from registry.identity.join_text import JoinText
+from tests.cli.test_login import MANAGEMENT, guarded
 from tests.support.processes import free_port
 from weft.cli import enable, join, run, systemd_units, unit_program
 from weft.kernel.errors import EnvironmentProblem
+
+__all__ = ["guarded"]
 
 
 @pytest.fixture
@@ -23,9 +27,9 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/weft/agent.toml")
     for name in ("require", "start", "reload"):
         monkeypatch.setattr(systemd_units, name, lambda *_: None)
-    monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True))
+    monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True, is_running=False))
     monkeypatch.setattr(unit_program, "obstacle", lambda _: "")
-    monkeypatch.setattr("weft.kernel.files.read_token", lambda _: "token")
+    monkeypatch.setattr("weft.kernel.files.read_secret", lambda *_, **__: "token")
     monkeypatch.setattr(JoinText, "parse", lambda _: None)
     return tmp_path / "etc"
 
@@ -137,3 +141,24 @@ def test_a_machine_that_has_not_joined_is_told_to_join(machine, monkeypatch, cap
     assert run(["enable", "web", "--http-addr", f"127.0.0.1:{free_port()}"]) == 1
     assert "first run `weft join" in capsys.readouterr().err
     assert not machine.exists()
+
+
+def test_a_running_sidecar_is_not_restarted_with_a_taken_port_or_a_weak_token(
+    machine, monkeypatch, capsys, guarded
+):
+    with socket.create_server(("127.0.0.1", 0)) as own:
+        command = ["enable", "web", "--http-addr", guarded.http, f"--upstream=a={own.getsockname()[1]}"]
+        assert run([*command, "--token", MANAGEMENT]) == 0
+        restarts = []
+        monkeypatch.setattr(systemd_units, "start", restarts.append)
+        monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True, is_running=True))
+        for mistake in (
+            "--token=unknown",
+            "--token=anonymous",
+            f"--upstream=b={guarded.http.rpartition(':')[2]}",
+        ):
+            assert run([*command, mistake]) == 1
+            assert capsys.readouterr().err.endswith("nothing has changed\n")
+        assert not restarts
+        assert run([*command, f"--upstream=b={free_port()}"]) == 0
+    assert (machine / "weft/services/web.token").read_text() == f"{MANAGEMENT}\n"

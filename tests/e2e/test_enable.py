@@ -9,6 +9,7 @@ import pytest
 from tests.support.booted import Booted
 from tests.support.servers import eventually
 from tests.support.sources import PROJECT
+from weft.cli.leave import SERVER_STAYS
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
 SERVER_TOML = 'init = true\nnode_name = "s1"\nhttp_port = 9500\ndns_port = 0\n'
@@ -192,7 +193,7 @@ def left_behind(machine: Booted) -> list[str]:
 
 
 def test_nothing_is_left_of_a_machine_that_leaves(serving: Booted) -> None:
-    assert weft(serving, "leave 2>&1") == "This machine has left the cluster."
+    assert weft(serving, "leave 2>&1") == SERVER_STAYS
     assert left_behind(serving) == []
     for listing in ("catalog nodes", "operator agents", "acl token list"):
         assert "vm1" not in operator(serving, listing)

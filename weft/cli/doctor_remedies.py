@@ -96,12 +96,13 @@ class Remedies:
         )
 
     def new_server(self) -> tuple[Step, ...]:
-        """On a machine that has Weft and the server's unit."""
+        """On a machine that has Weft."""
         if not (self.has_units and self.has_own_keys):
             return self.server_token(NEW_MACHINE)
-        settings = """echo "bind = '$(hostname -I | cut -d' ' -f1)'" > /etc/weft/server.toml"""
-        steps = (settings, f"systemctl enable --now {SERVER}")
-        return *self.server_token(NEW_MACHINE), *(Step(NEW_MACHINE, it) for it in steps)
+        token = self.delivered("join-token create --server", NEW_MACHINE, "/root/servers.join")
+        return *token, Step(
+            NEW_MACHINE, f"weft join --as-server {self.joined_at} --token-file /root/servers.join"
+        )
 
     def token_copied(self, source: str, machine: str) -> tuple[Step, ...]:
         """A server takes the management token of the one at the address `source`."""

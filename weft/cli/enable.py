@@ -1,7 +1,9 @@
 """`weft enable`: a service of this machine joins the mesh, now and at each boot."""
 
 import contextlib
+import re
 import shlex
+import socket
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -51,7 +53,7 @@ def command(
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
 
     The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
-    See also `weft sidecar --service`.
+    Without a token, a service keeps the one that it has. See also `weft sidecar --service`.
     """
     from ..kernel.text import token_text
 
@@ -68,7 +70,10 @@ def command(
     systemd_units.install(SERVICE)
     environment, token = files_of(service)
     before = {path: path.read_text() for path in (environment, token) if path.exists()}
-    secret = token_text(api.token, "token") or "anonymous"
+    secret = token_text(api.token, "token") or before.get(token, "").strip() or "anonymous"
+    if state_of(unit_of(service)).is_running:  # a restart that fails would cost calls
+        _require_rights(api.as_token(secret), service)
+        _require_ports([it.port for it in instance.upstreams], before.get(environment, ""))
     try:
         _start(service, {environment: systemd_units.environment_file(said), token: f"{secret}\n"})
     except EnvironmentProblem as error:
@@ -88,6 +93,33 @@ def _require_registry(api: "ApiClient") -> None:
         raise EnvironmentProblem(
             f"no agent answers at {api.registry}: first run `weft join SERVER --token-file agents.join`"
         ) from None
+
+
+def _require_rights(api: "ApiClient", service: str) -> None:
+    """Raises EnvironmentProblem. Without an answer, the unit finds out."""
+    question = {"Resource": "service", "Segment": service, "Access": "write"}
+    try:
+        is_allowed = api.call("POST", "/v1/internal/acl/authorize", None, [question])[0]["Allow"]
+    except ApiError as error:
+        is_allowed = error.status != 403
+    except Unavailable:
+        return
+    if not is_allowed:
+        raise EnvironmentProblem(
+            f"the token may not register {service}: give one with service:write; nothing has changed"
+        )
+
+
+def _require_ports(ports: list[int], earlier_settings: str) -> None:
+    """The running sidecar may hold the ports of its earlier upstreams. Raises EnvironmentProblem."""
+    upstreams = "".join(re.findall(r"^WEFT_UPSTREAM=.*", earlier_settings, re.MULTILINE))
+    for port in set(ports) - {0, *map(int, re.findall(r"[=:](\d+)", upstreams))}:
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            raise EnvironmentProblem(
+                f"port {port} is in use: give the upstream another; nothing has changed"
+            ) from None
 
 
 def _start(service: str, files: dict[Path, str]) -> None:

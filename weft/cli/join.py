@@ -35,6 +35,7 @@ AGENT = "weft-agent.service"
 TOKEN_FILE, SETTINGS_FILE = systemd_units.SETTINGS / "join-token", systemd_units.SETTINGS / "agent.toml"
 ALIVE_S = 30.0  # the servers wait about 8 s before they believe that a node has moved
 LOOK_S = 0.25
+HTTP_PORT = 8500
 _NEEDS_OPERATOR = ("expired", "removed", "clone")  # states of `GET /v1/agent/membership`
 _GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent remembers the last two by itself
 
@@ -93,24 +94,37 @@ def command(
 
 
 def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dict[str, str]) -> None:
-    from registry.identity.join_text import JoinText
+    from registry.identity.join_text import SERVER_PREFIX, JoinText
 
-    from ..kernel.files import read_token
+    from ..kernel.files import read_secret
+    from ..kernel.text import token_text
 
     if token_file is None and not TOKEN_FILE.exists():
         raise click.UsageError("Missing option '--token-file'.")
-    text = read_token(token_file or TOKEN_FILE)
+    token_file = token_file or TOKEN_FILE
+    text = read_secret(token_file, "token", may_be_pipe=True)
+    if text.lstrip().startswith(("{", SERVER_PREFIX)):
+        raise ConfigError(f"token file {token_file}: admits a server; add --as-server, or take agents.join")
+    text = token_text(text, f"token file {token_file}")
     JoinText.parse(text)
     systemd_units.require()
     systemd_units.require_runnable()
-    settings = {"server": list(servers), **named, **_other_settings()}
-    agent = ApiClient(f"http://127.0.0.1:{settings.get('http_port', 8500)}")
+    settings = {"server": list(servers), **named, **_other_settings(SETTINGS_FILE)}
+    port = settings.get("http_port", HTTP_PORT)
+    if (
+        join_server.has_server()
+        and _other_settings(join_server.SETTINGS_FILE).get("http_port", HTTP_PORT) == port
+    ):
+        raise ConfigError("this machine's server is also its agent; add a service with: weft enable NAME")
+    agent = ApiClient(f"http://127.0.0.1:{port}")
     before = {path: path.read_text() for path in (TOKEN_FILE, SETTINGS_FILE) if path.exists()}
     if "node_name" in named and SETTINGS_FILE in before:
         _refuse_new_name(agent, named["node_name"])
     _write({TOKEN_FILE: f"{text}\n", SETTINGS_FILE: join_server.as_toml(settings)})
     systemd_units.install(AGENT)
-    say(f"waiting for {', '.join(servers)}; see: systemctl status weft-agent", err=True)
+    say(
+        f"waiting for {', '.join(servers)}; after Ctrl-C the agent keeps trying, until `weft leave`", err=True
+    )
     try:
         systemd_units.start(AGENT, lambda: until_alive(agent))
     except EnvironmentProblem as error:
@@ -141,15 +155,15 @@ def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
         )
 
 
-def _other_settings() -> dict[str, Any]:
-    """What an operator has added to the agent's file. Raises ConfigError."""
+def _other_settings(file: Path) -> dict[str, Any]:
+    """What an operator has added to a file of settings. Raises ConfigError."""
     try:
-        found = tomllib.loads(SETTINGS_FILE.read_text(encoding="utf-8"))
+        found = tomllib.loads(file.read_text(encoding="utf-8"))
         json.dumps(found)
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError) as error:
-        raise ConfigError(f"{SETTINGS_FILE}: cannot be read ({error}); mend it, or move it aside") from None
+        raise ConfigError(f"{file}: cannot be read ({error}); mend it, or move it aside") from None
     return {key: it for key, it in found.items() if key not in _GIVEN_HERE}
 
 

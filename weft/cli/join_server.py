@@ -21,13 +21,14 @@ def found_cluster(address: str, named: dict[str, str]) -> None:
         raise ConfigError(f"{address} is not this machine's address: with --init, name the machine itself")
     _start({"bind": address, "init": True, **named})
     say(f"This machine is the first server. The cluster's tokens and join files are in {STATE[0]}/keys.")
+    if address.startswith("127.") or address in ("localhost", "::1"):
+        say(f"warning: no other machine can reach a server at {address}", err=True)
 
 
 def join_cluster(server: str, token_file: Path, named: dict[str, str]) -> None:
     """The new server listens on the address that leads to `server`. Raises as `found_cluster`."""
     secret = read_secret(token_file, "token", may_be_pipe=True)
-    if not secret.strip():
-        raise ConfigError(f"token file {token_file}: is empty; run `weft join-token create --server`")
+    _check_token(secret.strip(), f"token file {token_file}")
     address = towards(server)
     if isinstance(address, OSError):
         raise ConfigError(f"no route leads to {server} ({address.strerror}): name a server of the cluster")
@@ -35,14 +36,40 @@ def join_cluster(server: str, token_file: Path, named: dict[str, str]) -> None:
     say(f"This machine runs a server at {address}. See when it votes: weft operator raft list-peers")
 
 
-def _start(settings: dict[str, object], secret: str = "") -> None:
-    systemd_units.require()
+def has_server() -> bool:
+    return SETTINGS_FILE.exists() and systemd_units.show(SERVER, "ActiveState") in ("active", "activating")
+
+
+def _check_token(secret: str, where: str) -> None:
+    from registry.identity.cluster_secrets import ClusterSecrets
+    from registry.identity.join_text import SERVER_PREFIX, ServerJoinText
+
+    if secret.startswith("{"):
+        ClusterSecrets.parse(secret, where)
+    elif secret.startswith(SERVER_PREFIX):
+        ServerJoinText.parse(secret, where)
+    else:
+        raise ConfigError(f"{where}: admits no server; make a token with: weft join-token create --server")
+
+
+def _require_unused() -> None:
+    """A server follows its data, whatever its settings and its token say."""
     if SETTINGS_FILE.exists():
         raise ConfigError(
             f"this machine has a server already: edit {SETTINGS_FILE}, and run: systemctl restart weft-server"
         )
+    if old := next((it.resolve() for it in STATE if it.exists()), None):
+        raise ConfigError(f"{old} holds the data of an earlier server; first run: mv {old} {old}.aside")
+    if SETTINGS_FILE.with_name("agent.toml").exists():
+        raise ConfigError("this machine has an agent, whose ports a server needs; first run: weft leave")
+
+
+def _start(settings: dict[str, object], secret: str = "") -> None:
+    systemd_units.require()
+    _require_unused()
+    if not secret and JOIN_FILE.exists():
+        raise ConfigError(f"{JOIN_FILE} leads to an existing cluster; for a new one, move it aside")
     systemd_units.install(SERVER)
-    had_state = any(it.exists() for it in STATE)
     systemd_units.write(SETTINGS_FILE, as_toml(settings), 0o644)
     if secret:
         systemd_units.write(JOIN_FILE, secret)
@@ -50,10 +77,9 @@ def _start(settings: dict[str, object], secret: str = "") -> None:
         systemd_units.start(SERVER)
     except EnvironmentProblem as error:
         systemd_units.stop(SERVER)  # settings that fail would restart the unit for ever
-        systemd_units.remove_with_folders(*([JOIN_FILE] if secret else []), SETTINGS_FILE)
-        if not had_state and not secret:  # the keys of a cluster that never was would outlast the next try
-            for path in STATE:
-                systemd_units.remove_state(path)
+        systemd_units.remove_with_folders(JOIN_FILE, SETTINGS_FILE)
+        for path in STATE:  # it may have fetched the cluster's keys
+            systemd_units.remove_state(path)
         raise EnvironmentProblem(f"{error}; this machine runs no server") from None
 
 

@@ -12,6 +12,7 @@ from ..redirect import nft
 from . import redirect_names, redirect_units, systemd_units
 from .api_client import ApiClient, may_take_address
 from .join import AGENT
+from .join_server import has_server
 from .leave_servers import Departure
 from .output import say
 from .unit_state import weft_units
@@ -20,6 +21,7 @@ from .unit_state import weft_units
 PROXIES = {"weft-gateway": "gateways", "weft-service": "services", "weft-sidecar": "sidecars"}
 SUFFIXES = (".env", ".token", ".credential")
 AGENT_FILES = ("join-token", "agent.toml", "names.token")
+SERVER_STAYS = "Only this machine's server still runs. Remove it with: weft operator raft remove-peer"
 
 
 @click.command()
@@ -39,7 +41,7 @@ def command(connect: Callable[[], ApiClient]) -> None:
     left_to_do = departure.tell_servers()
     redirect_names.remove()
     _remove_files()
-    say("This machine has left the cluster.")
+    say(SERVER_STAYS if has_server() else "This machine has left the cluster.")
     if left_to_do:
         say(f"warning: {left_to_do}", err=True)
     if others := [it for it in systemd_units.SETTINGS.glob("*") if not it.name.startswith("server")]:

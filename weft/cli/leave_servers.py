@@ -12,7 +12,7 @@ from ..kernel.linux import memfd_create
 from . import systemd_units
 from .api_client import ApiClient, ApiError
 from .gateway_instance import local_ip
-from .join import AGENT
+from .join import AGENT, SETTINGS_FILE
 
 DATA_DIR = Path("/var/lib/weft-agent")  # of the unit
 TIMEOUT_S = 10.0  # a server without a leader says so sooner
@@ -24,7 +24,7 @@ class Departure:
     def __init__(self, api: ApiClient) -> None:
         self._api = api.without_waiting().anew(TIMEOUT_S)
         self._membership = _read("membership.json", "node", "registry_ca_pem", "https_addresses")
-        self._has_agent = systemd_units.show(AGENT, "LoadState") != "not-found"
+        self._has_agent = SETTINGS_FILE.exists() or DATA_DIR.exists()
         self._runs = systemd_units.show(AGENT, "ActiveState") == "active"
         self._problem = "its agent does not run"
         self._state = ""

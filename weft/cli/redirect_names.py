@@ -12,7 +12,7 @@ from ..redirect.machine import program
 from . import systemd_units
 from .aliases import flag_alias
 from .dns_options import read_aliases
-from .join import AGENT
+from .join import AGENT, SETTINGS_FILE
 from .output import say
 from .redirect_options import dry_run_option
 
@@ -144,7 +144,7 @@ def remove() -> None:
 
 def _check_machine() -> None:
     program("ip")
-    if systemd_units.show(AGENT, "LoadState") != "loaded":
+    if systemd_units.show(AGENT, "ActiveState") == "inactive" and not SETTINGS_FILE.exists():
         raise EnvironmentProblem("this machine has no agent; run `weft join` first")
     if systemd_units.show("systemd-resolved.service", "ActiveState") != "active":
         raise EnvironmentProblem(

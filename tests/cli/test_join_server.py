@@ -1,0 +1,74 @@
+"""`weft join --init` and `--as-server` start only on an unused machine, and leave nothing if they fail."""
+
+import os
+import tomllib
+
+import pytest
+
+from registry.identity.join_text import JoinText, ServerJoinText
+from weft.cli import join, join_server, run, systemd_units
+from weft.kernel.errors import EnvironmentProblem
+
+AGENTS = JoinText("0" * 16, "s" * 43, (b"p" * 32,))
+SERVERS = ServerJoinText(AGENTS, ("127.0.0.1:8501",))
+
+
+@pytest.fixture(autouse=True)
+def machine(tmp_path, monkeypatch):
+    monkeypatch.setattr(join_server, "SETTINGS_FILE", tmp_path / "etc/server.toml")
+    monkeypatch.setattr(join_server, "JOIN_FILE", tmp_path / "etc/server/servers.join")
+    monkeypatch.setattr(join_server, "STATE", (tmp_path / "link", tmp_path / "state"))
+    monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/agent.toml")
+    monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "etc/join-token")
+    for name in ("require", "require_runnable", "install", "start", "stop", "reload"):
+        monkeypatch.setattr(systemd_units, name, lambda *_: None)
+    monkeypatch.setattr(systemd_units, "show", lambda *_: "active")
+
+
+def join_by_pipe(token, *flags):
+    read, write = os.pipe()
+    with os.fdopen(read):
+        with os.fdopen(write, "w") as pipe:
+            print(token, file=pipe)
+        return run(["join", "127.0.0.1", f"--token-file=/proc/self/fd/{read}", *flags])
+
+
+def test_a_server_listens_on_the_way_to_the_first_and_needs_no_agent(capsys):
+    assert join_by_pipe(SERVERS, "--as-server", "--node-name=s2") == 0
+    assert tomllib.loads(join_server.SETTINGS_FILE.read_text()) == {"bind": "127.0.0.1", "node_name": "s2"}
+    assert join_server.JOIN_FILE.stat().st_mode & 0o777 == 0o600
+    assert join_by_pipe(AGENTS) == 2
+    assert "server is also its agent" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "left", ["state/log", "etc/server.toml", "etc/agent.toml", "etc/server/servers.join"]
+)
+def test_a_used_machine_founds_no_cluster(tmp_path, left):
+    systemd_units.write(tmp_path / left, "old")
+    assert run(["join", "--init", "127.0.0.1"]) == 2
+    assert [it.read_text() for it in tmp_path.rglob("*") if it.is_file()] == ["old"]
+
+
+@pytest.mark.parametrize(
+    ("token", "flags", "advice"),
+    [
+        (AGENTS, ["--as-server"], "admits no server"),
+        ("", ["--as-server"], "admits no server"),
+        (SERVERS, [], "add --as-server"),
+        ("{\n}", [], "add --as-server"),
+    ],
+)
+def test_a_token_of_the_other_kind_is_named(capsys, token, flags, advice):
+    assert join_by_pipe(token, *flags) == 2
+    assert advice in capsys.readouterr().err
+
+
+def test_a_server_that_does_not_start_leaves_no_key(tmp_path, monkeypatch):
+    def start(_):
+        systemd_units.write(tmp_path / "state/keys/operator.key", "secret")
+        raise EnvironmentProblem("a port is taken")
+
+    monkeypatch.setattr(systemd_units, "start", start)
+    assert join_by_pipe(SERVERS, "--as-server") == 1
+    assert list(tmp_path.iterdir()) == []
