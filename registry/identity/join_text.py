@@ -42,7 +42,8 @@ class JoinText:
             raise ConfigError("this join token admits a server; make an agent's without --server")
         if not found:
             raise ConfigError(
-                "this is no join token: take agents.join, or all that `weft join-token create` prints"
+                "this is no join token: take agents.join, "
+                "or copy the whole line that `weft join-token create` prints"
             )
         pins = tuple(urlsafe_b64decode(pin + "=") for pin in found["pins"].split(".")[1:])
         return cls(found["id"], found["secret"], pins)
