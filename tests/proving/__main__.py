@@ -10,6 +10,7 @@ import sys
 import tempfile
 from collections import Counter
 from pathlib import Path
+from statistics import median_low
 
 from tests.proving import chain, comparison, image, judges
 from tests.proving.mesh import Mesh
@@ -23,10 +24,13 @@ def main() -> int:
     parser = argparse.ArgumentParser("python -m tests.proving", description=__doc__)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))
     parser.add_argument("--minutes", type=float, default=10)
-    parser.add_argument("--scenes", default="", help=f"some of {','.join(scenes)}; default: those of CI")
+    parser.add_argument(
+        "--scenes", default="", help=f"`all`, or some of {','.join(scenes)}; default: those of CI"
+    )
     parser.add_argument("--steps", default="", help="a fixed chain, joined by commas; or `all`")
     options = parser.parse_args()
     names = options.scenes.split(",") if options.scenes else [it for it in scenes if not scenes[it].by_name]
+    names = list(scenes) if names == ["all"] else names
     wanted = with_needs([it for it in names if it in scenes])
     chosen = [it for it in scenes.values() if it.always or it.name in wanted]
     steps = {step.name: step for scene in chosen for step in scene.steps}
@@ -81,6 +85,12 @@ def report(record: Record) -> None:
             f"{client.name:22}", *(f"{counts[it]:11}" for it in kinds), f"{pause_s:12} s" if pause_s else ""
         )
     print(*comparison.table(record), sep="\n")
+    print("\nmedians of the first and the last third of each process's samples in the second half:")
+    for (user, resource), samples in sorted(record.late_usage.items()):
+        if len(samples) >= judges.SAMPLES_MIN and resource in ("KiB of memory", "open files"):
+            third = len(samples) // 3
+            early, late = median_low(samples[:third]), median_low(samples[-third:])
+            print(f"{early:8} {late - early:+7} {resource:14} {user} {len(samples)} samples")
 
 
 if __name__ == "__main__":

@@ -34,6 +34,7 @@ class Run:
         services = tuple(it.name for it in scenes if it.port)
         self.record = Record(began=time.monotonic(), services=services, restores=mesh.restores)
         self._rest_s = rest_s
+        self._halfway = 0.0
         self._mesh = mesh
         self._scenes = scenes
         self._seed = seed
@@ -45,6 +46,7 @@ class Run:
         if self._take(Step("start", self._start)).error:
             return
         end = time.monotonic() + for_s
+        self._halfway = end - for_s / 2
         for step in steps:
             if self._rest() or (time.monotonic() > end and not is_fixed):
                 break
@@ -164,6 +166,8 @@ class Run:
         for host in self._mesh.hosts:
             for key, amount in gauges.usage(host) if host.has_power else ():
                 self.record.usage.setdefault(key, []).append(amount)
+                if self.record.now > self._halfway:
+                    self.record.late_usage.setdefault(key, []).append(amount)
         return judges.findings(self.record)
 
     def _observe(self) -> None:

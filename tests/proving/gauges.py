@@ -16,7 +16,6 @@ from tests.proving.mesh import Mesh
 from tests.proving.record import Edge, Event, Figures, Graph
 from tests.proving.scene import CALLER, DATACENTER, HOLD, Client, Scene
 from tests.support.hosts import Host
-from tests.support.logs import json_lines
 
 QUIET_S = 3.0  # a sidecar and then its server each keep a call for up to a second
 
@@ -26,9 +25,17 @@ def log_path(client: Client) -> str:
 
 
 def log(mesh: Mesh, client: Client) -> list[Event]:
-    """Empty while the client's machine has no power."""
+    """Empty while the client's machine has no power. Only new lines are parsed, as a run may last hours."""
     host = mesh.machine(client.machine)
-    return [Event(**line) for line in json_lines(host.path(log_path(client)))] if host.has_power else []
+    if not host.has_power:
+        return []
+    offset, events = mesh.read_logs.get(client, (0, []))
+    with contextlib.suppress(FileNotFoundError), host.path(log_path(client)).open("rb") as file:
+        file.seek(offset)
+        lines = [it for it in file.read().splitlines(keepends=True) if it.endswith(b"\n")]
+        events = events + [Event(**json.loads(it)) for it in lines]
+        mesh.read_logs[client] = offset + sum(map(len, lines)), events
+    return events
 
 
 def written_keys(mesh: Mesh) -> frozenset[str]:

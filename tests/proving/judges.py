@@ -12,6 +12,7 @@ HEALS_WITHIN_S = 90.0
 # Above what a sound process takes on: a stream's window, a pool of threads, the clients of a lost server.
 GROWTH_MAX = {"KiB of memory": 32 * 1024, "open files": 64, "threads": 16, "KiB of disk": 128 * 1024}
 SAMPLES_MIN = 6
+_HARMLESS = ("call", "refusal", "holds", "waits")
 _TRIED = ("call", "failure", "holds", "waits")
 
 
@@ -125,6 +126,9 @@ def _mishaps(record: Record, client: Client, log: list[Event]) -> Iterator[tuple
     has_ended = log[-1].kind == "end"
     is_first_connection = True
     for before, event in pairwise(log if has_ended else [*log, Event(record.now, "now")]):
+        is_harmless = event.kind in _HARMLESS or (event.kind == "connection" and not client.keeps)
+        if is_harmless and event.at - before.at <= PATIENCE_S:
+            continue
         was_paused = before.kind == "pause"
         since = before.at - float(before.text) if was_paused else before.at  # it learns late of a cut
         allowed_s = _allowed_s(record, client, since, event.at, kept=client.keeps or was_paused)

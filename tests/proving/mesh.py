@@ -55,6 +55,7 @@ class Mesh:
         self.after_restore: list[Callable[[], None]] = []  # what scenes add to that procedure
         self.contests: list[Any] = []  # of scenes/holders.py
         self.has_restarted_services = False  # their sidecars then count from 0
+        self.read_logs: dict[Any, tuple[int, list[Any]]] = {}  # of gauges.py: bytes and events by client
         self._lan = lan
         self._under_weft_run: list[str] = []
 

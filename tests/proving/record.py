@@ -67,6 +67,7 @@ class Record:
     services: tuple[str, ...] = ()  # the scenes that clients call through a sidecar of their host
     figures: dict[str, Figures] = field(default_factory=dict)
     usage: dict[tuple[str, str], list[int]] = field(default_factory=dict)  # by user and resource
+    late_usage: dict[tuple[str, str], list[int]] = field(default_factory=dict)  # in the second half
     restores: list[tuple[float, float]] = field(default_factory=list)  # backup's start, restore's end
     journals: dict[str, str] = field(default_factory=dict)
 
