@@ -38,11 +38,11 @@ def image_context(sdist: Path) -> Path:
     with (
         tempfile.TemporaryDirectory() as wheels,
         tarfile.open(sdist) as sources,
-        tarfile.open(context, "w") as archive,
+        tarfile.open(context, "w", format=tarfile.GNU_FORMAT) as archive,  # Docker takes a PAX head for text
     ):
         pip("download", f"--python-version={IMAGE_PYTHON}", "--dest", wheels, "-r", LOCK, "-r", BUILD_LOCK)
         archive.add(wheels, "wheels")
         for member in sources:
-            member.name, member.pax_headers = member.name.partition("/")[2], {}
+            member.name = member.name.partition("/")[2]
             archive.addfile(member, sources.extractfile(member))
     return context
