@@ -136,6 +136,7 @@ def play(both: Pair, dice: random.Random, number: int) -> float:
     return agreed_s
 
 
+@pytest.mark.proving
 def test_ten_random_rounds_fail_no_local_call_and_both_sides_agree_after_each(both: Pair) -> None:
     dice, agreed_s = random.Random(SEED), []
     each(Site.when_healthy, both)
