@@ -53,6 +53,7 @@ REFUSED = {
     "weft audit verify --head 1042:5f2c...": "NUMBER:HASH",
     "weft audit verify --head 1042": "1042",
     "weft intention create web orders --token-file": "exists",
+    "weft intention create --deny web orders": "exists",  # test_getting_started.py types it first
 }
 """What they name is not there; and the doctor sees a service without its sidecar."""
 _KEY = (

@@ -286,7 +286,7 @@ OWN = Reason(
             "Weft's own ports and versions",
             (
                 r"^GET agent/members -> \[\]\.(Port|Tags\.\w+|Protocol\w+|Delegate\w+):",
-                r"consul-network-segment: absent",
+                r"consul-network-segment: absent|Meta: only Weft has \['weft-version'\]$",
                 r"^GET catalog/service/consul -> \[\]\.Service(Meta|Port)",
                 r"^GET operator/raft/configuration -> \.Servers\[\]\.Address",
             ),

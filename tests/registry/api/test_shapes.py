@@ -8,7 +8,9 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from registry.catalog.tables.virtual_addresses import ADDRESSES
+from tests.support import registry
 from tests.support.registry import Client
+from weft import __version__
 
 WEB = {
     "Name": "web",
@@ -20,6 +22,10 @@ WEB = {
     "Weights": {"Passing": 10, "Warning": 1},
     "Check": {"HTTP": "http://127.0.0.1:1/health", "Interval": "1m", "Timeout": "1500ms"},
 }
+
+
+def node_meta():
+    return {"weft-version": __version__} if registry.THROUGH_AGENT else {}
 
 
 def without_indexes(value: Any) -> Any:
@@ -36,7 +42,7 @@ async def test_health_service(client: Client) -> None:
         "Node": "n1",
         "Address": "127.0.0.1",
         "Datacenter": "dc1",
-        "Meta": {},
+        "Meta": node_meta(),
     }
     assert entry["Service"] == {
         "ID": "web-1",
@@ -88,7 +94,7 @@ async def test_catalog_service(client: Client) -> None:
         "ServiceKind": "",
         "ServiceEnableTagOverride": False,
         "ServiceConnect": {},
-        "NodeMeta": {},
+        "NodeMeta": node_meta(),
     }
     assert {key: row[key] for key in expected} == expected
 
