@@ -283,7 +283,7 @@ OWN = Reason(
         Known(
             "members, and the service `consul`",
             "gossip's ports, versions and segments",
-            "Weft's own ports and versions",
+            "Weft's own ports and versions; an agent's node has the metadata `weft-version`",
             (
                 r"^GET agent/members -> \[\]\.(Port|Tags\.\w+|Protocol\w+|Delegate\w+):",
                 r"consul-network-segment: absent|Meta: only Weft has \['weft-version'\]$",
