@@ -44,9 +44,10 @@ def test_a_server_listens_on_the_way_to_the_first_and_needs_no_agent(capsys):
 @pytest.mark.parametrize(
     "left", ["state/log", "etc/server.toml", "etc/agent.toml", "etc/server/servers.join"]
 )
-def test_a_used_machine_founds_no_cluster(tmp_path, left):
+def test_a_used_machine_gets_no_server(tmp_path, left):
     systemd_units.write(tmp_path / left, "old")
     assert run(["join", "--init", "127.0.0.1"]) == 2
+    assert join_by_pipe(SERVERS, "--as-server") == 2
     assert [it.read_text() for it in tmp_path.rglob("*") if it.is_file()] == ["old"]
 
 

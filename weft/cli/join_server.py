@@ -7,12 +7,14 @@ from ..kernel.errors import ConfigError, EnvironmentProblem
 from ..kernel.files import read_secret
 from ..kernel.own_address import is_own, towards
 from . import systemd_units
+from .doctor_remedies import DATA_DIR, SERVER_STATE, SERVERS_JOIN
+from .options import is_loopback
 from .output import say
 
 SERVER = "weft-server.service"
 SETTINGS_FILE = systemd_units.SETTINGS / "server.toml"
-JOIN_FILE = systemd_units.SETTINGS / "server" / "servers.join"
-STATE = (Path("/var/lib/weft-server"), Path("/var/lib/private/weft-server"))  # systemd links one to the other
+JOIN_FILE = Path(SERVERS_JOIN)
+STATE = (Path(DATA_DIR), Path(SERVER_STATE))
 
 
 def found_cluster(address: str, named: dict[str, str]) -> None:
@@ -20,8 +22,8 @@ def found_cluster(address: str, named: dict[str, str]) -> None:
     if not is_own(address):
         raise ConfigError(f"{address} is not this machine's address: with --init, name the machine itself")
     _start({"bind": address, "init": True, **named})
-    say(f"This machine is the first server. The cluster's tokens and join files are in {STATE[0]}/keys.")
-    if address.startswith("127.") or address in ("localhost", "::1"):
+    say(f"This machine is the first server. The cluster's tokens and join files are in {DATA_DIR}/keys.")
+    if is_loopback(address):
         say(f"warning: no other machine can reach a server at {address}", err=True)
 
 
@@ -60,6 +62,8 @@ def _require_unused() -> None:
         )
     if old := next((it.resolve() for it in STATE if it.exists()), None):
         raise ConfigError(f"{old} holds the data of an earlier server; first run: mv {old} {old}.aside")
+    if JOIN_FILE.exists():
+        raise ConfigError(f"{JOIN_FILE} may hold the keys of a cluster; first move it aside")
     if SETTINGS_FILE.with_name("agent.toml").exists():
         raise ConfigError("this machine has an agent, whose ports a server needs; first run: weft leave")
 
@@ -67,8 +71,6 @@ def _require_unused() -> None:
 def _start(settings: dict[str, object], secret: str = "") -> None:
     systemd_units.require()
     _require_unused()
-    if not secret and JOIN_FILE.exists():
-        raise ConfigError(f"{JOIN_FILE} leads to an existing cluster; for a new one, move it aside")
     systemd_units.install(SERVER)
     systemd_units.write(SETTINGS_FILE, as_toml(settings), 0o644)
     if secret:
