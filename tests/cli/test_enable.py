@@ -23,6 +23,8 @@ def machine(tmp_path, monkeypatch):
     """A folder in place of /etc, and no systemd."""
     monkeypatch.setattr(systemd_units, "SETTINGS", tmp_path / "etc/weft")
     monkeypatch.setattr(systemd_units, "UNITS", tmp_path / "etc/units")
+    monkeypatch.setattr(systemd_units, "PACKAGED", tmp_path / "usr/units")
+    monkeypatch.setattr(join.join_server, "SETTINGS_FILE", tmp_path / "etc/weft/server.toml")
     monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "etc/weft/join-token")
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/weft/agent.toml")
     for name in ("require", "start", "reload"):

@@ -156,6 +156,15 @@ def start_server(machine: Booted) -> None:
     eventually(lambda: is_whole(machine), "the mesh is whole again", 90)
 
 
+def test_a_mistake_in_a_second_enable_leaves_the_sidecar_running(serving: Booted) -> None:
+    before = serving.shows("weft-service@web", "MainPID")
+    for mistake in ("--token unknown", "--token anonymous", "--upstream other=8500"):
+        assert weft(serving, f"enable web --upstream shop=9004 {mistake} 2>&1 || true").endswith(
+            "nothing has changed"
+        )
+    assert serving.shows("weft-service@web", "MainPID") == before
+
+
 def test_services_and_gateways_restart_while_the_servers_are_down(serving: Booted) -> None:
     serving.run("systemctl", "stop", "weft-server")
     serving.run("systemctl", "restart", *PROXIES)

@@ -53,7 +53,6 @@ REFUSED = {
     "weft audit verify --head 1042:5f2c...": "NUMBER:HASH",
     "weft audit verify --head 1042": "1042",
     "weft intention create web orders --token-file": "exists",
-    "weft intention create --deny web orders": "exists",  # test_getting_started.py types it first
 }
 """What they name is not there; and the doctor sees a service without its sidecar."""
 _KEY = (
@@ -125,6 +124,8 @@ def test_it_does_what_it_says(place: Path) -> None:
         here = re.sub(r"/var/lib/weft(-server)?", f"{place}/data", line)
         here = re.sub(r"(?<= )(/etc/weft|/etc/systemd|/var/backups|/mnt/keys)", str(place), here)
         assert not re.search(r" /(var|etc|mnt|opt|run)/", here), f"{line} would touch this machine"
+        if line == "weft intention create --deny web orders":  # a page has allowed this pair
+            assert typed("weft intention delete web orders")[0] == 0
         code, said = typed(here)
         refused = next((text for begin, text in REFUSED.items() if line.startswith(begin)), "")
         if bool(code) != bool(refused) or refused not in said:

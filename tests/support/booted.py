@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from release import deb
 from tests.support import peers
 
 PYTHON = (3, 11)  # of bookworm; it gets the wheels that fit this one
@@ -31,6 +32,8 @@ def require() -> None:
         pytest.skip("booting a container needs root")
     if sys.version_info[:2] != PYTHON:
         pytest.skip(f"gets wheels for Debian 12's Python {PYTHON}; this is {sys.version_info[:2]}")
+    if deb.lack():
+        pytest.skip(deb.lack())
 
 
 class Booted:

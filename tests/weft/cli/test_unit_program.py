@@ -48,7 +48,7 @@ def test_a_python_in_a_home_is_refused_before_anything_changes(venv, tmp_path, m
     (venv / "bin/python").unlink()
     (venv / "bin/python").symlink_to(tmp_path / "home/.pyenv/python")
     monkeypatch.setattr(systemd_units, "require", lambda: None)
-    for name in ("SETTINGS", "UNITS"):
+    for name in ("SETTINGS", "UNITS", "PACKAGED"):
         monkeypatch.setattr(systemd_units, name, tmp_path / "etc")
     assert run(["enable", "web"]) == 1
     (line,) = capsys.readouterr().err.splitlines()
