@@ -72,7 +72,9 @@ class Run:
     def _start(self, mesh: Mesh) -> None:
         mesh.form()
         needed = {name for it in self._scenes for name in it.needs}
-        each(self._start_scene, [it for it in self._scenes if it.name in needed])
+        for scene in self._scenes:  # in turn, because one of them may restart an agent
+            if scene.name in needed:
+                self._start_scene(scene)
         each(self._start_scene, [it for it in self._scenes if it.name not in needed])
         upstreams = " ".join(f"--upstream {it.name}={it.port}" for it in self._called)
         mesh.front.run(f"weft enable {CALLER} {upstreams} --token-file services.token")
