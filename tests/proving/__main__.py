@@ -28,6 +28,7 @@ def main() -> int:
         "--scenes", default="", help=f"`all`, or some of {','.join(scenes)}; default: those of CI"
     )
     parser.add_argument("--steps", default="", help="a fixed chain, joined by commas; or `all`")
+    parser.add_argument("--keep-going", default="", help="`1`: a finding does not end the run")
     options = parser.parse_args()
     names = options.scenes.split(",") if options.scenes else [it for it in scenes if not scenes[it].by_name]
     names = list(scenes) if names == ["all"] else names
@@ -67,7 +68,12 @@ def prove(
         run = chain.Run(mesh, scenes, options.seed)
         try:
             print(f"scenes: {', '.join(it.name for it in scenes)}; logs go to {logs}")
-            run.go(fixed or chain.draw(options.seed, drawn), options.minutes * 60, is_fixed=bool(fixed))
+            run.go(
+                fixed or chain.draw(options.seed, drawn),
+                options.minutes * 60,
+                is_fixed=bool(fixed),
+                keeps_going=bool(options.keep_going),
+            )
         finally:
             run.keep_logs(logs)
     return run.record

@@ -41,14 +41,18 @@ class Run:
         self._called = [it for it in scenes if it.port and not it.always]
         self._clients = [client for scene in scenes for client in scene.clients]
 
-    def go(self, steps: Iterable[Step], for_s: float, *, is_fixed: bool) -> None:
-        """Ends at the first finding. A fixed chain takes all its steps, and lasts at least `for_s`."""
+    def go(self, steps: Iterable[Step], for_s: float, *, is_fixed: bool, keeps_going: bool = False) -> None:
+        """A fixed chain takes all its steps, and lasts at least `for_s`."""
         if self._take(Step("start", self._start)).error:
             return
         end = time.monotonic() + for_s
         self._halfway = end - for_s / 2
+        findings: list[str] = []
         for step in steps:
-            if self._rest() or (time.monotonic() > end and not is_fixed):
+            known, findings = findings, self._rest()
+            for finding in (it for it in findings if keeps_going and it not in known):
+                self._mesh.tell(f"FINDING: {finding}")
+            if (findings and not keeps_going) or (time.monotonic() > end and not is_fixed):
                 break
             if step.compared and time.monotonic() < self.record.began + COMPARED_FOR_S:
                 self._compare(step)

@@ -5,7 +5,7 @@ import random
 from tests.proving.client import CURL
 from tests.proving.scene import CODE, Scene
 
-scene = Scene("gunicorn", 8000, packages=("gunicorn", "curl"))
+scene = Scene("gunicorn", 8001, packages=("gunicorn", "curl"))
 ACCESS_LOG = "/var/log/gunicorn-access.log"
 
 

@@ -60,7 +60,7 @@ HAS_BRIDGE = "install -D /dev/stdin /lib/modules/$(uname -r)/modules.builtin <<<
 def guide(name):
     from tests.support import guides
 
-    return guides.file("nomad", name)
+    return guides.file("nomad", name).replace("stock", "store")  # another scene has the service `stock`
 
 
 def configure(host, role, token):
@@ -102,8 +102,8 @@ def start(mesh):
         submit(mesh.back, job)
     for port in (TILL_PORT, GUEST_PORT):
         mesh.until(lambda port=port: "access denied" in answer_at(mesh, port), "Envoy denies the call")
-    mesh.weft("intention create till stock")
-    mesh.until(lambda: answer_at(mesh, TILL_PORT) == "in stock", "the intention allows the call")
+    mesh.weft("intention create till store")
+    mesh.until(lambda: answer_at(mesh, TILL_PORT) == "in store", "the intention allows the call")
     mesh.until(lambda: tags_of_site(mesh) == ["live", "live"], "both instances of site pass")
     mesh.front.write("worker", worker.address)
 
@@ -151,15 +151,21 @@ def leave_nomad_alone(mesh):
 def nomad_plain(log):
     token = f"X-Consul-Token: {Path('services.token').read_text().strip()}"
     while log.goes_on(1):
-        found = log.run(*CURL, "--header", token, "127.0.0.1:8500/v1/health/service/site?passing&tag=live")
-        site = random.choice(json.loads(found))["Service"]
+        try:
+            live = log.run(*CURL, "--header", token, "127.0.0.1:8500/v1/health/service/site?passing&tag=live")
+        except ConnectionError as error:
+            if "Failed to connect" not in str(error):
+                raise
+            log.write("miss", str(error))  # an agent that restarts has no API meanwhile
+            continue
+        site = random.choice(json.loads(live))["Service"]
         log.answered(log.run(*CURL, f"{site['Address']}:{site['Port']}").split()[:1], [b"hello"])
 
 
 @scene.client(steady=True)
 def nomad_connect(log):
     while log.goes_on(1):
-        log.answered(log.run(*CURL, f"{Path('worker').read_text()}:{TILL_PORT}"), b"in stock")
+        log.answered(log.run(*CURL, f"{Path('worker').read_text()}:{TILL_PORT}"), b"in store")
 
 
 @scene.client(barred=True)
@@ -167,4 +173,4 @@ def nomad_denied(log):
     while log.goes_on(1):
         command = ["curl", "--silent", "--max-time", "20", f"{Path('worker').read_text()}:{GUEST_PORT}"]
         said = subprocess.run(command, capture_output=True, text=True).stdout
-        log.write("call" if "in stock" in said else "refusal" if "access denied" in said else "miss", said)
+        log.write("call" if "in store" in said else "refusal" if "access denied" in said else "miss", said)
