@@ -18,9 +18,9 @@ from pathlib import Path
 from weft.kernel import logs
 from weft.kernel.errors import WeftError
 from weft.kernel.transparent import LISTENER_PORT
-from weft.redirect.holder import Holder
-from weft.redirect.machine import program
-from weft.redirect.rules import Redirect
+from weft_cli.redirect.holder import Holder
+from weft_cli.redirect.machine import program
+from weft_cli.redirect.rules import Redirect
 
 from . import mesh
 from .errors import NotReady

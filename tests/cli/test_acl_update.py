@@ -7,7 +7,7 @@ import uuid
 import pytest
 
 from tests.cli.test_login import MANAGEMENT, METHOD, guarded
-from weft.cli import run
+from weft_cli.program import run
 
 __all__ = ["guarded"]
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.dev import Dev, running_dev
 from tests.support.waiting import until
-from weft.cli import run
-from weft.cli.failing_checks import ailments
+from weft_cli.program import run
+from weft_cli.views.failing_checks import ailments
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 

@@ -10,8 +10,8 @@ import pytest
 from tests.support.dev import running_dev
 from tests.support.sources import PROJECT
 from tests.support.spellings import every_spelling, saved
-from weft.cli import run
 from weft.kernel.logs import _renderer
+from weft_cli.program import run
 
 ODD = "one\nFORGED \x1b[2J\x9b\u202e\rend"
 RAW = re.compile("[\x1b\x9b\u202e\r]|^FORGED", re.M)

@@ -10,7 +10,7 @@ import pytest
 
 from ca.operator_key import write_file
 from tests.support.dev import WEFT, running_dev
-from weft.cli import run
+from weft_cli.program import run
 
 
 def test_roots_settings_and_a_rotation(capsys: pytest.CaptureFixture[str]) -> None:

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.dev import Dev, running_dev
-from weft.cli import run
 from weft.kernel.credential import load
+from weft_cli.program import run
 
 Weft = Callable[..., str]
 

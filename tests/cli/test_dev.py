@@ -15,9 +15,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.dev import WEFT, Dev, running_dev
 from tests.support.processes import free_port
-from weft.cli import run
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
+from weft_cli.program import run
 
 WEB = {"Name": "web", "Port": 8080, "Check": {"TTL": "1h"}, "Connect": {"SidecarService": {}}}
 TIMEOUT_S = 30

@@ -8,8 +8,8 @@ from registry.catalog.tables.peer_health import health_of
 from tests.support.peering import export, imported, invite, join
 from tests.support.processes import free_port
 from tests.support.registry import running_registry, until
-from weft.cli import run
-from weft.cli.doctor_peers import handshake_failure
+from weft_cli.doctor.peers import handshake_failure
+from weft_cli.program import run
 
 UPSTREAM = {"DestinationName": "orders", "DestinationPeer": "west", "LocalBindPort": 9192}
 

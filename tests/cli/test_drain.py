@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.dev import Dev, running_dev
-from weft.cli import run
-from weft.cli.drain import EPILOG
+from weft_cli.commands.drain import EPILOG
+from weft_cli.program import run
 
 BY_COMMAND, BY_FILE = "typed-1", "written-1"
 

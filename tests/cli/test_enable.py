@@ -12,8 +12,10 @@ import pytest
 from registry.identity.join_text import JoinText
 from tests.cli.test_login import MANAGEMENT, guarded
 from tests.support.processes import free_port
-from weft.cli import enable, join, run, systemd_units, unit_program
 from weft.kernel.errors import EnvironmentProblem
+from weft_cli.commands import enable, join
+from weft_cli.program import run
+from weft_cli.units import program, systemd
 
 __all__ = ["guarded"]
 
@@ -21,16 +23,16 @@ __all__ = ["guarded"]
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
     """A folder in place of /etc, and no systemd."""
-    monkeypatch.setattr(systemd_units, "SETTINGS", tmp_path / "etc/weft")
-    monkeypatch.setattr(systemd_units, "UNITS", tmp_path / "etc/units")
-    monkeypatch.setattr(systemd_units, "PACKAGED", tmp_path / "usr/units")
+    monkeypatch.setattr(systemd, "SETTINGS", tmp_path / "etc/weft")
+    monkeypatch.setattr(systemd, "UNITS", tmp_path / "etc/units")
+    monkeypatch.setattr(systemd, "PACKAGED", tmp_path / "usr/units")
     monkeypatch.setattr(join.join_server, "SETTINGS_FILE", tmp_path / "etc/weft/server.toml")
     monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "etc/weft/join-token")
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/weft/agent.toml")
     for name in ("require", "start", "reload"):
-        monkeypatch.setattr(systemd_units, name, lambda *_: None)
+        monkeypatch.setattr(systemd, name, lambda *_: None)
     monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True, is_running=False))
-    monkeypatch.setattr(unit_program, "obstacle", lambda _: "")
+    monkeypatch.setattr(program, "obstacle", lambda _: "")
     monkeypatch.setattr("weft.kernel.files.read_secret", lambda *_, **__: "token")
     monkeypatch.setattr(JoinText, "parse", lambda _: None)
     return tmp_path / "etc"
@@ -83,7 +85,7 @@ def test_the_unit_reads_the_tags_metadata_and_checks_that_were_given(machine, mo
     for line in (machine / "weft/services/web.env").read_text().splitlines():
         monkeypatch.setenv(*" ".join(shlex.split(line)).split("=", 1))
     given = {}
-    monkeypatch.setattr("weft.cli.sidecar.run_instance", lambda *it: given.update(it[-1]))
+    monkeypatch.setattr("weft_cli.commands.sidecar.run_instance", lambda *it: given.update(it[-1]))
     assert run(["sidecar", "--service", "web"]) == 0
     wanted = {"port": 9001, "tag": ("a", "b"), "meta": {"team": "it's us", "v": "1"}}
     wanted |= {"check_http": "/up?a", "check_grpc": "*"}
@@ -127,8 +129,8 @@ def test_settings_that_do_not_start_are_taken_back(machine, monkeypatch, capsys)
         if (machine / "weft/services/web.token").read_text() == "wrong\n":
             raise EnvironmentProblem(f"{unit} does not start: ACL not found")
 
-    monkeypatch.setattr(systemd_units, "start", start)
-    monkeypatch.setattr(systemd_units, "stop", lambda *_: None)
+    monkeypatch.setattr(systemd, "start", start)
+    monkeypatch.setattr(systemd, "stop", lambda *_: None)
     assert run(["enable", "web", "--token", "wrong"]) == 1
     assert capsys.readouterr().err.endswith("ACL not found; web is not enabled\n")
     assert list((machine / "weft/services").iterdir()) == []
@@ -152,7 +154,7 @@ def test_a_running_sidecar_is_not_restarted_with_a_taken_port_or_a_weak_token(
         command = ["enable", "web", "--http-addr", guarded.http, f"--upstream=a={own.getsockname()[1]}"]
         assert run([*command, "--token", MANAGEMENT]) == 0
         restarts = []
-        monkeypatch.setattr(systemd_units, "start", restarts.append)
+        monkeypatch.setattr(systemd, "start", restarts.append)
         monkeypatch.setattr(enable, "state_of", lambda _: SimpleNamespace(is_enabled=True, is_running=True))
         for mistake in (
             "--token=unknown",

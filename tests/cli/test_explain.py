@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.dev import Dev, running_dev
-from weft.cli import run
+from weft_cli.program import run
 
 Weft = Callable[..., str]
 ENTRIES: tuple[dict[str, Any], ...] = (

@@ -10,7 +10,7 @@ from registry.catalog.tables.peer_health import health_of
 from tests.support import waiting
 from tests.support.peering import export, imported, join, peered
 from tests.support.registry import TIMEOUT_S, Client, running_registry, until
-from weft.cli import run
+from weft_cli.program import run
 
 UPSTREAMS = [
     {"DestinationName": "orders", "LocalBindPort": 9191},

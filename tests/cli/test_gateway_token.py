@@ -5,10 +5,10 @@ import stat
 import pytest
 
 from tests.support.dev import running_dev
-from weft.cli import run
-from weft.cli.api_client import ApiClient, ApiError
-from weft.cli.gateway_instance import Gateway
-from weft.cli.instance import Registration
+from weft_cli.client.api import ApiClient, ApiError
+from weft_cli.program import run
+from weft_cli.supervisor.gateway_instance import Gateway
+from weft_cli.supervisor.instance import Registration
 
 
 @pytest.fixture(scope="module")

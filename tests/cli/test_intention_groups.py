@@ -6,7 +6,7 @@ import json
 import pytest
 
 from tests.support.peering import export, peered
-from weft.cli import run
+from weft_cli.program import run
 
 INTENTIONS = "/v1/connect/intentions"
 EXACT = f"{INTENTIONS}/exact?destination=orders&source="

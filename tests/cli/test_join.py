@@ -6,9 +6,11 @@ from pathlib import Path
 import pytest
 
 from registry.identity.join_text import JoinText
-from weft.cli import join, run, systemd_units
-from weft.cli.api_client import ApiClient
 from weft.kernel.errors import EnvironmentProblem
+from weft_cli.client.api import ApiClient
+from weft_cli.commands import join
+from weft_cli.program import run
+from weft_cli.units import systemd
 
 TEXT = str(JoinText("0" * 16, "s" * 43, (b"p" * 32,)))
 
@@ -22,10 +24,10 @@ def answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[dict[str, s
     monkeypatch.setattr(join.join_server, "SETTINGS_FILE", tmp_path / "server.toml")
     monkeypatch.setattr(join, "LOOK_S", 0)
     for name in ("require", "require_runnable", "install"):
-        monkeypatch.setattr(systemd_units, name, lambda *_: None)
-    monkeypatch.setattr(systemd_units, "start", lambda _, until_working=lambda: None: until_working())
+        monkeypatch.setattr(systemd, name, lambda *_: None)
+    monkeypatch.setattr(systemd, "start", lambda _, until_working=lambda: None: until_working())
     monkeypatch.setattr(ApiClient, "get", lambda *_: {"Reason": "why", "Remedy": "how", **said.pop(0)})
-    systemd_units.write(join.TOKEN_FILE, TEXT)
+    systemd.write(join.TOKEN_FILE, TEXT)
     return said
 
 
@@ -70,7 +72,7 @@ def test_settings_with_which_the_agent_does_not_start_are_taken_back(answers, mo
         if len(started) == 1:
             raise EnvironmentProblem("it does not start")
 
-    monkeypatch.setattr(systemd_units, "start", start)
+    monkeypatch.setattr(systemd, "start", start)
     join.SETTINGS_FILE.write_text('server = ["old"]\n')
     assert run(["join", "old", "--datacenter", "other"]) == 1
     assert started == ['server = ["old"]\ndatacenter = "other"\n', 'server = ["old"]\n']

@@ -6,8 +6,10 @@ import tomllib
 import pytest
 
 from registry.identity.join_text import JoinText, ServerJoinText
-from weft.cli import join, join_server, run, systemd_units
 from weft.kernel.errors import EnvironmentProblem
+from weft_cli.commands import join, join_server
+from weft_cli.program import run
+from weft_cli.units import systemd
 
 AGENTS = JoinText("0" * 16, "s" * 43, (b"p" * 32,))
 SERVERS = ServerJoinText(AGENTS, ("127.0.0.1:8501",))
@@ -21,8 +23,8 @@ def machine(tmp_path, monkeypatch):
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "etc/agent.toml")
     monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "etc/join-token")
     for name in ("require", "require_runnable", "install", "start", "stop", "reload"):
-        monkeypatch.setattr(systemd_units, name, lambda *_: None)
-    monkeypatch.setattr(systemd_units, "show", lambda *_: "active")
+        monkeypatch.setattr(systemd, name, lambda *_: None)
+    monkeypatch.setattr(systemd, "show", lambda *_: "active")
 
 
 def join_by_pipe(token, *flags):
@@ -45,7 +47,7 @@ def test_a_server_listens_on_the_way_to_the_first_and_needs_no_agent(capsys):
     "left", ["state/log", "etc/server.toml", "etc/agent.toml", "etc/server/servers.join"]
 )
 def test_a_used_machine_gets_no_server(tmp_path, left):
-    systemd_units.write(tmp_path / left, "old")
+    systemd.write(tmp_path / left, "old")
     assert run(["join", "--init", "127.0.0.1"]) == 2
     assert join_by_pipe(SERVERS, "--as-server") == 2
     assert [it.read_text() for it in tmp_path.rglob("*") if it.is_file()] == ["old"]
@@ -67,9 +69,9 @@ def test_a_token_of_the_other_kind_is_named(capsys, token, flags, advice):
 
 def test_a_server_that_does_not_start_leaves_no_key(tmp_path, monkeypatch):
     def start(_):
-        systemd_units.write(tmp_path / "state/keys/operator.key", "secret")
+        systemd.write(tmp_path / "state/keys/operator.key", "secret")
         raise EnvironmentProblem("a port is taken")
 
-    monkeypatch.setattr(systemd_units, "start", start)
+    monkeypatch.setattr(systemd, "start", start)
     assert join_by_pipe(SERVERS, "--as-server") == 1
     assert list(tmp_path.iterdir()) == []

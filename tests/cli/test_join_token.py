@@ -6,7 +6,7 @@ import pytest
 
 from registry.identity.join_text import JoinText
 from tests.support.dev import Dev, running_dev
-from weft.cli import run
+from weft_cli.program import run
 
 
 @pytest.fixture(scope="module")

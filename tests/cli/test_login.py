@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.dev import Dev, running_dev
-from weft.cli import root, run
+from weft_cli.program import root, run
 
 KEY = ec.generate_private_key(ec.SECP256R1())
 METHOD = {

@@ -6,15 +6,15 @@ from pathlib import Path
 
 import pytest
 
-from registry.migration.admission import normal
-from registry.migration.consul.translate import Dump, translate
-from registry.migration.plan import Key, Plan, Target
 from tests.support.consul import Side, flags
 from tests.support.processes import Processes, free_port
 from tests.support.spellings import every_spelling, saved
-from weft.cli import run
-from weft.cli.migrate_plan import _save
-from weft.cli.migrate_report import report
+from weft_cli.migrate.apply import _save
+from weft_cli.migrate.report import report
+from weft_cli.program import run
+from weft_cli.translators.admission import normal
+from weft_cli.translators.consul.translate import Dump, translate
+from weft_cli.translators.plan import Key, Plan, Target
 
 SAMPLES = Path(__file__).parents[1] / "samples" / "migration"
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 import pytest
 
-from weft.cli.options import is_v6, pair, read_given, seconds, seconds_between
 from weft.kernel.errors import ConfigError
+from weft_cli.options.common import is_v6, pair, read_given, seconds, seconds_between
 
 
 def refused(call: Callable[[], object], text: str) -> None:

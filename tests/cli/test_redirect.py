@@ -5,7 +5,7 @@ import shlex
 import pytest
 from click.testing import CliRunner
 
-from weft.cli.redirect import command
+from weft_cli.commands.redirect import command
 
 ON = "on --service web --redirect-port 15001"
 

@@ -9,8 +9,8 @@ from cryptography import x509
 
 from registry.identity.server_files import check_material
 from registry.replica.peer_tls import PeerTls
-from weft.cli import run
 from weft.kernel.peers import server_name
+from weft_cli.program import run
 
 
 @pytest.fixture

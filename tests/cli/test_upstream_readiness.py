@@ -5,7 +5,7 @@ from dataclasses import replace
 from sidecar.admin.pages import _snapshot
 from sidecar.config.traffic import PeerDomain
 from tests.support.switch import Mesh
-from weft.cli.upstream_readiness import awaited
+from weft_cli.supervisor.upstream_readiness import awaited
 
 
 def test_a_peer_is_awaited_only_once_it_has_joined() -> None:

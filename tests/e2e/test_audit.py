@@ -7,7 +7,7 @@ from pathlib import Path
 
 from tests.support.dev import Dev, running_dev
 from tests.support.servers import eventually
-from weft.cli import run
+from weft_cli.program import run
 
 WRITERS = 4
 

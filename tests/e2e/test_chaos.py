@@ -10,7 +10,7 @@ from tests.support.grpc_matrix import Client, connect
 from tests.support.mesh import Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.waiting import until
-from weft.cli import run
+from weft_cli.program import run
 
 
 async def weft(mesh: Mesh, *arguments: str, code: int = 0) -> str:

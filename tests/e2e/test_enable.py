@@ -9,7 +9,7 @@ import pytest
 from tests.support.booted import Booted
 from tests.support.servers import eventually
 from tests.support.sources import PROJECT
-from weft.cli.leave import SERVER_STAYS
+from weft_cli.commands.leave import SERVER_STAYS
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
 SERVER_TOML = 'init = true\nnode_name = "s1"\nhttp_port = 9500\ndns_port = 0\n'

@@ -19,7 +19,7 @@ from tests.support.examples import examples
 from tests.support.processes import Processes, free_port, sidecar_port_flag
 from tests.support.servers import eventually
 from tests.support.sources import PROJECT
-from weft.cli import run
+from weft_cli.program import run
 
 ELSEWHERE = {
     "agent": "tests/e2e/test_short_way.py",

@@ -9,8 +9,8 @@ from tests.support.mesh import Mesh, wait_for
 from tests.support.peers import require
 from tests.support.processes import free_port, wait_for_port
 from tests.support.sources import PROJECT
-from weft.cli import run
 from weft.kernel.files import write_private
+from weft_cli.program import run
 
 HOST = "shop.example.com"
 

@@ -12,7 +12,7 @@ import pytest
 from tests.support.dev import running_dev
 from tests.support.processes import Processes, free_port
 from tests.support.servers import eventually
-from weft.cli import run
+from weft_cli.program import run
 
 
 class Handler(BaseHTTPRequestHandler):

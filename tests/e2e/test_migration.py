@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.consul import ENVOY, REAL, Side, flags
 from tests.support.processes import Processes, free_port
-from weft.cli import run
+from weft_cli.program import run
 
 pytestmark = pytest.mark.long
 SERVICES, KEYS = 200, 5_000

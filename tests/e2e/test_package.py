@@ -14,7 +14,7 @@ from tests.support import booted
 from tests.support.debian import package
 from tests.support.hosts import lan
 from tests.support.sources import PROJECT
-from weft.cli.leave import SERVER_STAYS
+from weft_cli.commands.leave import SERVER_STAYS
 
 pytestmark = [pytest.mark.long, pytest.mark.heavy, pytest.mark.peer("go")]
 INSTALL_S = 300

@@ -16,7 +16,7 @@ from examples.pb.shop.v1 import shop_pb2, shop_pb2_grpc
 from tests.support.dev import running_dev
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.servers import eventually
-from weft.cli.child_process import Child
+from weft_cli.supervisor.child_process import Child
 
 pytestmark = pytest.mark.long
 WEFT = (sys.executable, "-m", "weft")

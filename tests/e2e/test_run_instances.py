@@ -12,11 +12,11 @@ from tests.support.dev import running_dev
 from tests.support.processes import free_port, sidecar_port_flag
 from tests.support.servers import eventually
 from tests.support.supervised import behind, server, started
-from weft import cli
-from weft.cli import instance_claim
-from weft.cli.api_client import ApiClient
-from weft.cli.instance import Instance, Registration
 from weft.kernel.errors import EnvironmentProblem
+from weft_cli import program
+from weft_cli.client.api import ApiClient
+from weft_cli.supervisor import claim as instance_claim
+from weft_cli.supervisor.instance import Instance, Registration
 
 pytestmark = pytest.mark.long
 WEFT = (sys.executable, "-m", "weft")
@@ -155,7 +155,7 @@ def test_a_stranger_on_the_port_does_not_make_the_instance_healthy(dev, tmp_path
     late = behind(f'until [ -e {tmp_path}/go ]; do sleep 0.1; done; exec "$@"', server("127.0.0.1", port))
 
     def is_explained():
-        assert cli.run(["catalog", "instances", "late", "--http-addr", dev.http]) == 0
+        assert program.run(["catalog", "instances", "late", "--http-addr", dev.http]) == 0
         return f"is critical: port {port} was taken" in capsys.readouterr().out
 
     with (
@@ -172,7 +172,7 @@ def test_a_stranger_on_the_port_does_not_make_the_instance_healthy(dev, tmp_path
 
 def test_an_application_that_never_listens_is_named_in_the_log(dev):
     port = free_port()
-    impatient = "from weft.cli import instance_supervisor as it, main; it.SILENT_S = 0; main()"
+    impatient = "import weft.cli, weft_cli.supervisor.supervisor as it; it.SILENT_S = 0; weft.cli.main()"
     words = run(dev, "silent", server(), f"--port={port}")[len(WEFT) :]
     with started([sys.executable, "-c", impatient, *words]) as (_, output):
         output.expect(f"nothing listens on port {port}")

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.dev import WEFT, running_dev
 from tests.support.processes import sidecar_port_flag
-from weft.cli import run
+from weft_cli.program import run
 
 TOKENS = {
     "WEFT_HTTP_TOKEN": "secret",
@@ -47,7 +47,7 @@ def test_what_the_application_inherits(monkeypatch, flags, inherited):
         return 0
 
     monkeypatch.setattr("weft.kernel.logs.configure", lambda *_, **__: None)
-    monkeypatch.setattr("weft.cli.instance_supervisor.InstanceSupervisor.run", no_instance)
+    monkeypatch.setattr("weft_cli.supervisor.supervisor.InstanceSupervisor.run", no_instance)
     assert run(["run", "--service", "job", *flags, "--", "env"]) == 0
     assert {name: it for name, it in plans[0].application.environment.items() if name in ALL} == inherited
 

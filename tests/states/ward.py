@@ -6,7 +6,7 @@ from pathlib import Path
 
 from tests.proving.mesh import DATACENTER, KEYS, Mesh, each
 from tests.support.hosts import BootedHost, Lan
-from weft.cli.doctor_remedies import NEW_MACHINE
+from weft_cli.doctor.remedies import NEW_MACHINE
 
 DAY_S = 86400
 _STEP = re.compile(r" +on (.+?): (.+)")

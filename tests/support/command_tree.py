@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import click
 
-from weft.cli import root
+from weft_cli.program import root
 
 
 def contexts(context: click.Context | None = None) -> Iterator[click.Context]:

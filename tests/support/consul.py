@@ -14,8 +14,8 @@ from pathlib import Path
 from tests.support.mesh import wait_for
 from tests.support.processes import free_port, wait_for_port
 from tests.support.spellings import saved
-from weft.cli.api_client import ApiClient, from_environment
 from weft.kernel.errors import WeftError
+from weft_cli.client.api import ApiClient, from_environment
 
 REAL = os.environ.get("WEFT_TEST_CONSUL")
 ENVOY = os.environ.get("WEFT_TEST_CONSUL_ENVOY")

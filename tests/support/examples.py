@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from tests.support.sources import PROJECT
-from weft.cli import root
+from weft_cli.program import root
 
 PAGES = [
     *(PROJECT / f"{name}.md" for name in ("README", "ARCHITECTURE", "CONTRIBUTING", "SECURITY")),

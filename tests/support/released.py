@@ -7,12 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.sources import PROJECT, ROOTS
+from tests.support.sources import PROJECT
 
 # Both call themselves 0.1.0.
 FIRST_RELEASE = "52a86642133b3f88929e6740f65b429f7f1a3aa6"
 SECOND_RELEASE = "9ff5510fd12b367b823861df45ffb78a7f374b06"
 RELEASES = (FIRST_RELEASE, SECOND_RELEASE)
+ROOTS = ("weft", "registry", "sidecar", "ca")
 
 
 def released_source(folder: Path, commit: str = FIRST_RELEASE, paths: Sequence[str] = ROOTS) -> Path:

@@ -20,7 +20,7 @@ from typing import Any
 
 from tests.support.dev import WEFT
 from tests.support.processes import free_port
-from weft.cli import run
+from weft_cli.program import run
 
 TOKEN = "5a0bbd0e-7c4d-4e0f-9c0a-3f2b1d9e8a77"
 READY_TIMEOUT_S = 40.0  # three interpreters start on two busy cores

@@ -7,9 +7,9 @@ import click
 
 from tests.support.command_tree import leaves, shown_options
 from tests.support.sources import PROJECT
-from weft.cli import TASKS
-from weft.cli.aliases import FlagAlias
-from weft.cli.output import TEXT_ALIASES
+from weft_cli.options.aliases import FlagAlias
+from weft_cli.program import TASKS
+from weft_cli.views.output import TEXT_ALIASES
 
 PAGE = PROJECT / "docs" / "reference" / "flags.md"
 INTRO = """\

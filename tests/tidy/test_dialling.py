@@ -23,4 +23,6 @@ def test_nothing_dials_past_the_one_place() -> None:
         and (called := ast.unparse(node.func)).rpartition(".")[2] in DIALLERS
         and called not in OURS
     ]
-    assert not wrong, f"call dialling.create_connection, or weft.cli.connecting in blocking code: {wrong}"
+    assert not wrong, (
+        f"call dialling.create_connection, or weft_cli.client.connecting in blocking code: {wrong}"
+    )

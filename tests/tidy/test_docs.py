@@ -12,14 +12,15 @@ from bench import report
 from sidecar.policy.local_replies import LOCAL_REPLIES
 from tests.support.examples import PAGES, blocks, commands
 from tests.support.sources import PROJECT
-from weft.cli import COMMANDS, api_client, root
+from weft_cli.client import api
+from weft_cli.program import COMMANDS, root
 
 LINK = re.compile(r"\]\((?!https?://|#)([^)#]+)(?:#[^)]*)?\)")
 SECTION_LINK = re.compile(r"\]\((?!https?://)([^)#]*)#([^)]+)\)")
 MAKE = re.compile(r"\bmake ([a-z][a-z-]*)\b")
 QUOTED = re.compile(r"`([^`\n]+)`")
 IN_TREE = re.compile(
-    r"(?:weft|registry|sidecar|ca|proto|examples|bench|tests|docs|\.ci)/[A-Za-z0-9_./-]*|[A-Z]+\.md|Makefile"
+    r"(?:weft|weft_cli|registry|sidecar|ca|proto|examples|bench|tests|docs|\.ci)/[A-Za-z0-9_./-]*|[A-Z]+\.md|Makefile"
 )
 PYTHON_MODULE = re.compile(r"python -m ([a-z_.]+)")
 
@@ -68,7 +69,7 @@ def test_files_that_are_named_exist(page: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=named)
 def test_weft_commands_parse(page: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(api_client, "read_token", lambda _: "a-token")
+    monkeypatch.setattr(api, "read_token", lambda _: "a-token")
     lines = commands(blocks(page))
     quoted = [text for text in QUOTED.findall(page.read_text()) if text.startswith("weft ")]
     for line in [*lines, *(text for text in quoted if "…" not in text and "<" not in text)]:

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support import peers
 from tests.support.sources import PROJECT
-from weft.cli import root
+from weft_cli.program import root
 
 UNITS = sorted((PROJECT / "systemd").glob("*.service"))
 REDIRECT = PROJECT / "systemd/weft-redirect@.service"

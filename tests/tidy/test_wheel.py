@@ -12,7 +12,7 @@ from hatchling.builders.sdist import SdistBuilder
 from hatchling.builders.wheel import WheelBuilder
 
 from tests.support.sources import PROJECT, ROOTS, sources
-from weft.cli import run
+from weft_cli.program import run
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ from registry.ui.picture.columns import columns
 from registry.ui.picture.layout import lay_out
 from tests.support.browser import visit
 from tests.support.dev import running_dev
-from weft.cli.graph_svg import svg
+from weft_cli.views.graph_svg import svg
 
 pytestmark = pytest.mark.long
 

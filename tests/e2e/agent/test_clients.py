@@ -14,7 +14,7 @@ import pytest
 
 from tests.support.agents import Agent, running_agents
 from tests.support.servers import TOKEN, Cluster, eventually, running_servers
-from weft.cli import run
+from weft_cli.program import run
 
 
 @pytest.fixture(scope="module")

@@ -54,7 +54,7 @@ def main() -> int:
     if given.next_version:
         _be_the_next_version()
     _watch_stalls()
-    from weft.cli import run
+    from weft_cli.program import run
 
     return run(sys.argv[split + 1 :])
 

@@ -12,8 +12,8 @@ import pytest
 from tests.support.dev import WEFT
 from tests.support.processes import free_port
 from tests.support.servers import Server, eventually
-from weft.cli import run
 from weft.kernel.files import write_private
+from weft_cli.program import run
 
 DATACENTER = "west"
 

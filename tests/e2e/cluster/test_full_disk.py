@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.servers import TOKEN, Server, eventually, running_servers
-from weft.cli import run
+from weft_cli.program import run
 
 Capture = pytest.CaptureFixture[str]
 MANAGEMENT = {"Policies": [{"Name": "global-management"}]}

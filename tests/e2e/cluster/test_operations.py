@@ -19,11 +19,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from registry.operator.archive import read_archive
 from tests.support.servers import TOKEN, Cluster, Server, eventually, running_servers
-from weft.cli import run
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Observation, Tapped
 from weft.pb.registration.v1 import registration_pb2, registration_pb2_grpc
+from weft_cli.program import run
 
 REGISTER = "/v1/agent/service/register"
 CONFIGURATION = "/v1/operator/raft/configuration"

@@ -11,7 +11,7 @@ import pytest
 from tests.e2e.cluster.test_operations import REGISTER, on_all, reaches_the_leader, register, signed
 from tests.support.agents import joining_agent
 from tests.support.servers import Cluster, Server, eventually, running_servers
-from weft.cli import run
+from weft_cli.program import run
 
 
 def replaced(cluster: Cluster) -> None:

@@ -13,8 +13,8 @@ from tests.support.mesh import HOST
 from tests.support.processes import Processes, free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import eventually, running_servers
-from weft.cli.api_client import ApiClient
-from weft.cli.drain import with_sidecars
+from weft_cli.client.api import ApiClient
+from weft_cli.commands.drain import with_sidecars
 
 pytestmark = pytest.mark.long
 

@@ -13,8 +13,8 @@ from tests.support.etcd import running_etcd
 from tests.support.processes import free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import TOKEN, Cluster, Process, Server, eventually, running_servers
-from weft.cli import run
 from weft.kernel.files import write_private
+from weft_cli.program import run
 
 pytestmark = pytest.mark.long
 

@@ -9,8 +9,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from bench.envoy import binary
 from tests.support.processes import free_port
 from tests.support.servers import TOKEN, eventually
-from weft.cli import run
 from weft.kernel.files import write_private
+from weft_cli.program import run
 
 
 def get(port, path="/"):

@@ -20,7 +20,7 @@ def test_it_runs_as_a_user_of_its_own_and_is_no_larger_than_it_must_be(engine: E
     assert engine.ask("inspect", "-f", "{{.Config.User}}", "weft") == "64321:64321"
     assert int(engine.ask("inspect", "-f", "{{.Size}}", "weft")) < IMAGE_BYTES_MAX
     within = engine.ask("run", "--rm", "--entrypoint", "ls", "weft", "/opt/weft/lib/python3.11/site-packages")
-    assert {"weft", "registry", "sidecar", "ca"} <= set(within.split())
+    assert {"weft", "weft_cli", "registry", "sidecar", "ca"} <= set(within.split())
     assert not {"tests", "bench", "pytest"} & set(within.split())
 
 

@@ -25,8 +25,8 @@ from tests.support.agents import running_agents
 from tests.support.processes import Processes, free_port
 from tests.support.servers import eventually, running_servers
 from tests.support.xds_clients import client_command
-from weft.cli import run
 from weft.kernel.credential import Credential
+from weft_cli.program import run
 
 PROXIES = ("weft", "envoy")
 LANGUAGES = ("python", "go", "java", "node")

@@ -10,7 +10,7 @@ import pytest
 from tests.e2e.test_mesh_gateway import app, get
 from tests.support.processes import Child, Processes, free_port, sidecar_port_flag
 from tests.support.servers import eventually
-from weft.cli import run
+from weft_cli.program import run
 
 __all__ = ["app"]
 pytestmark = pytest.mark.long

@@ -16,7 +16,7 @@ from tests.support.mesh import Member, Mesh, in_thread
 from tests.support.processes import free_port
 from tests.support.row_app import RowApp, row_app
 from tests.support.waiting import until
-from weft.cli import run
+from weft_cli.program import run
 
 STORE, SPARE, BUYER = "store", "spare", "buyer"
 ZONES = {1: "a", 2: "b", 3: "b"}  # of the store's instances; the buyer is in "a"

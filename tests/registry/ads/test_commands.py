@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from weft.cli import run
+from weft_cli.program import run
 
 
 @pytest.fixture

@@ -12,9 +12,9 @@ import pytest
 
 from registry import CONSUL_VERSION
 from tests.support.guarded import MANAGEMENT
-from weft.cli import consul as consul_command
-from weft.cli import run
-from weft.cli.consul_spelling import COMMANDS, respelled
+from weft_cli.commands import consul as consul_command
+from weft_cli.commands.consul_spelling import COMMANDS, respelled
+from weft_cli.program import run
 
 NOMAD = (
     "connect envoy -grpc-addr unix://alloc/tmp/consul_grpc.sock -http-addr {http} -bootstrap -token {token} "

@@ -11,7 +11,7 @@ from registry.measurements.tally import Edge, Tally
 from tests.support.guarded import MANAGEMENT, guarded_registry
 from tests.support.peering import export, imported, imports, join, peered
 from tests.support.registry import running_registry, until
-from weft.cli.graph_view import lines
+from weft_cli.views.graph import lines
 
 HEALTH = "/v1/health/service/orders?peer=west"
 INTENTIONS = "/v1/connect/intentions"

@@ -16,11 +16,11 @@ from tests.registry.rpc.test_mesh import csr
 from tests.support.grpc_calls import Code, call
 from tests.support.registry import registration, running_registry
 from tests.support.servers import TOKEN
-from weft.cli import run
 from weft.kernel import holders
 from weft.kernel.credential import Credential
 from weft.pb.mesh.v1.mesh_pb2 import SignCertificateRequest
 from weft.pb.registration.v1.registration_pb2 import RegisterRequest
+from weft_cli.program import run
 
 
 @pytest.fixture

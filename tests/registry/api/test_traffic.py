@@ -23,11 +23,11 @@ from tests.registry.rpc.test_observe import begun
 from tests.support.mesh import in_thread
 from tests.support.registry import running_registry
 from tests.support.waiting import until
-from weft.cli import run
-from weft.cli.figures_table import Page
-from weft.cli.top_view import screen
 from weft.pb.mesh.v1.observe_pb2 import Observation
 from weft.pb.server.v1.server_pb2 import ReportRequest
+from weft_cli.program import run
+from weft_cli.views.figures_table import Page
+from weft_cli.views.top import screen
 
 
 @pytest.fixture

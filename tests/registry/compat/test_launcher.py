@@ -19,8 +19,8 @@ from registry.compat.arguments import UnsupportedSetting, launch, overlaid, pars
 from registry.local_services.consul_keys import TOKEN, UnknownKey, flatten, sorted_out
 from tests.support.mesh import wait_for
 from tests.support.processes import Child, Processes, free_port, wait_for_port
-from weft.cli import dev
-from weft.cli.api_client import ApiClient
+from weft_cli.client.api import ApiClient
+from weft_cli.commands import dev
 
 MANAGEMENT = "6d1f0f60-8a5c-4a3b-9d0b-0c1de5a1f0aa"
 

@@ -8,7 +8,7 @@ from registry.dns.answer import AnswerOptions
 from tests.registry.agent_sync.test_dns import Agent, FakeServers
 from tests.support.catalog import World, proxy, stamp
 from tests.support.dns import Resolver, rcode, texts
-from weft.cli.dns_options import read_aliases
+from weft_cli.options.dns import read_aliases
 
 ALIASES = read_aliases(["Old.example.=orders", "shop.local", "far.example=orders@west"], "--dns-alias")
 

@@ -9,10 +9,10 @@ import pytest
 
 from registry.identity.errors import ServerCertificateUnusable
 from registry.identity.server_files import RELOAD_AFTER_S, ServerFiles
-from weft.cli import run
 from weft.kernel.clock import Clock
 from weft.kernel.errors import ConfigError
 from weft.kernel.peers import server_name
+from weft_cli.program import run
 
 
 class StillClock(Clock):

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from registry.migration.appmesh.translate import Options, translate
-from registry.migration.documents import Document, parse
-from registry.migration.plan import Target
-from registry.migration.traffic import percentages, range_pattern
 from weft.kernel.errors import UsageError
+from weft_cli.translators.appmesh.translate import Options, translate
+from weft_cli.translators.documents import Document, parse
+from weft_cli.translators.plan import Target
+from weft_cli.translators.traffic import percentages, range_pattern
 
 TEMPLATE = (Path(__file__).parents[2] / "samples/migration/appmesh.yaml").read_text()
 

@@ -4,14 +4,14 @@ import json
 
 import pytest
 
-from registry.migration import budget
-from registry.migration.appmesh import translate as appmesh
-from registry.migration.documents import parse
-from registry.migration.istio import inventory
-from registry.migration.istio import translate as istio
-from registry.migration.plan import Target
 from tests.registry.migration.test_istio import TO_API, resource, workload
 from weft.kernel.errors import UsageError
+from weft_cli.translators import budget
+from weft_cli.translators.appmesh import translate as appmesh
+from weft_cli.translators.documents import parse
+from weft_cli.translators.istio import inventory
+from weft_cli.translators.istio import translate as istio
+from weft_cli.translators.plan import Target
 
 LONG = "x" * 60_000
 

@@ -6,15 +6,15 @@ from itertools import count
 
 import pytest
 
-from registry.migration.compare import WRITE_ORDER
-from registry.migration.consul.bridge import Bridge, Side, Wanted
-from registry.migration.consul.bridge_steps import steps
-from registry.migration.consul.definitions import Agent
-from registry.migration.consul.overlay import keeping_bridge, with_failover, without_bridge
-from registry.migration.consul.rows import key_of
-from registry.migration.consul.translate import Dump, translate
-from registry.migration.plan import Target
 from weft.kernel.errors import UsageError
+from weft_cli.translators.compare import WRITE_ORDER
+from weft_cli.translators.consul.bridge import Bridge, Side, Wanted
+from weft_cli.translators.consul.bridge_steps import steps
+from weft_cli.translators.consul.definitions import Agent
+from weft_cli.translators.consul.overlay import keeping_bridge, with_failover, without_bridge
+from weft_cli.translators.consul.rows import key_of
+from weft_cli.translators.consul.translate import Dump, translate
+from weft_cli.translators.plan import Target
 
 TOKEN = {"AccessorID": "t", "SecretID": "0123456789"}
 SERVER = Target()

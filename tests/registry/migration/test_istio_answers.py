@@ -2,10 +2,10 @@
 
 import pytest
 
-from registry.migration.documents import Document
-from registry.migration.istio.inventory import Options
-from registry.migration.istio.translate import translate
-from registry.migration.plan import Target
+from weft_cli.translators.documents import Document
+from weft_cli.translators.istio.inventory import Options
+from weft_cli.translators.istio.translate import translate
+from weft_cli.translators.plan import Target
 
 TO_API = [{"destination": {"host": "api"}}]
 INJECT = "sidecar.istio.io/inject"

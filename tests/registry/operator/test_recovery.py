@@ -8,7 +8,7 @@ import pytest
 
 from registry.replica.etcd.data_dir import open_home
 from tests.support.registry import running_registry
-from weft.cli import run
+from weft_cli.program import run
 
 UNIT_USER = 61234
 

@@ -21,7 +21,7 @@ from tests.support.catalog import World, stamp
 from tests.support.guarded import MANAGEMENT, Guarded, guarded_registry
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
-from weft.cli import run
+from weft_cli.program import run
 
 SNAPSHOT = "/v1/snapshot"
 REGISTER = "/v1/agent/service/register"

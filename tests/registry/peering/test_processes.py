@@ -9,7 +9,7 @@ import pytest
 from tests.support.dev import running_dev
 from tests.support.processes import free_port
 from tests.support.servers import TOKEN, eventually, running_servers
-from weft.cli import run
+from weft_cli.program import run
 
 pytestmark = pytest.mark.long
 

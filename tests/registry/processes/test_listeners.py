@@ -23,8 +23,8 @@ from registry.processes.server import Registry
 from registry.processes.settings import AclSettings, ListenerSettings, ServerSettings, SocketSettings
 from tests.support.local_agent import joined_agent
 from tests.support.processes import free_port
-from weft.cli import run
 from weft.kernel.errors import ConfigError, PortTaken
+from weft_cli.program import run
 
 TOKEN = "0d6a1f0e-5b8c-4f4e-9d59-7f3c2b1a9e77"
 ROOT = {"X-Consul-Token": TOKEN}

@@ -6,8 +6,8 @@ import click
 import pytest
 
 from tests.support.command_tree import leaves
-from weft.cli import run
-from weft.cli.aliases import FlagAlias
+from weft_cli.options.aliases import FlagAlias
+from weft_cli.program import run
 
 COMMANDS = leaves()
 _LINES = Path(__file__).with_name("released_commands.txt").read_text().splitlines()

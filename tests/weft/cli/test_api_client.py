@@ -8,9 +8,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 import pytest
 
 from tests.support.processes import free_port
-from weft.cli.api_client import START_S, ApiClient
-from weft.cli.connecting import HttpConnection
 from weft.kernel.errors import Unavailable
+from weft_cli.client.api import START_S, ApiClient
+from weft_cli.client.connecting import HttpConnection
 
 
 class Late:
@@ -54,7 +54,7 @@ class Late:
 @pytest.fixture
 def late(monkeypatch: pytest.MonkeyPatch) -> Iterator[Late]:
     found = Late()
-    monkeypatch.setattr("weft.cli.api_client.time.sleep", found.sleep)
+    monkeypatch.setattr("weft_cli.client.api.time.sleep", found.sleep)
     yield found
     found.close()
 
@@ -73,7 +73,7 @@ def test_a_write_waits_for_a_registry_that_is_starting(
 
 def test_it_gives_up(late: Late, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = itertools.count(0.0, START_S / 2)
-    monkeypatch.setattr("weft.cli.api_client.time.monotonic", lambda: next(clock))
+    monkeypatch.setattr("weft_cli.client.api.time.monotonic", lambda: next(clock))
     with pytest.raises(Unavailable, match="no registry answers"):
         ApiClient(f"127.0.0.1:{late.port}").call("PUT", "/v1/x")
     assert late.naps == 1

@@ -10,10 +10,10 @@ import pytest
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
 from tests.support.processes import free_port
-from weft import cli
-from weft.cli import application_check
-from weft.cli.application_check import Checks, check
-from weft.cli.instance_options import checks_of
+from weft_cli import program
+from weft_cli.supervisor import application_check
+from weft_cli.supervisor.application_check import Checks, check
+from weft_cli.supervisor.options import checks_of
 
 
 def listening(host, **how):
@@ -132,6 +132,6 @@ def test_an_http_check_is_a_path_and_perhaps_a_port(text, wanted):
 def test_a_mistake_gets_one_line(words, cause, capsys, monkeypatch):
     monkeypatch.setenv("WEFT_HTTP_ADDR", f"127.0.0.1:{free_port()}")
     monkeypatch.setattr("weft.kernel.logs.configure", lambda *_, **__: None)
-    assert cli.run(words.split()) == 2
+    assert program.run(words.split()) == 2
     (line,) = capsys.readouterr().err.splitlines()
     assert cause in line

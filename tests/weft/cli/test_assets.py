@@ -1,6 +1,6 @@
 """`weft assets`."""
 
-from weft.cli import run
+from weft_cli.program import run
 
 
 def test_an_edited_file_stays_unless_forced(tmp_path, capsys):

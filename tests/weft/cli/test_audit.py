@@ -8,8 +8,8 @@ import pytest
 from registry.audit.chain import Head, line_of
 from registry.audit.event import Event, Outcome
 from registry.audit.settings import AuditSettings
-from weft.cli import run
-from weft.cli.audit import audit_settings
+from weft_cli.commands.audit import audit_settings
+from weft_cli.program import run
 
 
 def written(path: Path, count: int, head: Head | None = None) -> Head:

@@ -21,8 +21,9 @@ from registry.catalog.tables.acl_tokens import Token
 from registry.identity.cluster_secrets import ClusterSecrets
 from registry.operator.backup_files import BackupFiles, BackupKeys
 from tests.support.guarded import MANAGEMENT, Guarded, guarded_registry
-from weft.cli import backup, run, snapshot
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft_cli.commands import backup, snapshot
+from weft_cli.program import run
 
 Capture = pytest.CaptureFixture[str]
 

@@ -10,10 +10,11 @@ import pytest
 from rich.console import Console
 
 from tests.support.dev import Dev, running_dev
-from weft.cli import canary, run
-from weft.cli.api_client import ApiError
-from weft.cli.canary import needs
-from weft.cli.canary_view import picture
+from weft_cli.client.api import ApiError
+from weft_cli.commands import canary
+from weft_cli.commands.canary import needs
+from weft_cli.program import run
+from weft_cli.views.canary import picture
 
 Weft = Callable[..., str]
 RESOLVER = {

@@ -2,8 +2,8 @@
 
 import pytest
 
-from weft.cli import run
-from weft.cli.chaos import delay_of, told
+from weft_cli.commands.chaos import delay_of, told
+from weft_cli.program import run
 
 
 @pytest.mark.parametrize(

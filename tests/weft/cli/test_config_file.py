@@ -7,7 +7,7 @@ import click
 import pytest
 from click.core import ParameterSource
 
-from weft.cli import COMMANDS, module_of, run
+from weft_cli.program import COMMANDS, module_of, run
 
 
 def with_files() -> dict[str, click.Command]:

@@ -5,8 +5,8 @@ import re
 import click
 
 from tests.support.command_tree import leaves, shown_options
-from weft.cli import TASKS, run
 from weft.kernel.durations import parse_duration_s
+from weft_cli.program import TASKS, run
 
 WITH_ALIASES = leaves()
 COMMANDS = {path: it.command for path, it in WITH_ALIASES.items() if not it.command.hidden}

@@ -10,7 +10,7 @@ from tests.registry.api.test_acl import bootstrap, make
 from tests.registry.api.test_topology import service
 from tests.support.mesh import in_thread
 from tests.support.registry import running_registry
-from weft.cli import run
+from weft_cli.program import run
 
 SUBSETS = {it: {"Filter": f"{it} in Service.Tags"} for it in ("v1", "v2")}
 TYPO = "a route of orders leads to ordres, but it has no instance in the mesh; did you mean orders?"

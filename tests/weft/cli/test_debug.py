@@ -10,10 +10,10 @@ from registry.processes.settings import AclSettings
 from tests.registry.api.test_acl import bootstrap, make
 from tests.registry.api.test_ingress_entries import SHOP
 from tests.support.registry import running_registry
-from weft.cli import run
-from weft.cli.debug_bundle import FAILURES_MAX
-from weft.cli.debug_redaction import Redactor
 from weft.kernel.log_feed import FEED
+from weft_cli.doctor.debug_bundle import FAILURES_MAX
+from weft_cli.doctor.debug_redaction import Redactor
+from weft_cli.program import run
 
 URL = "http://user:PLANTED@127.0.0.1:1/PLANTED?key=PLANTED"
 HEADER = {"Header": [{"Name": "x-key", "Exact": "PLANTED"}]}

@@ -7,31 +7,31 @@ import pytest
 
 from tests.support.processes import free_port
 from tests.weft.kernel.test_credential import CREDENTIAL
-from weft import cli
-from weft.cli import api_client
-from weft.cli.doctor import clashes
+from weft_cli import program
+from weft_cli.client import api
+from weft_cli.commands.doctor import clashes
 
 
 @pytest.fixture(autouse=True)
 def no_registry(monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever runs on the machine of the tests."""
-    monkeypatch.setattr(api_client, "ADDRESS_DEFAULT", f"127.0.0.1:{free_port()}")
+    monkeypatch.setattr(api, "ADDRESS_DEFAULT", f"127.0.0.1:{free_port()}")
 
 
 def test_a_sound_machine_passes_and_the_exposure_is_named(capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.run(["doctor"]) == 0
+    assert program.run(["doctor"]) == 0
     assert "problem" not in capsys.readouterr().out
 
 
 def test_programs_get_the_findings_as_json(capsys: pytest.CaptureFixture[str]) -> None:
-    assert cli.run(["doctor", "--format", "json"]) == 0
+    assert program.run(["doctor", "--format", "json"]) == 0
     found = json.loads(capsys.readouterr().out)
     assert {it["Level"] for it in found} == {"ok", "note"}
     assert all(it["Text"] for it in found)
 
 
 def test_trap_05_the_doctor_names_the_shared_loopback(capsys: pytest.CaptureFixture[str]) -> None:
-    cli.run(["doctor"])
+    program.run(["doctor"])
     assert "LocalBindSocketPath" in capsys.readouterr().out
 
 
@@ -47,7 +47,7 @@ def test_a_credential_that_others_may_read_is_a_problem(
 ) -> None:
     path = tmp_path / "credential.json"
     CREDENTIAL.write(path)
-    assert cli.run(["doctor", "--credential", str(path)]) == 0
+    assert program.run(["doctor", "--credential", str(path)]) == 0
     path.chmod(0o644)
-    assert cli.run(["doctor", "--credential", str(path)]) == 1
+    assert program.run(["doctor", "--credential", str(path)]) == 1
     assert f"chmod 600 {path}" in capsys.readouterr().out

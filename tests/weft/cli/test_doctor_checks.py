@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
-from weft.cli import doctor_checks as mesh
-from weft.cli.doctor_finding import SHOWN_MAX, Finding, Step, bounded, listed
-from weft.cli.doctor_remedies import Remedies
+from weft_cli.doctor import checks as mesh
+from weft_cli.doctor.finding import SHOWN_MAX, Finding, Step, bounded, listed
+from weft_cli.doctor.remedies import Remedies
 
 NOW = datetime(2026, 6, 1, tzinfo=UTC)
 HERE = Remedies(

@@ -6,9 +6,9 @@ from datetime import timedelta
 import pytest
 
 from tests.weft.cli.test_doctor_checks import HERE, NOW, told
-from weft.cli import doctor_cluster as cluster
-from weft.cli.doctor_cluster import MIB, Reach, Server
 from weft.kernel.disk import Space
+from weft_cli.doctor import cluster
+from weft_cli.doctor.cluster import MIB, Reach, Server
 
 VOTERS = tuple(f"10.0.0.{it}:8300" for it in (1, 2, 3))
 S1, S2, S3 = (

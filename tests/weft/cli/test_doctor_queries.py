@@ -9,8 +9,9 @@ from sidecar import compiled
 from tests.support.dev import running_dev
 from tests.support.processes import free_port
 from tests.weft.cli.conftest import FakeRegistry
-from weft.cli import api_client, run
-from weft.cli.api_client import NO_TOKEN, ROWS_HIDDEN
+from weft_cli.client import api
+from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
+from weft_cli.program import run
 
 ROOT = {"Active": True, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2999-01-01T00:00:00Z"}
 PROXY = {"Instance": "dc1/vm1/web", "Service": "web", "State": "synced", "Refused": ""}
@@ -126,7 +127,7 @@ def test_only_a_registry_that_was_named_has_to_answer(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     nobody = f"127.0.0.1:{free_port()}"
-    monkeypatch.setattr(api_client, "ADDRESS_DEFAULT", nobody)
+    monkeypatch.setattr(api, "ADDRESS_DEFAULT", nobody)
     assert run(["doctor"]) == 0
     assert "--http-addr" in levels(capsys)["note"][-1]
     assert run(["doctor", "--http-addr", nobody]) == 1

@@ -6,9 +6,9 @@ import pytest
 
 from tests.support.processes import free_port
 from tests.weft.cli.conftest import FakeRegistry
-from weft.cli import run
-from weft.cli.doctor_cluster import Reach
-from weft.cli.doctor_servers import ask_all
+from weft_cli.doctor.cluster import Reach
+from weft_cli.doctor.servers import ask_all
+from weft_cli.program import run
 
 
 @pytest.mark.parametrize(

@@ -7,11 +7,11 @@ import pytest
 
 from tests.support.processes import free_port
 from tests.weft.cli.test_doctor_checks import HERE, told
-from weft.cli import doctor_units
-from weft.cli.api_client import ApiClient
-from weft.cli.doctor_causes import examine
-from weft.cli.doctor_machine import Machine
-from weft.cli.unit_state import UnitState
+from weft_cli.client.api import ApiClient
+from weft_cli.doctor import units as doctor_units
+from weft_cli.doctor.causes import examine
+from weft_cli.doctor.machine import Machine
+from weft_cli.units.state import UnitState
 
 
 def crashing(name: str, error: str) -> dict[str, UnitState]:

@@ -5,11 +5,11 @@ import sys
 
 SIGNALLED = """
 import os, signal, time
-from weft import cli
+from weft_cli import program
 own = os.getpid()
 os.getpid = lambda: 1
-cli.run = lambda _: os.kill(own, signal.SIGTERM) or time.sleep(60)
-cli.main()
+program.run = lambda _: os.kill(own, signal.SIGTERM) or time.sleep(60)
+program.main()
 """
 
 

@@ -7,10 +7,10 @@ import pytest
 
 from tests.support.dev import running_dev
 from tests.weft.cli.conftest import FakeRegistry
-from weft.cli import run
-from weft.cli.figures import ms, rate, share, size
-from weft.cli.figures_table import Page
-from weft.cli.graph_view import dot, lines, picture
+from weft_cli.program import run
+from weft_cli.views.figures import ms, rate, share, size
+from weft_cli.views.figures_table import Page
+from weft_cli.views.graph import dot, lines, picture
 
 
 def edge(source: str, destination: str, requests: int = 30, error_rate: float = 0.0, **targets: int) -> Any:

@@ -8,14 +8,15 @@ import click
 import pytest
 
 from sidecar.compiled import form
-from weft import __version__, cli
+from weft import __version__
 from weft.kernel.errors import ConfigError, InvariantBroken, PortTaken, Unavailable
+from weft_cli import program
 
 HEAVY = {"aiohttp", "asyncio", "cryptography", "grpc", "google.protobuf", "rich", "structlog", "uvloop"}
 
 
 def run(*arguments: str) -> int:
-    return cli.run(arguments)
+    return program.run(arguments)
 
 
 def one_line(capsys: pytest.CaptureFixture[str]) -> str:
@@ -29,25 +30,25 @@ def one_line(capsys: pytest.CaptureFixture[str]) -> str:
 
 def test_help_lists_every_command_and_loads_no_heavy_library() -> None:
     code = (
-        "import sys; from weft import cli; cli.run(['--help']); "
+        "import sys; from weft_cli import program; program.run(['--help']); "
         f"print(sorted({HEAVY} & set(sys.modules)), 'loaded')"
     )
     shown = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout
     assert "[] loaded" in shown
-    for name, line in cli.COMMANDS.items():
+    for name, line in program.COMMANDS.items():
         assert name in shown
         assert line.split(".")[0][:40] in shown
 
 
-@pytest.mark.parametrize("name", cli.COMMANDS)
+@pytest.mark.parametrize("name", program.COMMANDS)
 def test_every_command_in_the_table_exists_and_helps(name: str, capsys: pytest.CaptureFixture[str]) -> None:
-    command = importlib.import_module(cli.module_of(name)).command
+    command = importlib.import_module(program.module_of(name)).command
     assert isinstance(command, click.Command)
     assert run(name, "--help") == 0
     assert capsys.readouterr().out.startswith(f"Usage: weft {name}")
 
 
-@pytest.mark.parametrize("name", cli.COMMANDS)
+@pytest.mark.parametrize("name", program.COMMANDS)
 def test_an_unknown_flag_is_one_line_and_exits_2(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(name, "--no-such-flag") == 2
     line = one_line(capsys)
@@ -79,7 +80,7 @@ def failing(monkeypatch: pytest.MonkeyPatch) -> dict[str, BaseException]:
     def command() -> None:
         raise raised["error"]
 
-    monkeypatch.setattr(cli.LazyGroup, "get_command", lambda *_: command)
+    monkeypatch.setattr(program.LazyGroup, "get_command", lambda *_: command)
     return raised
 
 

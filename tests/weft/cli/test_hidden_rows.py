@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from tests.weft.cli.conftest import FakeRegistry
-from weft.cli import run
-from weft.cli.api_client import NO_TOKEN, ROWS_HIDDEN
+from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
+from weft_cli.program import run
 
 GRAPH = {"Window": "30s", "Services": [], "Edges": []}
 LISTS: dict[tuple[str, ...], tuple[Any, str]] = {

@@ -5,10 +5,10 @@ import socket
 
 import pytest
 
-from weft import cli
-from weft.cli.api_client import ApiClient
-from weft.cli.instance import Instance, Upstream, free_port, own_address
-from weft.cli.instance_options import instance_of
+from weft_cli import program
+from weft_cli.client.api import ApiClient
+from weft_cli.supervisor.instance import Instance, Upstream, free_port, own_address
+from weft_cli.supervisor.options import instance_of
 
 NOTHING = {"port": None, "upstream": (), "id": "", "address": "", "tag": ()}
 
@@ -28,7 +28,7 @@ def test_an_instance_of_this_machine_is_named_by_its_port():
 
 
 def test_the_registry_of_another_machine_is_told_where_this_one_is(monkeypatch):
-    monkeypatch.setattr("weft.cli.instance.own_address", lambda _registry: "127.0.0.2")
+    monkeypatch.setattr("weft_cli.supervisor.instance.own_address", lambda _registry: "127.0.0.2")
     found = described("10.0.0.1:8500", port=9001)
     assert found.id == f"orders-{socket.gethostname()}-9001"
     assert found.address == "127.0.0.2"
@@ -52,5 +52,5 @@ def test_a_taken_port_is_left_alone():
     "text", ["billing", "billing=", "billing=0", "billing=70000", "billing=10.0.0.1:80", "=1"]
 )
 def test_an_upstream_is_a_name_and_a_port(text, capsys):
-    assert cli.run(["run", "--service", "orders", "--upstream", text, "--", "true"]) == 2
+    assert program.run(["run", "--service", "orders", "--upstream", text, "--", "true"]) == 2
     assert "--upstream" in capsys.readouterr().err

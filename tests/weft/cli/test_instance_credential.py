@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 
-from weft.cli import instance_credential
-from weft.cli.api_client import ApiError
-from weft.cli.instance import Instance
-from weft.cli.instance_claim import Claim
-from weft.cli.instance_credential import KeptCredential
 from weft.kernel.credential import Credential, load
 from weft.kernel.errors import DataDirProblem, Unavailable
+from weft_cli.client.api import ApiError
+from weft_cli.supervisor import credential
+from weft_cli.supervisor.claim import Claim
+from weft_cli.supervisor.credential import KeptCredential
+from weft_cli.supervisor.instance import Instance
 
 OLD = Credential("dc1/vm1/orders", "o" * 43, "-----BEGIN CERTIFICATE-----", ("10.0.0.1:8502",), "a.consul")
 NEW = replace(OLD, secret="n" * 43)
@@ -58,7 +58,7 @@ def registry():
 
 @pytest.fixture
 def kept(registry, tmp_path, monkeypatch):
-    monkeypatch.setattr(instance_credential, "AGAIN_S", 0)
+    monkeypatch.setattr(credential, "AGAIN_S", 0)
     OLD.write(tmp_path / "credential")
     return KeptCredential(registry, tmp_path / "credential", outlives_us=True)
 

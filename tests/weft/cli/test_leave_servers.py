@@ -4,9 +4,10 @@ import json
 
 import pytest
 
-from weft.cli import leave_servers, systemd_units
-from weft.cli.api_client import ApiClient
-from weft.cli.leave_servers import Departure
+from weft_cli.client.api import ApiClient
+from weft_cli.commands import leave_servers
+from weft_cli.commands.leave_servers import Departure
+from weft_cli.units import systemd
 
 MEMBERSHIP = {"node": "vm1", "registry_ca_pem": "", "https_addresses": ["s1:8501"], "acl_secret": "own"}
 REMOVAL = "DELETE /v1/operator/agent/vm1"
@@ -19,7 +20,7 @@ def depart(fake, tmp_path, monkeypatch):
     def departed(state, address="127.0.0.1", found="vm1"):
         fake.answers({"State": state}, "/v1/agent/membership")
         fake.answers({"Node": {"Node": found, "Address": address}}, "/v1/catalog/node/vm1")
-        monkeypatch.setattr(systemd_units, "show", lambda *_: "active" if state else "failed")
+        monkeypatch.setattr(systemd, "show", lambda *_: "active" if state else "failed")
         return Departure(ApiClient(fake.address)).tell_servers()
 
     fake.answers(True)

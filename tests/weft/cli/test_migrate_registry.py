@@ -2,9 +2,9 @@
 
 import pytest
 
-from weft.cli.api_client import ApiClient
-from weft.cli.migrate_registry import Registry
 from weft.kernel.errors import UsageError
+from weft_cli.client.api import ApiClient
+from weft_cli.migrate.registries import Registry
 
 
 def test_an_answer_that_nests_too_deep_is_refused(fake):

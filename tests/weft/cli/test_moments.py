@@ -4,8 +4,8 @@ from datetime import datetime
 
 import pytest
 
-from weft.cli import run
-from weft.cli.moments import as_rfc3339
+from weft_cli.options.moments import as_rfc3339
+from weft_cli.program import run
 
 NOW = datetime.fromisoformat("2026-03-01T00:10:30+01:00")
 

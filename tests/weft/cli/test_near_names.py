@@ -8,7 +8,7 @@ from registry.processes.settings import AclSettings
 from tests.registry.api.test_acl import bootstrap, make
 from tests.support.mesh import in_thread
 from tests.support.registry import running_registry
-from weft.cli import run
+from weft_cli.program import run
 
 ORDERS = {"Name": "orders", "Port": 1, "Connect": {"SidecarService": {}}}
 WARNING = "warning: no service {} is registered; did you mean orders?"

@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 
 from weft import __version__
-from weft.cli import run
-from weft.cli.api_client import ApiClient
+from weft_cli.client.api import ApiClient
+from weft_cli.program import run
 
 ROW = {
     "Instance": "dc1/n1/web",

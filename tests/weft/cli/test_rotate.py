@@ -2,10 +2,10 @@
 
 import pytest
 
-from weft.cli import run
-from weft.cli.api_client import ApiClient, ApiError
 from weft.kernel.errors import Unavailable
 from weft.kernel.files import read_token, write_private
+from weft_cli.client.api import ApiClient, ApiError
+from weft_cli.program import run
 
 
 class Servers:

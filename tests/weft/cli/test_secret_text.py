@@ -9,9 +9,9 @@ import pytest
 
 from registry.identity.errors import TokenUnknown
 from registry.identity.management import ManagementToken, token_of
-from weft.cli import run
-from weft.cli.api_client import ApiClient
 from weft.kernel.errors import ConfigError
+from weft_cli.client.api import ApiClient
+from weft_cli.program import run
 
 SECRET = b"5a0bbd0e-7c4d-4e0f"
 ODD = {
@@ -141,7 +141,7 @@ def test_white_space_around_a_token_is_no_part_of_it(registry: str) -> None:
 
 def test_an_agent_that_has_joined_may_have_an_empty_file(tmp_path: Path) -> None:
     """Its operator has removed the used token. It goes on to the next thing that is wrong."""
-    from weft.cli.agent import _join_token
+    from weft_cli.commands.agent import _join_token
 
     given = {"join_token": None, "join_token_file": Path(_written(tmp_path, b"")), "data_dir": tmp_path}
     with pytest.raises(ConfigError, match="is empty"):

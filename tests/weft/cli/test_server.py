@@ -6,7 +6,9 @@ from typing import Any
 import pytest
 
 from registry.operator.snapshot_saver import Schedule
-from weft.cli import run, server, snapshot_options
+from weft_cli.commands import server
+from weft_cli.options import snapshots
+from weft_cli.program import run
 
 TOKEN = "0e8a1e0b-7a4f-4c3b-9d6e-1f2a3b4c5d6e"
 MINIMUM = ("--data-dir", "d", "--tls-ca", "a", "--tls-cert", "c", "--tls-key", "k")
@@ -45,8 +47,8 @@ def test_a_file_gives_options(tmp_path: Path) -> None:
 
 
 def test_snapshots_are_saved_where_a_directory_is_named() -> None:
-    assert snapshot_options.schedule(parsed(*MINIMUM)) is None
-    found = snapshot_options.schedule(parsed(*MINIMUM, "--snapshot-dir", "s", "--snapshot-retain", "168h"))
+    assert snapshots.schedule(parsed(*MINIMUM)) is None
+    found = snapshots.schedule(parsed(*MINIMUM, "--snapshot-dir", "s", "--snapshot-retain", "168h"))
     assert found == Schedule(Path("s"), 3600, 7 * 24 * 3600)
 
 

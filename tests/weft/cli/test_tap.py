@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft.cli.tap import _line
+from weft_cli.commands.tap import _line
 
 
 @pytest.mark.parametrize(

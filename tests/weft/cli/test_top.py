@@ -7,9 +7,11 @@ from typing import Any
 import pytest
 
 from tests.weft.cli.conftest import FakeRegistry
-from weft.cli import api_client, catalog, run
-from weft.cli.figures_table import Page
-from weft.cli.top_view import screen
+from weft_cli.client import api
+from weft_cli.commands import catalog
+from weft_cli.program import run
+from weft_cli.views.figures_table import Page
+from weft_cli.views.top import screen
 
 BEGAN, UNTIL = "2026-03-01T09:55:50Z", "2026-03-01T10:00:00Z"
 SERVICE = "/v1/mesh/service/orders"
@@ -161,7 +163,7 @@ def test_the_catalog_does_not_wait_for_a_silent_leader(
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         monkeypatch.setattr(
-            api_client.ApiClient, "anew", lambda _, seconds: api_client.ApiClient(address, timeout_s=seconds)
+            api.ApiClient, "anew", lambda _, seconds: api.ApiClient(address, timeout_s=seconds)
         )
         assert instances() == (
             PLAIN,

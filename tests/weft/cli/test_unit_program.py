@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from weft.cli import run, systemd_units, unit_program
-from weft.cli.unit_program import obstacle, working_copy
+from weft_cli.program import run
+from weft_cli.units import program, systemd
+from weft_cli.units.program import obstacle, working_copy
 
 
 @pytest.mark.parametrize("folder", ["/root", "/home", "/tmp", "/var/tmp", "/run/user"])
@@ -26,7 +27,7 @@ def venv(tmp_path, monkeypatch):
     monkeypatch.setattr(
         Path, "stat", lambda it, **how: real(Path("/") if it in tmp_path.parents else it, **how)
     )
-    monkeypatch.setattr(unit_program, "HIDDEN", (str(tmp_path / "home"),))
+    monkeypatch.setattr(program, "HIDDEN", (str(tmp_path / "home"),))
     (tmp_path / "venv/bin").mkdir(parents=True)
     (tmp_path / "venv/bin/weft").write_text(f"#!{tmp_path}/venv/bin/python\n")
     (tmp_path / "venv/bin/python").symlink_to("/bin/sh")
@@ -47,9 +48,9 @@ def test_an_install_under_a_strict_umask_is_refused_with_the_mend(venv, part, mo
 def test_a_python_in_a_home_is_refused_before_anything_changes(venv, tmp_path, monkeypatch, capsys):
     (venv / "bin/python").unlink()
     (venv / "bin/python").symlink_to(tmp_path / "home/.pyenv/python")
-    monkeypatch.setattr(systemd_units, "require", lambda: None)
+    monkeypatch.setattr(systemd, "require", lambda: None)
     for name in ("SETTINGS", "UNITS", "PACKAGED"):
-        monkeypatch.setattr(systemd_units, name, tmp_path / "etc")
+        monkeypatch.setattr(systemd, name, tmp_path / "etc")
     assert run(["enable", "web"]) == 1
     (line,) = capsys.readouterr().err.splitlines()
     assert ".pyenv/python; install Weft in /opt/weft" in line
@@ -57,7 +58,7 @@ def test_a_python_in_a_home_is_refused_before_anything_changes(venv, tmp_path, m
 
 
 def test_an_installed_unit_gets_our_program_only_if_its_own_cannot_run(venv, tmp_path, monkeypatch):
-    monkeypatch.setattr(unit_program, "ours", lambda: "/opt/weft/bin/weft")
+    monkeypatch.setattr(program, "ours", lambda: "/opt/weft/bin/weft")
     unit = "[Service]\nExecStart={} agent\nNice=5\n"
     assert working_copy(unit.format(venv / "bin/weft")) == unit.format(venv / "bin/weft")
     assert working_copy(unit.format(tmp_path / "home/weft")) == unit.format("/opt/weft/bin/weft")

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from weft.cli import unit_state
-from weft.cli.unit_state import state_of, weft_units
+from weft_cli.units import state as unit_state
+from weft_cli.units.state import state_of, weft_units
 
 UNIT = "weft-agent.service"
 FAILED = (

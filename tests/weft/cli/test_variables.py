@@ -5,7 +5,8 @@ from collections import Counter
 import click
 import pytest
 
-from weft.cli import config_file, root, run
+from weft_cli.options import config_file
+from weft_cli.program import root, run
 
 COMMANDS = ["server", "agent", "dev", "run", "sidecar", "redirect hold"]
 COMMANDS += [f"gateway {role}" for role in ("mesh", "ingress", "egress")]
@@ -73,7 +74,7 @@ def test_weft_api_is_the_flag_of_the_ingress_gateway(monkeypatch, typed, variabl
         monkeypatch.setenv(name, value)
     seen = []
     monkeypatch.setattr(
-        "weft.cli.gateway.supervise", lambda api, it, *_: seen.append((api.registry, it.kind))
+        "weft_cli.commands.gateway.supervise", lambda api, it, *_: seen.append((api.registry, it.kind))
     )
     assert run(["gateway", typed]) == 0
     assert seen == [(f"http://{address}", kind)]

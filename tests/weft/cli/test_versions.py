@@ -3,7 +3,7 @@
 import pytest
 
 from weft import __version__
-from weft.cli.versions import tell_behind
+from weft_cli.views.versions import tell_behind
 
 
 @pytest.mark.parametrize(

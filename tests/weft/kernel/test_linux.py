@@ -10,8 +10,8 @@ import subprocess
 import pytest
 
 from tests.support.sources import PROJECT
-from weft.cli import run
 from weft.kernel import linux
+from weft_cli.program import run
 
 # What conda-forge's Python 3.11 lacks in these modules, without the names for Bluetooth, CAN and RDS.
 MISSING = (
@@ -53,7 +53,11 @@ def test_the_socket_option_has_the_kernel_s_number():
 
 
 def test_no_other_module_uses_a_name_that_some_pythons_lack():
-    sources = [it for root in ("weft", "ca", "registry", "sidecar") for it in (PROJECT / root).rglob("*.py")]
+    sources = [
+        it
+        for root in ("weft", "weft_cli", "ca", "registry", "sidecar")
+        for it in (PROJECT / root).rglob("*.py")
+    ]
     using = [it.name for it in sources if re.search(MISSING, it.read_text())]
     assert using == ["linux.py"], "take the name from weft.kernel.linux"
 

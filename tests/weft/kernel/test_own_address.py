@@ -5,10 +5,10 @@ import socket
 import pytest
 
 from tests.support.names import LIVE, NAME, SILENT, resolve, silent
-from weft.cli import instance
 from weft.kernel import own_address as module
 from weft.kernel.errors import ConfigError
 from weft.kernel.own_address import has_moved, is_own, own_address
+from weft_cli.supervisor import instance
 
 NO_ROUTE = OSError(101, "Network is unreachable")
 

@@ -9,13 +9,15 @@ from cryptography.hazmat.primitives import serialization as forms
 from registry.identity.server_files import ServerFiles
 from registry.replica.peer_tls import PeerContexts
 from tests.support.spellings import every_spelling, saved
-from weft.cli import api_client, run, server
 from weft.kernel import pem
 from weft.kernel.clock import SystemClock
 from weft.kernel.errors import ConfigError, UsageError
 from weft.kernel.files import read_text, read_token
 from weft.kernel.hcl import loads
 from weft.kernel.text import decode
+from weft_cli.client import api
+from weft_cli.commands import server
+from weft_cli.program import run
 
 TOKEN = "7c1e52aa-90b3-4d6e-8f21-5a0c3b9d7e44"
 
@@ -61,18 +63,18 @@ def test_case_token_empty(spell, tmp_path):
 
 def test_case_token_cr(monkeypatch):
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", f"{TOKEN}\r")
-    assert api_client.from_environment().token == TOKEN
+    assert api.from_environment().token == TOKEN
 
 
 def test_case_address_leading_space(monkeypatch):
     monkeypatch.setenv("CONSUL_HTTP_ADDR", " 127.0.0.1:9500\r")
-    assert api_client.from_environment().registry == "http://127.0.0.1:9500"
+    assert api.from_environment().registry == "http://127.0.0.1:9500"
 
 
 @pytest.mark.parametrize("address", ["a b:1", "[::1", '"a:1"', "a..b:1", "a:x"])
 def test_a_wrong_address_names_where_it_may_come_from(address):
     with pytest.raises(ConfigError, match="CONSUL_HTTP_ADDR"):
-        api_client.ApiClient(address)
+        api.ApiClient(address)
 
 
 def test_an_argument_in_another_encoding_is_one_line(capsys):

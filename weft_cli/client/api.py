@@ -1,0 +1,375 @@
+"""The HTTP API client that commands use. It reports each failure in one line."""
+
+import copy
+import http.client
+import os
+import re
+import socket
+import ssl
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import IO, Any, TypeVar
+from urllib.parse import quote, urlencode, urlsplit
+
+import click
+import orjson
+from click.core import ParameterSource
+
+from weft.kernel.errors import ConfigError, Unavailable, UsageError, WeftError
+from weft.kernel.files import read_token
+from weft.kernel.text import token_text, trimmed
+from weft.kernel.tls import trust_file
+
+from ..options.common import is_loopback
+from ..views.output import ASKED, say
+from . import login_store
+from .connecting import HttpConnection, HttpsConnection
+
+ADDRESS_DEFAULT = "127.0.0.1:8500"
+ADDRESS_VARIABLES = ("WEFT_HTTP_ADDR", "CONSUL_HTTP_ADDR")
+TOKEN_VARIABLES = ("WEFT_HTTP_TOKEN", "CONSUL_HTTP_TOKEN")
+TOKEN_FILE_VARIABLES = ("WEFT_HTTP_TOKEN_FILE", "CONSUL_HTTP_TOKEN_FILE")
+ROOT_VARIABLES = ("WEFT_CACERT", "CONSUL_CACERT")
+DEFAULT_PORTS = {"http": 8500, "https": 8501}
+UNIX = "unix://"
+TIMEOUT_S = 30.0
+START_S, START_PAUSE_S = 15.0, 0.1  # for a registry of this machine that is starting
+TRANSFER_TIMEOUT_S = 600.0  # a large snapshot is answered once all of it is in force
+ANSWER_BYTES_MAX = 64 * 1024 * 1024  # a catalog of 100,000 instances; above it something else answers
+LINE_BYTES_MAX = 128 * 1024
+BLOCK_BYTES = 256 * 1024
+ROWS_HIDDEN = "some rows are hidden: the token may not read them"
+NO_TOKEN = "no token was given: set WEFT_HTTP_TOKEN_FILE or --token-file"
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class ApiError(UsageError):
+    """Expected. The registry answered, and not with 200."""
+
+    exit_code = 1
+
+    def __init__(self, status: int, text: str) -> None:
+        super().__init__(f"the registry refused ({status}): {text or 'no reason given'}")
+        self.status = status
+        self.text = text
+
+
+@contextmanager
+def about(file: str) -> Iterator[None]:
+    """A refusal meanwhile names the file that was sent, if there is one."""
+    try:
+        yield
+    except ApiError as refusal:
+        raise ApiError(refusal.status, f"{file}: {refusal.text}" if file else refusal.text) from None
+
+
+class ApiClient:
+    """Calls one registry. `token` goes with each call; `ca_file` is the root that an https one must show."""
+
+    def __init__(
+        self, address: str, token: str = "", ca_file: str = "", *, timeout_s: float = TIMEOUT_S
+    ) -> None:
+        self._address = address = trimmed(address)
+        self._ca_file = ca_file
+        self._timeout_s = timeout_s
+        self._path = address.removeprefix(UNIX) if address.startswith(UNIX) else ""
+        self._scheme, self._host, self._port = _split("localhost" if self._path else address)
+        shown = f"[{self._host}]" if ":" in self._host else self._host
+        self.registry = address if self._path else f"{self._scheme}://{shown}:{self._port}"
+        self.token = token_text(token, "token") or token_text(
+            login_store.token_for(self.registry), f"login file {login_store.file()}"
+        )
+        self._headers = {"X-Consul-Token": self.token} if self.token else {}
+        self._awaits_start = is_local(self.registry)
+        self._is_sifted = False  # whether rows were left out of an answer
+        self.denies = False  # whether nobody may read anything by default
+        self.date = ""  # of the newest answer, as HTTP has it
+        self.answer_headers: dict[str, str] = {}  # of the newest answer, by names in title case
+        self.certificate_ends = ""  # of an https registry, as OpenSSL tells it
+
+    def as_token(self, token: str) -> "ApiClient":
+        """The same registry, asked with another token."""
+        return ApiClient(self._address, token, self._ca_file, timeout_s=self._timeout_s)
+
+    def environment(self) -> dict[str, str]:
+        """By which another command of ours finds the same registry, with the same token."""
+        said = {ADDRESS_VARIABLES[0]: self.registry, ROOT_VARIABLES[0]: self._ca_file}
+        return {name: value for name, value in (said | {TOKEN_VARIABLES[0]: self.token}).items() if value}
+
+    def anew(self, timeout_s: float) -> "ApiClient":
+        """The same, with nothing noted of earlier answers."""
+        api = ApiClient(self._address, self.token, self._ca_file, timeout_s=timeout_s)
+        api._awaits_start = self._awaits_start
+        return api
+
+    def without_waiting(self) -> "ApiClient":
+        """For a caller that tries again by itself: a PUT does not wait for a registry that is starting."""
+        api = copy.copy(self)
+        api._awaits_start = False
+        return api
+
+    def why_missing(self, *, is_empty: bool) -> str:
+        """Why answers so far may lack rows, "" for no reason. The registry tells only those who have a token
+        that it left rows out; without one, an answer that `is_empty` leaves that open."""
+        if self._is_sifted and self.token:
+            return ROWS_HIDDEN
+        return NO_TOKEN if self._is_sifted or (is_empty and self.denies and not self.token) else ""
+
+    def get(self, path: str, **query: str | tuple[str, ...]) -> Any:
+        return self.call("GET", path, query)
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, Any] | None = None,
+        body: object = None,
+        *,
+        raw: bytes | None = None,
+    ) -> Any:
+        """The JSON of the answer, None for an empty one. `raw` is a body that is no JSON. A PUT waits for a
+        registry that is starting on this machine.
+
+        Raises Refused, Unavailable.
+        """
+        data = raw if body is None else orjson.dumps(body)
+        with self._answer(method, _target(path, query), data) as answer:
+            text = self._checked(answer).read(ANSWER_BYTES_MAX)
+        try:
+            return orjson.loads(text) if text else None
+        except orjson.JSONDecodeError:
+            raise Unavailable(
+                f"the server at {self._address} is not a registry: name one with --http-addr"
+            ) from None
+
+    def download(self, path: str, query: Mapping[str, Any]) -> Iterator[bytes]:
+        """The body of a GET in blocks. Raises Refused, and Unavailable where it breaks off."""
+        with self._answer("GET", _target(path, query), None, TRANSFER_TIMEOUT_S) as answer:
+            self._checked(answer)
+            while block := answer.read(BLOCK_BYTES):
+                yield block
+
+    def lines(self, path: str, query: Mapping[str, Any]) -> Iterator[bytes]:
+        """The lines of an answer that goes on, as they come. Raises Refused, and Unavailable where it breaks
+        off."""
+        with self._answer("GET", _target(path, query), None) as answer:
+            self._checked(answer)
+            while line := answer.readline(LINE_BYTES_MAX):
+                yield line
+
+    def upload(self, path: str, body: IO[bytes]) -> None:
+        """PUTs a file. Raises Refused, Unavailable."""
+        with self._answer("PUT", path, body, TRANSFER_TIMEOUT_S) as answer:
+            self._checked(answer)
+
+    @contextmanager
+    def _answer(
+        self, method: str, target: str, body: bytes | IO[bytes] | None, timeout_s: float = 0.0
+    ) -> Iterator[http.client.HTTPResponse]:
+        connection = self._connection(timeout_s or self._timeout_s)
+        try:
+            if method == "PUT" and self._awaits_start:
+                self._await_start(connection)
+            connection.request(method, target, body=body, headers=self._headers)
+            if isinstance(connection.sock, ssl.SSLSocket):
+                self.certificate_ends = str((connection.sock.getpeercert() or {}).get("notAfter", ""))
+            yield connection.getresponse()
+        except ssl.SSLCertVerificationError as error:
+            raise Unavailable(
+                f"the certificate of {self._address} cannot be verified ({error.verify_message}): give its "
+                "root certificate with --ca-file"
+            ) from error
+        except PermissionError as error:
+            mend = "see its --http-socket-mode and --http-socket-owner" if self._path else "see the firewall"
+            raise Unavailable(f"this user may not connect to {self._address}: {mend}") from error
+        except (OSError, http.client.HTTPException) as error:
+            raise Unavailable(
+                f"no registry answers at {self._address} ({error}): start one with `weft dev` "
+                "or `weft server`, or name it with --http-addr"
+            ) from error
+        finally:
+            connection.close()
+
+    def _checked(self, answer: http.client.HTTPResponse) -> http.client.HTTPResponse:
+        """Raises Refused."""
+        self._is_sifted |= answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
+        self.denies = answer.headers.get("X-Consul-Default-ACL-Policy") == "deny"
+        self.date = answer.headers.get("Date", "")
+        self.answer_headers = {name.title(): value for name, value in answer.headers.items()}
+        if answer.status != 200:
+            text = answer.read(ANSWER_BYTES_MAX).decode(errors="replace").strip()[:500]
+            lacks_token = answer.status == 403 and self.denies and not self.token
+            raise ApiError(answer.status, f"{text} ({NO_TOKEN})" if lacks_token else text)
+        return answer
+
+    def _await_start(self, connection: http.client.HTTPConnection) -> None:
+        """Connects. Scripts start a registry in the background and register with it at once."""
+        ends, is_told = time.monotonic() + START_S, False
+        while True:
+            try:
+                return connection.connect()
+            except (ConnectionRefusedError, FileNotFoundError):
+                if time.monotonic() >= ends:
+                    raise
+            if not is_told:
+                waiting = f"waiting up to {START_S:g} s for one"
+                say(f"no registry answers at {self._address} yet: {waiting}", err=True)
+                is_told = True
+            time.sleep(START_PAUSE_S)
+
+    def _connection(self, timeout_s: float) -> http.client.HTTPConnection:
+        if self._path:
+            return _UnixConnection(self._path, timeout_s)
+        if self._scheme == "http":
+            return HttpConnection(self._host, self._port, timeout=timeout_s)
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # checks the name and the chain
+        if self._ca_file:
+            trust_file(context, Path(self._ca_file), "--ca-file")
+        else:
+            context.load_default_certs()
+        return HttpsConnection(self._host, self._port, timeout=timeout_s, context=context)
+
+
+class _UnixConnection(http.client.HTTPConnection):
+    def __init__(self, path: str, timeout_s: float) -> None:
+        super().__init__("localhost", timeout=timeout_s)
+        self._path = path
+
+    def connect(self) -> None:
+        if self.sock:  # of an earlier try
+            self.sock.close()
+        self.sock = socket.socket(socket.AF_UNIX)
+        self.sock.settimeout(self.timeout)
+        self.sock.connect(self._path)
+
+
+def is_local(registry: str) -> bool:
+    """Whether `ApiClient.registry` is a process of this machine."""
+    return registry.startswith(UNIX) or is_loopback(urlsplit(registry).hostname or "")
+
+
+def _split(address: str) -> tuple[str, str, int]:
+    """Scheme, host and port. Raises ConfigError."""
+    with suppress(ValueError):
+        parts = urlsplit(address if "://" in address else f"http://{address}")
+        host = (parts.hostname or "").encode("idna").decode()
+        if parts.scheme in DEFAULT_PORTS and re.fullmatch(r"[\w.:%-]+", host):
+            return parts.scheme, host, parts.port or DEFAULT_PORTS[parts.scheme]
+    raise ConfigError(
+        f"--http-addr {address!r} (or {' or '.join(ADDRESS_VARIABLES)}): "
+        "write host:port, http://host:port, https://host:port or unix:///path"
+    )
+
+
+def _target(path: str, query: Mapping[str, Any] | None) -> str:
+    return quote(path) + (f"?{urlencode(query, doseq=True)}" if query else "")
+
+
+def takes_address(function: F) -> F:
+    """Adds `--http-addr`, `--token`, `--token-file` and `--ca-file`, given to the command as `api`."""
+    return _registry_options(function, "api", lambda make: make())
+
+
+def may_take_address(function: F) -> F:
+    """The same for a command that needs no registry every time: `connect` makes the Api. Raises click's
+    UsageError."""
+    return _registry_options(function, "connect", lambda make: make)
+
+
+def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiClient]], Any]) -> F:
+    def found(context: click.Context, _option: click.Parameter, value: str | None) -> Any:
+        def make() -> ApiClient:
+            try:
+                given = value or _former_address(context, name)
+                address = given or _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
+                root = context.meta.get("ca_file") or _from_environment(ROOT_VARIABLES)
+                context.meta[ASKED] = api = ApiClient(address, _token(context), root)
+                return api
+            except WeftError as error:
+                raise click.UsageError(str(error)) from None
+
+        return give(make)
+
+    options = (
+        _remembered(
+            "ca_file",
+            "--ca-file",
+            "FILE",
+            "Root certificate that verifies the registry's HTTPS certificate.",
+            ROOT_VARIABLES,
+        ),
+        _remembered(
+            "token_file", "--token-file", "FILE", "Read the ACL token from FILE.", TOKEN_FILE_VARIABLES
+        ),
+        _remembered("token", "--token", "TOKEN", "The ACL token. Prefer --token-file.", TOKEN_VARIABLES),
+        click.option(
+            "--http-addr",
+            name,
+            callback=found,
+            allow_from_autoenv=False,  # that variable would be named after the argument, not the flag
+            metavar="HOST:PORT",
+            help="The registry's HTTP API, or https://HOST:PORT, or unix://PATH.  "
+            f"[env: {', '.join(ADDRESS_VARIABLES)}; default: {ADDRESS_DEFAULT}]",
+        ),
+    )
+    for option in options:
+        function = option(function)
+    return function
+
+
+def _former_address(context: click.Context, name: str) -> str:
+    """Released versions also read the address from WEFT_API or WEFT_CONNECT. A boolean there is `--api`."""
+    text = _from_environment((f"WEFT_{name.upper()}",)) if context.auto_envvar_prefix else ""
+    try:
+        click.BOOL.convert(text, None, context)
+    except click.BadParameter:
+        return text
+    return ""
+
+
+def _remembered(
+    name: str, flag: str, metavar: str, help_text: str, variables: tuple[str, ...]
+) -> Callable[[F], F]:
+    """An option that only `make` above reads."""
+
+    def remember(context: click.Context, _option: click.Parameter, value: str | None) -> None:
+        context.meta[name] = value or ""
+
+    told = f"{help_text}  [env: {', '.join(variables)}]"
+    return click.option(
+        flag, callback=remember, expose_value=False, is_eager=True, metavar=metavar, help=told
+    )
+
+
+def is_address_given(context: click.Context) -> bool:
+    """Whether a command was told which registry to ask; else it tries the one of this machine."""
+    source = context.get_parameter_source("api")
+    return source is not ParameterSource.DEFAULT or bool(_from_environment(ADDRESS_VARIABLES))
+
+
+def from_environment(*, timeout_s: float = TIMEOUT_S) -> ApiClient:
+    """As a command without options has it. Raises ConfigError."""
+    address = _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
+    return ApiClient(address, _given("", ""), _from_environment(ROOT_VARIABLES), timeout_s=timeout_s)
+
+
+def _token(context: click.Context) -> str:
+    """The flag, its file, then the same two of the environment. Raises ConfigError."""
+    return _given(context.meta.get("token", ""), context.meta.get("token_file", ""))
+
+
+def _given(token: str, file: str) -> str:
+    if token:
+        return token_text(token, "--token")
+    if file:
+        return read_token(Path(file))
+    if token := _from_environment(TOKEN_VARIABLES):
+        return token_text(token, " or ".join(TOKEN_VARIABLES))
+    path = _from_environment(TOKEN_FILE_VARIABLES)
+    return read_token(Path(path)) if path else ""
+
+
+def _from_environment(names: tuple[str, ...]) -> str:
+    return next((value for name in names if (value := trimmed(os.environ.get(name, "")))), "")

@@ -1,0 +1,81 @@
+"""Imports a key/value export: validates all of it first, then writes it in transactions."""
+
+import base64
+from collections.abc import Iterable, Iterator
+from typing import Any, NamedTuple
+
+from weft.kernel.errors import UsageError, WeftError
+from weft.kernel.text import decode_base64, parse_json
+
+from .api import ApiClient
+
+OPERATIONS_MAX = 64  # servers of every version take so many in one transaction
+BATCH_BYTES_MAX = 256 * 1024  # in base64 they still fit the body of a request
+
+
+class Pair(NamedTuple):
+    key: str
+    flags: int
+    value: bytes
+
+
+def read_export(text: str, label: str, prefix: str) -> list[Pair]:
+    """Of `weft kv export`, Consul's, or an answer of `/v1/kv?recurse`. Raises UsageError."""
+    rows = parse_json(text, label)
+    if not isinstance(rows, list):
+        raise UsageError(f"{label}: is not an export of keys, which is a JSON list; see: weft kv export")
+    pairs = []
+    for number, row in enumerate(rows, 1):
+        try:
+            pairs.append(_pair(row, prefix))
+        except WeftError as error:
+            raise UsageError(f"{label}: item {number}: {error}; nothing was imported") from None
+    return pairs
+
+
+def _pair(row: Any, prefix: str) -> Pair:
+    from registry.catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
+
+    fields = {name.lower(): it for name, it in row.items()} if isinstance(row, dict) else {}
+    if not isinstance(fields.get("key"), str) or "value" not in fields:
+        raise UsageError('is not an export of a key; write {"key": "a/b", "value": "<base64>"}')
+    key, flags, text = prefix + fields["key"], fields.get("flags") or 0, fields["value"]
+    validate_key(key)
+    if key.startswith("/"):
+        raise UsageError(f"key {key}: leave out the slash at its beginning")
+    digits = str(flags).strip().removesuffix(".0")  # scripts write 7, 7.0 and "7"
+    if not (digits.isdecimal() and len(digits) <= 20 and int(digits) < 2**64):
+        raise UsageError(f"flags of key {key} must be a whole number of 64 bits, not {digits[:40]}")
+    if not isinstance(text, str | None):
+        raise UsageError(f"value of key {key} must be base64")
+    value = decode_base64(text or "", f"value of key {key}")
+    if len(value) > KV_VALUE_BYTES_MAX:
+        raise UsageError(f"value of key {key}: use at most {KV_VALUE_BYTES_MAX} bytes")
+    return Pair(key, int(digits), value)
+
+
+def batches(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
+    batch: list[Pair] = []
+    size = 0
+    for pair in pairs:
+        weight = len(pair.value) + len(ascii(pair.key))
+        if batch and (len(batch) == OPERATIONS_MAX or size + weight > BATCH_BYTES_MAX):
+            yield batch
+            batch, size = [], 0
+        batch.append(pair)
+        size += weight
+    if batch:
+        yield batch
+
+
+def write(api: ApiClient, batch: list[Pair]) -> None:
+    """All of them or none. Raises Refused, Unavailable."""
+    if len(batch) == 1 and len(batch[0].value) > BATCH_BYTES_MAX:
+        key, flags, value = batch[0]
+        api.call("PUT", f"/v1/kv/{key}", {"flags": flags}, raw=value)
+        return
+    operations = [
+        {"KV": {"Verb": "set", "Key": key, "Flags": flags, "Value": base64.b64encode(value).decode()}}
+        for key, flags, value in batch
+    ]
+    api.call("PUT", "/v1/txn", None, operations)

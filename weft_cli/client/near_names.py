@@ -1,0 +1,51 @@
+"""Warns of a name that the catalog lacks, and suggests a near one that the token may read."""
+
+from collections.abc import Iterable
+from difflib import get_close_matches
+
+from weft.kernel.errors import WeftError
+from weft.kernel.peers import split_qualified
+
+from ..views.output import say
+from .api import ApiClient
+
+PATIENCE_S = 2.0
+SIDECAR = "-sidecar-proxy"
+
+
+def warn_of_unknown(api: ApiClient, *names: str | None, only_near: bool = False) -> None:
+    """Never fails: a service may be registered later, or exist only as a route.
+
+    `only_near` is for commands that usually come before their services.
+    """
+    own = [it for it in dict.fromkeys(names) if it and it != "*" and not split_qualified(it)[1]]
+    if not own:
+        return
+    asked = api.anew(PATIENCE_S)
+    try:
+        known: Iterable[str] = asked.get("/v1/catalog/services")
+    except WeftError:
+        return
+    hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
+    for name in own:
+        if name not in known and (hint(name, known) or not only_near):
+            say(f"warning: no service {name} is registered{hides}{hint(name, known)}", err=True)
+
+
+def warn_of_unknown_group(api: ApiClient, group: str) -> None:
+    """Never fails: a sameness group may be written later."""
+    asked = api.anew(PATIENCE_S)
+    try:
+        known = [it["Name"] for it in asked.get("/v1/config/sameness-group")]
+    except WeftError:
+        return
+    if group not in known:
+        hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
+        say(f"warning: there is no sameness group {group}{hides}{hint(group, known)}", err=True)
+
+
+def hint(name: str, known: Iterable[str]) -> str:
+    """The end of a sentence that suggests a near name. Empty for a known name."""
+    by_folded = {it.casefold(): it for it in known if not it.endswith(SIDECAR)}
+    near = [by_folded[it] for it in get_close_matches(name.casefold(), by_folded, 1)]
+    return f"; did you mean {near[0]}?" if near and name not in known else ""

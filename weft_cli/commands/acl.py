@@ -1,0 +1,252 @@
+"""`weft acl`: tokens, policies and roles."""
+
+from typing import Any
+
+import click
+
+from weft.kernel import holders
+from weft.kernel.errors import Unavailable
+
+from ..client.api import ApiClient, about, takes_address
+from ..options.common import description_option, read_given_text
+from ..views.output import show, show_result, show_text, takes_format
+from .acl_logins import GROUPS, granted
+from .acl_update import grant_options, named, new_description, new_name, update
+
+TEXT_CHARS_MAX = 64 * 1024  # of rules; the registry takes as many
+
+
+@click.group()
+def command() -> None:
+    """Manage access control. Start with: weft acl bootstrap"""
+
+
+for _group in GROUPS:
+    command.add_command(_group)
+
+
+@command.command()
+@takes_address
+@takes_format
+def bootstrap(api: ApiClient, form: str) -> None:
+    """Create the first management token. This works only once."""
+    _show_token(form, api.call("PUT", "/v1/acl/bootstrap"))
+
+
+@command.group()
+def token() -> None:
+    """Manage tokens, which authorise API requests."""
+
+
+@token.command("create")
+@description_option
+@click.option(
+    "--policy", "policies", multiple=True, metavar="NAME", help="Attach this policy. May be repeated."
+)
+@click.option("--role", "roles", multiple=True, metavar="NAME", help="Attach this role. May be repeated.")
+@click.option(
+    "--service-identity",
+    "services",
+    multiple=True,
+    metavar="SERVICE",
+    help="Allow the token to register SERVICE and to discover other services. May be repeated.",
+)
+@click.option("--ttl", default="", metavar="DURATION", help="Lifetime of the token, 1m to 24h.")
+@takes_address
+@takes_format
+def token_create(
+    api: ApiClient,
+    form: str,
+    description: str,
+    policies: tuple[str, ...],
+    roles: tuple[str, ...],
+    services: tuple[str, ...],
+    ttl: str,
+) -> None:
+    """Create a token."""
+    body: dict[str, Any] = {
+        "Description": description,
+        "Policies": [{"Name": name} for name in policies],
+        "Roles": [{"Name": name} for name in roles],
+        "ServiceIdentities": [{"ServiceName": name} for name in services],
+    }
+    if ttl:
+        body["ExpirationTTL"] = ttl
+    _show_token(form, api.call("PUT", "/v1/acl/token", None, body))
+
+
+@token.command("list")
+@takes_address
+@takes_format
+def token_list(api: ApiClient, form: str) -> None:
+    """List all tokens, without their secrets."""
+    rows = api.get("/v1/acl/tokens")
+    shown = [(row["AccessorID"], row["Description"], granted(row)) for row in rows]
+    show(form, rows, ("Accessor", "Description", "Grants"), shown, "no tokens")
+
+
+@token.command("read")
+@click.argument("accessor", default="self")
+@takes_address
+@takes_format
+def token_read(api: ApiClient, form: str, accessor: str) -> None:
+    """Show the token with the id ACCESSOR. The default is the token that this command uses."""
+    _show_token(form, api.get(f"/v1/acl/token/{accessor}"))
+
+
+@token.command("update")
+@click.argument("accessor")
+@new_description
+@grant_options("policy", "role", "service_identity")
+@takes_address
+@takes_format
+def token_update(api: ApiClient, form: str, accessor: str, description: str | None, **grants: Any) -> None:
+    """Change the given fields of a token, and keep the others. Its secret and its lifetime never change."""
+    _show_token(form, update(api, "token", accessor, {"Description": description}, **grants))
+
+
+@token.command("delete")
+@click.argument("accessor")
+@click.option(
+    "--revoke-credentials",
+    "revokes",
+    is_flag=True,
+    help="Also end the credentials and certificates that the token got. This works after its deletion too.",
+)
+@takes_address
+@takes_format
+def token_delete(api: ApiClient, form: str, accessor: str, revokes: bool) -> None:
+    """Delete a token, and list the instances that hold credentials by it.
+
+    The token stops working at once. The credentials keep working unless you revoke them. `weft run` needs
+    its token to report health, so give those instances a new token first.
+    """
+    api.call("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"} if revokes else None)
+    held = holders.from_headers(api.answer_headers)
+    if held is None and revokes:
+        raise Unavailable("the token is deleted, but this server cannot revoke by token: upgrade the servers")
+    total, names, unlinked = held or (0, [], 0)
+    lines = [f"Deleted: token {accessor}"]
+    if total:
+        lines.append(
+            "Revoked the credentials of these instances:"
+            if revokes
+            else "These still hold credentials by it:"
+        )
+        lines += [f"  {name}" for name in names]
+        lines += [f"  and {total - len(names)} more"] if total > len(names) else []
+        lines += [] if revokes else [f"To end them: weft acl token delete --revoke-credentials {accessor}"]
+    if unlinked:
+        lines.append(f"Credentials from before 0.2.0, whose tokens are not recorded: {unlinked}")
+    shown = {"Credentials": total, "Holders": names, "Revoked": revokes, "UnlinkedCredentials": unlinked}
+    show_result(form, {"AccessorID": accessor, **shown}, *lines)
+
+
+@command.group()
+def policy() -> None:
+    """Manage policies, which are named sets of rules."""
+
+
+@policy.command("create")
+@click.argument("name")
+@click.option(
+    "--rules",
+    default="",
+    metavar="TEXT",
+    help='The rules in HCL or JSON, such as `key_prefix "a/" { policy = "read" }`.',
+)
+@click.option(
+    "--rules-file", default="", metavar="FILE", help="Read the rules from FILE; - is standard input."
+)
+@description_option
+@takes_address
+@takes_format
+def policy_create(
+    api: ApiClient, form: str, name: str, rules: str, rules_file: str, description: str
+) -> None:
+    """Create the policy NAME."""
+    if bool(rules) == bool(rules_file):
+        raise click.UsageError("give one of --rules and --rules-file")
+    text = read_given_text(rules_file, "--rules-file", 4 * TEXT_CHARS_MAX) if rules_file else rules
+    body = {"Name": name, "Description": description, "Rules": text}
+    with about(rules_file):
+        _show_policy(form, api.call("PUT", "/v1/acl/policy", None, body))
+
+
+@policy.command("list")
+@takes_address
+@takes_format
+def policy_list(api: ApiClient, form: str) -> None:
+    """List all policies, the built-in ones first."""
+    rows = api.get("/v1/acl/policies")
+    shown = [(row["Name"], row["Description"], row["ID"]) for row in rows]
+    show(form, rows, ("Name", "Description", "ID"), shown, "no policies")
+
+
+@policy.command("read")
+@click.argument("name")
+@takes_address
+@takes_format
+def policy_read(api: ApiClient, form: str, name: str) -> None:
+    """Show the policy NAME with its rules."""
+    _show_policy(form, named(api, "policy", name))
+
+
+@policy.command("update")
+@click.argument("name")
+@click.option("--rules", metavar="TEXT", help="Replace all rules by this HCL or JSON.")
+@click.option(
+    "--rules-file", default="", metavar="FILE", help="Read the rules from FILE; - is standard input."
+)
+@new_name
+@new_description
+@takes_address
+@takes_format
+def policy_update(
+    api: ApiClient,
+    form: str,
+    name: str,
+    rules: str | None,
+    rules_file: str,
+    renamed: str | None,
+    description: str | None,
+) -> None:
+    """Change the given fields of the policy NAME, and keep the others. Its tokens get the new rules."""
+    if rules is not None and rules_file:
+        raise click.UsageError("give one of --rules and --rules-file")
+    text = read_given_text(rules_file, "--rules-file", 4 * TEXT_CHARS_MAX) if rules_file else rules
+    if rules_file and not (text and text.strip()):
+        raise click.UsageError("--rules-file is empty; to remove all rules, give --rules ''")
+    fields = {"Name": renamed, "Description": description, "Rules": text}
+    with about(rules_file):
+        _show_policy(form, update(api, "policy", name, fields))
+
+
+@policy.command("delete")
+@click.argument("name")
+@takes_address
+@takes_format
+def policy_delete(api: ApiClient, form: str, name: str) -> None:
+    """Delete the policy NAME. Its tokens lose its permissions."""
+    found = named(api, "policy", name)
+    api.call("DELETE", f"/v1/acl/policy/{found['ID']}")
+    show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: policy {name}")
+
+
+def _show_token(form: str, row: dict[str, Any]) -> None:
+    facts = [
+        ("AccessorID", row["AccessorID"]),
+        ("SecretID", row["SecretID"]),
+        ("Description", row["Description"] or "-"),
+        ("Grants", granted(row)),
+        ("Expires", row.get("ExpirationTime", "never")),
+    ]
+    show(form, row, ("Token", ""), facts)
+
+
+def _show_policy(form: str, row: dict[str, Any]) -> None:
+    if form == "json":
+        show_result(form, row, "")
+        return
+    show(form, row, ("Policy", ""), [("Name", row["Name"]), ("ID", row["ID"])])
+    show_text(row["Rules"])

@@ -1,0 +1,316 @@
+"""`weft acl role`, `auth-method` and `binding-rule`: the permissions that a login grants."""
+
+from typing import Any
+
+import click
+import orjson
+
+from weft.kernel.text import parse_json
+
+from ..client.api import ApiClient, takes_address
+from ..options.common import description_option, read_given_text
+from ..views.output import show, show_result, takes_format
+from .acl_update import grant_options, named, new_description, new_name, update
+
+CONFIG_BYTES_MAX = 64 * 1024  # what the registry takes
+_BIND_TYPES = click.Choice(["service", "node", "role", "policy", "templated-policy"])
+Row = dict[str, Any]
+
+
+@click.group()
+def role() -> None:
+    """Manage roles, which group policies and identities."""
+
+
+@role.command("create")
+@click.argument("name")
+@description_option
+@click.option(
+    "--policy", "policies", multiple=True, metavar="NAME", help="Attach this policy. May be repeated."
+)
+@click.option(
+    "--service-identity",
+    "services",
+    multiple=True,
+    metavar="SERVICE",
+    help="Attach this service identity. May be repeated.",
+)
+@takes_address
+@takes_format
+def role_create(
+    api: ApiClient,
+    form: str,
+    name: str,
+    description: str,
+    policies: tuple[str, ...],
+    services: tuple[str, ...],
+) -> None:
+    """Create the role NAME."""
+    body = {
+        "Name": name,
+        "Description": description,
+        "Policies": [{"Name": policy} for policy in policies],
+        "ServiceIdentities": [{"ServiceName": service} for service in services],
+    }
+    _made(form, "role", api.call("PUT", "/v1/acl/role", None, body))
+
+
+@role.command("list")
+@takes_address
+@takes_format
+def role_list(api: ApiClient, form: str) -> None:
+    """List all roles."""
+    found: list[Row] = api.get("/v1/acl/roles")
+    rows = [(row["Name"], _names(row.get("Policies")), row["Description"], row["ID"]) for row in found]
+    show(form, found, ("Name", "Policies", "Description", "ID"), rows, "no roles")
+
+
+@role.command("read")
+@click.argument("name")
+@takes_address
+@takes_format
+def role_read(api: ApiClient, form: str, name: str) -> None:
+    """Show the role NAME with its policies and identities."""
+    _show_role(form, named(api, "role", name))
+
+
+@role.command("update")
+@click.argument("name")
+@new_name
+@new_description
+@grant_options("policy", "service_identity")
+@takes_address
+@takes_format
+def role_update(
+    api: ApiClient, form: str, name: str, renamed: str | None, description: str | None, **grants: Any
+) -> None:
+    """Change the given fields of the role NAME, and keep the others."""
+    fields = {"Name": renamed, "Description": description}
+    _show_role(form, update(api, "role", name, fields, **grants))
+
+
+@role.command("delete")
+@click.argument("name")
+@takes_address
+@takes_format
+def role_delete(api: ApiClient, form: str, name: str) -> None:
+    """Delete the role NAME. Its tokens lose its permissions."""
+    found = named(api, "role", name)
+    api.call("DELETE", f"/v1/acl/role/{found['ID']}")
+    show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: role {name}")
+
+
+METHOD_EPILOG = """
+\b
+Tokens of an OpenID Connect provider:
+  cat > corp.json <<END
+  {"OIDCDiscoveryURL": "https://idp.example", "BoundAudiences": ["weft"], "ClaimMappings": {"sub": "name"}}
+  END
+  weft acl auth-method create corp --config corp.json --max-token-ttl 8h
+  weft acl binding-rule create --method corp --bind-type role --bind-name ops --selector 'value.name == "ada"'
+"""
+
+
+@click.group("auth-method")
+def auth_method() -> None:
+    """Manage the identity providers that `weft login` accepts."""
+
+
+@auth_method.command("create", epilog=METHOD_EPILOG)
+@click.argument("name")
+@click.option("--type", "kind", default="jwt", show_default=True, metavar="TYPE", help="The method's type.")
+@click.option(
+    "--config",
+    "config",
+    required=True,
+    metavar="FILE",
+    help="The method's settings as JSON; - is standard input.",
+)
+@click.option(
+    "--max-token-ttl", "ttl", default="", metavar="DURATION", help="Maximum lifetime of a login's token."
+)
+@description_option
+@takes_address
+@takes_format
+def method_create(
+    api: ApiClient, form: str, name: str, kind: str, config: str, ttl: str, description: str
+) -> None:
+    """Create the auth method NAME."""
+    body: Row = {"Name": name, "Type": kind, "Description": description, "Config": _read(config)}
+    if ttl:
+        body["MaxTokenTTL"] = ttl
+    _made(form, "auth method", api.call("PUT", "/v1/acl/auth-method", None, body))
+
+
+def _read(name: str) -> Any:
+    """Raises ConfigError."""
+    return parse_json(read_given_text(name, "--config", CONFIG_BYTES_MAX), f"--config {name}")
+
+
+@auth_method.command("list")
+@takes_address
+@takes_format
+def method_list(api: ApiClient, form: str) -> None:
+    """List all auth methods."""
+    found: list[Row] = api.get("/v1/acl/auth-methods")
+    rows = [(row["Name"], row["Type"], row.get("Description", "")) for row in found]
+    show(form, found, ("Name", "Type", "Description"), rows, "no auth methods")
+
+
+@auth_method.command("read")
+@click.argument("name")
+@takes_address
+@takes_format
+def method_read(api: ApiClient, form: str, name: str) -> None:
+    """Show the auth method NAME with its settings."""
+    _show_fields(form, "Auth method", api.get(f"/v1/acl/auth-method/{name}"))
+
+
+@auth_method.command("update")
+@click.argument("name")
+@click.option("--config", metavar="FILE", help="Replace all settings by this JSON; - is standard input.")
+@click.option("--max-token-ttl", "ttl", metavar="DURATION", help="Maximum lifetime of a login's token.")
+@new_description
+@takes_address
+@takes_format
+def method_update(
+    api: ApiClient, form: str, name: str, config: str | None, ttl: str | None, description: str | None
+) -> None:
+    """Change the given fields of the auth method NAME, and keep the others."""
+    fields = {"Config": _read(config) if config else None, "MaxTokenTTL": ttl, "Description": description}
+    _show_fields(form, "Auth method", update(api, "auth-method", name, fields))
+
+
+@auth_method.command("delete")
+@click.argument("name")
+@takes_address
+@takes_format
+def method_delete(api: ApiClient, form: str, name: str) -> None:
+    """Delete the auth method NAME. Its binding rules and its tokens are deleted too."""
+    api.call("DELETE", f"/v1/acl/auth-method/{name}")
+    show_result(form, {"Name": name}, f"Deleted: auth method {name}")
+
+
+@click.group("binding-rule")
+def binding_rule() -> None:
+    """Manage binding rules, which map logins to permissions."""
+
+
+@binding_rule.command("create")
+@click.option("--method", required=True, metavar="NAME", help="The auth method.")
+@click.option(
+    "--bind-type",
+    required=True,
+    type=_BIND_TYPES,
+    help="The kind of object that --bind-name names.",
+)
+@click.option(
+    "--bind-name", required=True, metavar="NAME", help="The name to bind. ${value.NAME} inserts a claim."
+)
+@click.option(
+    "--selector",
+    default="",
+    metavar="EXPRESSION",
+    help='Match only some logins, for example value.team == "a".  [default: all logins]',
+)
+@description_option
+@takes_address
+@takes_format
+def rule_create(
+    api: ApiClient, form: str, method: str, bind_type: str, bind_name: str, selector: str, description: str
+) -> None:
+    """Create a binding rule."""
+    body = {
+        "AuthMethod": method,
+        "BindType": bind_type,
+        "BindName": bind_name,
+        "Selector": selector,
+        "Description": description,
+    }
+    _made(form, "binding rule", api.call("PUT", "/v1/acl/binding-rule", None, body))
+
+
+@binding_rule.command("list")
+@click.option("--method", default="", metavar="NAME", help="List only the rules of this auth method.")
+@takes_address
+@takes_format
+def rule_list(api: ApiClient, form: str, method: str) -> None:
+    """List all binding rules."""
+    query = {"authmethod": method} if method else {}
+    found: list[Row] = api.call("GET", "/v1/acl/binding-rules", query)
+    rows = [
+        (row["AuthMethod"], row["BindType"], row["BindName"], row.get("Selector", ""), row["ID"])
+        for row in found
+    ]
+    show(form, found, ("Method", "Type", "Name", "Selector", "ID"), rows, "no binding rules")
+
+
+@binding_rule.command("read")
+@click.argument("rule_id", metavar="ID")
+@takes_address
+@takes_format
+def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
+    """Show a binding rule."""
+    _show_fields(form, "Binding rule", api.get(f"/v1/acl/binding-rule/{rule_id}"))
+
+
+@binding_rule.command("update")
+@click.argument("rule_id", metavar="ID")
+@click.option("--bind-type", type=_BIND_TYPES, help="The kind of object that --bind-name names.")
+@click.option("--bind-name", metavar="NAME", help="The name to bind. ${value.NAME} inserts a claim.")
+@click.option("--selector", metavar="EXPRESSION", help='Match only some logins; "" matches all.')
+@new_description
+@takes_address
+@takes_format
+def rule_update(api: ApiClient, form: str, rule_id: str, **given: str | None) -> None:
+    """Change the given fields of a binding rule, and keep the others. Existing tokens do not change."""
+    fields: Row = {name.title().replace("_", ""): value for name, value in given.items()}
+    if given["bind_type"] not in (None, "templated-policy"):
+        fields["BindVars"] = {}  # only a templated policy has them
+    _show_fields(form, "Binding rule", update(api, "binding-rule", rule_id, fields))
+
+
+@binding_rule.command("delete")
+@click.argument("rule_id", metavar="ID")
+@takes_address
+@takes_format
+def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
+    """Delete a binding rule. Existing tokens stay valid."""
+    api.call("DELETE", f"/v1/acl/binding-rule/{rule_id}")
+    show_result(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}")
+
+
+def _made(form: str, what: str, row: Row) -> None:
+    show_result(form, row, f"Created: {what} {row.get('Name') or row.get('ID')}")
+
+
+def _show_role(form: str, row: Row) -> None:
+    facts = [(name, row[name] or "-") for name in ("Name", "ID", "Description")]
+    show(form, row, ("Role", ""), [*facts, ("Grants", granted(row))])
+
+
+def _show_fields(form: str, title: str, row: Row) -> None:
+    facts = [
+        (name, orjson.dumps(value).decode() if isinstance(value, dict) else value or "-")
+        for name, value in row.items()
+        if not name.endswith("Index")
+    ]
+    show(form, row, (title, ""), facts)
+
+
+def granted(row: Row) -> str:
+    """What a token or a role holds."""
+    names = [it["Name"] for it in (*row["Policies"], *row.get("Roles", ()))]
+    for identity in row["ServiceIdentities"]:
+        only = f" in {' and '.join(identity['Datacenters'])}" if identity.get("Datacenters") else ""
+        names.append(f"service:{identity['ServiceName']}{only}")
+    names += [f"node:{it['NodeName']}" for it in row.get("NodeIdentities", ())]
+    names += [f"template:{it['TemplateName']}" for it in row.get("TemplatedPolicies", ())]
+    return ", ".join(names) or "-"
+
+
+def _names(links: list[Row] | None) -> str:
+    return ", ".join(link["Name"] for link in links or ()) or "-"
+
+
+GROUPS = (role, auth_method, binding_rule)

@@ -1,0 +1,85 @@
+"""What the `update` commands of `weft acl` share. The API replaces an object, so they read it first."""
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import click
+from click.decorators import FC
+
+from ..client.api import ApiClient, ApiError
+
+Row = dict[str, Any]
+_KEPT_BY_THE_SERVER = ("SecretID", "ExpirationTime")
+
+
+class _Grant(NamedTuple):
+    field: str
+    key: str
+    plural: str
+    metavar: str
+
+
+_GRANTS = {
+    "policy": _Grant("Policies", "Name", "policies", "NAME"),
+    "role": _Grant("Roles", "Name", "roles", "NAME"),
+    "service_identity": _Grant("ServiceIdentities", "ServiceName", "service identities", "SERVICE"),
+}
+
+new_description = click.option("--description", metavar="TEXT", help="The new description.")
+new_name = click.option("--name", "renamed", metavar="NAME", help="The new name.")
+
+
+def grant_options(*names: str) -> Callable[[FC], FC]:
+    """Adds a pair such as `--policy` and `--append-policy` for each name, as Consul has for tokens."""
+
+    def add(function: FC) -> FC:
+        for name in reversed(names):
+            grant, flag = _GRANTS[name], name.replace("_", "-")
+            for spelt, what in (
+                (f"--append-{flag}", f"Add to the {grant.plural}."),
+                (f"--{flag}", f'Replace all {grant.plural}; "" leaves none.'),
+            ):
+                option = click.option(
+                    spelt, multiple=True, metavar=grant.metavar, help=f"{what} May be repeated."
+                )
+                function = option(function)
+        return function
+
+    return add
+
+
+def named(api: ApiClient, kind: str, name: str) -> Row:
+    """The policy or role with this name, or else with this id. Raises ApiError."""
+    try:
+        return dict(api.get(f"/v1/acl/{kind}/name/{name}"))
+    except ApiError as error:
+        if error.status != 404 or not re.fullmatch(r"[0-9a-f-]{36}", name):
+            raise
+    return dict(api.get(f"/v1/acl/{kind}/{name}"))
+
+
+def update(
+    api: ApiClient, kind: str, which: str, fields: Mapping[str, object], **grants: Sequence[str]
+) -> Row:
+    """Changes the object with the name or id `which`, and returns it. A field that is None keeps its value.
+
+    `grants` are the values of `grant_options`. Raises UsageError, ApiError.
+    """
+    changes = {name: value for name, value in fields.items() if value is not None}
+    if not changes and not any(grants.values()):
+        raise click.UsageError("give at least one option that changes something")
+    if kind in ("policy", "role"):
+        which = named(api, kind, which)["ID"]
+    old = api.get(f"/v1/acl/{kind}/{which}", consistent="")
+    for name, grant in _GRANTS.items():
+        replacing, added = grants.get(name, ()), grants.get(f"append_{name}", ())
+        if replacing or added:
+            held = old[grant.field]  # a grant that is named again keeps its limits
+            kept = [it for it in held if not replacing or it[grant.key] in (*replacing, *added)]
+            known = {"", *(it[grant.key] for it in kept)}
+            changes[grant.field] = kept + [{grant.key: it} for it in (*replacing, *added) if it not in known]
+    body = {name: value for name, value in old.items() if name not in _KEPT_BY_THE_SERVER} | changes
+    key = old.get("AccessorID") or old.get("ID") or old["Name"]
+    new: Row = api.call("PUT", f"/v1/acl/{kind}/{key}", None, body)
+    return new

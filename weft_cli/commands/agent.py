@@ -1,0 +1,280 @@
+"""`weft agent`: runs on each machine that is not a registry server."""
+
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+import click
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.files import read_token
+from weft.kernel.text import token_text
+
+from ..options.common import (
+    host_option,
+    is_loopback,
+    is_v6,
+    log_level_option,
+    port_option,
+    script_options,
+    script_policy,
+    seconds_between,
+    xds_port,
+    xds_port_option,
+)
+from ..options.config_file import config_file, definition_paths
+from ..options.dns import agent_dns_options, dns_settings
+from ..options.listeners import listener_options, listener_settings
+from ..options.names import datacenter_name
+from ..options.ui import agent_ui_options, ui_settings
+from ..views.output import say
+
+if TYPE_CHECKING:
+    from registry.processes.agent import AgentProcess, AgentSettings, HttpsSettings
+
+HTTPS_PORT = 8501
+SYNC_INTERVAL_S_MIN, SYNC_INTERVAL_S_MAX = 0.1, 24 * 3600.0
+EPILOG = """
+\b
+On a machine with services, beside a cluster of three servers:
+  weft join-token create --node vm-1 > vm-1.join
+  weft agent --data-dir /var/lib/weft-agent --node-name vm-1 --join-token-file vm-1.join
+      --server 10.0.0.1 --server 10.0.0.2 --server 10.0.0.3
+  weft services register --name orders --port 9001
+  curl http://127.0.0.1:8500/v1/health/service/orders
+
+The agent stores registrations in its data directory and syncs them to the servers. If the servers lose a
+registration, the agent sends it again. The agent forwards requests that are not about this machine to a
+reachable server.
+"""
+_FILE = click.Path(path_type=Path)
+
+
+def _servers(_context: click.Context, _option: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(map(_server, texts)))
+
+
+def _server(text: str) -> str:
+    """`host`, `host:port` or `[v6]:port`, as `host:port`; or `http://host:port` of this machine."""
+    try:
+        bare = text if "://" in text else f"https://{text if not is_v6(text) else f'[{text}]'}"
+        parts = urlsplit(bare)
+        host, port = parts.hostname, parts.port
+    except ValueError:
+        host, port, parts = None, None, urlsplit("")
+    if not host or parts.scheme not in ("http", "https") or parts.path.strip("/") or parts.query:
+        raise click.BadParameter(f"{text!r}: give host or host:port")
+    shown = f"[{host}]" if ":" in host else host
+    if parts.scheme == "https":
+        return f"{shown}:{port or HTTPS_PORT}"
+    if not is_loopback(host):
+        raise click.BadParameter(f"{text!r}: http:// is for a server on this machine; leave it out")
+    return f"http://{shown}:{port or 8500}"
+
+
+@click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})
+@config_file()
+@click.option(
+    "--data-dir",
+    type=_FILE,
+    required=True,
+    metavar="DIR",
+    help="Directory for registrations and tokens, mode 0700.",
+)
+@click.option(
+    "--server",
+    "servers",
+    multiple=True,
+    required=True,
+    envvar="WEFT_SERVER",
+    callback=_servers,
+    metavar="HOST[:PORT]",
+    help=f"A server's HTTPS address. The default port is {HTTPS_PORT}. May be repeated. The agent retries "
+    "until one server answers, and learns the other servers from it.",
+)
+@click.option(
+    "--datacenter",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="The servers' datacenter, as named in their certificates.  [default: that of the server which the "
+    "join token pins; dc1 without a join token]",
+)
+@click.option(
+    "--node-name",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="This node's name. It must be unique.  [default: the previous name, or the host name at the "
+    "first start]",
+)
+@host_option(
+    "--advertise",
+    "The address at which other machines reach this one.  [default: the local address used to reach a "
+    "server]",
+)
+@host_option("--client-address", "Listen address for DNS and HTTPS.  [default: 127.0.0.1]")
+@port_option("--http-port", 8500, "Port of the HTTP API, on 127.0.0.1")
+@port_option("--https-port", 8501, "Port of the same API over TLS, if --tls-cert is given")
+@listener_options
+@xds_port_option
+@agent_dns_options
+@agent_ui_options
+@click.option(
+    "--tls-ca",
+    type=_FILE,
+    metavar="FILE",
+    help="The servers' root certificate, from `weft tls ca create`.  [default: the root received when "
+    "joining]",
+)
+@click.option(
+    "--join-token-file",
+    type=_FILE,
+    metavar="FILE",
+    help="File with the output of `weft join-token create` (mode 0600). The agent joins with it, and "
+    "reads it again if its certificate has expired. It replaces --tls-ca and --agent-token-file.",
+)
+@click.option(
+    "--join-token",
+    metavar="TOKEN",
+    help="The join token. Every user of this machine can see it, so prefer --join-token-file.",
+)
+@click.option(
+    "--tls-cert",
+    type=_FILE,
+    metavar="FILE",
+    help="Certificate for this agent's HTTPS listener (PEM).",
+)
+@click.option("--tls-key", type=_FILE, metavar="FILE", help="Private key for --tls-cert, mode 0600.")
+@click.option(
+    "--agent-token-file",
+    type=_FILE,
+    metavar="FILE",
+    help="Token with which the agent updates its node (mode 0600). It needs node:write on the node and "
+    "service:read on all services.",
+)
+@click.option(
+    "--default-token-file",
+    type=_FILE,
+    metavar="FILE",
+    help="Token for requests that carry none.  [default: the anonymous token]",
+)
+@click.option(
+    "--definitions-token-file",
+    type=_FILE,
+    metavar="FILE",
+    help="Token for services whose definition file gives none.  [default: the default token]",
+)
+@script_options
+@click.option(
+    "--sync-interval",
+    default="60s",
+    show_default=True,
+    callback=seconds_between(SYNC_INTERVAL_S_MIN, SYNC_INTERVAL_S_MAX),
+    metavar="DURATION",
+    help="How often the agent compares its registrations with the servers'. Random jitter adds up to one "
+    "more interval.",
+)
+@click.option(
+    "--acl-down-policy",
+    type=click.Choice(["allow", "deny", "extend-cache", "async-cache"]),
+    default="extend-cache",
+    show_default=True,
+    help="How the agent authorises requests while no server is reachable. allow permits all requests. "
+    "deny refuses all requests. extend-cache uses a token's cached permissions. async-cache does "
+    "too, and never waits for a server if the token is cached.",
+)
+@click.option(
+    "--ready-file",
+    type=_FILE,
+    metavar="FILE",
+    help="Write the agent's addresses to FILE as JSON once it listens.",
+)
+@log_level_option()
+def command(**given: Any) -> None:
+    """Run the agent of one machine.
+
+    The agent stores this machine's services and runs their health checks. It forwards other requests to the
+    servers.
+
+    SIGINT and SIGTERM stop the agent. Its services stay registered, so a restart does not remove them.
+    """
+    from registry.processes.agent import AgentProcess
+    from weft.kernel import logs
+
+    from ..supervisor.daemon import serve
+
+    settings = settings_of(given)
+    logs.configure(given["log_level"])
+    serve(lambda: AgentProcess.start(settings), _tell, given["ready_file"])
+
+
+def settings_of(given: dict[str, Any]) -> "AgentSettings":
+    """Raises ConfigError where options do not go together."""
+    from registry.agent_sync.callers import DownPolicy
+    from registry.agent_sync.server_client import Trust
+    from registry.processes.agent import AgentSettings
+
+    return AgentSettings(
+        data_dir=given["data_dir"],
+        servers=given["servers"],
+        trust=Trust(given["tls_ca"], ""),
+        datacenter=given["datacenter"],
+        node_name=given["node_name"],
+        advertise=given["advertise"],
+        client_address=given["client_address"] or "127.0.0.1",
+        http_port=given["http_port"],
+        xds_port=xds_port(given["xds_port"], given["http_port"]),
+        https=_https(given),
+        dns=dns_settings(given),
+        ui=ui_settings(given),
+        listeners=listener_settings(given),
+        sync_interval_s=given["sync_interval"],
+        scripts=script_policy(given),
+        definitions=definition_paths(given),
+        join_token=_join_token(given),
+        join_token_file=given["join_token_file"],
+        down_policy=DownPolicy(given["acl_down_policy"]),
+        tokens=_tokens(given),
+    )
+
+
+def _join_token(given: dict[str, Any]) -> str:
+    """Raises ConfigError."""
+    from registry.agent_join.files import FILE
+
+    text, file = given["join_token"], given["join_token_file"]
+    if text and file:
+        raise ConfigError("give one of --join-token-file and --join-token, not both")
+    if not file:
+        return token_text(text or "", "--join-token")
+    # An agent that has joined runs without one, and says so if it ever needs one.
+    return "" if (given["data_dir"] / FILE).exists() else read_token(file)
+
+
+def _https(given: dict[str, Any]) -> "HttpsSettings | None":
+    from registry.processes.agent import HttpsSettings
+
+    certificate, key = given["tls_cert"], given["tls_key"]
+    if (certificate is None) != (key is None):
+        raise ConfigError("--tls-cert and --tls-key go together: give both, or neither")
+    return HttpsSettings(given["https_port"], certificate, key) if certificate else None
+
+
+def _tokens(given: dict[str, Any]) -> dict[str, str]:
+    files = {
+        "agent": given["agent_token_file"],
+        "default": given["default_token_file"],
+        "config_file_service_registration": given["definitions_token_file"],
+    }
+    return {kind: read_token(file) for kind, file in files.items() if file}
+
+
+def _tell(process: "AgentProcess") -> None:
+    settings = process.settings
+    https, dns = process.https or "off", process.dns or "off"
+    say(
+        f"weft agent listens: HTTP http://{process.http}, HTTPS {https}, DNS {dns}, "
+        f"datacenter {process.node.datacenter}, node {process.node.name} ({process.node.address}), "
+        f"servers {', '.join(settings.servers)}, data in {settings.data_dir}"
+    )

@@ -1,0 +1,47 @@
+"""`weft assets`: copies the files that come with Weft."""
+
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import EnvironmentProblem
+
+from ..views.output import say
+
+_CHECKOUT = Path(__file__).parents[2]
+_IN_WHEEL = _CHECKOUT / "weft/assets"
+_IN_CHECKOUT = {"monitoring": "monitoring", "examples": "examples/config", "units": "systemd"}
+_SUFFIXES = (".hcl", ".json", ".service", ".yml")
+
+
+def folder_of(kind: str) -> Path:
+    return _IN_WHEEL / kind if _IN_WHEEL.is_dir() else _CHECKOUT / _IN_CHECKOUT[kind]
+
+
+@click.command()
+@click.argument("kind", type=click.Choice(list(_IN_CHECKOUT)))
+@click.argument("directory", type=click.Path(path_type=Path, file_okay=False), metavar="DIR")
+@click.option("--force", is_flag=True, help="Replace files that differ.")
+def command(kind: str, directory: Path, force: bool) -> None:
+    """Write the dashboards, alert rules or example entries into a directory.
+
+    \b
+    monitoring  Grafana's dashboards and Prometheus's alert rules
+    examples    one config entry of each kind
+    units       the systemd units
+    """
+    source = folder_of(kind)
+    brought = sorted(it for it in source.rglob("*") if it.suffix in _SUFFIXES)
+    files = {directory / it.relative_to(source): it.read_bytes() for it in brought}
+    try:
+        edited = [path for path, content in files.items() if path.exists() and path.read_bytes() != content]
+        if edited and not force:
+            raise EnvironmentProblem(f"{edited[0]} has other content: name another directory, or add --force")
+        for path, content in files.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content)
+            say(str(path))
+    except OSError as error:
+        raise EnvironmentProblem(
+            f"cannot write {error.filename or directory} ({error.strerror}): name another directory"
+        ) from error

@@ -1,0 +1,152 @@
+"""`weft audit`, which verifies audit logs, and the server options that configure them."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.decorators import FC
+
+from weft.kernel.errors import ConfigError, EnvironmentProblem
+
+from ..views.output import show, takes_format
+
+if TYPE_CHECKING:
+    from registry.audit.chain import Head
+    from registry.audit.settings import AuditSettings
+    from registry.audit.verify import FileLine
+
+OFF = "off"
+MIB = 1024 * 1024
+EPILOG = """
+\b
+Verify this server's whole audit log:
+  weft audit verify /var/lib/weft-server/audit.log*
+Also check that it contains the head that the server logged at its last start:
+  weft audit verify --head 1042:5f2c... /var/lib/weft-server/audit.log*
+"""
+
+_OPTIONS = (
+    click.option(
+        "--audit-log",
+        default="",
+        metavar="FILE",
+        help="Log every write and every refused request to FILE, one JSON line each. 'off' disables the "
+        "log.  [default: audit.log in a server's data directory; off for weft dev]",
+    ),
+    click.option(
+        "--audit-log-mib",
+        type=click.IntRange(1, 4096),
+        default=64,
+        show_default=True,
+        metavar="N",
+        help="Rotate the file at this size, in MiB.",
+    ),
+    click.option(
+        "--audit-log-files",
+        type=click.IntRange(1, 10_000),
+        default=16,
+        show_default=True,
+        metavar="N",
+        help="Number of files to keep, including the current one. The server deletes the oldest.",
+    ),
+    click.option(
+        "--audit-on-failure",
+        type=click.Choice(["refuse", "continue"]),
+        default="refuse",
+        show_default=True,
+        help="What the server does while it cannot write the file: refuse writes, or continue without "
+        "logging them.",
+    ),
+)
+
+
+def audit_options(command: FC) -> FC:
+    for option in reversed(_OPTIONS):
+        command = option(command)
+    return command
+
+
+def audit_settings(given: Mapping[str, Any], default: Path | None) -> "AuditSettings | None":
+    """What the options say; `default` is where the log is where none is named. None: there is none."""
+    from registry.audit.settings import AuditSettings
+
+    named = given["audit_log"]
+    path = Path(named) if named else default
+    if named == OFF or path is None:
+        return None
+    return AuditSettings(
+        path, given["audit_log_mib"] * MIB, given["audit_log_files"], given["audit_on_failure"] == "refuse"
+    )
+
+
+@click.group()
+def command() -> None:
+    """Verify audit logs, which record writes and refused requests."""
+
+
+def _head(_context: click.Context, _option: click.Parameter, text: str) -> "Head | None":
+    from registry.audit.chain import Head
+
+    seq, colon, digest = text.partition(":")
+    if not text:
+        return None
+    if not (colon and seq.isascii() and seq.isdigit() and len(seq) < 19 and len(digest) == 64):
+        raise click.BadParameter("give NUMBER:HASH, as shown after 'head' in the server's log")
+    return Head(int(seq), digest)
+
+
+@command.command(epilog=EPILOG)
+@click.argument("files", nargs=-1, required=True, type=click.Path(path_type=Path))
+@click.option(
+    "--head", callback=_head, default="", metavar="NUMBER:HASH", help="Require the log to contain this line."
+)
+@takes_format
+def verify(form: str, files: tuple[Path, ...], head: "Head | None") -> None:
+    """Verify the hash chain of the audit log in FILES.
+
+    If a line was changed, removed or inserted, the command names the first such line and exits 1. The files
+    may be given in any order. The oldest files may be missing. To detect lines cut off at the end, include
+    the .head file or give --head.
+    """
+    from registry.audit.files import in_order, noted
+    from registry.audit.verify import verify as read
+
+    logs = in_order(path for path in files if path.suffix != ".head")
+    if not logs:
+        raise ConfigError("give the audit log's files, and not only its .head file")
+    heads = {path: noted(path) for path in files if path.suffix == ".head"}
+    found = read(_lines(logs), head or next((it for it in heads.values() if it), None))
+    document = {
+        "Lines": found.lines,
+        "First": found.first_seq,
+        "Head": str(found.head),
+        "Wrong": found.wrong,
+        "At": str(found.place or ""),
+    }
+    if form == "json" or not found.wrong:
+        show(form, document, ("Audit log", ""), [(key, it) for key, it in document.items() if it])
+    if found.wrong:
+        raise EnvironmentProblem(
+            f"{found.place}: {found.wrong}; the {found.lines} lines before it are intact"
+        )
+
+
+def _lines(files: list[Path]) -> Iterator[tuple["FileLine", bytes]]:
+    """What is still being written, without its end, is left out. Raises EnvironmentProblem."""
+    from registry.audit.chain import LINE_BYTES_MAX
+    from registry.audit.verify import FileLine
+
+    for path in files:
+        try:
+            with path.open("rb") as file:
+                number = 0
+                while line := file.readline(LINE_BYTES_MAX + 1):
+                    number += 1
+                    if path is files[-1] and not line.endswith(b"\n") and not file.peek(1):
+                        return
+                    yield FileLine(str(path), number), line.removesuffix(b"\n")
+        except OSError as error:
+            raise EnvironmentProblem(
+                f"{path}: cannot be read ({error.strerror}); it belongs to the server's user"
+            ) from error

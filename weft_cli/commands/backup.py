@@ -1,0 +1,182 @@
+"""`weft backup`: writes a snapshot with the keys that open it, and verifies the two."""
+
+import io
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+
+from ..client.api import ApiClient, ApiError, may_take_address
+from ..views.output import say, show_result, takes_format
+from . import snapshot
+
+if TYPE_CHECKING:
+    from registry.operator.backup import Saved
+    from registry.operator.backup_files import BackupFiles, BackupKeys
+
+KEYS_PATH, NOTE_PATH = "/v1/operator/keys", "/v1/operator/backup"
+VERIFY = "verify"
+ATTEMPTS = 3  # a rotation may remove a key between the two requests
+NAMED_MAX = 10  # in one line
+EPILOG = """
+\b
+Write a backup, with the keys on another disk:
+  weft backup /var/backups/weft --keys-file /mnt/keys/weft.keys
+Open it, on any machine and without a cluster:
+  weft backup verify /var/backups/weft --keys-file /mnt/keys/weft.keys
+"""
+
+
+@click.command(epilog=EPILOG)
+@click.argument("words", nargs=-1, required=True, metavar="[verify] DIR")
+@click.option(
+    "--keys-file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Where the keys are. Whoever has both files can issue any identity.  [default: DIR/backup.keys]",
+)
+@may_take_address
+@takes_format
+def command(
+    connect: Callable[[], ApiClient], form: str, words: tuple[str, ...], keys_file: Path | None
+) -> None:
+    """Write all that a restore needs to DIR: backup.snap and backup.keys.
+
+    The command replaces the previous backup in DIR only with one that it has opened. It needs a management
+    token.
+
+    `weft backup verify DIR` opens a backup offline. It checks the sums, loads the whole state, and decrypts
+    the CA's key and every token.
+    """
+    from registry.operator.backup_files import BackupFiles
+
+    *verb, directory = words
+    if verb not in ([], [VERIFY]) or words == (VERIFY,) or not directory:
+        raise click.UsageError("write `weft backup DIR` or `weft backup verify DIR`")
+    files = BackupFiles(Path(directory), keys_file)
+    if files.keys.resolve() in (files.snapshot.resolve(), files.directory.resolve()):
+        raise click.UsageError("--keys-file: give a file of its own")
+    meta = (_verify(files) if verb else _write(connect(), files)).meta
+    created = datetime.fromtimestamp(meta.created_ms / 1000, UTC).isoformat(timespec="seconds")
+    document = {
+        "Snapshot": str(files.snapshot),
+        "Keys": str(files.keys),
+        "Datacenter": meta.datacenter,
+        "Index": meta.index,
+        "Created": created,
+    }
+    done = "Verified" if verb else "Saved and verified"
+    said = f"{done}: {files.snapshot} and {files.keys}: {meta.datacenter}, index {meta.index}, {created}"
+    show_result(form, document, said)
+
+
+def _verify(files: "BackupFiles") -> "Saved":
+    """Raises EnvironmentProblem."""
+    from registry.operator.backup import load, unopened
+    from registry.operator.backup_files import BackupKeys
+
+    try:
+        with files.snapshot.open("rb") as file:
+            saved = load(file)
+    except (OSError, WeftError) as error:
+        reason = f"cannot be read ({error.strerror})" if isinstance(error, OSError) else error
+        raise EnvironmentProblem(f"the backup is unusable: {files.snapshot}: {reason}") from error
+    try:
+        keys = BackupKeys.read(files.keys)
+        keys.check(saved)
+    except WeftError as error:
+        raise EnvironmentProblem(
+            f"the backup is unusable with {files.keys}: {error}; name its keys with --keys-file"
+        ) from error
+    if closed := unopened(saved, keys.keyring):
+        raise EnvironmentProblem(
+            f"{files.keys} does not open {_named(closed)}; name the backup's keys with --keys-file, or "
+            "delete these in the cluster and back up again"
+        )
+    return saved
+
+
+def _write(api: ApiClient, files: "BackupFiles") -> "Saved":
+    from registry.operator.backup import unopened
+    from registry.operator.backup_files import KEYS_FILE
+
+    with files.locked():
+        archive, saved, keys, is_stale = _fetch(api)
+        _refuse_loss(files, saved, is_stale=is_stale)
+        kept = files.replace(archive, keys)
+    if kept:
+        say(f"the operator key has changed; {kept} opens older snapshots", err=True)
+    if (beside := files.directory / KEYS_FILE).exists() and not beside.samefile(files.keys):
+        say(f"warning: the keys of an earlier backup are still in {beside}; move them away", err=True)
+    if closed := unopened(saved, keys.keyring):
+        say(f"warning: no key of the cluster opens {_named(closed)}; delete them and back up again", err=True)
+    if is_stale:
+        say(snapshot.STALE_WARNING, err=True)
+        return saved
+    try:
+        api.call("PUT", NOTE_PATH, None, {"ClusterID": saved.meta.cluster_id, "Index": saved.meta.index})
+    except (ApiError, Unavailable) as error:
+        say(f"warning: the backup is good, but the cluster has not recorded its time: {error}", err=True)
+    return saved
+
+
+def _fetch(api: ApiClient) -> "tuple[bytes, Saved, BackupKeys, bool]":
+    """A snapshot, its content, keys that open it, and whether it is stale."""
+    from ca.errors import KeyUnusable
+    from registry.operator.backup import load, unopened
+    from registry.operator.backup_files import BackupKeys
+
+    query: dict[str, str] = {}
+    for left in reversed(range(ATTEMPTS)):
+        archive = _download(api, snapshot.PATH, query)
+        is_stale = snapshot.is_stale(api)
+        keys = BackupKeys.parse(_download(api, KEYS_PATH, query), f"the answer of {api.registry}")
+        saved = load(io.BytesIO(archive))
+        try:
+            keys.check(saved)
+        except KeyUnusable as error:
+            reason = error
+            continue
+        if not left or not unopened(saved, keys.keyring):
+            return archive, saved, keys, is_stale
+    raise Unavailable(f"nothing was written: {reason}; retry, or run: weft doctor")
+
+
+def _download(api: ApiClient, path: str, query: dict[str, str]) -> bytes:
+    """Without a leader, this adds `stale` to `query`: a backup matters most when the cluster is broken."""
+    try:
+        return b"".join(api.download(path, query))
+    except ApiError as refusal:
+        if refusal.status == 404:
+            raise Unavailable(
+                "the server is too old for this: upgrade all servers, and use `weft snapshot save` until then"
+            ) from None
+        if refusal.status != 500 or query:
+            raise
+    query["stale"] = ""
+    return _download(api, path, query)
+
+
+def _refuse_loss(files: "BackupFiles", saved: "Saved", *, is_stale: bool) -> None:
+    """An empty second cluster, or a server that fell behind, must not replace a good backup."""
+    old, new = files.previous(), saved.meta
+    if old and old.cluster_id != new.cluster_id:
+        raise EnvironmentProblem(
+            f"nothing was written: {files.directory} holds the backup of another cluster "
+            f"({old.trust_domain}); restore that backup first, or give another directory"
+        )
+    if old and is_stale and new.index < old.index:
+        raise EnvironmentProblem(
+            f"nothing was written: the server has no leader, and its state (index {new.index}) may be older "
+            f"than the backup in {files.directory} (index {old.index}); ask another server, or give another "
+            "directory"
+        )
+
+
+def _named(names: list[str]) -> str:
+    more = len(names) - NAMED_MAX
+    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")

@@ -1,0 +1,97 @@
+"""`weft ca`: lists the CA's roots, changes its settings and rotates its root."""
+
+import time
+from typing import Any
+
+import click
+
+from ..client.api import ApiClient, takes_address
+from ..options.aliases import command_alias
+from ..views.output import show, show_result, takes_format
+
+CONFIGURATION = "/v1/connect/ca/configuration"
+ROOTS = "/v1/connect/ca/roots"
+SWITCH_TIMEOUT_S = 30.0  # a leader takes the step within a second; an election may come between
+POLL_S = 0.1
+
+
+@click.group()
+def command() -> None:
+    """Configure the certificate authority and rotate its root."""
+
+
+@command.command()
+@takes_address
+@takes_format
+def roots(api: ApiClient, form: str) -> None:
+    """List the roots that the mesh trusts. The active root signs new certificates."""
+    found: dict[str, Any] = api.get(ROOTS)
+    rows = [
+        ("yes" if row["Active"] else "", row["ID"][:11], row["Name"], row["NotAfter"])
+        for row in found["Roots"]
+    ]
+    show(form, found, ("Active", "ID", "Name", "NotAfter"), rows)
+
+
+@command.command("get-config")
+@takes_address
+@takes_format
+def get_config(api: ApiClient, form: str) -> None:
+    """Show the CA's settings and the state of a rotation."""
+    _show_config(api, form)
+
+
+@command_alias(command, "config")
+@command.command("set-config")
+@click.option("--leaf-ttl", metavar="DURATION", help="How long a service's certificate is valid.")
+@click.option("--root-ttl", metavar="DURATION", help="How long the next root is valid.")
+@click.option(
+    "--csr-per-second",
+    type=click.IntRange(0),
+    metavar="N",
+    help="Signing requests per second; 0 is no limit.",
+)
+@takes_address
+@takes_format
+def set_config(
+    api: ApiClient, form: str, leaf_ttl: str | None, root_ttl: str | None, csr_per_second: int | None
+) -> None:
+    """Change the given settings and keep the others. Then show all settings."""
+    given = {"LeafCertTTL": leaf_ttl, "RootCertTTL": root_ttl, "CSRMaxPerSecond": csr_per_second}
+    changes = {name: value for name, value in given.items() if value is not None}
+    if changes:
+        api.call("PUT", CONFIGURATION, body={"Config": changes})
+    _show_config(api, form)
+
+
+def _show_config(api: ApiClient, form: str) -> None:
+    found: dict[str, Any] = api.get(CONFIGURATION)
+    rows = [*found["Config"].items(), *found["State"].items()]
+    show(form, found, ("Setting", "Value"), rows)
+
+
+@command.command()
+@takes_address
+@takes_format
+def rotate(api: ApiClient, form: str) -> None:
+    """Replace the root without interrupting traffic.
+
+    The old root cross-signs the new root. The new root starts signing at once. The mesh trusts both until the
+    old root's last certificate expires. The CA then removes the old root. It waits up to 24 hours longer for
+    peers that lack the new root; `weft ca get-config` names them.
+    """
+    before = api.get(ROOTS)["ActiveRootID"]
+    api.call("PUT", CONFIGURATION, {"rotate": "true"}, {})
+    deadline = time.monotonic() + SWITCH_TIMEOUT_S
+    while (active := api.get(ROOTS)["ActiveRootID"]) == before:
+        if time.monotonic() > deadline:
+            raise click.ClickException(
+                f"the rotation was requested but did not finish within {SWITCH_TIMEOUT_S:g} s; see: weft "
+                "ca get-config, and the server's log"
+            )
+        time.sleep(POLL_S)
+    state = api.get(CONFIGURATION)["State"]
+    text = f"Active root: {active}"
+    if retires := state.get("OldRootRetiresAt"):
+        text += f"\nThe old root ({before}) is trusted until {retires}"
+    show_result(form, {"ActiveRootID": active, "OldRootID": before, "State": state}, *text.splitlines())

@@ -1,0 +1,406 @@
+"""`weft canary`: shifts traffic to a new version in steps while that version stays healthy."""
+
+import sys
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import click
+
+from weft.kernel.durations import format_duration, parse_duration_s
+from weft.kernel.errors import Unavailable, WeftError
+
+from ..client import name_completion
+from ..client.api import ApiClient, ApiError, takes_address
+from ..client.near_names import PATIENCE_S, warn_of_unknown
+from ..options.aliases import command_alias, flag_alias
+from ..options.common import percent
+from ..views.output import say, show, show_json, show_result, takes_format, tell_hidden
+from .chaos import watched_by
+
+KIND = "service-canary"
+LOOK_S = 1.0  # the registry looks as often
+OUTAGE_S = 120.0  # how long a watch outlasts a registry without a leader
+PROGRESS_S = 30.0  # between the lines of a log in which nothing else happens
+ACTIVE = ("running", "paused")
+COLUMNS = ("Service", "To", "Phase", "Weight", "Step", "Requests", "Errors", "p99", "Next")
+Row = dict[str, Any]
+
+
+@click.group()
+def command() -> None:
+    """Shift a service's traffic to a new version in steps. Roll back if that version fails.
+
+    The new version is a subset of the service (see the config entry service-resolver). The registry's leader
+    moves the weights of the service-splitter by what the sidecars measure; docs/guides/canaries.md says
+    how it judges.
+
+    \b
+    weft canary start orders --to v2
+    weft canary status orders --watch
+    weft canary rollback orders
+    """
+
+
+def _steps(_context: click.Context, option: click.Parameter, value: str) -> list[float]:
+    try:
+        return [float(part.strip().removesuffix("%")) for part in value.split(",")]
+    except ValueError:
+        raise click.BadParameter(
+            f"{value!r}: write rising percentages, such as 1,5,25,50,100", param=option
+        ) from None
+
+
+_STICKY = {"header": "header", "cookie": "cookie", "query": "query_parameter"}
+
+
+def _sticky(_context: click.Context, option: click.Parameter, value: str | None) -> list[Row]:
+    if not value:
+        return []
+    kind, _, name = value.partition(":")
+    if kind not in _STICKY or not name:
+        raise click.BadParameter(f"{value!r}: write header:NAME, cookie:NAME or query:NAME", param=option)
+    return [{"Field": _STICKY[kind], "FieldValue": name}]
+
+
+@flag_alias("--wait", of="--watch")
+@command.command()
+@click.argument("service", shell_complete=name_completion.services)
+@click.option("--to", "subset", required=True, metavar="SUBSET", help="The new version.")
+@click.option(
+    "--from",
+    "stable",
+    default="",
+    metavar="SUBSET",
+    help="The current version.  [default: taken from the splitter, or the resolver's DefaultSubset]",
+)
+@click.option(
+    "--steps",
+    default="1,5,25,50,100",
+    show_default=True,
+    callback=_steps,
+    metavar="PERCENT,...",
+    help="The new version's share of the calls at each step.",
+)
+@click.option(
+    "--interval", default="1m", show_default=True, metavar="DURATION", help="How long each step is watched."
+)
+@click.option(
+    "--max-error-rate",
+    "errors",
+    type=percent,
+    metavar="PERCENT",
+    help="Roll back if the new version's error rate is higher.  [default: compare with the old version]",
+)
+@click.option(
+    "--max-4xx-rate",
+    "client_errors",
+    type=percent,
+    metavar="PERCENT",
+    help="Roll back if the new version's share of 4xx is higher.  [default: compare with the old version]",
+)
+@click.option(
+    "--max-p99",
+    default="",
+    metavar="DURATION",
+    help="Roll back if the new version's p99 latency is higher. 10s at most.  [default: compare with the old "
+    "version]",
+)
+@click.option(
+    "--no-compare",
+    is_flag=True,
+    help="Do not compare with the old version. --max-error-rate then defaults to 1%.",
+)
+@click.option(
+    "--stop-if",
+    "conditions",
+    multiple=True,
+    metavar="CONDITION",
+    help="Roll back on this condition, such as 'web error-rate>1%' or 'web p99>500ms'. May be repeated.",
+)
+@click.option(
+    "--min-requests",
+    default=100,
+    show_default=True,
+    type=click.IntRange(1, 1_000_000),
+    metavar="N",
+    help="A step passes only after the new version has answered this many calls without a failure.",
+)
+@click.option(
+    "--patience",
+    default="",
+    metavar="DURATION",
+    help="Roll back if a step does not pass in this time.  [default: 10 intervals; more if calls are few]",
+)
+@click.option(
+    "--sticky",
+    callback=_sticky,
+    metavar="KIND:NAME",
+    help="header:NAME, cookie:NAME or query:NAME. Requests with the same value go to the same version. A "
+    "later step moves them only towards the new version.  [default: the splitter's setting, else "
+    "random]",
+)
+@click.option(
+    "--watch", is_flag=True, help="Show progress until the canary ends. Exit 1 unless it was promoted."
+)
+@takes_address
+@takes_format
+def start(
+    api: ApiClient,
+    form: str,
+    service: str,
+    subset: str,
+    stable: str,
+    steps: list[float],
+    interval: str,
+    errors: float | None,
+    client_errors: float | None,
+    max_p99: str,
+    no_compare: bool,
+    conditions: tuple[str, ...],
+    min_requests: int,
+    patience: str,
+    sticky: list[Row],
+    watch: bool,
+) -> None:
+    """Start a canary of SERVICE.
+
+    At the end of each step, the leader compares the new version's failures, 4xx and latency with the old
+    version's. A limit replaces the comparison of its kind. If the step passes, the next one starts. After the
+    last step, the leader promotes the canary.
+
+    The leader rolls back at once if the new version is worse than chance explains. It also rolls back if a
+    step does not pass in time, as when calls hang or no instance is healthy.
+
+    To change the limits of a running canary, run this command again.
+    """
+    entry: Row = {
+        "Kind": KIND,
+        "Name": service,
+        "ServiceSubset": subset,
+        "StableSubset": stable,
+        "Steps": steps,
+        "Interval": interval,
+        "MaxErrorPercent": errors,
+        "MaxP99": max_p99,
+        "MinRequests": min_requests,
+        "Patience": patience,
+        "Sticky": sticky,
+    }
+    if client_errors is not None:  # older servers refuse these keys, even if they are empty
+        entry["Max4xxPercent"] = client_errors
+    entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
+    warn_of_unknown(api, service, *watched_by(conditions))
+    _asked(service, lambda: api.call("PUT", "/v1/config", {}, entry))
+    shares = ", ".join(f"{step:g} %" for step in steps)
+    text = f"Started a canary of {service}. {subset} gets these shares of the calls in turn: {shares}."
+    if not (watch and form == "json"):
+        show_result(form, entry, text)
+    if note := needs(_rate(api, service), steps, min_requests, interval):
+        say(note, err=True)
+    if watch:
+        _watch(api, service, form)
+
+
+def _rate(api: ApiClient, service: str) -> float | None:
+    """Calls a second to the service; None if the registry does not say."""
+    try:
+        graph = api.anew(PATIENCE_S).get("/v1/mesh/graph", service=service, window="10s")
+    except WeftError:
+        return None
+    return float(sum(it["RequestsPerSecond"] for it in graph["Services"] if it["Name"] == service))
+
+
+def needs(rate: float | None, steps: list[float], min_requests: int, interval: str) -> str:
+    """A note if the traffic is too thin for the step that must pass before the new version gets all calls."""
+    if rate is None:
+        return ""
+    if not rate:
+        return f"note: the service gets no calls now, and a step needs {min_requests} to pass"
+    step = max((it for it in steps if it < 100), default=100.0)
+    first_s, needed_s = (min_requests / rate / it * 100 for it in (steps[0], step))
+    if first_s <= parse_duration_s(interval):
+        return ""
+    note = (
+        f"note: the last 10s had {rate:.3g} calls a second; at that rate, {min_requests} calls take "
+        f"{format_duration(round(first_s))} at {steps[0]:g} %"
+    )
+    if step == steps[0]:
+        return f"{note}; --patience must allow it"
+    later = f"{format_duration(round(needed_s))} at {step:g} %"
+    return f"{note} and {later}; a step that is too small gives way to the next"
+
+
+def _asked(service: str, ask: Any) -> Any:
+    try:
+        return ask()
+    except ApiError as refusal:
+        if refusal.status == 404:
+            raise click.ClickException(f"no canary of {service}; see: weft canary status") from None
+        raise click.ClickException(refusal.text or str(refusal)) from None
+
+
+@command.command()
+@click.argument("service", default="", shell_complete=name_completion.services)
+@click.option(
+    "--watch",
+    is_flag=True,
+    help="Show progress until the canary of SERVICE ends. Exit 1 unless it was promoted.",
+)
+@takes_address
+@takes_format
+def status(api: ApiClient, form: str, service: str, watch: bool) -> None:
+    """Show the canary of SERVICE with its history, or list all canaries."""
+    if watch and not service:
+        raise click.UsageError("--watch shows one canary; name its service")
+    if watch:
+        _watch(api, service, form)
+        return
+    found = _canaries(api, service)
+    show(form, found, COLUMNS, [_cells(row) for row in found], "no canaries")
+    if service and form == "text":
+        say("")
+        show(form, found, ("Time", "Event", "Weight", "Reason"), [_event(it) for it in _history(found[0])])
+
+
+@command.command("list")
+@takes_address
+@takes_format
+@click.pass_context
+def list_all(context: click.Context, api: ApiClient, form: str) -> None:
+    """List all canaries."""
+    context.invoke(status, api=api, form=form)
+
+
+def _canaries(api: ApiClient, service: str) -> list[Row]:
+    query = {"service": service} if service else {}
+    found: list[Row] = api.call("GET", "/v1/mesh/canaries", query)
+    if service and not found:
+        tell_hidden(is_empty=True)
+        raise click.ClickException(f"no canary of {service}; see: weft canary status")
+    return found
+
+
+def _cells(row: Row) -> tuple[str, ...]:
+    state, live = row.get("Status", {}), row.get("Live", {})
+    history = _history(row)
+    return (
+        row["Name"],
+        row["ServiceSubset"],
+        state.get("Phase", ""),
+        f"{row['Weight']:g} %",
+        f"{state.get('Step', 0)}/{len(row['Steps'])}",
+        str(live.get("Requests", "-")),
+        f"{live['ErrorRate'] * 100:.2f} %" if live.get("Requests") else "-",
+        f"{live['P99Ms']:.1f} ms" if live.get("Requests") else "-",
+        live.get("Next") or (history[-1].get("Reason", "") if history else ""),
+    )
+
+
+def _history(row: Row) -> list[Row]:
+    found: list[Row] = row.get("Status", {}).get("History", [])
+    return found
+
+
+def _event(event: Row) -> tuple[str, ...]:
+    return event["Time"], event["Event"], f"{event.get('Weight', 0):g} %", event.get("Reason", "")
+
+
+def _watch(api: ApiClient, service: str, form: str) -> None:
+    """Until the canary has ended. Raises ClickException unless it was promoted."""
+    rows = _looks(api, service)
+    if form == "json":
+        row = _logged(rows, err=True)
+        show_json(row)
+    elif sys.stdout.isatty():
+        from ..views.canary import drawn
+
+        row = drawn(rows)
+    else:
+        row = _logged(rows, err=False)
+    if (phase := row.get("Status", {}).get("Phase")) != "promoted":
+        raise click.ClickException(f"canary of {service} {phase}: {_history(row)[-1].get('Reason', '')}")
+
+
+def _looks(api: ApiClient, service: str) -> Iterator[Row]:
+    """The canary each second, until it has ended. An election or a restart of the registry is waited out."""
+    row, answered_at = _canaries(api, service)[0], time.monotonic()
+    yield row
+    while row.get("Status", {}).get("Phase") in ACTIVE:
+        time.sleep(LOOK_S)
+        try:
+            row, answered_at = _canaries(api, service)[0], time.monotonic()
+        except (Unavailable, ApiError) as error:
+            is_refused = isinstance(error, ApiError) and error.status < 500 and error.status != 429
+            if is_refused or time.monotonic() - answered_at > OUTAGE_S:
+                raise
+        else:
+            yield row
+
+
+def _logged(rows: Iterator[Row], *, err: bool) -> Row:
+    """For a pipeline's log: a line for each event as it happens, and some between. Returns the last row."""
+    row: Row = {}
+    told: list[Row] = []
+    told_at = time.monotonic()
+    for row in rows:
+        lines = ["  ".join(_event(it)) for it in _history(row) if it not in told]
+        if not lines and "Live" in row and time.monotonic() - told_at >= PROGRESS_S:
+            lines = [f"  at {row['Weight']:g} %: {row['Live']['Next']}"]
+        if lines:
+            say(*lines, err=err)
+            told, told_at = _history(row), time.monotonic()
+    return row
+
+
+@command.command()
+@click.argument("service", shell_complete=name_completion.services)
+@click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
+@click.option(
+    "--only", default="", metavar="SUBSET", help="Do nothing unless the last canary was for this version."
+)
+@click.option("--force", is_flag=True, help="Roll back even if the old version has no healthy instance.")
+@takes_address
+@takes_format
+def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, force: bool) -> None:
+    """Return all calls of SERVICE to the old version, also after a promotion.
+
+    The command succeeds if the canary is rolled back or aborted already.
+    """
+    if only:
+        rows = api.call("GET", "/v1/mesh/canaries", {"service": service})
+        if not rows and (hidden := api.why_missing(is_empty=True)):
+            raise click.ClickException(f"no canary of {service} is visible: {hidden}")
+        if not rows or rows[0]["ServiceSubset"] != only:
+            show_result(form, {}, f"Nothing to roll back: {service} has no canary of {only}")
+            return
+    body = {"Reason": reason, "Force": force}
+    found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body))
+    show_result(form, found, f"Rolled back the canary of {service}. {found['ServiceSubset']} gets no calls.")
+
+
+def _says(verb: str, done: str, help_text: str) -> None:
+    @command.command(verb, help=help_text)
+    @click.argument("service", shell_complete=name_completion.services)
+    @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
+    @takes_address
+    @takes_format
+    def run(api: ApiClient, form: str, service: str, reason: str) -> None:
+        body = {"Reason": reason} if reason else None
+        found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/{verb}/{service}", {}, body))
+        weight = found["Status"]["History"][-1].get("Weight", 0)
+        share = f"{found['ServiceSubset']} gets {weight:g} % of the calls"
+        show_result(form, found, f"{done.capitalize()} the canary of {service}. {share}.")
+
+
+_says("abort", "aborted", "Stop the canary of SERVICE and restore the original splitter.")
+command_alias(command, "stop")(command.commands["abort"])
+_says(
+    "pause", "paused", "Hold the canary of SERVICE at its current step. A paused canary does not roll back."
+)
+_says("resume", "resumed", "Resume the canary of SERVICE. Its current step starts over.")
+_says(
+    "promote",
+    "promoted",
+    "Promote the canary of SERVICE now. It moves to its last step without further checks, and ends.",
+)

@@ -1,0 +1,131 @@
+"""`weft catalog`: lists registered services, nodes and instances."""
+
+from typing import Any
+
+import click
+
+from weft.kernel.clock import utc_now
+from weft.kernel.durations import format_duration
+from weft.kernel.errors import WeftError
+from weft.kernel.peers import split_qualified
+
+from ..client import name_completion
+from ..client.api import ApiClient, ApiError, takes_address
+from ..views.failing_checks import ailments, last_passed, with_latest
+from ..views.figures import Figures, bad_rate, share
+from ..views.output import say, show, takes_format
+
+FIGURES_PATIENCE_S = 1.0
+_takes_peer = click.option("--peer", default="", metavar="NAME", help="List what this peer exports to us.")
+
+
+@click.group()
+def command() -> None:
+    """List services, nodes and instances."""
+
+
+@command.command()
+@takes_address
+@takes_format
+@_takes_peer
+def services(api: ApiClient, form: str, peer: str) -> None:
+    """List service names and their tags."""
+    found: dict[str, list[str]] = _get(api, "/v1/catalog/services", peer)
+    rows = [(name, ",".join(tags)) for name, tags in sorted(found.items())]
+    show(form, found, ("Service", "Tags"), rows, _nothing("services", peer))
+
+
+@command.command()
+@takes_address
+@takes_format
+@_takes_peer
+def nodes(api: ApiClient, form: str, peer: str) -> None:
+    """List nodes and their addresses."""
+    found: list[dict[str, Any]] = _get(api, "/v1/catalog/nodes", peer)
+    rows = [(row["Node"], row["ID"][:8], row["Address"], row["Datacenter"]) for row in found]
+    show(form, found, ("Node", "ID", "Address", "DC"), rows, _nothing("nodes", peer))
+
+
+@command.command()
+@takes_address
+@takes_format
+def datacenters(api: ApiClient, form: str) -> None:
+    """List the datacenters that the registry knows."""
+    found: list[str] = api.get("/v1/catalog/datacenters")
+    show(form, found, ("Datacenter",), [(name,) for name in found])
+
+
+@command.command()
+@click.argument("service", shell_complete=name_completion.services)
+@takes_address
+@takes_format
+def instances(api: ApiClient, form: str, service: str) -> None:
+    """List the instances of SERVICE with address and health. orders@west is a service of the peer west.
+
+    If an instance fails calls, or callers have ejected it, the column Calls says so.
+    """
+    found: list[dict[str, Any]] = api.get(f"/v1/health/service/{service}")
+    peer = ""
+    if not found and "@" in service:  # outside the mesh, a name of our own may hold an @
+        service, peer = split_qualified(service)
+        found = _get(api, f"/v1/health/service/{service}", peer)
+    columns, rows = ["Instance", "Node", "Address", "Status", "Checks"], [_instance(row) for row in found]
+    troubles = _troubles(api, service) if rows and form == "text" and not peer else {}
+    if any(row[:2] in troubles for row in rows):
+        columns.append("Calls")
+        rows = [(*row, troubles.get(row[:2], "")) for row in rows]
+    show(form, found, columns, rows, _nothing(f"instances of {service}", peer))
+    if form == "text" and not peer:
+        own = _agent_checks(api, found)
+        for line in ailments(with_latest(found, own), last_passed(own), utc_now()):
+            say(line)
+
+
+def _get(api: ApiClient, path: str, peer: str) -> Any:
+    found = api.get(path, peer=peer) if peer else api.get(path)
+    age = api.answer_headers.get("X-Weft-Peer-Age", "")
+    if age.isdecimal() and (age_ms := int(age)):
+        age = format_duration(max(1, age_ms // 1000))
+        say(f"the link to {peer} is down, and this list is {age} old; see: weft peering status", err=True)
+    return found
+
+
+def _nothing(what: str, peer: str) -> str:
+    return f"no {what} imported from {peer}; see: weft peering status" if peer else f"no {what}"
+
+
+def _agent_checks(api: ApiClient, found: list[dict[str, Any]]) -> Any:
+    """Only a node's agent knows when a check passed last, and its newest output. Empty without the right."""
+    if all(check["Status"] == "passing" for row in found for check in row["Checks"]):
+        return {}
+    try:
+        return api.get("/v1/agent/checks")
+    except ApiError:
+        return {}
+
+
+def _troubles(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
+    """By instance and node. The figures are at the leader, and the list must not depend on them."""
+    try:
+        measured = api.anew(FIGURES_PATIENCE_S).get(f"/v1/mesh/service/{service}")["Instances"]
+    except WeftError as error:
+        if not (isinstance(error, ApiError) and error.status in (403, 404)):  # no right, or an older server
+            say("failed calls and ejections are not shown: the leader does not answer", err=True)
+        return {}
+    return {(it["ID"], it["Node"]): told for it in measured if (told := _trouble(it))}
+
+
+def _trouble(instance: Figures) -> str:
+    words = []
+    if instance["State"] in ("failing", "degraded"):
+        part = bad_rate(instance)
+        words += [f"{share(part)} fail"] if part else ["hang"] if instance["Waiting"] else []
+    return ", ".join([*words, "ejected"] if instance["EjectedBy"] else words)
+
+
+def _instance(row: dict[str, Any]) -> tuple[str, ...]:
+    on, of, checks = row["Node"], row["Service"], row["Checks"]
+    failing = [check["CheckID"] for check in checks if check["Status"] != "passing"]
+    worst = next((s for s in ("critical", "warning") if any(c["Status"] == s for c in checks)), "passing")
+    told = ", ".join(failing) if failing else f"{len(checks)} passing"
+    return of["ID"], on["Node"], f"{of['Address'] or on['Address']}:{of['Port']}", worst, told

@@ -1,0 +1,320 @@
+"""`weft chaos`: starts and stops fault-injection experiments."""
+
+import re
+import secrets
+from collections import defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+import click
+import orjson
+
+from weft.kernel.grpc_status import STATUSES
+
+from ..client import name_completion
+from ..client.api import ApiClient, takes_address
+from ..client.near_names import warn_of_unknown
+from ..options.common import pair, percent
+from ..views.output import say, show, show_json, show_result, takes_format, tell_hidden
+
+EXPERIMENT = "/v1/mesh/chaos/experiment"
+EXPERIMENTS = "/v1/mesh/chaos/experiments"
+CONDITIONS = (
+    "Stop early on this condition: 'error-rate>5%', 'p99>500ms', or for another service 'web error-rate>1%'. "
+    "May be repeated."
+)
+WATCHED = re.compile(r" *(\S+) +[a-z0-9-]+ *>")  # the service that a stop condition names
+UNITS = {"": 1, "k": 1000, "m": 1000_000, "ki": 1024, "mi": 1024 * 1024}
+
+
+@click.group()
+def command() -> None:
+    """Run fault-injection experiments. Every experiment has a time limit."""
+
+
+@command.command()
+@click.argument("service", shell_complete=name_completion.services)
+@click.option("--name", metavar="NAME", help="The experiment's name.  [default: SERVICE and a random suffix]")
+@click.option("--abort", metavar="STATUS", help="Answer with this HTTP status code or gRPC status name.")
+@click.option(
+    "--delay",
+    metavar="DELAY",
+    help="Delay requests by 200ms, 100ms..2s (uniform), 200ms+-50ms (normal) or ~200ms (exponential).",
+)
+@click.option("--bandwidth", metavar="BYTES", help="Limit the response body to BYTES per second: 64k, 1Mi.")
+@click.option("--reset", is_flag=True, help="Reset the stream, or the connection for TCP.")
+@click.option(
+    "--percent",
+    "share",
+    type=percent,
+    default="100%",
+    show_default=True,
+    metavar="PERCENT",
+    help="The share of the requests that get the fault.",
+)
+@click.option(
+    "--from",
+    "sources",
+    multiple=True,
+    metavar="SERVICE",
+    help="Only calls from this service. May be repeated.",
+)
+@click.option("--path", metavar="PREFIX", help="Only paths that begin with PREFIX.")
+@click.option(
+    "--method", "methods", multiple=True, metavar="METHOD", help="Only this HTTP method. May be repeated."
+)
+@click.option(
+    "--header",
+    "headers",
+    multiple=True,
+    metavar="NAME=VALUE",
+    help="Only requests with this header. All given headers must match. May be repeated.",
+)
+@click.option(
+    "--grpc",
+    metavar="SERVICE/METHOD",
+    help="Only these calls: shop.Orders/Get or shop.Orders/ for all its methods.",
+)
+@click.option(
+    "--for",
+    "duration",
+    default="5m",
+    show_default=True,
+    metavar="DURATION",
+    help="How long the experiment runs, 24h at most.",
+)
+@click.option("--stop-if", "conditions", multiple=True, metavar="CONDITION", help=CONDITIONS)
+@takes_address
+@takes_format
+def start(
+    api: ApiClient,
+    form: str,
+    service: str,
+    name: str | None,
+    duration: str,
+    conditions: tuple[str, ...],
+    **asked: Any,
+) -> None:
+    """Start an experiment on requests to SERVICE.
+
+    The sidecar of each instance injects the fault. Sidecars receive the end time with the fault, so they stop
+    on time even if the registry is down.
+
+    The leader evaluates --stop-if every second, using the last 10 s of the sidecars' measurements. Injected
+    failures do not count as errors, but calls that callers gave up do. Injected delays count as latency.
+    The token needs service:write.
+
+      weft chaos start orders --abort 503 --percent 10% --from web --for 5m --stop-if 'error-rate>5%'
+    """
+    body = {
+        "Name": name or f"{service}-{secrets.token_hex(3)}",
+        "Service": service,
+        "Duration": duration,
+        "StopIf": list(conditions),
+        "Fault": _fault(**asked),
+    }
+    made: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
+    warn_of_unknown(api, service, *asked["sources"], *watched_by(conditions))
+    text = f"Started the experiment {made['Name']} on {service}. It ends at {made['EndsAt']}."
+    show_result(form, made, text, f"Stop it with: weft chaos stop {made['Name']}")
+
+
+def watched_by(conditions: tuple[str, ...]) -> list[str]:
+    """The services that stop conditions name."""
+    return [found[1] for it in conditions if (found := WATCHED.match(it))]
+
+
+def _fault(
+    abort: str | None,
+    delay: str | None,
+    bandwidth: str | None,
+    reset: bool,
+    share: float,
+    sources: tuple[str, ...],
+    path: str | None,
+    methods: tuple[str, ...],
+    headers: tuple[str, ...],
+    grpc: str | None,
+) -> dict[str, Any]:
+    if not (abort or delay or bandwidth or reset):
+        raise click.UsageError("say what to do: --abort, --delay, --bandwidth or --reset")
+    if not share:
+        raise click.BadParameter("must be more than 0%", param_hint="--percent")
+    fault: dict[str, Any] = {"Percent": share, "Reset": reset}
+    if abort:
+        fault["Abort"] = _abort(abort)
+    if delay:
+        fault["Delay"] = delay_of(delay)
+    if bandwidth:
+        fault["BytesPerSecond"] = _bytes(bandwidth)
+    rules = {
+        "PathPrefix": path,
+        "Methods": list(methods),
+        "Header": [dict(zip(("Name", "Exact"), pair(it, "--header"), strict=True)) for it in headers],
+    }
+    said = {key: value for key, value in rules.items() if value}
+    match: dict[str, Any] = {"HTTP": said} if said else {}
+    if grpc:
+        match["GRPC"] = _grpc(grpc)
+    if sources:
+        match["Sources"] = list(sources)
+    return fault | ({"Match": match} if match else {})
+
+
+def _abort(text: str) -> dict[str, int]:
+    word = text.upper().removeprefix("GRPC:")
+    if word in STATUSES[1:]:
+        return {"GRPCStatus": STATUSES.index(word)}
+    if text.isascii() and text.isdigit() and 200 <= int(text) < 600:
+        return {"HTTPStatus": int(text)}
+    raise click.BadParameter(f"{text[:40]!r}: write 503 or UNAVAILABLE", param_hint="--abort")
+
+
+_DELAYS = (
+    (re.compile(r"(?P<Min>[^~+]+?)\.\.(?P<Max>[^~+]+)"), "uniform"),
+    (re.compile(r"(?P<Mean>[^~+.]+)\+-(?P<Deviation>[^~+]+)"), "normal"),
+    (re.compile(r"~(?P<Mean>[^~+]+)"), "exponential"),
+    (re.compile(r"(?P<Fixed>[^~+]+)"), "fixed"),
+)
+
+
+def delay_of(text: str) -> dict[str, str]:
+    """The Delay of service-faults. What is no duration the registry refuses."""
+    for pattern, distribution in _DELAYS:
+        if found := pattern.fullmatch(text.strip()):
+            return {"Distribution": distribution, **found.groupdict()}
+    raise click.BadParameter(
+        f"{text[:40]!r}: write 200ms, 100ms..2s, 200ms+-50ms or ~200ms", param_hint="--delay"
+    )
+
+
+def _bytes(text: str) -> int:
+    found = re.fullmatch(r"(\d{1,10})([km]i?)?b?", text.lower())
+    if not found:
+        raise click.BadParameter(f"{text[:40]!r}: write bytes per second, as 64k", param_hint="--bandwidth")
+    return int(found[1]) * UNITS[found[2] or ""]
+
+
+def _grpc(text: str) -> dict[str, str]:
+    service, slash, method = text.strip("/").partition("/")
+    if not service:
+        raise click.BadParameter(f"{text[:80]!r}: write SERVICE/METHOD", param_hint="--grpc")
+    return {"Service": service, **({"Method": method} if slash and method else {})}
+
+
+@command.command("list")
+@click.option("--all", "ended", is_flag=True, help="Include experiments that ended within the last hour.")
+@takes_address
+@takes_format
+def list_all(api: ApiClient, form: str, ended: bool) -> None:
+    """List running experiments."""
+    found: list[dict[str, Any]] = api.get(EXPERIMENTS)
+    shown = [it for it in found if ended or it["Status"] == "running"]
+    rows = [
+        (it["Name"], it["Service"], it["Status"], told(it["Fault"]), it["EndsAt"], it["Reason"])
+        for it in shown
+    ]
+    show(
+        form,
+        shown,
+        ("Name", "Service", "Status", "Fault", "EndsAt", "Reason"),
+        rows,
+        "no experiments" if ended else "no experiment is running",
+    )
+
+
+@command.command()
+@click.argument("name", required=False)
+@takes_address
+@takes_format
+@click.pass_context
+def status(context: click.Context, api: ApiClient, form: str, name: str | None) -> None:
+    """Show the state of the experiment NAME, or list all experiments.
+
+    The output has the current value of each stop condition, or the reason why the experiment ended.
+    """
+    if name is None:
+        context.invoke(list_all, api=api, form=form, ended=True)
+        return
+    found = next((it for it in api.get(EXPERIMENTS) if it["Name"] == name), None)
+    if found is None:
+        tell_hidden(is_empty=True)
+        raise click.ClickException(f"no experiment {name}; see: weft chaos list --all")
+    if form == "json":
+        show_json(found)
+        return
+    subject = f"The experiment {name} on {found['Service']}"
+    if found["Status"] == "running":
+        say(f"{subject} is running until {found['EndsAt']}.")
+    else:
+        # Until the leader records the end, only the time limit says that it is over.
+        reason = found["Reason"] or "its time was up"
+        say(f"{subject} ended at {found['EndedAt'] or found['EndsAt']}. Reason: {reason}.")
+    owner = f" by {found['Owner']}" if found["Owner"] else ""
+    say(f"It was started at {found['StartedAt']}{owner}.", f"Its fault {told(found['Fault'])}.")
+    for it in found["Observed"]:
+        say(f"It stops if {it['Condition']}. Now: {it['Told']}.")
+
+
+_DELAY_WORDS = {
+    "fixed": "{Fixed}",
+    "uniform": "{Min} to {Max}",
+    "normal": "{Mean} +- {Deviation}",
+    "exponential": "{Mean} on average",
+}
+
+
+def told(fault: dict[str, Any]) -> str:
+    """What a fault of service-faults does, as in "delays 10 % of the requests by 5s"."""
+    effects = []
+    if delay := fault.get("Delay"):
+        words = _DELAY_WORDS[delay.get("Distribution") or "fixed"]
+        effects.append(("delays", " by " + words.format_map(defaultdict(lambda: "0s", delay))))
+    if abort := fault.get("Abort"):
+        effects.append(("aborts", f" with {abort.get('HTTPStatus') or STATUSES[abort['GRPCStatus']]}"))
+    if rate := fault.get("BytesPerSecond"):
+        effects.append(("slows", f" to {rate} bytes/s"))
+    if fault.get("Reset"):
+        effects.append(("resets", ""))
+    share = f"{fault.get('Percent', 100):g} % of the requests"
+    does = " and ".join(f"{verb} {'them' if at else share}{how}" for at, (verb, how) in enumerate(effects))
+    terms = " and ".join(_terms(fault.get("Match") or {}))
+    return f"{does}, if {terms}" if terms else does
+
+
+def _terms(match: dict[str, Any]) -> Iterator[str]:
+    """The conditions of a fault. Those that only the API can set stay JSON."""
+    http = dict(match.get("HTTP", {}))
+    if sources := match.get("Sources"):
+        yield f"the caller is {' or '.join(sources)}"
+    if grpc := match.get("GRPC"):
+        yield f"the gRPC call is {grpc.get('Service') or '*'}/{grpc.get('Method') or '*'}"
+    if prefix := http.pop("PathPrefix", ""):
+        yield f"the path begins with {prefix}"
+    if methods := http.pop("Methods", ()):
+        yield f"the method is {' or '.join(methods)}"
+    if all(it.keys() == {"Name", "Exact"} for it in http.get("Header", ())):
+        yield from (f"the header {it['Name']} is {it['Exact']}" for it in http.pop("Header", ()))
+    if http:
+        yield f"the request matches {orjson.dumps(http).decode()}"
+
+
+@command.command()
+@click.argument("name", required=False)
+@click.option("--all", "everything", is_flag=True, help="Stop every running experiment.")
+@takes_address
+@takes_format
+@click.pass_context
+def stop(context: click.Context, api: ApiClient, form: str, name: str | None, everything: bool) -> None:
+    """Stop the experiment NAME now, or all with --all."""
+    if bool(name) == everything:
+        raise click.UsageError("give a name, or --all")
+    answer = api.call("DELETE", EXPERIMENTS if everything else f"{EXPERIMENT}/{name}")
+    show_result(
+        form,
+        answer,
+        *([f"Stopped the experiment {it}." for it in answer["Stopped"]] or ["No experiment was running."]),
+    )
+    if answer["Denied"]:
+        say(f"The token may not stop these experiments: {', '.join(answer['Denied'])}", err=True)
+        context.exit(1)

@@ -1,0 +1,179 @@
+"""`weft config`: writes, reads, lists and deletes config entries."""
+
+from typing import Any
+
+import click
+
+from weft.kernel.errors import ConfigError, UsageError
+
+from ..client.api import ApiClient, ApiError, takes_address
+from ..doctor.dead_ends import warn_of_dead_ends
+from ..options.aliases import flag_alias
+from ..options.common import read_given_text
+from ..views.output import prints_json, say, show, show_json, show_result, takes_format
+
+ENTRY_BYTES_MAX = 256 * 1024  # what the registry takes
+
+
+@click.group()
+def command() -> None:
+    """Manage config entries: routing, defaults, permissions, faults, limits."""
+
+
+@command.command()
+@click.argument("files", metavar="FILE...", nargs=-1, required=True)
+@click.option(
+    "--cas",
+    is_flag=True,
+    help="Write only if the entry is still at --modify-index. Index 0 means that the entry must not exist.",
+)
+@click.option(
+    "--modify-index", type=click.IntRange(min=0), default=0, metavar="N", help="The index that --cas expects."
+)
+@takes_address
+@takes_format
+def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_index: int) -> None:
+    """Write config entries from files. Each FILE holds one entry in HCL or JSON; "-" is standard input.
+
+    A route to a target without instances, or without an intention for its callers, gets a warning.
+    """
+    done = []
+    for file, entry in [(file, _entry(file)) for file in files]:  # all are read before one is written
+        query = {"cas": str(modify_index)} if cas else {}
+        try:
+            written = api.call("PUT", "/v1/config", query, entry)
+        except ApiError as refusal:
+            raise click.ClickException(f"{file}: {refusal.text or refusal}") from None
+        named = "/".join(filter(None, (_get(entry, "kind"), _get(entry, "name"))))
+        if not written:
+            raise click.ClickException(f"{named} is not at index {modify_index}: read it again")
+        done.append({"Kind": _get(entry, "kind"), "Name": _get(entry, "name")})
+        if form != "json":
+            say(f"Config entry written: {named}")
+    if form == "json":
+        show_result(form, done, "")
+    warn_of_dead_ends(api, ((it["Kind"], it["Name"]) for it in done))
+
+
+def _entry(file: str) -> dict[str, Any]:
+    """Raises ClickException for what cannot be read, and UsageError for what is neither HCL nor JSON."""
+    from weft.kernel.hcl import loads
+
+    try:
+        text = read_given_text(file, "", ENTRY_BYTES_MAX)
+    except ConfigError as error:
+        raise click.ClickException(str(error)) from None
+    entry = loads(text, file, bytes_max=ENTRY_BYTES_MAX)
+    if not _get(entry, "kind"):
+        raise UsageError(f'{file}: has no Kind; add one, such as Kind = "service-defaults"')
+    return entry
+
+
+def _get(entry: dict[str, Any], key: str) -> str:
+    return str(next((value for name, value in entry.items() if name.lower() == key), "") or "")
+
+
+@flag_alias("--kind", of="KIND")
+@flag_alias("--name", of="NAME")
+@command.command()
+@click.argument("kind")
+@click.argument("name")
+@takes_address
+@prints_json
+def read(api: ApiClient, kind: str, name: str) -> None:
+    """Show the entry NAME of a KIND, such as service-router, as JSON."""
+    show_json(_found(api, kind, name))
+
+
+@flag_alias("--kind", of="KIND")
+@command.command("list")
+@click.argument("kind", default="")
+@click.option(
+    "--filter",
+    "expression",
+    default="",
+    metavar="EXPRESSION",
+    help='List only matching entries, for example `Name matches "^web"`.',
+)
+@takes_address
+@takes_format
+def list_all(api: ApiClient, form: str, kind: str, expression: str) -> None:
+    """List all entries, or those of one KIND, such as service-router."""
+    query = {"filter": expression} if expression else {}
+    found = api.call("GET", f"/v1/config/{kind}", query) if kind else _of_all_kinds(api, query)
+    show(
+        form,
+        found,
+        ("Kind", "Name", "ModifyIndex"),
+        [(it["Kind"], it["Name"], it["ModifyIndex"]) for it in found],
+        f"no {'such ' if expression else ''}entries" + (f" of kind {kind}" if kind else ""),
+    )
+
+
+def _of_all_kinds(api: ApiClient, query: dict[str, str]) -> list[dict[str, Any]]:
+    """Skips the kinds that an older server lacks. Raises ApiError."""
+    from registry.config_entries.kinds import KINDS
+
+    found = []
+    for kind in sorted(KINDS):
+        try:
+            found += api.call("GET", f"/v1/config/{kind}", query)
+        except ApiError as refusal:
+            if not any(it in refusal.text for it in ("invalid config entry kind", "is not supported yet")):
+                raise
+    return found
+
+
+@command.command("check-upgrade")
+@takes_address
+@takes_format
+def check_upgrade(api: ApiClient, form: str) -> None:
+    """List entries whose meaning changes with an upgrade.
+
+    It works with older servers, so run it before an upgrade. A condition with Invert on a header's value
+    does not match requests without that header. Older versions match them. "not denied" means that a deny
+    permission now leaves such requests to later permissions. To keep the older meaning, see
+    docs/reference/config-entries.md.
+    """
+    from registry.config_entries.inverted import KINDS, changed
+
+    found = [it for kind in KINDS for entry in api.get(f"/v1/config/{kind}") for it in changed(entry)]
+    columns = ("Kind", "Name", "Place", "Header", "Without")
+    documents = [dict(zip(columns, it, strict=True)) for it in found]
+    if not found and (why := api.why_missing(is_empty=True)):
+        raise click.ClickException(f"cannot check every entry, because {why}")
+    if found or form == "json":
+        show(form, documents, (*columns[:-1], "Requests without the header"), found)
+    else:
+        say("Nothing changes: no entry has such a condition.")
+
+
+@flag_alias("--kind", of="KIND")
+@flag_alias("--name", of="NAME")
+@command.command()
+@click.argument("kind")
+@click.argument("name")
+@click.option("--cas", is_flag=True, help="Delete only if the entry is still at --modify-index.")
+@click.option(
+    "--modify-index", type=click.IntRange(min=0), default=0, metavar="N", help="The index that --cas expects."
+)
+@takes_address
+@takes_format
+def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_index: int) -> None:
+    """Delete the entry NAME of a KIND, such as service-router."""
+    _found(api, kind, name)
+    deleted = api.call("DELETE", f"/v1/config/{kind}/{name}", {"cas": str(modify_index)} if cas else {})
+    if deleted is False:
+        raise click.ClickException(f"{kind}/{name} is not at index {modify_index}: read it again")
+    show_result(form, {"Kind": kind, "Name": name}, f"Config entry deleted: {kind}/{name}")
+
+
+def _found(api: ApiClient, kind: str, name: str) -> Any:
+    try:
+        return api.get(f"/v1/config/{kind}/{name}")
+    except ApiError as refusal:
+        if refusal.status == 404:
+            raise click.ClickException(
+                f"no config entry {kind}/{name}; see: weft config list {kind}"
+            ) from None
+        raise

@@ -1,0 +1,234 @@
+"""`weft connect envoy`: runs an unmodified Envoy as a sidecar. The flags are those of Consul's command."""
+
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import orjson
+
+from weft.kernel.errors import ConfigError, EnvironmentProblem
+from weft.kernel.files import read_certificates
+from weft.kernel.linux import memfd_create
+
+from ..client.api import ApiClient, ApiError, takes_address
+from ..options.connect import (
+    GoFlagsCommand,
+    Sidecar,
+    find_sidecar,
+    grpc_address_option,
+    parse_address,
+    xds_address,
+)
+from ..views.output import say, show_json
+
+if TYPE_CHECKING:
+    from registry.ads.bootstrap import EnvoyOptions, ExposedPath
+
+VERSION_TIMEOUT_S = 30.0
+READY_KEY, PROMETHEUS_KEY = "envoy_ready_bind_addr", "envoy_prometheus_bind_addr"
+TAGS_KEY = "envoy_stats_tags"
+_HOT_RESTART_FLAGS = ("--restart-epoch", "--base-id", "--use-dynamic-base-id", "--disable-hot-restart")
+EPILOG = """
+\b
+For a registered instance `web` that has a SidecarService:
+  weft connect envoy --sidecar-for web
+  weft connect envoy --sidecar-for web --admin-bind localhost:19001 -- --log-level debug
+"""
+
+
+@click.command(cls=GoFlagsCommand, epilog=EPILOG)
+@click.option(
+    "--sidecar-for",
+    default="",
+    envvar="CONNECT_SIDECAR_FOR",
+    show_envvar=True,
+    metavar="ID",
+    help="The instance that Envoy serves.",
+)
+@click.option(
+    "--proxy-id",
+    default="",
+    envvar="CONNECT_PROXY_ID",
+    show_envvar=True,
+    metavar="ID",
+    help="The id of the sidecar's own registration. It takes precedence over --sidecar-for.",
+)
+@click.option("--node-name", default="", metavar="NAME", help="Fail unless the agent is this node.")
+@click.option("--bootstrap", is_flag=True, help="Print the bootstrap and exit. It holds the token.")
+@click.option(
+    "--admin-bind",
+    default="localhost:19000",
+    show_default=True,
+    metavar="ADDRESS",
+    help="Envoy's admin port, as HOST:PORT or unix://PATH. Each Envoy needs its own.",
+)
+@click.option("--admin-access-log-path", default="", metavar="FILE", help="Log admin requests to FILE.")
+@click.option("--envoy-binary", default="envoy", show_default=True, metavar="FILE", help="Envoy's program.")
+@click.option("--envoy-version", default="", metavar="VERSION", help="Check this version, not the program's.")
+@click.option("--ignore-envoy-compatibility", is_flag=True, help="Leave the version check to the agent.")
+@grpc_address_option
+@click.option(
+    "--grpc-ca-file",
+    type=click.Path(path_type=Path),
+    envvar="CONSUL_GRPC_CACERT",
+    show_envvar=True,
+    metavar="FILE",
+    help="The root certificate for an https:// --grpc-addr.",
+)
+@click.option("--no-central-config", is_flag=True, help="Do not read bootstrap keys from proxy-defaults.")
+@click.option(
+    "--prometheus-backend-port",
+    type=click.IntRange(0, 65535),
+    default=0,
+    metavar="PORT",
+    help=f"Answer scrapes of {PROMETHEUS_KEY} from this local port, not from Envoy.",
+)
+@click.option(
+    "--prometheus-scrape-path",
+    default="/metrics",
+    show_default=True,
+    metavar="PATH",
+    help=f"The path of the metrics at {PROMETHEUS_KEY}.",
+)
+@click.option("--gateway", hidden=True)
+@click.option("--address", hidden=True, expose_value=False)  # of gateways; Nomad also gives it for sidecars
+@takes_address
+@click.argument("arguments", nargs=-1, metavar="[-- ENVOY_ARGUMENTS]")
+def envoy(api: ApiClient, arguments: tuple[str, ...], **given: Any) -> None:
+    """Run Envoy as the sidecar of a registered instance.
+
+    The command builds Envoy's bootstrap and then becomes Envoy. Envoy gets its configuration and certificates
+    from the local agent. The token needs service:write on the service.
+    """
+    from registry.ads.bootstrap import envoy_bootstrap
+
+    if given["gateway"]:
+        raise click.UsageError("Envoy serves only as a sidecar: run `weft gateway` for a gateway")
+    if not given["sidecar_for"] and not given["proxy_id"]:
+        raise click.UsageError("give --sidecar-for or --proxy-id")
+    program = "" if given["bootstrap"] else _find(given["envoy_binary"])
+    if not given["ignore_envoy_compatibility"] and (program or given["envoy_version"]):
+        _check_version(given["envoy_version"] or _version_of(program))
+    sidecar = find_sidecar(api, given["sidecar_for"], given["proxy_id"])
+    if given["node_name"] not in ("", sidecar.node):
+        raise ConfigError(f"--node-name: the agent is node {sidecar.node}; run this on {given['node_name']}")
+    document = envoy_bootstrap(_options(api, sidecar, given))
+    if program:
+        _become(program, orjson.dumps(document), arguments)
+    else:
+        show_json(document)
+
+
+def _options(api: ApiClient, sidecar: Sidecar, given: Mapping[str, Any]) -> "EnvoyOptions":
+    from registry.ads.bootstrap import EnvoyOptions
+
+    config = ({} if given["no_central_config"] else _proxy_defaults(api)) | sidecar.config
+    keys = (READY_KEY, PROMETHEUS_KEY)
+    if unused := sorted(key for key in config if key.startswith("envoy_") and key not in (*keys, TAGS_KEY)):
+        say(f"weft: ignoring {', '.join(unused)}; extend the bootstrap with -- --config-yaml", err=True)
+    ready, prometheus = (parse_address(str(config[key]), key) if config.get(key) else None for key in keys)
+    return EnvoyOptions(
+        proxy_id=sidecar.id,
+        service=sidecar.service,
+        agent=xds_address(api, sidecar, given["grpc_addr"]),
+        admin=parse_address(given["admin_bind"], "--admin-bind"),
+        token=api.token,
+        agent_ca_pem=_root(given["grpc_ca_file"]) if given["grpc_addr"].startswith("https://") else "",
+        admin_access_log=given["admin_access_log_path"],
+        ready=ready,
+        prometheus=prometheus,
+        prometheus_path=given["prometheus_scrape_path"],
+        prometheus_backend_port=given["prometheus_backend_port"],
+        exposed=[_exposed(it, config.get("bind_address") or sidecar.address) for it in sidecar.exposed],
+        stats_tags=_stats_tags(config.get(TAGS_KEY) or []),
+    )
+
+
+def _exposed(given: Mapping[str, Any], host: str) -> "ExposedPath":
+    """A Nomad job in a network of its own lets the agent check its application so. Raises ConfigError."""
+    from registry.ads.bootstrap import ExposedPath
+
+    label, path, protocol = "Proxy.Expose.Paths", given.get("path"), given.get("protocol") or "http"
+    if not isinstance(path, str) or not path.startswith("/") or protocol not in ("http", "http2", "grpc"):
+        raise ConfigError(f"{label}: give a Path that begins with /, and the Protocol http or http2")
+    host = f"[{host}]" if ":" in host else host or "0.0.0.0"
+    return ExposedPath(
+        listener=parse_address(f"{host}:{given.get('listenerport') or ''}", f"{label}: ListenerPort"),
+        path=path.partition("?")[0],
+        application=parse_address(f"127.0.0.1:{given.get('localpathport') or ''}", f"{label}: LocalPathPort"),
+        is_http2=protocol != "http",
+    )
+
+
+def _stats_tags(given: object) -> dict[str, str]:
+    """Of NAME=VALUE. As in Consul, a name alone has the value 1."""
+    pairs = (str(it).partition("=") for it in (given if isinstance(given, list) else [given]))
+    return {
+        name.lower(): value if equals else "1"
+        for name, equals, value in pairs
+        if name and (value or not equals)
+    }
+
+
+def _proxy_defaults(api: ApiClient) -> dict[str, Any]:
+    """Envoy must also start while the servers are away."""
+    try:
+        return dict(api.get("/v1/config/proxy-defaults/global", stale="").get("Config") or {})
+    except ApiError as error:
+        if error.status != 404:
+            reason = "this version of the servers needs mesh:read" if error.status == 403 else error.text
+            say(f"weft: any envoy_* keys of proxy-defaults are not used: {reason}", err=True)
+        return {}
+
+
+def _root(file: Path | None) -> str:
+    if file is None:
+        raise ConfigError("--grpc-addr with https:// needs --grpc-ca-file; the agent's own port is plaintext")
+    return read_certificates(file, "--grpc-ca-file").decode()
+
+
+def _find(name: str) -> str:
+    if program := shutil.which(name):
+        return program
+    raise EnvironmentProblem(f"cannot find the program {name}: install Envoy, or give --envoy-binary")
+
+
+def _version_of(program: str) -> str:
+    try:
+        done = subprocess.run(
+            [program, "--version"], capture_output=True, timeout=VERSION_TIMEOUT_S, check=False
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise EnvironmentProblem(f"{program} does not run ({error}): give --envoy-binary") from error
+    if found := re.search(rb"version: \w*/([\w.-]+)/", done.stdout):
+        return found[1].decode()
+    raise ConfigError(f"{program} --version names no Envoy version: give --envoy-binary or --envoy-version")
+
+
+def _check_version(version: str) -> None:
+    from registry.ads.contract import ENVOY_VERSIONS, check_envoy, is_untested
+
+    check_envoy(version)
+    if is_untested(version):
+        remedy = f"if `weft proxies` shows a refusal, use {ENVOY_VERSIONS[0]}"
+        say(f"weft: Envoy {version} is newer than Weft knows; {remedy}", err=True)
+
+
+def _become(program: str, bootstrap: bytes, arguments: Sequence[str]) -> None:
+    """The bootstrap holds the token, so Envoy reads it from a file without a name."""
+    # Two Envoys with hot restart on one machine would need a --base-id each.
+    hot_restart = (
+        [] if any(it.startswith(_HOT_RESTART_FLAGS) for it in arguments) else ["--disable-hot-restart"]
+    )
+    try:
+        with os.fdopen(memfd_create("bootstrap", inheritable=True), "wb", buffering=0) as file:
+            file.write(bootstrap)
+            path = f"/dev/fd/{file.fileno()}"
+            os.execv(program, [program, "--config-path", path, *hot_restart, *arguments])
+    except OSError as error:
+        raise EnvironmentProblem(f"{program} does not run ({error.strerror}): give --envoy-binary") from error

@@ -1,0 +1,105 @@
+"""`weft consul`: runs a command that is spelled as Consul's, and installs a `consul` that does so."""
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import WeftError
+
+from ..client.api import ADDRESS_VARIABLES, ApiClient
+from ..program import root
+from ..views.output import say
+from . import consul_program
+from .consul_commands import OWN
+from .consul_spelling import COMMANDS, find, respelled
+
+EPILOG = f"""
+\b
+  weft consul catalog services -tags
+
+Commands: {", ".join(sorted({it.split()[0] for it in COMMANDS}))}.
+"""
+_TRUE = ("1", "t", "true")  # as Go reads a variable
+
+
+@click.command(
+    epilog=EPILOG, context_settings={"ignore_unknown_options": True, "allow_interspersed_args": False}
+)
+@click.option(
+    "--install",
+    "folder",
+    type=click.Path(path_type=Path, file_okay=False),
+    metavar="DIR",
+    help="Write the program DIR/consul, which runs this command. It never replaces another program.",
+)
+@click.argument("words", nargs=-1, type=click.UNPROCESSED, metavar="[COMMAND [-FLAG...] [ARGUMENT...]]")
+@click.pass_context
+def command(context: click.Context, folder: Path | None, words: tuple[str, ...]) -> None:
+    """Run a command in Consul's spelling, or install a `consul` that does.
+
+    Nomad runs `consul connect envoy` for each sidecar. A command or flag that Weft lacks exits with 1.
+    """
+    if folder and words:
+        raise click.UsageError("give either --install or a command")
+    if folder:
+        consul_program.install(folder)
+    elif not words or words[0] in ("-h", "-help", "--help"):
+        say(*context.get_help().splitlines())
+    elif words[0].startswith("--") and words[0] != "--version":
+        raise click.NoSuchOption(words[0], ctx=context)
+    else:
+        with _exit_codes_of_consul(is_check=words[:2] == ("intention", "check")):
+            _run(context, words)
+
+
+class _CheckFailed(click.ClickException):
+    exit_code = 2
+
+
+@contextmanager
+def _exit_codes_of_consul(*, is_check: bool) -> Iterator[None]:
+    """An error exits with 1. Only `intention check` exits with 1 for a denial, and with 2 for an error."""
+    try:
+        yield
+    except click.exceptions.Exit as end:
+        if is_check and end.exit_code:
+            raise click.exceptions.Exit(1) from None
+        raise
+    except (click.UsageError, WeftError) as error:
+        hint = " (add -h for the flags)"
+        message = error.format_message() + hint if isinstance(error, click.UsageError) else str(error)
+        raise (_CheckFailed if is_check else click.ClickException)(message) from None
+
+
+def _run(context: click.Context, words: Sequence[str]) -> None:
+    name, rest = find(words)
+    target = OWN.get(name) or _of_weft(context, COMMANDS[name].words or name)
+    options = {flag: it for it in target.params if isinstance(it, click.Option) for flag in it.opts}
+    switches = {flag: it.is_flag for flag, it in options.items()}
+    switches |= {flag: True for it in options.values() for flag in it.secondary_opts}
+    is_tls = os.environ.get("CONSUL_HTTP_SSL", "").lower() in _TRUE
+    address = next(filter(None, map(os.environ.get, ADDRESS_VARIABLES)), "")
+    line = respelled(name, rest, switches, is_tls=is_tls, address=address)
+    with target.make_context(name, line.arguments, parent=context) as own:
+        if line.datacenter and (api := own.params.get("api")):
+            _require_datacenter(api, line.datacenter)
+        target.invoke(own)
+
+
+def _of_weft(context: click.Context, words: str) -> click.Command:
+    found: click.Command | None = root
+    for word in words.split():
+        assert isinstance(found, click.Group)
+        found = found.get_command(context, word)
+    assert found
+    return found
+
+
+def _require_datacenter(api: ApiClient, datacenter: str) -> None:
+    if datacenter.lower() != (own := api.get("/v1/catalog/datacenters")[0]).lower():
+        raise click.UsageError(
+            f"-datacenter {datacenter}: this cluster is {own}; name the other with -http-addr"
+        )

@@ -1,0 +1,197 @@
+"""The commands of `weft consul` whose flags differ in kind from Weft's, or whose output scripts read."""
+
+import base64
+from pathlib import Path
+from typing import Any
+
+import click
+
+from weft import __version__
+
+from ..client.api import ApiClient, ApiError, takes_address
+from ..options.common import description_option
+from ..views.output import say, show, show_json, show_text, takes_format, tell_hidden
+from . import acl, acl_logins, kv, services
+
+_takes_node_meta = click.option("--node-meta", multiple=True, metavar="KEY=VALUE")
+
+
+@click.command()
+@takes_format
+def _version(form: str) -> None:
+    """Print the version of Consul whose API Weft serves."""
+    from registry import CONSUL_VERSION
+
+    if form == "json":
+        show_json({"Version": CONSUL_VERSION, "Revision": "", "Prerelease": "", "Weft": __version__})
+    else:
+        say(f"Consul v{CONSUL_VERSION} (Weft {__version__})")
+
+
+@click.command()
+@takes_address
+def _reload(api: ApiClient) -> None:
+    """Make the agent read its definition files again."""
+    api.call("PUT", "/v1/agent/reload")
+    say("Configuration reload triggered")
+
+
+@click.command()
+@takes_address
+def _ca_configuration(api: ApiClient) -> None:
+    """Print the configuration of the certificate authority as JSON."""
+    show_json(api.get("/v1/connect/ca/configuration"))
+
+
+@click.command()
+@takes_address
+def _datacenters(api: ApiClient) -> None:
+    """List the datacenters."""
+    _lines(api.get("/v1/catalog/datacenters"))
+
+
+@click.command()
+@click.option("--tags", is_flag=True, help="Also list each service's tags.")
+@click.option("--node", default="", metavar="NAME", help="List only the services of this node.")
+@_takes_node_meta
+@takes_address
+def _services(api: ApiClient, tags: bool, node: str, node_meta: tuple[str, ...]) -> None:
+    """List the names of services."""
+    found: dict[str, list[str]] = {}
+    if node:
+        for row in ((api.get(f"/v1/catalog/node/{node}") or {}).get("Services") or {}).values():
+            found.setdefault(row["Service"], []).extend(row["Tags"])
+    else:
+        found = api.call("GET", "/v1/catalog/services", _meta_query(node_meta))
+    width = max(map(len, found), default=0) + 6
+    listed = {name: ",".join(sorted(set(found[name]))) if tags else "" for name in sorted(found)}
+    _lines([f"{name:{width}}{text}".rstrip() for name, text in listed.items()])
+
+
+@click.command()
+@click.option("--service", default="", metavar="NAME", help="List only the nodes of this service.")
+@click.option("--filter", "expression", default="", metavar="EXPRESSION")
+@_takes_node_meta
+@takes_address
+def _nodes(api: ApiClient, service: str, expression: str, node_meta: tuple[str, ...]) -> None:
+    """List nodes."""
+    path = f"/v1/catalog/service/{service}" if service else "/v1/catalog/nodes"
+    found = api.call("GET", path, _meta_query(node_meta) | ({"filter": [expression]} if expression else {}))
+    rows = [(it["Node"], it["ID"][:8], it["Address"], it["Datacenter"]) for it in found]
+    show("text", found, ("Node", "ID", "Address", "DC"), rows, "no nodes")
+
+
+def _meta_query(pairs: tuple[str, ...]) -> dict[str, list[str]]:
+    return {"node-meta": [it.replace("=", ":", 1) for it in pairs]} if pairs else {}
+
+
+@click.command()
+@click.option("--kind", required=True, metavar="KIND")
+@click.option("--filter", "expression", default="", metavar="EXPRESSION")
+@takes_address
+def _entries(api: ApiClient, kind: str, expression: str) -> None:
+    """List the names of the config entries of one kind."""
+    found = api.call("GET", f"/v1/config/{kind}", {"filter": expression} if expression else {})
+    _lines([it["Name"] for it in found])
+
+
+@click.command()
+@click.argument("key", default="")
+@click.option("--base64", "encoded", is_flag=True, help="Show values in base64.")
+@click.option("--detailed", is_flag=True, help="Show flags, session and indexes too.")
+@click.option("--keys", is_flag=True, help="List the keys that begin with KEY, up to --separator.")
+@click.option("--recurse", is_flag=True, help="Print KEY:VALUE for each key that begins with KEY.")
+@click.option("--separator", default="/", show_default=True, metavar="TEXT")
+@takes_address
+@click.pass_context
+def _get(context: click.Context, /, api: ApiClient, key: str, separator: str, **asked: bool) -> None:
+    """Print the value of KEY."""
+    key, keys, recurse = key.removeprefix("/"), asked.pop("keys"), asked.pop("recurse")
+    if keys:
+        _lines(_under(api, key, keys="", **({"separator": separator} if separator else {})))
+    elif recurse and not asked["detailed"]:
+        for row in _under(api, key, recurse=""):
+            value = (row["Value"] or "").encode()
+            show_text(row["Key"].encode() + b":" + (value if asked["encoded"] else base64.b64decode(value)))
+    elif not key and not recurse:
+        raise click.UsageError("give a KEY")
+    else:
+        for each in _under(api, key, keys="") if recurse else [key]:
+            context.invoke(kv.get, api=api, key=each, **asked)
+
+
+def _under(api: ApiClient, prefix: str, **query: str) -> list[Any]:
+    try:
+        return list(api.get(f"/v1/kv/{prefix}", **query))
+    except ApiError as refusal:
+        if refusal.status != 404:
+            raise
+        return []
+
+
+@click.command()
+@click.argument("files", nargs=-1, type=click.Path(path_type=Path), metavar="[FILE...]")
+@click.option("--id", "service_id", default="", metavar="ID")
+@takes_address
+@click.pass_context
+def _deregister(context: click.Context, api: ApiClient, files: tuple[Path, ...], service_id: str) -> None:
+    """Remove the instance ID, or those that the files define."""
+    if bool(files) == bool(service_id):
+        raise click.UsageError("give either FILE or -id")
+    for each in [it for file in files for it in services.ids_in(file, api)] if files else [service_id]:
+        context.invoke(services.deregister, api=api, service_id=each)
+
+
+@click.command()
+@click.option("--name", required=True, metavar="NAME")
+@click.option("--rules", default="", metavar="TEXT", help="The rules, @FILE, or - for standard input.")
+@description_option
+@takes_address
+@takes_format
+@click.pass_context
+def _create_policy(context: click.Context, /, rules: str, **given: Any) -> None:
+    """Create a policy."""
+    is_file = rules == "-" or rules.startswith("@")
+    source = {"rules_file": rules.removeprefix("@")} if is_file else {"rules": rules}
+    context.invoke(acl.policy_create, **given, **source)
+
+
+def _by_id_or_name(kind: str, target: click.Command) -> click.Command:
+    """Weft's command takes only the name."""
+
+    @click.command(help=target.help)
+    @click.option("--id", "row_id", default="", metavar="ID")
+    @click.option("--name", default="", metavar="NAME")
+    @takes_address
+    @takes_format
+    @click.pass_context
+    def named(context: click.Context, api: ApiClient, form: str, row_id: str, name: str) -> None:
+        if not row_id and not name:
+            raise click.UsageError("give -id or -name")
+        name = api.get(f"/v1/acl/{kind}/{row_id}")["Name"] if row_id else name
+        context.invoke(target, api=api, form=form, name=name)
+
+    return named
+
+
+def _lines(lines: list[str]) -> None:
+    if lines:
+        say(*lines)
+    tell_hidden(is_empty=not lines)
+
+
+OWN = {
+    "acl policy create": _create_policy,
+    "acl policy delete": _by_id_or_name("policy", acl.policy_delete),
+    "acl policy read": _by_id_or_name("policy", acl.policy_read),
+    "acl role delete": _by_id_or_name("role", acl_logins.role_delete),
+    "catalog datacenters": _datacenters,
+    "catalog nodes": _nodes,
+    "catalog services": _services,
+    "config list": _entries,
+    "connect ca get-config": _ca_configuration,
+    "kv get": _get,
+    "reload": _reload,
+    "services deregister": _deregister,
+    "version": _version,
+}

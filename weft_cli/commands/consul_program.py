@@ -1,0 +1,64 @@
+"""Installs the program `consul`, a script that runs `weft consul`. It never displaces another."""
+
+import os
+import shlex
+import sys
+from pathlib import Path
+
+from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.files import written_whole
+
+from ..units import program as unit_program
+from ..views.output import say
+
+NAME = "consul"
+_HEAD = b"#!/bin/sh\n# Written by `weft consul --install`.\n"
+
+
+def install(folder: Path) -> None:
+    """Raises EnvironmentProblem."""
+    folder = folder.absolute()
+    program = folder / NAME
+    if os.path.lexists(program) and not _is_ours(program):
+        raise EnvironmentProblem(f"{program} is another program: remove it, or name another folder")
+    path = [Path(it).resolve() for it in os.get_exec_path()]
+    others = [it for it in path if os.access(it / NAME, os.X_OK) and _is_foreign(it / NAME)]
+    is_on_path = folder.resolve() in path
+    if is_on_path and others and path.index(folder.resolve()) < path.index(others[0]):
+        raise EnvironmentProblem(
+            f"{program} would hide {others[0] / NAME}: remove that, or name a folder that is only on the "
+            "PATH of the program that needs it"
+        )
+    _write(program)
+    say(f"Installed: {program}")
+    if others:
+        say(f"`{NAME}` still runs {others[0] / NAME}; put {folder} first on Nomad's PATH", err=True)
+    elif not is_on_path:
+        say(f"{folder} is not on this PATH; put it on Nomad's", err=True)
+
+
+def _write(program: Path) -> None:
+    """Nomad starts the script without a PATH, so it names the program in full."""
+    try:
+        program.parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise EnvironmentProblem(f"cannot make {program.parent} ({error.strerror}): name another") from error
+    weft = unit_program.USUAL if unit_program.is_current() else f"{shlex.quote(sys.executable)} -P -m weft"
+    line = f'exec {weft} consul -- "$@"\n'
+    with written_whole(program) as file:
+        file.write(_HEAD + os.fsencode(line))
+        os.fchmod(file.fileno(), 0o755)
+
+
+def _is_foreign(program: Path) -> bool:
+    return program.is_file() and not _is_ours(program)
+
+
+def _is_ours(program: Path) -> bool:
+    try:
+        if not program.is_file():
+            return False
+        with program.open("rb") as file:
+            return file.read(len(_HEAD)) == _HEAD
+    except OSError:
+        return False

@@ -1,0 +1,72 @@
+"""`weft debug`: saves state, logs and metrics for a bug report."""
+
+import time
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import Unavailable
+from weft.kernel.files import written_whole
+
+from ..client.api import ApiClient, takes_address
+from ..options.aliases import flag_alias
+from ..options.common import seconds_between
+from ..views.output import say, show_result, takes_format
+
+REASONS_SHOWN_MAX = 5
+
+
+@flag_alias("--output", of="--out")
+@flag_alias("--duration", of="--for")
+@click.command()
+@click.option(
+    "--out",
+    "output",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write the archive to FILE.  [default: weft-debug-TIME.tar.gz]",
+)
+@click.option(
+    "--for",
+    "duration",
+    default="10s",
+    show_default=True,
+    callback=seconds_between(1, 600),
+    metavar="DURATION",
+    help="How long to follow the log.",
+)
+@click.option(
+    "--service", multiple=True, metavar="NAME", help="Scrape only this service's sidecars. May be repeated."
+)
+@takes_format
+@takes_address
+def command(
+    api: ApiClient, output: Path | None, duration: float, service: tuple[str, ...], form: str
+) -> None:
+    """Save the state of the mesh, with this node's logs and metrics, in one archive.
+
+    The archive holds names and addresses. It holds no tokens, keys, metadata, header values or check output.
+
+    \b
+    Examples:
+      weft debug
+      weft debug --for 1m --service orders --out orders.tar.gz
+    """
+    import tarfile
+
+    from registry.config_entries.kinds import KINDS
+
+    from ..doctor.debug_bundle import Bundle
+
+    output = output or Path(time.strftime("weft-debug-%Y%m%dT%H%M%SZ.tar.gz", time.gmtime()))
+    with written_whole(output) as file, tarfile.open("", "w:gz", file) as archive:
+        bundle = Bundle(api, archive)
+        bundle.collect(duration, service, KINDS)
+        if bundle.files == ["index.json"]:
+            raise Unavailable(next(iter(bundle.missing.values())))
+    show_result(
+        form, {"File": str(output), "Missing": bundle.missing}, f"Saved {len(bundle.files)} files in {output}"
+    )
+    if bundle.missing:
+        reasons = list(dict.fromkeys(bundle.missing.values()))[:REASONS_SHOWN_MAX]
+        say("Some parts are missing; index.json lists them:", *(f"  {it}" for it in reasons), err=True)

@@ -1,0 +1,33 @@
+"""`weft disable`: undoes `weft enable`."""
+
+import click
+
+from ..units import redirects, systemd
+from ..views.output import say
+from .enable import files_of, unit_of
+
+FOLDER = systemd.SETTINGS / "services"
+
+
+@click.command()
+@click.argument("service", metavar="NAME")
+def command(service: str) -> None:
+    """Remove the local service NAME from the mesh, without failing a request."""
+    systemd.require()
+    if service not in enabled():
+        raise click.ClickException(
+            f"{service} is not enabled here; enabled services: {', '.join(enabled()) or 'none'}"
+        )
+    put_away(service)
+    say(f"Disabled: {service}")
+
+
+def enabled() -> list[str]:
+    return sorted(path.stem for path in FOLDER.glob("*.env"))
+
+
+def put_away(service: str) -> None:
+    systemd.stop(unit_of(service))
+    if service in redirects.configured():
+        redirects.turn_off(service, keeps_sidecar=False)
+    systemd.remove(*files_of(service))

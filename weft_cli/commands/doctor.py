@@ -1,0 +1,172 @@
+"""`weft doctor`: checks this machine and the mesh for problems."""
+
+import os
+import shlex
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import ConfigError, EnvironmentProblem
+
+from ..client.api import ROOT_VARIABLES, TOKEN_FILE_VARIABLES, ApiClient, is_address_given, takes_address
+from ..doctor.finding import Finding, Step, note, problem
+from ..views.output import show_result, takes_format
+
+OUR_NAMES = ("weft", "weft_cli", "registry", "sidecar", "ca")
+"""Import names that we install. pip warns of no clash: the last one installed overwrites the others."""
+
+LOOPBACK = (
+    "every process on this machine can use a sidecar's loopback listeners and so call as its service; on "
+    "a shared machine, set LocalBindSocketPath and LocalBindSocketMode"
+)
+
+
+@click.command("doctor")
+@click.option(
+    "--credential",
+    "credential_path",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Also check this credential file.",
+)
+@takes_address
+@takes_format
+@click.pass_context
+def command(context: click.Context, api: ApiClient, form: str, credential_path: Path | None) -> None:
+    """Check this machine and the mesh for problems.
+
+    The local checks cover Weft's requirements, its units, the disk, the agent's certificate, redirects and
+    exposed listeners. They need no token, but some need root. The mesh checks cover each server's cluster,
+    clock and disk, the backup, nodes, sidecars, certificates, and services that have no allowed caller.
+
+    A remedy follows its finding, as lines "on MACHINE: COMMAND". Run them as root, in their order. Doctor
+    itself changes nothing.
+
+    The command exits 1 if it finds a problem. An unreachable registry counts as a problem only if you gave
+    its address, or if this machine has Weft's units.
+    """
+    from ..doctor import machine as doctor_machine
+    from ..doctor.causes import examine
+
+    machine = doctor_machine.read()
+    is_given, shares_token = is_address_given(context), not context.meta.get("token")
+    mesh = examine(machine, api, _flags(context, api), is_given=is_given, shares_token=shares_token)
+    found = [*_findings(machine.name, credential_path), *mesh]
+    show_result(form, [_document(it) for it in found], *(line for it in found for line in _lines(it)))
+    problems = sum(it.level == "problem" for it in found)
+    if problems:
+        raise EnvironmentProblem(
+            f"doctor found {problems} problem{'s' * (problems > 1)}; fix what is marked above"
+        )
+
+
+def _document(finding: Finding) -> dict[str, object]:
+    """`Text` is whole without `Remedy`."""
+    text = "; ".join((finding.text, *map(str, finding.remedy)))
+    remedy = [{"On": it.machine, "Run": it.command} for it in finding.remedy]
+    return {"Level": finding.level, "Text": text} | ({"Remedy": remedy} if remedy else {})
+
+
+def _lines(finding: Finding) -> list[str]:
+    return [f"{finding.level:8} {finding.text}", *(f"{'':10} {it}" for it in finding.remedy)]
+
+
+def _flags(context: click.Context, api: ApiClient) -> str:
+    """By which a remedy reaches the same registry from any shell here. A token is never printed."""
+    files = {
+        "--token-file": ""
+        if context.meta.get("token")
+        else _file(context, "token_file", TOKEN_FILE_VARIABLES),
+        "--ca-file": _file(context, "ca_file", ROOT_VARIABLES),
+    }
+    flags = {"--http-addr": api.registry if is_address_given(context) else "", **files}
+    return shlex.join(word for flag in flags.items() if flag[1] for word in flag)
+
+
+def _file(context: click.Context, name: str, variables: Sequence[str]) -> str:
+    path = context.meta.get(name) or next(filter(None, map(os.environ.get, variables)), "")
+    return str(Path(path).absolute()) if path else ""
+
+
+def _findings(here: str, credential_path: Path | None) -> Iterator[Finding]:
+    import importlib.metadata
+
+    from ..doctor import redirects
+
+    yield from clashes(importlib.metadata.packages_distributions())
+    yield _memory_files(here)
+    yield _event_loop(here)
+    yield _hot_path()
+    if credential_path is not None:
+        yield _credential(here, credential_path)
+    yield from redirects.findings(here)
+    yield Finding("note", LOOPBACK)
+
+
+def clashes(installed: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
+    """Other distributions that install our import names. `installed`: import name -> distributions."""
+    others = {name: sorted({*installed.get(name, ())} - {"weft"}) for name in OUR_NAMES}
+    for name, distributions in others.items():
+        if distributions:
+            yield Finding(
+                "problem",
+                f"{' and '.join(distributions)} also installs the package {name!r}; "
+                "give Weft a virtual environment of its own",
+            )
+    if not any(others.values()):
+        yield Finding("ok", "no other package takes the import names of Weft")
+
+
+def _memory_files(here: str) -> Finding:
+    from weft.kernel import linux
+
+    try:
+        linux.require()
+    except EnvironmentProblem as error:
+        return problem(str(error))
+    handle = linux.memfd_create("weft-doctor")
+    try:
+        reachable = Path(f"/proc/self/fd/{handle}").exists()
+    finally:
+        os.close(handle)
+    if not reachable:
+        return problem(
+            "/proc is not mounted; TLS keys are loaded through it", Step(here, "mount -t proc proc /proc")
+        )
+    return Finding("ok", "TLS keys load from memory")
+
+
+def _event_loop(here: str) -> Finding:
+    import importlib.util
+
+    if importlib.util.find_spec("uvloop") is None:
+        step = Step(here, f"{shlex.quote(sys.executable)} -m pip install uvloop")
+        return note("uvloop is not installed; a sidecar then needs far more CPU", step)
+    return Finding("ok", "uvloop is installed")
+
+
+def _hot_path() -> Finding:
+    from sidecar import compiled
+
+    text = f"the sidecar's hot path is {compiled.form()}"
+    if not compiled.load():
+        return Finding("ok", text)
+    mend = (
+        "unset it"
+        if compiled.is_plain_forced()
+        else "install Weft again with build-essential and python3-dev"
+    )
+    return note(f"{text}; to save CPU, {mend}")
+
+
+def _credential(here: str, path: Path) -> Finding:
+    from weft.kernel.credential import load
+
+    try:
+        credential = load(path)
+    except ConfigError as error:
+        step = Step(here, f"chmod 600 {shlex.quote(str(path.absolute()))}")
+        return problem(str(error), *([step] if "chmod 600" in str(error) else []))
+    return Finding("ok", f"{path} is the credential of {credential.instance_key}")

@@ -1,0 +1,160 @@
+"""`weft drain`: takes an instance out without failing a request."""
+
+import re
+import sys
+import time
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+import click
+
+from ..client import name_completion
+from ..client.api import ApiClient, ApiError, takes_address
+from ..options.aliases import flag_alias
+from ..options.common import seconds_between
+from ..views.output import say, show_result, takes_format
+
+POLL_S = 0.25
+QUIET_S = 2.5
+"""Nothing open and nothing begun for so long: two reports of the sidecar (one a second), by when every
+caller that hears the registry has been told."""
+REASON = "draining"
+WAIT_MAX_S = 24 * 3600.0
+_PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since")
+EPILOG = """
+\b
+Before an upgrade of one instance, on its machine:
+  weft drain orders-1 --drain-timeout 60s --keep
+  systemctl restart orders-1
+  weft maint --disable --service orders-1
+
+Without --keep, the command deregisters the instance and revokes its credential. To bring the instance back,
+repeat the command that registered it. An instance from a definition file comes back when the agent reloads
+its files. To remove it permanently, delete it from the file.
+"""
+
+
+@flag_alias("--wait", of="--drain-timeout")
+@click.command(epilog=EPILOG)
+@click.argument("service_id", shell_complete=name_completion.instances)
+@click.option(
+    "--drain-timeout",
+    "wait_s",
+    default="30s",
+    show_default=True,
+    callback=seconds_between(0, WAIT_MAX_S),
+    metavar="DURATION",
+    help="How long to wait for open requests. Requests still open after that are cut off.",
+)
+@click.option("--keep", is_flag=True, help="Leave the instance registered, in maintenance.")
+@takes_address
+@takes_format
+def command(api: ApiClient, service_id: str, wait_s: float, keep: bool, form: str) -> None:
+    """Take the instance SERVICE_ID out of use, wait for its open requests, then deregister it.
+
+    Callers' sidecars send no new requests to the instance and let open ones finish. DNS and health queries
+    omit it. The command shows the number of open requests until that is 0 or --drain-timeout has passed. If
+    you interrupt the command, the instance stays in maintenance.
+    """
+    say = _silent if form == "json" else _say
+    ids = with_sidecars(api, service_id)
+    for each in reversed(ids):  # first the sidecar, which is to tell what is open
+        api.call("PUT", _path("maintenance", each), {"enable": "true", "reason": REASON})
+    say(f"{service_id} takes no new requests")
+    begun = time.monotonic()
+    try:
+        left = _wait(api, ids[-1] if len(ids) > 1 else "", wait_s, say)
+    except KeyboardInterrupt:
+        _say("")
+        _say(
+            "the instance is still in maintenance; end that with: weft maint --disable --service "
+            f"{service_id}"
+        )
+        raise
+    if not keep:
+        api.call("PUT", _path("deregister", service_id))
+    done = f"{service_id} is {'in maintenance' if keep else 'deregistered'}"
+    cut = f"; {left} requests were cut off" if left and not keep else ""
+    document = {
+        "ID": service_id,
+        "Open": left,
+        "WaitedSeconds": round(time.monotonic() - begun, 1),
+        "Deregistered": not keep,
+    }
+    show_result(form, document, done + cut)
+
+
+def _path(verb: str, service_id: str) -> str:
+    return f"/v1/agent/service/{verb}/{service_id}"
+
+
+def _say(text: str) -> None:
+    say(text)
+    sys.stdout.flush()  # a log that is followed shows progress too
+
+
+def _silent(_text: str) -> None:
+    """Programs wait for the result."""
+
+
+def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
+    """The instance, then the proxies that stand for it; at most one is usual. Raises Refused."""
+    services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
+    if service_id not in services:
+        known = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
+        message = f'no instance "{service_id}" on this node that the token may read; found: {known or "none"}'
+        raise ApiError(404, message)
+    own = services[service_id]["Service"], service_id  # another team's proxy may name this id too
+    proxies = (key for key, row in services.items() if _stands_for(row) == own)
+    return [service_id, *proxies]
+
+
+def _stands_for(row: dict[str, Any]) -> tuple[str, str]:
+    """The service and the id of the instance whose proxy this is."""
+    proxy = row.get("Proxy", {})
+    return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
+
+
+class _Progress(NamedTuple):
+    open: int
+    begun: int
+
+    def __str__(self) -> str:
+        told = "1 request is open" if self.open == 1 else f"{self.open} requests are open"
+        return told + (f"; {self.begun} began during the drain" if self.begun else "")
+
+
+_UNKNOWN = _Progress(-1, -1)
+
+
+def _wait(api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any]) -> int | None:
+    """Until nothing is open or the time is over. How many are open; None where nobody can tell."""
+    end = time.monotonic() + wait_s
+    if not sidecar:
+        say(f"the instance has no sidecar that counts requests: waiting {wait_s:g} s for its callers")
+        time.sleep(wait_s)
+        return None
+    seen: _Progress | None = _UNKNOWN
+    since = time.monotonic()
+    while (now := time.monotonic()) < end:
+        progress = _progress(api, sidecar)
+        if progress != seen:
+            seen, since = progress, now
+            say(str(progress) if progress else "waiting for the sidecar's report")
+        elif progress and not progress.open and now - since >= QUIET_S:
+            return 0
+        time.sleep(min(POLL_S, max(0.0, end - now)))
+    return seen.open if seen and seen is not _UNKNOWN else None
+
+
+def _progress(api: ApiClient, sidecar: str) -> _Progress | None:
+    """What the sidecar has reported; None before it has. The servers know: an agent has not heard it."""
+    check_id = f"_service_maintenance:{sidecar}"
+    ours: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
+    own = ours.get(check_id)
+    if own is None:
+        return None
+    query = f'CheckID == "{check_id}" and Node == "{own["Node"]}"'
+    found: list[dict[str, Any]] = api.get(f"/v1/health/checks/{own['ServiceName']}", filter=query)
+    told = [_PROGRESS.fullmatch(row["Output"]) for row in found]
+    return next((_Progress(int(it[1]), int(it[2])) for it in told if it), None)

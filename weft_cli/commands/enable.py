@@ -1,0 +1,166 @@
+"""`weft enable`: a service of this machine joins the mesh, now and at each boot."""
+
+import contextlib
+import re
+import shlex
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from weft.kernel.errors import EnvironmentProblem, Unavailable
+
+from ..client.api import ApiError, may_take_address
+from ..options.checks import check_options, meta_option, port_option
+from ..options.common import one_word
+from ..options.redirect import service_name
+from ..supervisor.options import checks_of, instance_of
+from ..units import systemd
+from ..units.state import state_of
+from ..views.output import say
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from ..client.api import ApiClient
+
+
+EPILOG = """
+\b
+orders listens on port 9001 and calls billing at 127.0.0.1:9002:
+  weft enable orders --port 9001 --upstream billing=9002 --token-file orders.token
+"""
+SERVICE = "weft-service@.service"
+
+
+@click.command(epilog=EPILOG)
+@click.argument("service", metavar="NAME")
+@port_option("The program's port. Without it, the service receives no calls.")
+@click.option(
+    "--upstream",
+    multiple=True,
+    metavar="NAME=PORT",
+    help="Let the program call the service NAME at 127.0.0.1:PORT. NAME@PEER is a service of a peered "
+    "cluster. May be repeated.",
+)
+@click.option("--tag", multiple=True, help="A tag for the instance. May be repeated.")
+@meta_option
+@check_options
+@may_take_address
+def command(
+    service: str, upstream: tuple[str, ...], connect: "Callable[[], ApiClient]", **given: Any
+) -> None:
+    """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
+
+    The command writes /etc/weft/services/NAME.env, stores the token beside it, and starts weft-service@NAME.
+    Without a token, a service keeps the one that it has. See also `weft sidecar --service`.
+    """
+    from weft.kernel.text import token_text
+
+    service_name(service, "NAME")
+    upstream = tuple(one_word(it, "--upstream") for it in upstream)  # spaces divide WEFT_UPSTREAM
+    api = connect()
+    said = _variables(given) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
+    instance = instance_of(api, service, given | {"upstream": upstream, "id": "", "address": ""})
+    for name in (part for it in instance.upstreams for part in it.service.split("@")):
+        service_name(name, "--upstream")
+    systemd.require()
+    systemd.require_runnable(SERVICE)
+    _require_registry(api)
+    systemd.install(SERVICE)
+    environment, token = files_of(service)
+    before = {path: path.read_text() for path in (environment, token) if path.exists()}
+    secret = token_text(api.token, "token") or before.get(token, "").strip() or "anonymous"
+    if state_of(unit_of(service)).is_running:  # a restart that fails would cost calls
+        _require_rights(api.as_token(secret), service)
+        _require_ports([it.port for it in instance.upstreams], before.get(environment, ""))
+    try:
+        _start(service, {environment: systemd.environment_file(said), token: f"{secret}\n"})
+    except EnvironmentProblem as error:
+        raise EnvironmentProblem(f"{error}; {_undo(service, before)}") from None
+    say(f"Enabled: {service}, as {instance.id}")
+
+
+def _require_registry(api: "ApiClient") -> None:
+    """The unit would wait for ever. It may wait for an agent or a server that starts with this machine."""
+    if any(state_of(f"weft-{it}.service").is_enabled for it in ("agent", "server")):
+        return
+    try:
+        api.call("GET", "/v1/status/leader")
+    except ApiError:
+        return
+    except Unavailable:
+        raise EnvironmentProblem(
+            f"no agent answers at {api.registry}: first run `weft join SERVER --token-file agents.join`"
+        ) from None
+
+
+def _require_rights(api: "ApiClient", service: str) -> None:
+    """Raises EnvironmentProblem. Without an answer, the unit finds out."""
+    question = {"Resource": "service", "Segment": service, "Access": "write"}
+    try:
+        is_allowed = api.call("POST", "/v1/internal/acl/authorize", None, [question])[0]["Allow"]
+    except ApiError as error:
+        is_allowed = error.status != 403
+    except Unavailable:
+        return
+    if not is_allowed:
+        raise EnvironmentProblem(
+            f"the token may not register {service}: give one with service:write; nothing has changed"
+        )
+
+
+def _require_ports(ports: list[int], earlier_settings: str) -> None:
+    """The running sidecar may hold the ports of its earlier upstreams. Raises EnvironmentProblem."""
+    upstreams = "".join(re.findall(r"^WEFT_UPSTREAM=.*", earlier_settings, re.MULTILINE))
+    for port in set(ports) - {0, *map(int, re.findall(r"[=:](\d+)", upstreams))}:
+        try:
+            socket.create_server(("127.0.0.1", port)).close()
+        except OSError:
+            raise EnvironmentProblem(
+                f"port {port} is in use: give the upstream another; nothing has changed"
+            ) from None
+
+
+def _start(service: str, files: dict[Path, str]) -> None:
+    for path, text in files.items():
+        systemd.write(path, text, 0o600 if path.suffix == ".token" else 0o644)
+    systemd.start(unit_of(service))
+
+
+def _undo(service: str, before: dict[Path, str]) -> str:
+    """Settings that fail would restart the unit for ever. Returns what holds now."""
+    if not before:
+        systemd.stop(unit_of(service))
+        systemd.remove(*files_of(service))
+        return f"{service} is not enabled"
+    with contextlib.suppress(EnvironmentProblem):
+        _start(service, before)
+    return f"{service} keeps its earlier settings and token"
+
+
+def _variables(given: dict[str, Any]) -> dict[str, str]:
+    """Raises UsageError for what the unit would refuse, or read otherwise."""
+    checks_of(given)
+    meta = shlex.join(f"{key}={value}" for key, value in given["meta"].items())
+    if not meta.isprintable():
+        raise click.BadParameter("write it without line breaks and control characters", param_hint="--meta")
+    grpc = given["check_grpc"]
+    return {
+        "WEFT_PORT": str(given["port"] or ""),
+        "WEFT_TAG": " ".join(one_word(it, "--tag") for it in given["tag"]),
+        "WEFT_META": meta,
+        "WEFT_CHECK_HTTP": given["check_http"] or "",
+        "WEFT_CHECK_GRPC": "" if grpc is None else one_word(grpc, "--check-grpc") or "*",
+    }
+
+
+def unit_of(service: str) -> str:
+    return SERVICE.replace("@", f"@{service}")
+
+
+def files_of(service: str) -> tuple[Path, Path]:
+    """Settings and token."""
+    folder = systemd.SETTINGS / "services"
+    return folder / f"{service}.env", folder / f"{service}.token"

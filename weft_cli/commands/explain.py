@@ -1,0 +1,129 @@
+"""`weft explain`: shows how config entries would route and authorise a request."""
+
+import time
+from functools import partial
+from typing import TYPE_CHECKING
+
+import click
+
+from weft.kernel.peers import PEERING
+
+from ..client import name_completion
+from ..client.api import ApiClient, ApiError, takes_address
+from ..options.common import pair
+from ..views.output import say, show_json, takes_format
+
+if TYPE_CHECKING:
+    from sidecar.policy.explain_request import ProxyView
+
+GRPC_FIELDS = (("content-type", "application/grpc"), ("te", "trailers"))
+
+
+@click.command()
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
+@click.option(
+    "--path", default="/", show_default=True, metavar="PATH", help="The request path, with its query if any."
+)
+@click.option("--method", default="GET", show_default=True, metavar="METHOD", help="The HTTP method.")
+@click.option(
+    "--header", "headers", multiple=True, metavar="NAME=VALUE", help="A request header. May be repeated."
+)
+@click.option(
+    "--grpc", metavar="SERVICE/METHOD", help="Explain a gRPC call instead, such as shop.Orders/Get."
+)
+@click.option(
+    "--instance", default="", metavar="ID", help="The calling instance of SOURCE.  [default: the first]"
+)
+@click.option(
+    "--host", default="", metavar="HOST", help="The host that a client asks an ingress gateway for."
+)
+@click.option("--port", type=click.IntRange(1, 65535), metavar="PORT", help="The port of an ingress gateway.")
+@takes_address
+@takes_format
+def command(
+    api: ApiClient,
+    source: str,
+    destination: str,
+    path: str,
+    method: str,
+    headers: tuple[str, ...],
+    grpc: str | None,
+    instance: str,
+    host: str,
+    port: int | None,
+    form: str,
+) -> None:
+    """Show how the mesh would handle a request from SOURCE to its upstream DESTINATION.
+
+    For the caller, the output shows the matching route, the split, the instances, time-outs and retries. It
+    says why earlier routes do not match and why instances are left out. For the destination, it shows the
+    deciding intention, rate limits and faults. Each step names its config entry.
+
+    The command runs the sidecar's own decision code on the configuration from the registry. It contacts no
+    sidecar and does not send the request. The result therefore ignores run-time state such as ejections and
+    load. If an instance runs Envoy or proxyless gRPC, the output ends with what that does differently.
+
+    NAME@PEER is a service of a peered cluster. As DESTINATION, the output adds the peering, the export, its
+    age and the gateways, and names the step that is missing. As SOURCE, it shows this cluster's export,
+    mesh gateways and decision.
+
+    SOURCE may be an ingress gateway or a mesh gateway. Without --host and --port, the command takes the first
+    host and port that lead to DESTINATION. DESTINATION may be a service behind an egress gateway.
+
+    The token needs service:write on SOURCE and on the called service, or operator:read with service:read. An
+    instance appears only if the token may read its service and its node.
+
+      weft explain web orders --path /v2/items --header x-beta=1
+    """
+    from sidecar.policy.explain_request import Explainer, Request
+    from sidecar.policy.explain_tree import tree
+
+    fields = [pair(it, "--header") for it in headers]
+    if grpc:
+        method, path, fields = "POST", f"/{grpc.lstrip('/')}", [*GRPC_FIELDS, *fields]
+    explainer = Explainer(partial(_view, api), partial(_is_old, api), time.time())
+    document = explainer.explain(
+        source, destination, Request(method, path, fields, host, port or 0), instance
+    )
+    called = {it["Service"] for it in document["Arrivals"].values()}
+    if gaps := _gaps(api, {source, *called}):
+        document["Gaps"] = gaps
+    if form == "json":
+        show_json(document)
+    else:
+        say(*tree(document))
+
+
+def _view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyView":
+    """Raises Unexplained, and the sidecar's error for a configuration that it would refuse."""
+    from google.protobuf.json_format import ParseDict
+
+    from sidecar.policy.explain_request import ProxyView, Unexplained
+    from weft.pb.mesh.v1 import mesh_pb2
+
+    query = {name: value for name, value in (("instance", instance), ("without", without)) if value}
+    try:
+        said = api.get(f"/v1/mesh/proxy/{service}", **query)
+    except ApiError as refusal:
+        raise Unexplained(refusal.text or str(refusal)) from None
+    return ProxyView(said, (ParseDict(it, mesh_pb2.Resource()) for it in said["Resources"]))
+
+
+def _gaps(api: ApiClient, services: set[str]) -> dict[str, list[str]]:
+    """What the xDS clients of the services cannot carry out, and the instances of each line."""
+    found: dict[str, list[str]] = {}
+    for service in sorted(services):
+        for row in api.get("/v1/mesh/proxies", service=service)["Proxies"]:
+            for gap in row.get("Gaps", ()):
+                found.setdefault(gap, []).append(row["Instance"])
+    return found
+
+
+def _is_old(api: ApiClient, view: "ProxyView") -> bool:
+    """Whether the instance's sidecar is connected, and does not know peering."""
+    proxy = view.snapshot.source["proxy"].proxy
+    keys = proxy.instance_key, "/".join([*proxy.instance_key.split("/")[:2], proxy.service_id])
+    rows = api.get("/v1/mesh/proxies", service=proxy.service)["Proxies"]
+    connected = [it for it in rows if it["Instance"] in keys and it["State"] != "absent"]
+    return bool(connected) and not any(PEERING in it.get("Features", ()) for it in connected)

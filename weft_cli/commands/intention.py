@@ -1,0 +1,177 @@
+"""`weft intention`: allows or denies calls between services."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from weft.kernel.peers import qualified, source_of, split_qualified, split_source
+
+from ..client import name_completion
+from ..client.api import ApiClient, ApiError, takes_address
+from ..client.near_names import warn_of_unknown, warn_of_unknown_group
+from ..options.aliases import command_alias
+from ..options.common import description_option
+from ..views.output import show, show_result, takes_format
+
+EXACT = "/v1/connect/intentions/exact"
+MATCH = "/v1/connect/intentions/match"
+DENIED_EXIT_CODE = 2
+
+
+@click.group()
+def command() -> None:
+    """Allow or deny calls between services."""
+
+
+@command.command()
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
+@click.option("--allow", "action", flag_value="allow", default=True, help="Allow the calls.  [default]")
+@click.option("--deny", "action", flag_value="deny", help="Deny the calls.")
+@click.option("--replace", is_flag=True, help="Replace an existing intention.")
+@description_option
+@takes_address
+@takes_format
+def create(
+    api: ApiClient, form: str, source: str, destination: str, action: str, replace: bool, description: str
+) -> None:
+    """Allow or deny calls from SOURCE to DESTINATION. "*" is any service of this cluster.
+
+    A SOURCE such as web@east is a service of the peer east, and "*@east" is all of them. Calls from a peer
+    are denied until an intention names that peer. web@group:shops is web in each member of the sameness group
+    shops.
+    """
+    if not replace and _find(api, source, destination) is not None:
+        raise click.ClickException(
+            f"an intention {source} => {destination} exists: add --replace, or delete it first"
+        )
+    body = {"Action": action, "Description": description}
+    api.call("PUT", EXACT, {"source": source, "destination": destination}, body)
+    warn_of_unknown(api, source, destination, only_near=True)
+    if group := split_source(source)[2]:
+        warn_of_unknown_group(api, group)
+    document = {**_source_fields(source), "DestinationName": destination, "Action": action}
+    show_result(form, document, f"Created: {source} => {destination} ({action})")
+
+
+@command.command()
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
+@takes_address
+@takes_format
+def delete(api: ApiClient, form: str, source: str, destination: str) -> None:
+    """Delete the intention from SOURCE to DESTINATION."""
+    if _find(api, source, destination) is None:
+        raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
+    api.call("DELETE", EXACT, {"source": source, "destination": destination})
+    document = {**_source_fields(source), "DestinationName": destination}
+    show_result(form, document, f"Deleted: {source} => {destination}")
+
+
+@command_alias(command, "get")
+@command.command()
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
+@takes_address
+@takes_format
+def read(api: ApiClient, form: str, source: str, destination: str) -> None:
+    """Show the intention from SOURCE to DESTINATION."""
+    found = _find(api, source, destination)
+    if found is None:
+        raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
+    show(form, found, _COLUMNS, [_row(found)])
+
+
+@command.command("list")
+@takes_address
+@takes_format
+def list_all(api: ApiClient, form: str) -> None:
+    """List all intentions, highest precedence first."""
+    found: list[dict[str, Any]] = api.get("/v1/connect/intentions")
+    show(form, found, _COLUMNS, [_row(row) for row in found], "no intentions")
+
+
+@command.command()
+@click.argument("source", shell_complete=name_completion.services)
+@click.argument("destination", shell_complete=name_completion.services)
+@takes_address
+@takes_format
+@click.pass_context
+def check(context: click.Context, api: ApiClient, form: str, source: str, destination: str) -> None:
+    """Check whether SOURCE may call DESTINATION. Exit 0 if it may, and 2 if not."""
+    answer = api.get("/v1/connect/intentions/check", source=source, destination=destination)
+    if answer["Allowed"]:
+        show_result(form, answer, "Allowed")
+    else:
+        show_result(form, answer, "" if form == "json" else _denied(api, source, destination))
+        context.exit(DENIED_EXIT_CODE)
+
+
+@command.command()
+@click.argument("service", shell_complete=name_completion.services)
+@click.option("--source", "by", flag_value="source", help="Match calls that SERVICE makes.")
+@click.option(
+    "--destination", "by", flag_value="destination", default=True, help="Match calls to SERVICE.  [default]"
+)
+@takes_address
+@takes_format
+def match(api: ApiClient, form: str, service: str, by: str) -> None:
+    """List the intentions that apply to calls from or to SERVICE."""
+    found: list[dict[str, Any]] = api.get(MATCH, by=by, name=service)[service]
+    calls = f"calls {'of' if by == 'source' else 'to'} {service}"
+    show(form, found, _COLUMNS, [_row(row) for row in found], f"no intentions for {calls}")
+
+
+def _denied(api: ApiClient, source: str, destination: str) -> str:
+    """The API's answer has no request in it: what decides by request denies there. Who may ask whether a
+    call is allowed need not be allowed to read the intention."""
+    try:
+        found = api.get(MATCH, by="destination", name=destination)[destination]
+        matching = {source, qualified("*", split_qualified(source)[1])}
+        if any("SourceSamenessGroup" in row for row in found):
+            matching.update(map(source_in, api.get(MATCH, by="source", name=source)[source]))
+    except ApiError as refusal:
+        if refusal.status != 403:
+            raise
+        return "Denied"
+    first: dict[str, Any] = next((row for row in found if source_in(row) in matching), {})
+    if not first.get("Permissions"):
+        return "Denied"
+    for it in found if "SourceSamenessGroup" in first else ():
+        is_rival = source_in(it) in matching and it["Precedence"] == first["Precedence"]
+        if is_rival and it.get("Permissions") and it["Permissions"] != first["Permissions"]:
+            return (
+                f"Denied: {source_in(first)} and {source_in(it)} have different permissions; make them equal"
+            )
+    return (
+        f"Denied unless a permission allows the request; see: weft explain {source} {destination} --path PATH"
+    )
+
+
+_COLUMNS = ("Source", "Action", "Destination", "Precedence", "Description")
+
+
+def source_in(row: Mapping[str, Any]) -> str:
+    """The source of one of the API's intentions, as the command line spells it."""
+    return source_of(row["SourceName"], row.get("SourcePeer", ""), row.get("SourceSamenessGroup", ""))
+
+
+def _source_fields(source: str) -> dict[str, str]:
+    fields = zip(("SourceName", "SourcePeer", "SourceSamenessGroup"), split_source(source), strict=True)
+    return {name: value for name, value in fields if value}
+
+
+def _row(row: dict[str, Any]) -> tuple[object, ...]:
+    action = row["Action"] or "by request"  # it has permissions instead
+    return source_in(row), action, row["DestinationName"], row["Precedence"], row["Description"]
+
+
+def _find(api: ApiClient, source: str, destination: str) -> dict[str, Any] | None:
+    try:
+        found: dict[str, Any] = api.get(EXACT, source=source, destination=destination)
+    except ApiError as refusal:
+        if refusal.status == 404:
+            return None
+        raise
+    return found

@@ -1,0 +1,184 @@
+"""`weft join`: makes this machine a node of a cluster."""
+
+import contextlib
+import json
+import time
+import tomllib
+from pathlib import Path
+from typing import Any
+
+import click
+
+from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, WeftError
+
+from ..client.api import ApiClient
+from ..options.aliases import flag_alias
+from ..options.common import one_word
+from ..options.names import datacenter_name
+from ..units import systemd
+from ..views.output import say
+from . import join_server
+
+EPILOG = """
+\b
+The first server, a further server, and a machine with services:
+  weft join --init 10.0.0.1
+  weft join --as-server 10.0.0.1 --token-file servers.join
+  weft join 10.0.0.1 --token-file agents.join
+
+\b
+The servers keep both files in /var/lib/weft-server/keys.
+
+\b
+After a restore at new addresses:
+  weft join 10.0.1.1
+"""
+AGENT = "weft-agent.service"
+TOKEN_FILE, SETTINGS_FILE = systemd.SETTINGS / "join-token", systemd.SETTINGS / "agent.toml"
+ALIVE_S = 30.0  # the servers wait about 8 s before they believe that a node has moved
+LOOK_S = 0.25
+HTTP_PORT = 8500
+_NEEDS_OPERATOR = ("expired", "removed", "clone")  # states of `GET /v1/agent/membership`
+_GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent remembers the last two by itself
+
+
+@flag_alias("--join-token-file", of="--token-file")  # as `weft agent` spells it
+@click.command(epilog=EPILOG)
+@click.argument("servers", nargs=-1, required=True, metavar="SERVER...")
+@click.option(
+    "--token-file",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="The first server's `agents.join`, or the output of `weft join-token create` (mode 0600).  "
+    "[default: the token of the last `weft join`]",
+)
+@click.option(
+    "--node-name",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="This machine's name in the cluster.  [default: the previous name, or the host name]",
+)
+@click.option(
+    "--datacenter",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="The servers' datacenter.  [default: that of SERVER]",
+)
+@click.option("--as-server", is_flag=True, help="Run a further server here instead of an agent.")
+@click.option(
+    "--init", is_flag=True, help="Run a new cluster's first server here. SERVER is this machine's address."
+)
+def command(
+    servers: tuple[str, ...], token_file: Path | None, as_server: bool, init: bool, **named: str
+) -> None:
+    """Join this machine to the cluster of SERVER, with the agent as a systemd unit.
+
+    One server is enough, because the agent learns the others from it. The command writes /etc/weft/agent.toml
+    and /etc/weft/join-token, and installs weft-agent.service. It returns once the servers list the node as
+    alive. Run it again to give the agent other servers or another token.
+
+    With --init or --as-server, the command writes /etc/weft/server.toml and starts weft-server.service.
+    """
+    servers = tuple(one_word(it, "SERVER") for it in servers)
+    named = {key: it for key, it in named.items() if it}
+    if init and (token_file or len(servers) > 1):
+        raise click.UsageError("--init takes this machine's address, and no other server or token.")
+    if init:
+        join_server.found_cluster(servers[0], named)
+    elif not as_server:
+        _join_as_agent(servers, token_file, named)
+    elif token_file:
+        join_server.join_cluster(servers[0], token_file, named)
+    else:
+        raise click.UsageError("Missing option '--token-file'.")
+
+
+def _join_as_agent(servers: tuple[str, ...], token_file: Path | None, named: dict[str, str]) -> None:
+    from registry.identity.join_text import SERVER_PREFIX, JoinText
+    from weft.kernel.files import read_secret
+    from weft.kernel.text import token_text
+
+    if token_file is None and not TOKEN_FILE.exists():
+        raise click.UsageError("Missing option '--token-file'.")
+    token_file = token_file or TOKEN_FILE
+    text = read_secret(token_file, "token", may_be_pipe=True)
+    if text.lstrip().startswith(("{", SERVER_PREFIX)):
+        raise ConfigError(f"token file {token_file}: admits a server; add --as-server, or take agents.join")
+    text = token_text(text, f"token file {token_file}")
+    JoinText.parse(text)
+    systemd.require()
+    systemd.require_runnable()
+    settings = {"server": list(servers), **named, **_other_settings(SETTINGS_FILE)}
+    port = settings.get("http_port", HTTP_PORT)
+    if (
+        join_server.has_server()
+        and _other_settings(join_server.SETTINGS_FILE).get("http_port", HTTP_PORT) == port
+    ):
+        raise ConfigError("this machine's server is also its agent; add a service with: weft enable NAME")
+    agent = ApiClient(f"http://127.0.0.1:{port}")
+    before = {path: path.read_text() for path in (TOKEN_FILE, SETTINGS_FILE) if path.exists()}
+    if "node_name" in named and SETTINGS_FILE in before:
+        _refuse_new_name(agent, named["node_name"])
+    _write({TOKEN_FILE: f"{text}\n", SETTINGS_FILE: join_server.as_toml(settings)})
+    systemd.install(AGENT)
+    say(
+        f"waiting for {', '.join(servers)}; after Ctrl-C the agent keeps trying, until `weft leave`", err=True
+    )
+    try:
+        systemd.start(AGENT, lambda: until_alive(agent))
+    except EnvironmentProblem as error:
+        if SETTINGS_FILE not in before:
+            raise
+        _write(before)  # settings that fail would restart the unit for ever
+        with contextlib.suppress(EnvironmentProblem):
+            systemd.start(AGENT)
+        raise EnvironmentProblem(f"{error}; the agent keeps its earlier settings and token") from None
+    say("This machine has joined. Add a service with: weft enable NAME --port PORT")
+
+
+def _write(files: dict[Path, str]) -> None:
+    for path, text in files.items():
+        systemd.write(path, text, 0o600 if path == TOKEN_FILE else 0o644)
+
+
+def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
+    """Only a clone takes another name in place."""
+    try:
+        found = agent.without_waiting().get("/v1/agent/membership")
+    except WeftError:
+        return
+    if found["State"] == "joined" and found["Node"] != node_name:
+        raise ConfigError(
+            f"--node-name {node_name}: this machine has joined as {found['Node']}; to rename it, first run: "
+            "weft leave"
+        )
+
+
+def _other_settings(file: Path) -> dict[str, Any]:
+    """What an operator has added to a file of settings. Raises ConfigError."""
+    try:
+        found = tomllib.loads(file.read_text(encoding="utf-8"))
+        json.dumps(found)
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, TypeError) as error:
+        raise ConfigError(f"{file}: cannot be read ({error}); mend it, or move it aside") from None
+    return {key: it for key, it in found.items() if key not in _GIVEN_HERE}
+
+
+def until_alive(agent: ApiClient) -> None:
+    """Raises Unavailable with the agent's own reason."""
+    ends = time.monotonic() + ALIVE_S
+    while True:
+        try:
+            found = agent.get("/v1/agent/membership")
+        except WeftError as error:
+            found = {"State": "", "Reason": str(error), "Remedy": "see `systemctl status weft-agent`"}
+        if found["State"] == "joined":
+            return
+        if found["State"] in _NEEDS_OPERATOR or time.monotonic() >= ends:
+            why = "; ".join(filter(None, (found["Reason"], found["Remedy"])))
+            raise Unavailable(f"this machine has not joined: {why}")
+        time.sleep(LOOK_S)

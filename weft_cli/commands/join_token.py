@@ -1,0 +1,117 @@
+"""`weft join-token`: manages the tokens that let agents and servers join a cluster."""
+
+from typing import Any
+
+import click
+
+from ..client.api import ApiClient, takes_address
+from ..options.aliases import command_alias
+from ..options.common import description_option
+from ..views.output import say, show, show_result, takes_format
+
+
+@click.group()
+def command() -> None:
+    """Manage the tokens that let agents and servers join.
+
+    A token admits one node, once. A reusable token admits many nodes. Every token expires.
+    """
+
+
+@command.command()
+@click.option("--node", default="", metavar="NAME", help="Admit the node with this name.")
+@click.option(
+    "--node-prefix", default="", metavar="PREFIX", help="Admit one new node whose name begins with PREFIX."
+)
+@click.option(
+    "--reusable",
+    is_flag=True,
+    help="Admit any number of new nodes. --node-prefix restricts their names.",
+)
+@click.option("--server", is_flag=True, help="Admit one new server, which gets all keys of the cluster.")
+@click.option(
+    "--ttl",
+    default="1h",
+    show_default=True,
+    metavar="DURATION",
+    help="Lifetime of the token, 1s to 720h. With --reusable, up to 87840h. With --server, up to 24h.",
+)
+@description_option
+@takes_address
+@takes_format
+def create(
+    api: ApiClient,
+    form: str,
+    node: str,
+    node_prefix: str,
+    reusable: bool,
+    server: bool,
+    ttl: str,
+    description: str,
+) -> None:
+    """Create a join token and print it. The token cannot be shown again.
+
+    \b
+      weft join-token create --node vm-1 > vm-1.join; chmod 600 vm-1.join
+      weft join-token create --server > servers.join; chmod 600 servers.join
+
+    Copy the file to the new machine. The token contains a fingerprint of the servers' root certificate. The
+    machine sends the secret only to a server with that root.
+    """
+    if server and (node or node_prefix or reusable):
+        raise click.UsageError("--server admits one server: leave out --node, --node-prefix and --reusable")
+    if not server and bool(node) == bool(node_prefix) and not (reusable and not node):
+        raise click.UsageError("give one of --node and --node-prefix, or --reusable, or --server")
+    body = {
+        "Node": node,
+        "NodePrefix": node_prefix,
+        "Reusable": reusable,
+        "Server": server,
+        "ExpirationTTL": ttl,
+        "Description": description,
+    }
+    made = api.call("PUT", "/v1/join-token", None, {key: value for key, value in body.items() if value})
+    if form == "json":
+        show_result(form, made, "")
+        return
+    say(made["Token"])
+    often = "any number of times" if reusable else "once"
+    say(f"Join token {made['ID']} admits {_whom(made)} {often}, until {made['ExpirationTime']}.", err=True)
+
+
+@command.command("list")
+@takes_address
+@takes_format
+def list_(api: ApiClient, form: str) -> None:
+    """List the join tokens that work, and the used ones until they expire."""
+    rows = api.get("/v1/join-tokens")
+    shown = [
+        (row["ID"], _whom(row), row["ExpirationTime"], row["RedeemedBy"] or "-", row["Description"] or "-")
+        for row in rows
+    ]
+    show(form, rows, ("ID", "For", "Ends", "Used by", "Description"), shown, "no join tokens")
+
+
+@command_alias(command, "revoke")
+@command.command()
+@click.argument("token_id", metavar="ID")
+@takes_address
+@takes_format
+def delete(api: ApiClient, form: str, token_id: str) -> None:
+    """Delete the join token ID.
+
+    Agents that joined with it stay members. To remove one, use: weft operator remove-agent
+    """
+    known = {row["ID"] for row in api.get("/v1/join-tokens", consistent="")}
+    api.call("DELETE", f"/v1/join-token/{token_id}")
+    if token_id not in known:
+        raise click.ClickException(f"there was no join token {token_id}; see: weft join-token list")
+    show_result(form, {"ID": token_id}, f"Deleted: join token {token_id}")
+
+
+def _whom(row: dict[str, Any]) -> str:
+    if row.get("Server"):
+        return "a server"
+    if row["Node"]:
+        return f"node {row['Node']}"
+    return f"{'new nodes' if row['Reusable'] else 'a node'} {row['NodePrefix']}*"

@@ -1,0 +1,234 @@
+"""`weft kv`: reads and writes the key/value store."""
+
+import base64
+import os
+from typing import Any
+
+import click
+
+from weft.kernel.errors import ConfigError, UsageError, WeftError
+from weft.kernel.text import decode, decode_base64
+
+from ..client import kv_import
+from ..client.api import ApiClient, ApiError, takes_address
+from ..options.aliases import command_alias
+from ..options.common import read_given
+from ..views.output import (
+    prints_json,
+    say,
+    show,
+    show_json,
+    show_result,
+    show_text,
+    takes_format,
+    tell_hidden,
+)
+
+DATA_BYTES_MAX = 512 * 1024  # what the registry takes
+IMPORT_BYTES_MAX = 1024 * 1024 * 1024
+PROGRESS_KEYS = 10_000
+
+
+@click.group()
+def command() -> None:
+    """Read and write the key/value store.
+
+    DATA is the value itself, @FILE for the content of a file, or - for standard input.
+    """
+
+
+def _path(key: str) -> str:
+    if key.startswith("/"):
+        raise click.UsageError(f"KEY {key!r}: leave out the slash at its beginning")
+    return f"/v1/kv/{key}"
+
+
+@command_alias(command, "read")
+@command.command()
+@click.argument("key")
+@click.option("--base64", "encoded", is_flag=True, help="Show the value in base64.")
+@click.option("--detailed", is_flag=True, help="Show flags, session and indexes too.")
+@takes_address
+@takes_format
+def get(api: ApiClient, form: str, key: str, encoded: bool, detailed: bool) -> None:
+    """Print the raw value of KEY."""
+    row = _rows(api, key)[0]
+    if detailed or form == "json":
+        told = {**row, "Value": _value(row).decode(errors="replace")} if not encoded else row
+        show(form, row, ("Key", ""), list(told.items()))
+        return
+    show_text(row["Value"] or "" if encoded else _value(row))
+
+
+@command_alias(command, "write")
+@command.command()
+@click.argument("key")
+@click.argument("data", default="")
+@click.option("--base64", "encoded", is_flag=True, help="DATA is in base64.")
+@click.option(
+    "--flags",
+    type=click.IntRange(0, 2**64 - 1),
+    default=0,
+    metavar="N",
+    help="A number to store with the value.",
+)
+@click.option("--cas", is_flag=True, help="Write only if the key is still at --modify-index.")
+@click.option(
+    "--modify-index", type=click.IntRange(min=0), default=0, metavar="N", help="The index that --cas expects."
+)
+@click.option("--acquire", is_flag=True, help="Acquire the key's lock for --session.")
+@click.option("--release", is_flag=True, help="Release the lock that --session holds.")
+@click.option("--session", default="", metavar="ID", help="The session for --acquire or --release.")
+@takes_address
+@takes_format
+def put(
+    api: ApiClient,
+    form: str,
+    key: str,
+    data: str,
+    encoded: bool,
+    flags: int,
+    cas: bool,
+    modify_index: int,
+    acquire: bool,
+    release: bool,
+    session: str,
+) -> None:
+    """Set the value of KEY to DATA."""
+    if (acquire or release) and not session:
+        raise click.UsageError("--acquire and --release need --session")
+    query = {"flags": str(flags)} if flags else {}
+    if cas:
+        query["cas"] = str(modify_index)
+    if acquire:
+        query["acquire"] = session
+    if release:
+        query["release"] = session
+    if not api.call("PUT", _path(key), query, raw=_data(data, encoded)):
+        raise click.ClickException(f"{key} was not written: {_lost(cas, modify_index)}")
+    show_result(form, {"Key": key}, f"Success! Data written to: {key}")
+
+
+def _lost(cas: bool, modify_index: int) -> str:
+    if cas:
+        return f"it is not at index {modify_index}; read it again"
+    return "the lock is held by another session, or was released a moment ago (lock delay)"
+
+
+@command.command()
+@click.argument("key")
+@click.option("--recurse", is_flag=True, help="Delete all keys that begin with KEY.")
+@click.option("--cas", is_flag=True, help="Delete only if the key is still at --modify-index.")
+@click.option("--modify-index", type=click.IntRange(min=1), metavar="N", help="The index that --cas expects.")
+@takes_address
+@takes_format
+def delete(api: ApiClient, form: str, key: str, recurse: bool, cas: bool, modify_index: int | None) -> None:
+    """Delete KEY."""
+    if cas and modify_index is None:
+        raise click.UsageError("--cas needs --modify-index; see it with: weft kv get --detailed KEY")
+    if cas and recurse:
+        raise click.UsageError("--cas works on one key only; leave out --recurse")
+    query = {"recurse": ""} if recurse else {"cas": str(modify_index)} if cas else {}
+    if not api.call("DELETE", _path(key), query):
+        raise click.ClickException(f"{key} is not at index {modify_index}: read it again")
+    what = "keys with prefix" if recurse else "key"
+    show_result(form, {"Key": key, "Recurse": recurse}, f"Success! Deleted {what}: {key}")
+
+
+@command.command("list")
+@click.argument("prefix", default="")
+@click.option(
+    "--separator", default="", metavar="TEXT", help='List keys only up to this separator, such as "/".'
+)
+@takes_address
+@takes_format
+def list_all(api: ApiClient, form: str, prefix: str, separator: str) -> None:
+    """List the keys that begin with PREFIX."""
+    query = {"keys": "", **({"separator": separator} if separator else {})}
+    try:
+        keys: list[str] = api.call("GET", _path(prefix), query)
+    except ApiError as refusal:
+        if refusal.status != 404:
+            raise
+        keys = []
+    if form == "json" or not keys:
+        show(form, keys, ("Key",), keys, f"no keys{' begin with ' + prefix if prefix else ''}")
+        return
+    for key in keys:
+        say(key)
+    tell_hidden(is_empty=False)
+
+
+@command.command("export")
+@click.argument("prefix", default="")
+@takes_address
+@prints_json
+def export(api: ApiClient, prefix: str) -> None:
+    """Print the keys under PREFIX as JSON. `weft kv import` and `consul kv import` read this format."""
+    rows = _rows(api, prefix, recurse=True)
+    told = [{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows]
+    show_json(told)
+    tell_hidden(is_empty=False)
+
+
+@command.command("import")
+@click.argument("data", default="-")
+@click.option("--prefix", default="", metavar="TEXT", help="Prepend TEXT to each key.")
+@takes_address
+@takes_format
+def import_(api: ApiClient, form: str, data: str, prefix: str) -> None:
+    """Import keys from an export. DATA is "-" for standard input, or @FILE."""
+    label = data[1:] if data.startswith("@") else "DATA"
+    pairs = kv_import.read_export(decode(_read(data, IMPORT_BYTES_MAX), label), label, prefix)
+    done = 0
+    for batch in kv_import.batches(pairs):
+        try:
+            kv_import.write(api, batch)
+        except WeftError as error:
+            raise click.ClickException(
+                f"{label}: {done} of {len(pairs)} keys are imported; it stopped at {batch[0].key}: {error}"
+            ) from None
+        done += len(batch)
+        if form != "json":
+            say(*(f"Imported: {it.key}" for it in batch))
+        if done % PROGRESS_KEYS < len(batch) or done == len(pairs):
+            say(f"{done} of {len(pairs)} keys are imported", err=True)
+    if form == "json":
+        show_json({"Keys": [it.key for it in pairs]})
+
+
+def _rows(api: ApiClient, key: str, *, recurse: bool = False) -> list[dict[str, Any]]:
+    try:
+        rows: list[dict[str, Any]] = api.call("GET", _path(key), {"recurse": ""} if recurse else {})
+    except ApiError as refusal:
+        if refusal.status != 404:
+            raise
+        tell_hidden(is_empty=recurse)
+        hint = f"no key {'begins with' if recurse else 'is named'} {key!r}; see: weft kv list"
+        raise click.ClickException(hint) from None
+    return rows
+
+
+def _value(row: dict[str, Any]) -> bytes:
+    return base64.b64decode(row["Value"] or "")
+
+
+def _data(data: str, encoded: bool) -> bytes:
+    value = _read(data, 4 * DATA_BYTES_MAX)  # room for base64 in UTF-16
+    try:
+        value = decode_base64(decode(value, "DATA"), "DATA") if encoded else value
+    except ConfigError:
+        raise UsageError("DATA: is not base64; leave out --base64") from None
+    if len(value) > DATA_BYTES_MAX:
+        raise UsageError(f"DATA: use at most {DATA_BYTES_MAX} bytes")
+    return value
+
+
+def _read(data: str, bytes_max: int) -> bytes:
+    """What an argument stands for. Raises ClickException."""
+    if data != "-" and not data.startswith("@"):
+        return os.fsencode(data)
+    try:
+        return read_given(data.removeprefix("@"), "", bytes_max)
+    except ConfigError as error:
+        raise click.ClickException(str(error)) from None

@@ -1,0 +1,84 @@
+"""`weft leave`: removes this machine from its cluster, with every unit of Weft but a server's."""
+
+import contextlib
+import shutil
+from collections.abc import Callable
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import WeftError
+
+from ..client.api import ApiClient, may_take_address
+from ..redirect import nft
+from ..units import redirects, systemd
+from ..units.state import weft_units
+from ..views.output import say
+from . import redirect_names
+from .join import AGENT
+from .join_server import has_server
+from .leave_servers import Departure
+
+# Template -> the folder of its instances' settings and secrets.
+PROXIES = {"weft-gateway": "gateways", "weft-service": "services", "weft-sidecar": "sidecars"}
+SUFFIXES = (".env", ".token", ".credential")
+AGENT_FILES = ("join-token", "agent.toml", "names.token")
+SERVER_STAYS = "Only this machine's server still runs. Remove it with: weft operator raft remove-peer"
+
+
+@click.command()
+@may_take_address
+def command(connect: Callable[[], ApiClient]) -> None:
+    """Remove this machine, its services and its gateways from the cluster. The weft program stays installed.
+
+    The command first stops each service without failing a request. It needs no token if the agent joined with
+    a join token. If no server answers, it prints the command that removes the node later.
+    """
+    systemd.require()
+    departure = Departure(connect())
+    systemd.stop(*_proxy_units())
+    _remove_redirects()
+    departure.ask_agent()
+    systemd.stop(AGENT)
+    left_to_do = departure.tell_servers()
+    redirect_names.remove()
+    _remove_files()
+    say(SERVER_STAYS if has_server() else "This machine has left the cluster.")
+    if left_to_do:
+        say(f"warning: {left_to_do}", err=True)
+    if others := [it for it in systemd.SETTINGS.glob("*") if not it.name.startswith("server")]:
+        say(f"Your own files stay in: {', '.join(sorted(map(str, others)))}", err=True)
+
+
+def _proxy_units() -> list[str]:
+    """Those that systemd knows. Another one has at most files."""
+    return [unit for unit in weft_units() if unit.partition("@")[0] in PROXIES]
+
+
+def _remove_redirects() -> None:
+    for service in redirects.configured():
+        try:
+            redirects.turn_off(service, keeps_sidecar=False)
+        except WeftError as error:
+            say(f"warning: {error}; then run: weft redirect off {service}", err=True)
+    with contextlib.suppress(WeftError):  # without nft there are no rules
+        for rules in nft.loaded():
+            if not rules.is_held:
+                nft.remove_guard(rules.service)
+
+
+def _remove_files() -> None:
+    settings, names = systemd.SETTINGS, ("weft-agent", "weft-redirect", *PROXIES)
+    units = [it for name in names for it in systemd.UNITS.glob(f"{name}[.@]*")]
+    for name in names:
+        shutil.rmtree(Path("/var/lib/private") / name, ignore_errors=True)
+        for parent in ("/var/lib", "/run"):
+            systemd.remove_state(Path(parent) / name)
+    for drop_ins in filter(Path.is_dir, units):
+        systemd.remove_state(drop_ins)
+    folders = [settings / it for it in (*PROXIES.values(), "redirects")]
+    files = [it for folder in folders for it in folder.glob("*") if it.suffix in SUFFIXES]
+    systemd.remove(*units, *files, *(settings / it for it in AGENT_FILES))
+    for folder in (*folders, settings / "agent.d", settings):
+        with contextlib.suppress(OSError):  # somebody else's files are in it
+            folder.rmdir()

@@ -1,0 +1,114 @@
+"""Ends a machine's membership at the servers, for `weft leave`. The agent need not run."""
+
+import contextlib
+import json
+import os
+import socket
+from pathlib import Path
+from typing import Any
+
+from weft.kernel.errors import Unavailable, WeftError
+from weft.kernel.linux import memfd_create
+
+from ..client.api import ApiClient, ApiError
+from ..supervisor.gateway_instance import local_ip
+from ..units import systemd
+from .join import AGENT, SETTINGS_FILE
+
+DATA_DIR = Path("/var/lib/weft-agent")  # of the unit
+TIMEOUT_S = 10.0  # a server without a leader says so sooner
+
+
+class Departure:
+    """Reads what the agent knows, so make it before the agent stops. `api` is the agent's."""
+
+    def __init__(self, api: ApiClient) -> None:
+        self._api = api.without_waiting().anew(TIMEOUT_S)
+        self._membership = _read("membership.json", "node", "registry_ca_pem", "https_addresses")
+        self._has_agent = SETTINGS_FILE.exists() or DATA_DIR.exists()
+        self._runs = systemd.show(AGENT, "ActiveState") == "active"
+        self._problem = "its agent does not run"
+        self._state = ""
+        if self._runs and self._membership:
+            with contextlib.suppress(WeftError):
+                self._state = self._api.get("/v1/agent/membership")["State"]
+
+    def ask_agent(self) -> None:
+        """An agent that never joined has its own way to the servers, and takes its node away itself."""
+        if self._runs and not self._membership:
+            try:
+                self._api.call("PUT", "/v1/agent/leave")
+                self._problem = ""
+            except WeftError as error:
+                self._problem = str(error)
+
+    def tell_servers(self) -> str:
+        """Once the agent has stopped. Returns what is left for the operator to do, or ""."""
+        if self._state in ("clone", "removed") or _read("place.json").get("clone_of"):
+            return ""  # the node is the original's, or gone
+        if self._membership:
+            self._problem = self._remove()
+        if not self._problem or not (self._membership or self._has_agent):
+            return ""
+        node = self._membership.get("node") or _node_name()
+        return (
+            f"the servers may still list the node {node} ({self._problem}); "
+            f"unless another machine has that name, run on a server: weft operator remove-agent {node}"
+        )
+
+    def _remove(self) -> str:
+        """The problem, or ""."""
+        member, problem = self._membership, "no server answers"
+        tokens = [it for it in (member.get("acl_secret"), self._api.token) if it] or [""]
+        with os.fdopen(memfd_create("root"), "wb", buffering=0) as root:
+            root.write(member["registry_ca_pem"].encode())
+            for address in member["https_addresses"]:
+                try:
+                    ca_file = f"/proc/self/fd/{root.fileno()}"
+                    server = ApiClient(f"https://{address}", "", ca_file, timeout_s=TIMEOUT_S)
+                    return self._remove_at([server.as_token(it).without_waiting() for it in tokens])
+                except Unavailable:
+                    continue
+                except WeftError as error:
+                    problem = str(error)
+        return problem
+
+    def _remove_at(self, callers: list[ApiClient]) -> str:
+        """Why the node stays, or "". Raises Unavailable, and ApiError without a leader."""
+        node, refusal = self._membership["node"], ""
+        for api in callers:
+            try:
+                if self._state != "joined" and (address := _elsewhere(api, node)):
+                    return f"it is at {address}, so this machine may be a copy"
+                api.call("DELETE", f"/v1/operator/agent/{node}")
+                return ""
+            except ApiError as error:
+                if error.status != 403:
+                    raise
+                refusal = str(error)
+        with contextlib.suppress(WeftError):  # older servers let an agent remove only its node
+            callers[0].call("PUT", "/v1/catalog/deregister", None, {"Node": node})
+        return refusal
+
+
+def _elsewhere(api: ApiClient, node: str) -> str:
+    """The node's address in the catalog, unless this machine has it."""
+    found = api.get(f"/v1/catalog/node/{node}")
+    if not found or found["Node"]["Node"].lower() != node.lower():
+        return ""  # catalog/node also reads a name such as `db` as the start of another node's id
+    return "" if local_ip(found["Node"]["Address"]) else str(found["Node"]["Address"])
+
+
+def _read(name: str, *needed: str) -> dict[str, Any]:
+    """One of the agent's files. It is empty if the file is missing or damaged."""
+    try:
+        found = json.loads((DATA_DIR / name).read_bytes())
+    except (OSError, ValueError):
+        return {}
+    return found if isinstance(found, dict) and set(needed) <= found.keys() else {}
+
+
+def _node_name() -> str:
+    with contextlib.suppress(OSError, IndexError):
+        return (DATA_DIR / "node-name").read_text(errors="replace").split()[0]
+    return socket.gethostname()

@@ -1,0 +1,100 @@
+"""`weft login`: exchanges an identity provider's token for an ACL token."""
+
+import contextlib
+from pathlib import Path
+from typing import Any
+
+import click
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.text import token_text
+
+from ..client import login_store
+from ..client.api import ApiClient, ApiError, takes_address
+from ..options.common import pair, read_given_text
+from ..views.output import show_result, takes_format
+
+BEARER_BYTES_MAX = 64 * 1024  # a JSON Web Token has some KiB
+EPILOG = """
+\b
+With a token of your identity provider, by the auth method `corp`:
+  weft login --method corp --bearer-token-file id.jwt
+  weft catalog services
+  weft logout
+
+The command saves one token per registry in ~/.local/state/weft/login.json (mode 0600). WEFT_LOGIN_FILE names
+another file. --token, --token-file and their environment variables override the saved token.
+"""
+
+
+@click.command(epilog=EPILOG)
+@click.option(
+    "--method",
+    required=True,
+    metavar="NAME",
+    help="The auth method; see `weft acl auth-method list`, or ask your operator.",
+)
+@click.option(
+    "--bearer-token-file",
+    "bearer",
+    required=True,
+    metavar="FILE",
+    help="File with the identity provider's token; - is standard input.",
+)
+@click.option(
+    "--meta",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help="Metadata that appears in token lists. May be repeated.",
+)
+@click.option(
+    "--token-sink-file",
+    "sink",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Write the token to FILE (mode 0600) instead of the login file.",
+)
+@takes_address
+@takes_format
+def command(
+    api: ApiClient, form: str, method: str, bearer: str, meta: tuple[str, ...], sink: Path | None
+) -> None:
+    """Log in with an auth method. Later commands to this registry use the new token."""
+    body = {
+        "AuthMethod": method,
+        "BearerToken": _bearer(bearer),
+        "Meta": dict(pair(it, "--meta", "KEY=VALUE") for it in meta),
+    }
+    before = "" if sink else login_store.token_for(api.registry)
+    token: dict[str, Any] = api.call("POST", "/v1/acl/login", None, body)
+    if sink:
+        _write(sink, token["SecretID"])
+    else:
+        login_store.remember(api.registry, token["SecretID"])
+        _end(api, before)
+    until = f", until {token['ExpirationTime']}" if token.get("ExpirationTime") else ""
+    told = {key: token.get(key) for key in ("AccessorID", "AuthMethod", "ExpirationTime")}
+    text = f"Logged in to {api.registry} as token {token['AccessorID']}{until}"
+    show_result(form, told | {"Registry": api.registry}, text)
+
+
+def _bearer(name: str) -> str:
+    """Raises ConfigError."""
+    source = f"--bearer-token-file {name}"
+    token = token_text(read_given_text(name, "--bearer-token-file", BEARER_BYTES_MAX, is_secret=True), source)
+    if not token:
+        raise ConfigError(f"{source}: is empty; write the identity provider's token into it")
+    return token
+
+
+def _write(sink: Path, secret: str) -> None:
+    from weft.kernel.files import write_private
+
+    write_private(sink, secret.encode())
+
+
+def _end(api: ApiClient, secret: str) -> None:
+    """The token of an earlier login is of no use any more."""
+    if secret:
+        with contextlib.suppress(ApiError):  # it has expired, or somebody has deleted it
+            api.as_token(secret).call("POST", "/v1/acl/logout")

@@ -1,0 +1,26 @@
+"""`weft logout`: revokes the token of `weft login`."""
+
+import click
+
+from ..client import login_store
+from ..client.api import ApiClient, ApiError, takes_address
+from ..views.output import show_result, takes_format
+
+
+@click.command()
+@takes_address
+@takes_format
+def command(api: ApiClient, form: str) -> None:
+    """Revoke the token of `weft login` at this registry, and remove it from the login file."""
+    if not api.token:
+        raise click.ClickException(f"not logged in to {api.registry}; see: weft login --help")
+    text = f"Logged out of {api.registry}"
+    try:
+        api.call("POST", "/v1/acl/logout")
+    except ApiError as refusal:
+        if "ACL not found" not in refusal.text:
+            raise
+        text += " (the token was already invalid)"
+    if api.token == login_store.token_for(api.registry):
+        login_store.forget(api.registry)
+    show_result(form, {"Registry": api.registry}, text)

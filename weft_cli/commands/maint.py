@@ -1,0 +1,53 @@
+"""`weft maint`: maintenance mode for this node or one service, like `consul maint`."""
+
+from typing import Any
+
+import click
+
+from ..client import name_completion
+from ..client.api import ApiClient, takes_address
+from ..views.output import show, show_result, takes_format
+from .drain import with_sidecars
+
+NODE = "_node_maintenance"
+SERVICE = "_service_maintenance:"
+
+
+@click.command()
+@click.option("--enable/--disable", default=None, help="Start or end maintenance.")
+@click.option(
+    "--service",
+    default="",
+    metavar="ID",
+    shell_complete=name_completion.instances,
+    help="Apply to this instance instead of the whole node.",
+)
+@click.option("--reason", default="", help="A note that tells other operators why.")
+@takes_address
+@takes_format
+def command(api: ApiClient, enable: bool | None, service: str, reason: str, form: str) -> None:
+    """Put this node, or one service on it, into maintenance. Without options, list current maintenance.
+
+    An instance in maintenance counts as critical. DNS and `?passing` omit it. Callers' sidecars send it no
+    new requests and let open ones finish. `weft drain` also waits for those requests and then deregisters the
+    instance.
+    """
+    if enable is None:
+        if service or reason:
+            raise click.UsageError("give --enable or --disable")
+        return _list(api, form)
+    query = {"enable": str(enable).lower(), "reason": reason}
+    if not service:
+        api.call("PUT", "/v1/agent/maintenance", query)
+    for each in with_sidecars(api, service) if service else ():  # the sidecar then tells what is open
+        api.call("PUT", f"/v1/agent/service/maintenance/{each}", query)
+    what = service or "this node"
+    done = "in maintenance" if enable else "in use again"
+    return show_result(form, {"Service": service, "Maintenance": enable}, f"{what} is {done}")
+
+
+def _list(api: ApiClient, form: str) -> None:
+    checks: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
+    found = [row for key, row in checks.items() if key == NODE or key.startswith(SERVICE)]
+    rows = [(row["Node"], row["ServiceID"] or "(the node)", row["Notes"], row["Output"]) for row in found]
+    show(form, found, ("Node", "Service", "Reason", "Open"), rows, "nothing is in maintenance")

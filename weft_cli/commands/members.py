@@ -1,0 +1,36 @@
+"""`weft members`: lists the cluster's servers and agents with their status."""
+
+from typing import Any
+
+import click
+
+from ..client.api import ApiClient, takes_address
+from ..views.output import show, takes_format
+from ..views.versions import tell_behind
+
+STATUSES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # Serf's numbers, as Consul's API has them
+
+
+@click.command()
+@takes_address
+@takes_format
+def command(api: ApiClient, form: str) -> None:
+    """List the members of the cluster, and name those that run an older version."""
+    found: list[dict[str, Any]] = api.get("/v1/agent/members")
+    columns = ("Node", "Address", "Status", "Type", "Build", "DC")
+    show(form, found, columns, [_row(row) for row in found], "no members")
+    if form != "json":
+        tell_behind([(it["Name"], it["Tags"].get("build", "")) for it in found])
+
+
+def _row(row: dict[str, Any]) -> tuple[str, ...]:
+    tags = row["Tags"]
+    status = STATUSES.get(row["Status"], "unknown")
+    return (
+        row["Name"],
+        f"{row['Addr']}:{row['Port']}" if row["Port"] else row["Addr"] or "-",
+        status,
+        "server" if tags.get("role") == "consul" else "client",
+        tags.get("build", ""),
+        tags.get("dc", ""),
+    )

@@ -1,0 +1,91 @@
+"""`weft migrate bridge`: joins Consul and Weft while services move."""
+
+import shlex
+import shutil
+from typing import Any
+
+import click
+
+from weft.kernel.errors import UsageError
+
+from ..client.api import ApiClient, takes_address
+from ..migrate.apply import accepts_wider
+from ..migrate.consul import connect, consul_options
+from ..migrate.registries import Registry
+from ..options.common import seconds_between
+from ..views.output import say
+
+CONSUL_PROXY = "consul connect envoy -proxy-id {id} -admin-bind 127.0.0.1:{port}"
+WIDER = (
+    "The bridge may call every service that has a lane, and so may each process on this machine.",
+    "A call over the bridge obeys the intentions of the caller's mesh, not those of the service's mesh.",
+)
+
+
+@click.command()
+@consul_options
+@click.option("--apply", is_flag=True, help="Run the bridge until SIGTERM or Ctrl-C, or carry out --remove.")
+@click.option("--remove", is_flag=True, help="Take a stopped bridge out of both registries.")
+@accepts_wider
+@click.option(
+    "--consul-proxy",
+    default=CONSUL_PROXY,
+    show_default=True,
+    metavar="COMMAND",
+    help="Starts one proxy of Consul's. {id} is its registration, and {port} is a free port.",
+)
+@click.option(
+    "--first-port",
+    type=click.IntRange(1024, 60000),
+    default=23000,
+    show_default=True,
+    metavar="PORT",
+    help="The bridge takes free ports from here up.",
+)
+@click.option(
+    "--interval",
+    default="5s",
+    show_default=True,
+    callback=seconds_between(0.1, 3600),
+    metavar="DURATION",
+    help="The pause between two comparisons of the registries.",
+)
+@takes_address
+def bridge(api: ApiClient, apply: bool, remove: bool, **given: Any) -> int:
+    """Let services of Consul and Weft find and call each other.
+
+    Run it on a machine of its own, with an agent of each. The bridge copies the names of each registry to
+    the other. It opens and closes a lane for each service as its instances move.
+    """
+    import asyncio
+
+    from ..migrate.bridge_process import BridgeProcess, Reconciler
+
+    weft = Registry(api, "Weft")
+    reconciler = Reconciler(connect(given, weft), weft, given["first_port"])
+    if remove:
+        return reconciler.remove(apply=apply)
+    found = reconciler.plan()
+    for mesh, lanes in (("Consul", found.to_consul), ("Weft", found.to_weft)):
+        say(f"Lanes to {mesh}: {len(lanes)}", *(f"  {it.service} {it.subset}".rstrip() for it in lanes))
+    say("Wider access than before:", *(f"  {it}" for it in (*WIDER, *reconciler.differences())))
+    if not apply:
+        say("Run the bridge with --apply --accept-wider-access.")
+        return 0
+    if not given["accept_wider_access"]:
+        raise UsageError("nothing was written: the bridge widens access, which needs --accept-wider-access")
+    process = BridgeProcess(reconciler, _words(given["consul_proxy"]), given["consul_ca_file"])
+    asyncio.run(process.run(given["interval"]))
+    return 0
+
+
+def _words(command: str) -> list[str]:
+    try:
+        words = shlex.split(command)
+    except ValueError as error:
+        raise UsageError(f"--consul-proxy: {error}") from None
+    if "{id}" not in command:
+        raise UsageError("--consul-proxy: put {id} where the command names the proxy")
+    if not shutil.which(words[0]):
+        raise UsageError(f"--consul-proxy: {words[0]} is not installed; give its path")
+    return words

@@ -1,0 +1,200 @@
+"""`weft operator`: cluster administration."""
+
+from typing import Any
+
+import click
+
+from ..client.api import ApiClient, takes_address
+from ..views.output import say, show, show_result, takes_format
+from .raft_recover import recover
+from .rotate import rotate_key, rotate_management_token
+
+CONFIGURATION = "/v1/operator/raft/configuration"
+AUTOPILOT = "/v1/operator/autopilot/configuration"
+
+
+@click.group()
+def command() -> None:
+    """Manage the cluster: Raft peers, autopilot, agents, secrets."""
+
+
+command.add_command(rotate_key)
+command.add_command(rotate_management_token)
+
+
+@command.group()
+def raft() -> None:
+    """Manage Raft peers, the servers that vote on each write."""
+
+
+@raft.command("list-peers")
+@click.option("--stale", is_flag=True, help="Ask this server even when there is no leader.")
+@takes_address
+@takes_format
+def list_peers(api: ApiClient, form: str, stale: bool) -> None:
+    """List the servers with their role and last log index."""
+    found: dict[str, Any] = api.call("GET", CONFIGURATION, {"stale": ""} if stale else {})
+    rows = [
+        (
+            row["Node"],
+            row["ID"],
+            row["Address"],
+            "leader" if row["Leader"] else "follower",
+            "true" if row["Voter"] else "false",
+            row["LastIndex"] or "-",
+        )
+        for row in found["Servers"]
+    ]
+    show(form, found, ("Node", "ID", "Address", "State", "Voter", "Last index"), rows)
+
+
+@raft.command("remove-peer")
+@click.option("--id", "server_id", default="", metavar="ID", help="The server's id, from list-peers.")
+@click.option("--address", default="", metavar="HOST:PORT", help="The server's address, from list-peers.")
+@takes_address
+@takes_format
+def remove_peer(api: ApiClient, form: str, server_id: str, address: str) -> None:
+    """Remove a dead or live server from the cluster. Move its data directory aside before it joins again."""
+    if bool(server_id) == bool(address):
+        raise click.UsageError("give one of --id and --address")
+    api.call("DELETE", "/v1/operator/raft/peer", {"id": server_id} if server_id else {"address": address})
+    show_result(form, {"Removed": server_id or address}, f"Removed: {server_id or address}")
+
+
+@raft.command("transfer-leader")
+@click.option(
+    "--id",
+    "server_id",
+    default="",
+    metavar="ID",
+    help="The new leader.  [default: the server with the longest log]",
+)
+@takes_address
+@takes_format
+def transfer_leader(api: ApiClient, form: str, server_id: str) -> None:
+    """Transfer leadership to another server. Use this before you shut down the leader's machine."""
+    query = {"id": server_id} if server_id else {}
+    answer = api.call("POST", "/v1/operator/raft/transfer-leader", query)
+    show_result(form, answer, "Leadership is handed over; see: weft operator raft list-peers")
+
+
+raft.add_command(recover)
+
+
+@command.command("agents")
+@takes_address
+@takes_format
+def agents(api: ApiClient, form: str) -> None:
+    """List the agents that have joined. The list shows when each certificate expires and when an agent fell
+    silent."""
+    found = api.get("/v1/operator/agents")
+    rows = [
+        (row["Node"], row["Joined"], row["CertificateEnds"], row["SilentSince"] or "-", row["JoinToken"])
+        for row in found
+    ]
+    show(
+        form,
+        found,
+        ("Node", "Joined", "Certified until", "Silent since", "Join token"),
+        rows,
+        "no agent has joined",
+    )
+
+
+@command.command("remove-agent")
+@click.argument("node")
+@takes_address
+@takes_format
+def remove_agent(api: ApiClient, form: str, node: str) -> None:
+    """Remove the agent of NODE from the cluster.
+
+    The servers revoke its certificates and its token, and deregister the node at once. Use this when a
+    machine is compromised or permanently gone. To come back, the machine must join again.
+    """
+    known = {row["Node"] for row in api.get("/v1/operator/agents", consistent="")}
+    api.call("DELETE", f"/v1/operator/agent/{node}")
+    if node not in known:
+        raise click.ClickException(f"no agent had joined as {node}; see: weft operator agents")
+    show_result(form, {"Node": node}, f"Removed: {node}")
+
+
+@command.group()
+def autopilot() -> None:
+    """Manage autopilot, which removes dead servers."""
+
+
+@autopilot.command("get-config")
+@takes_address
+@takes_format
+def get_config(api: ApiClient, form: str) -> None:
+    """Show the autopilot settings."""
+    found: dict[str, Any] = api.get(AUTOPILOT)
+    rows = [(name, value) for name, value in found.items() if not name.endswith("Index")]
+    show(form, found, ("Setting", "Value"), rows)
+
+
+@autopilot.command("set-config")
+@click.option(
+    "--cleanup-dead-servers",
+    type=click.BOOL,
+    metavar="true|false",
+    help="Whether autopilot removes dead servers.",
+)
+@click.option(
+    "--min-quorum", type=click.IntRange(0, 15), metavar="N", help="Autopilot keeps at least this many voters."
+)
+@click.option(
+    "--last-contact-threshold",
+    metavar="DURATION",
+    help="A server is unhealthy after this long without contact with the leader.",
+)
+@click.option(
+    "--max-trailing-logs",
+    type=click.IntRange(1),
+    metavar="N",
+    help="A server is unhealthy if its log lags by more entries.",
+)
+@click.option(
+    "--server-stabilization-time",
+    metavar="DURATION",
+    help="How long a new server must be healthy before it votes.",
+)
+@takes_address
+@takes_format
+def set_config(api: ApiClient, form: str, **given: Any) -> None:
+    """Change the given settings and keep the others."""
+    changes = {
+        "".join(part.capitalize() for part in name.split("_")): value
+        for name, value in given.items()
+        if value is not None
+    }
+    if not changes:
+        raise click.UsageError("give at least one setting; see: weft operator autopilot get-config")
+    found: dict[str, Any] = api.get(AUTOPILOT)
+    query = {"cas": str(found["ModifyIndex"])}
+    if not api.call("PUT", AUTOPILOT, query, found | changes):
+        raise click.ClickException(
+            "another client changed the settings at the same time: check them and try again"
+        )
+    show_result(form, found | changes, "Configuration updated")
+
+
+@autopilot.command("state")
+@takes_address
+@takes_format
+def state(api: ApiClient, form: str) -> None:
+    """Show each server's health and the failure tolerance."""
+    found: dict[str, Any] = api.get("/v1/operator/autopilot/state")
+    rows = [
+        (
+            row["Name"],
+            row["Address"],
+            row["Status"],
+            "healthy" if row["Healthy"] else "unhealthy",
+            row["LastContact"],
+        )
+        for row in found["Servers"].values()
+    ]
+    show(form, found, ("Node", "Address", "Role", "Health", "Last contact"), rows)
+    if form == "text":
+        say(f"The cluster survives the loss of {found['FailureTolerance']} more of its servers.")

@@ -1,0 +1,257 @@
+"""`weft peering`: joins this cluster to others."""
+
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+
+from weft.kernel.durations import format_duration
+from weft.kernel.files import read_text
+
+from ..client.api import ApiClient, ApiError, takes_address
+from ..options.aliases import command_alias
+from ..views.output import say, show, show_result, takes_format, tell_hidden
+
+ACTIVE_WAIT_S = 30.0  # the first sync of a large cluster takes seconds
+NAMES_SHOWN_MAX = 20  # `--format json` has all
+Row = dict[str, Any]
+
+
+@click.group()
+def command() -> None:
+    """Join this cluster to others.
+
+    One cluster invites, and the other accepts. Nothing crosses until an exported-services entry and an
+    intention name the peer.
+    """
+
+
+@command.command()
+@click.argument("name")
+@click.option(
+    "--address",
+    "addresses",
+    multiple=True,
+    metavar="HOST:PORT",
+    help="Where the peer reaches our servers' gRPC port, or our mesh gateways with PeerThroughMeshGateways. "
+    "May be repeated.  [default: their own addresses]",
+)
+@click.option(
+    "--ttl", default="24h", show_default=True, metavar="DURATION", help="Lifetime of the token, 1s to 720h."
+)
+@takes_address
+@takes_format
+def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl: str) -> None:
+    """Print a token for the cluster that we will call NAME.
+
+    \b
+      weft peering invite east > east.token
+
+    The token is a secret, and works once. A new token voids an unused one and leaves a running peering alone.
+    """
+    body = {"PeerName": name, "ServerExternalAddresses": addresses, "ExpirationTTL": ttl}
+    made = _post(api, "/v1/peering/token", None, body)
+    _warn(made)
+    show_result(form, made, made["PeeringToken"])
+    if form != "json":
+        say(f"The token works once, within {ttl}. In {name}, run: weft peering accept FILE", err=True)
+
+
+@command.command()
+@click.argument("file")
+@click.option("--name", default="", metavar="NAME", help="Our name for the peer.  [default: its datacenter]")
+@click.option(
+    "--address",
+    "addresses",
+    multiple=True,
+    metavar="HOST:PORT",
+    help="Dial this address instead of those in the token. May be repeated.",
+)
+@click.option("--yes", is_flag=True, help="On a terminal, do not ask before existing exports take effect.")
+@takes_address
+@takes_format
+def accept(api: ApiClient, form: str, file: str, name: str, addresses: tuple[str, ...], yes: bool) -> None:
+    """Join the cluster that made the token in FILE, and wait for the first sync.
+
+    FILE may be `-` for standard input. Our servers dial the other cluster's servers.
+    """
+    from registry.peering.token import parse_token
+
+    text = read_text(sys.stdin.buffer if file == "-" else Path(file), _label(file))
+    body = {
+        "PeerName": name or parse_token(text).remote.datacenter.lower(),
+        "PeeringToken": text,
+        "ServerExternalAddresses": addresses,
+    }
+    try:
+        checked = _post(api, "/v1/peering/establish", {"dry-run": ""}, body)
+    except ApiError as error:
+        if not name and error.text.startswith("PeerName"):
+            raise click.ClickException(f"{error.text} with --name") from None
+        raise
+    if _warn(checked) and not yes and sys.stdin.isatty():
+        click.confirm("Join all the same?", abort=True, err=True)
+    api.call("POST", "/v1/peering/establish", None, body)
+    row = _await_active(api, str(body["PeerName"]))
+    count = len(row["StreamStatus"]["ImportedServices"])
+    show_result(form, row, f"Peered with {row['Name']}. Imported services: {count}.")
+
+
+def _label(file: str) -> str:
+    """Raises UsageError for a token in place of its file, without repeating the secret."""
+    if file.startswith("eyJ") and len(file) > 255:
+        raise click.UsageError(
+            "FILE is the token itself; give a file, or `-` and the token on standard input"
+        )
+    return "standard input" if file == "-" else file
+
+
+def _post(api: ApiClient, path: str, query: dict[str, str] | None, body: Row) -> Any:
+    try:
+        return api.call("POST", path, query, body)
+    except ApiError as error:
+        if error.status in (404, 501):
+            raise click.ClickException(
+                "this server or agent is too old for peering; upgrade all servers first, then the agents"
+            ) from None
+        raise
+
+
+def _warn(answer: Row) -> bool:
+    for line in answer.get("Warnings", ()):
+        say(f"warning: {line}", err=True)
+    return "Warnings" in answer
+
+
+def _await_active(api: ApiClient, name: str) -> Row:
+    ends, pause_s = time.monotonic() + ACTIVE_WAIT_S, 0.05
+    while (row := _read(api, name))["State"] != "ACTIVE":
+        if time.monotonic() > ends:
+            why = row["Link"]["LastError"] or "the first sync is not done"
+            raise click.ClickException(
+                f"joined, but {name} is {row['State']} ({why}); see: weft peering status {name}"
+            )
+        time.sleep(pause_s := min(1.0, pause_s * 1.5))
+    return row
+
+
+def _read(api: ApiClient, name: str) -> Row:
+    try:
+        row: Row = api.get(f"/v1/peering/{name}")
+    except ApiError as error:
+        if error.text.startswith("Peering not found"):
+            raise click.ClickException(f"there is no peering {name}; see: weft peering status") from None
+        raise
+    return row
+
+
+@command_alias(command, "read")
+@command.command()
+@click.argument("name", default="")
+@takes_address
+@takes_format
+def status(api: ApiClient, form: str, name: str) -> None:
+    """Show the state of the peering NAME, or list all peerings.
+
+    Age is the time since the imports were last proven current. Waiting counts the changes that one side has
+    made and the other has not applied.
+    """
+    if name:
+        row = _read(api, name)
+        show_result(
+            form, row, *(f"{label + ':':<23}{text}" for label, text in _details(row) + _problems(row))
+        )
+        tell_hidden(is_empty=False)
+        return
+    rows = api.get("/v1/peerings")
+    columns = ("Peer", "State", "Age", "Last change", "Waiting", "Imported", "Exported")
+    show(form, rows, columns, [_summary(row) for row in rows], "no peerings; see: weft peering invite --help")
+    for row in rows if form != "json" else ():
+        for label, text in _problems(row):
+            if label != "Last error" or row["State"] != "ACTIVE":
+                say(f"{row['Name']}: {label.lower()}: {text}")
+
+
+@command.command("list")
+@takes_address
+@takes_format
+@click.pass_context
+def list_all(context: click.Context, api: ApiClient, form: str) -> None:
+    """List all peerings."""
+    context.invoke(status, api=api, form=form)
+
+
+def _summary(row: Row) -> tuple[object, ...]:
+    link, stream = row["Link"], row["StreamStatus"]
+    return (
+        *(row["Name"], row["State"], _age(link["AgeSeconds"]), _age(link["LastChangeAgeSeconds"], " ago")),
+        link["ChangesWaiting"] + link["ChangesUnacknowledged"] if link["Connected"] else "-",
+        *(len(stream["ImportedServices"]), len(stream["ExportedServices"])),
+    )
+
+
+def _details(row: Row) -> list[tuple[str, str]]:
+    link, stream, remote = row["Link"], row["StreamStatus"], row["Remote"]
+    lines = [("Peer", row["Name"]), ("State", row["State"])]
+    if link["TokenExpirationTime"]:
+        lines.append(("Unused token ends", link["TokenExpirationTime"]))
+    if not remote["TrustDomain"]:
+        return lines
+    lines += [("Datacenter", remote["Datacenter"]), ("Trust domain", remote["TrustDomain"])]
+    if link["Connected"]:
+        way = "to" if link["Dials"] else "from"
+        lines.append(("Stream", f"{way} {link['Address']}, round trip {link['RoundTripMs']} ms"))
+        lines.append(("Changes waiting", f"{link['ChangesWaiting']} in, {link['ChangesUnacknowledged']} out"))
+    else:
+        lines.append(("Stream", "none; we dial the peer" if link["Dials"] else "none; the peer dials us"))
+    return [
+        *lines,
+        ("Age of imports", _age(link["AgeSeconds"])),
+        ("Last change", _age(link["LastChangeAgeSeconds"], " ago")),
+        ("Has our active root", "yes" if link["HasActiveRoot"] else "not yet"),
+        ("Healthy mesh gateways", str(link["Gateways"])),
+        ("Imported", _names(stream["ImportedServices"]) or "-"),
+        ("Exported", _names(stream["ExportedServices"]) or "-"),
+    ]
+
+
+def _problems(row: Row) -> list[tuple[str, str]]:
+    link = row["Link"]
+    lines = [
+        ("Last error", link["LastError"]),
+        ("Exported, not allowed", _names(link["ExportedNotAllowed"])),
+        ("Allowed, not exported", _names(link["AllowedNotExported"])),
+        *(("Warning", line) for line in link["Warnings"]),
+    ]
+    if row["State"] == "TERMINATED":
+        lines = [
+            ("Warning", "the peer has deleted the peering; delete it here too, or join with a new token")
+        ]
+    return [(label, text) for label, text in lines if text]
+
+
+def _names(names: list[str]) -> str:
+    more = len(names) - NAMES_SHOWN_MAX
+    return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+def _age(seconds: float | None, suffix: str = "") -> str:
+    if seconds is None:
+        return "-"
+    return (f"{seconds:.1f}s" if seconds < 10 else format_duration(round(seconds))) + suffix
+
+
+@command.command()
+@click.argument("name")
+@takes_address
+@takes_format
+def delete(api: ApiClient, form: str, name: str) -> None:
+    """Delete the peering NAME, with its imported services and its roots.
+
+    Calls in both directions fail from then on. Config entries and intentions that name the peer stay.
+    """
+    _read(api, name)
+    api.call("DELETE", f"/v1/peering/{name}")
+    show_result(form, {"Name": name}, f"Deleted: peering {name}")

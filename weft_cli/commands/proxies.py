@@ -1,0 +1,77 @@
+"""`weft proxies`: lists sidecars and the state of their configuration."""
+
+from typing import Any
+
+import click
+
+from ..client import name_completion
+from ..client.api import ApiClient, takes_address
+from ..views.output import say, show, takes_format
+from ..views.versions import tell_behind
+
+
+@click.command()
+@click.argument("service", default="", shell_complete=name_completion.services)
+@click.option(
+    "--state",
+    type=click.Choice(["synced", "waiting", "refused", "absent"]),
+    help="List only sidecars in this state.",
+)
+@takes_address
+@takes_format
+def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
+    """List sidecars and their connection to a server. With SERVICE, list only its sidecars.
+
+    The state "refused" means that the sidecar cannot use a part of its configuration, which Reason names.
+    That part keeps its last good version, and all else applies. The state "absent" means that the sidecar is
+    registered but connected to no server. Index is the catalog index of the newest configuration that the
+    sidecar accepted. A last line names the sidecars that run an older version.
+
+    For Envoy and proxyless gRPC, the command also lists the settings that the data plane cannot carry out.
+
+    \b
+    weft proxies
+    weft proxies --state refused
+    """
+    query = {name: value for name, value in (("service", service), ("state", state)) if value}
+    found: dict[str, Any] = api.call("GET", "/v1/mesh/proxies", query)
+    rows = [
+        (
+            row["Instance"],
+            row["Service"],
+            row["Server"],
+            _version(row),
+            row["State"],
+            row["Index"],
+            row["Refused"],
+        )
+        for row in found["Proxies"]
+    ]
+    columns = ("Instance", "Service", "Server", "Version", "State", "Index", "Reason")
+    show(form, found, columns, rows, "no such sidecars" if query else "no sidecars")
+    if form != "json":
+        for row in found["Proxies"]:
+            _tell_problems(row)
+        sidecars = [it for it in found["Proxies"] if it["Version"] and not _is_xds(it)]
+        tell_behind([(it["Instance"], it["Version"]) for it in sidecars])
+    for server in found["Silent"]:
+        say(f"server {server} does not answer: its sidecars are not shown", err=True)
+
+
+def _is_xds(row: dict[str, Any]) -> bool:
+    return row.get("DataPlane", "") not in ("", "weft")
+
+
+def _version(row: dict[str, Any]) -> str:
+    return (
+        f"{row['DataPlane']}/{row['DataPlaneVersion']}".rstrip("/") if _is_xds(row) else str(row["Version"])
+    )
+
+
+def _tell_problems(row: dict[str, Any]) -> None:
+    from registry.ads.contract import REFUSAL_REMEDY
+
+    if _is_xds(row) and row["Refused"]:
+        say(f"{row['Instance']} has refused a resource: {REFUSAL_REMEDY}")
+    for gap in row.get("Gaps", ()):
+        say(f"{row['Instance']}: {gap}")

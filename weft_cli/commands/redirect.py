@@ -1,0 +1,207 @@
+"""`weft redirect`: sends an application's connections to mesh names through its sidecar."""
+
+import asyncio
+import contextlib
+import re
+import signal
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from weft.kernel import logs, systemd
+from weft.kernel.aio import Tasks
+from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.transparent import LISTENER_PORT
+
+from ..doctor.redirects import name_problems, states
+from ..options.aliases import command_alias, flag_alias
+from ..options.redirect import (
+    caught_addresses,
+    dry_run_option,
+    fail_open_option,
+    listener_options,
+    redirect_of,
+    service_name,
+)
+from ..redirect import holder, machine, nft, rules
+from ..units import redirects
+from ..units import systemd as systemd_units
+from ..views.output import say, show, takes_format
+from . import redirect_names
+from .disable import enabled
+
+EPILOG = """
+\b
+The unit web.service calls http://orders.virtual.consul/:
+  weft enable web --port 8080 --token-file web.token
+  weft redirect names --dns-token-file dns.token
+  weft redirect on web
+  systemctl restart web
+"""
+SIDECAR_WAIT_S = 30  # at boot; then the application starts without its sidecar
+
+
+def _checked_name(context: click.Context, parameter: click.Parameter, text: str) -> str:
+    return service_name(text, parameter.get_error_hint(context))
+
+
+_user = click.option("--user", metavar="USER", help="Catch the processes of this user.")
+
+
+@click.group(epilog=EPILOG)
+def command() -> None:
+    """Send an application's connections to mesh names through its sidecar.
+
+    The rules catch only that application's outbound TCP, and only to virtual addresses unless you add others.
+    """
+
+
+command.add_command(redirect_names.command)
+
+
+@flag_alias("--service", of="SERVICE")
+@command.command()
+@click.argument("service", callback=_checked_name)
+@click.option(
+    "--unit",
+    multiple=True,
+    metavar="UNIT",
+    help="Catch this systemd service from its next start. May be repeated.  [default: SERVICE.service]",
+)
+@_user
+@listener_options
+@fail_open_option
+@dry_run_option
+def on(service: str, unit: tuple[str, ...], dry_run: bool, **given: Any) -> None:
+    """Redirect an enabled service, now and at each boot.
+
+    The command restarts the sidecar in transparent mode, and starts weft-redirect@SERVICE.
+    """
+    if unit and given["user"]:
+        raise click.UsageError("give either --unit or --user")
+    units = [] if given["user"] else [_unit_name(it) for it in unit or (service,)]
+    ports = redirects.configured()
+    port = given["redirect_port"] or ports.get(service) or machine.free_port(ports.values())
+    redirect = redirect_of(service, port, given, redirects.slice_of(service) if units else "")
+    catch = [f"{address}={name}" for address, name in caught_addresses(given["catch"]).items()]
+    files = redirects.files(redirect, catch, units)
+    if dry_run:
+        for path, text in files.items():
+            say(f"# {path}", *(f"#   {line}" for line in text.splitlines()))
+        say(*rules.script(redirect))
+        return
+    systemd_units.require()
+    if service not in enabled():
+        raise EnvironmentProblem(f"{service} has no sidecar unit here; first run: weft enable {service}")
+    if port != ports.get(service) and machine.listener_uid(port) is not None:
+        raise EnvironmentProblem(f"port {port} is taken; give another --redirect-port")
+    for each in units:
+        redirects.check_application(each, service)
+    holder.check(redirect)
+    redirects.turn_on(service, files)
+    if not any(it.service == service and it.is_catching for it in nft.loaded()):
+        raise EnvironmentProblem(
+            f"no sidecar listens on port {port} yet; see: journalctl -u weft-service@{service}"
+        )
+    say(f"Redirected: {service}, for {', '.join(units) or redirect.caught}")
+    if late := redirects.uncaught(service):
+        say(f"The application is caught from its next start: systemctl restart {' '.join(late)}")
+    for problem in name_problems(service):
+        say(problem, err=True)
+
+
+@flag_alias("--service", of="SERVICE")
+@command.command()
+@click.argument("service", callback=_checked_name)
+def off(service: str) -> None:
+    """Remove a service's redirect, or what is left of it."""
+    found = next((it for it in nft.loaded() if it.service == service), None)
+    if service in redirects.configured():
+        systemd_units.require()
+        redirects.turn_off(service)
+    elif found and found.is_held:
+        raise EnvironmentProblem(f"`weft run` or `weft redirect hold` redirects {service}; stop it first")
+    else:
+        nft.remove_guard(service)
+    say(f"{service} is no longer redirected.")
+
+
+@command_alias(command, "status")
+@command.command("list")
+@takes_format
+def list_all(form: str) -> None:
+    """List the redirects of this machine."""
+    columns = ("Service", "State", "Caught", "Port", "Connections")
+    rows = [(it.service, state, it.caught, it.port, it.connections) for it, state in states()]
+    show(form, [dict(zip(columns, row, strict=True)) for row in rows], columns, rows, "no redirects")
+
+
+@command.command(context_settings={"auto_envvar_prefix": "WEFT"})
+@click.option(
+    "--service",
+    required=True,
+    metavar="NAME",
+    callback=_checked_name,
+    help="The service whose sidecar takes the connections.",
+)
+@_user
+@click.option(
+    "--slice", default="", metavar="NAME.slice", help="Catch the processes of this top-level slice."
+)
+@click.option(
+    "--sidecar-user",
+    required=True,
+    metavar="USER|/PATH",
+    help="Redirect only to a listener of this user, or of the owner of this file.",
+)
+@listener_options
+@fail_open_option
+@dry_run_option
+def hold(service: str, sidecar_user: str, dry_run: bool, **given: Any) -> None:
+    """Hold the rules in the foreground, for a sidecar that you run yourself.
+
+    The sidecar's registration needs Proxy.Mode "transparent". The guard stays until `weft redirect off`.
+    """
+    if bool(given["user"]) == bool(given["slice"]):
+        raise click.UsageError("give either --slice or --user")
+    if given["slice"] and not re.fullmatch(r"[\w.:]+\.slice", given["slice"], re.ASCII):
+        raise click.BadParameter("give a name without dashes, such as shop.slice", param_hint="--slice")
+    redirect = redirect_of(service, given["redirect_port"] or LISTENER_PORT, given, given["slice"])
+    if dry_run:
+        say(*rules.script(redirect))
+        return
+    logs.configure("info")
+    with contextlib.closing(holder.Holder(redirect, _uid_of(sidecar_user))) as held:
+        asyncio.run(_hold(held))
+
+
+async def _hold(held: holder.Holder) -> None:
+    tasks, loop, stopped = Tasks(), asyncio.get_running_loop(), asyncio.Event()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        loop.add_signal_handler(number, stopped.set)
+    tasks.spawn(systemd.feed_watchdog(), "watchdog")
+    is_ready, ready_by = False, loop.time() + SIDECAR_WAIT_S
+    try:
+        while not stopped.is_set():
+            if (held.update() or loop.time() > ready_by) and not is_ready:
+                systemd.notify("READY=1")
+                is_ready = True
+            await asyncio.sleep(holder.POLL_S)
+    finally:
+        await tasks.close()
+
+
+def _uid_of(user_or_path: str) -> Callable[[], int | None]:
+    if user_or_path.startswith("/"):  # a dynamic user may change with each start
+        return partial(machine.owner_of, Path(user_or_path))
+    uid = machine.account(user_or_path).pw_uid
+    return lambda: uid
+
+
+def _unit_name(text: str) -> str:
+    if not re.fullmatch(r"\w[\w:.@\\-]{0,240}", text, re.ASCII):
+        raise click.BadParameter(f"{text[:80]!r} is not the name of a unit", param_hint="--unit")
+    return text.removesuffix(".service") + ".service"

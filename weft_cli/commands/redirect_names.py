@@ -1,0 +1,154 @@
+"""`weft redirect names`: makes systemd-resolved ask the agent for the names of the mesh."""
+
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.files import read_token
+
+from ..options.aliases import flag_alias
+from ..options.dns import read_aliases
+from ..options.redirect import dry_run_option
+from ..redirect.machine import program
+from ..units import systemd
+from ..views.output import say
+from .join import AGENT, SETTINGS_FILE
+
+DROP_IN = systemd.UNITS / f"{AGENT}.d" / "weft-names.conf"
+TOKEN_FILE = systemd.SETTINGS / "names.token"
+LINK = "weft0"
+LINK_ADDRESS = "169.254.88.53/32"  # systemd-resolved ignores a link without an address
+
+
+@flag_alias("--token-file", of="--dns-token-file")
+@flag_alias("--alias", of="--dns-alias")
+@click.command("names")
+@click.option(
+    "--dns-token-file",
+    "token_file",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="A token that may read the services.  [default: the DNS token that the agent has]",
+)
+@click.option(
+    "--dns-alias",
+    "alias",
+    multiple=True,
+    metavar="HOST[=SERVICE]",
+    help="Resolve the old name HOST to SERVICE, for all processes of this machine. May be repeated.",
+)
+@click.option("--short", is_flag=True, help="Resolve a plain `orders` as orders.virtual.consul.")
+@click.option(
+    "--search",
+    default="",
+    metavar="DOMAIN",
+    help="Resolve a plain `orders` as the alias orders.DOMAIN. It takes precedence over --short.",
+)
+@click.option(
+    "--dns-port",
+    type=click.IntRange(1, 65535),
+    default=8600,
+    show_default=True,
+    metavar="PORT",
+    help="The agent's DNS port.",
+)
+@click.option("--off", is_flag=True, help="Undo this command.")
+@dry_run_option
+def command(
+    token_file: Path | None,
+    alias: tuple[str, ...],
+    short: bool,
+    search: str,
+    dns_port: int,
+    off: bool,
+    dry_run: bool,
+) -> None:
+    """Let this machine resolve the names of the mesh.
+
+    systemd-resolved then asks the agent for .consul, .weft and the aliases, and for nothing else. The command
+    restarts the agent. Each run replaces the aliases of the last.
+    """
+    token = read_token(token_file) if token_file else ""
+    text = drop_in(
+        alias, dns_port, is_short=short, has_token=bool(token) or TOKEN_FILE.exists(), search=search
+    )
+    if dry_run:
+        say(
+            *(
+                [f"# remove {DROP_IN}, {TOKEN_FILE} and {LINK}"]
+                if off
+                else [f"# {DROP_IN}", *text.splitlines()]
+            )
+        )
+        return
+    systemd.require()
+    if off:
+        remove()
+        systemd.restart_unless_stopped(AGENT)
+        say("This machine no longer resolves the names of the mesh.")
+        return
+    _check_machine()
+    if token:
+        systemd.write(TOKEN_FILE, f"{token}\n")
+    systemd.write(DROP_IN, text, 0o644)
+    systemd.reload()
+    systemd.start(AGENT)
+    say("systemd-resolved now asks the agent. Try: getent hosts NAME.virtual.consul")
+
+
+def drop_in(aliases: Sequence[str], port: int, *, is_short: bool, has_token: bool, search: str = "") -> str:
+    """Weft needs its own link: of two global servers, systemd-resolved stays with the one that last answered.
+
+    No step can fail the agent. Raises BadParameter.
+    """
+    hosts = [it.to_text(omit_final_dot=True) for it in read_aliases(aliases, "--dns-alias")]
+    if plain := [it for it in hosts if "." not in it]:
+        raise click.BadParameter(
+            f"{plain[0]!r}: give the full host name, or use --short", param_hint="--dns-alias"
+        )
+    if search and not any(it.lower().endswith(f".{search.lower()}") for it in hosts):
+        raise click.BadParameter(f"no --dns-alias lies in {search[:80]!r}; give one", param_hint="--search")
+    domains = [f"~{it}" for it in ("consul", "weft", *hosts)]
+    domains += filter(None, (search, "virtual.consul" if is_short else ""))
+    steps = (
+        f"ip link add {LINK} type dummy",
+        f"ip link add {LINK} type bridge",  # for kernels without dummy links
+        f"ip address replace {LINK_ADDRESS} dev {LINK}",
+        f"ip link set {LINK} up",
+        f"resolvectl default-route {LINK} no",
+        f"resolvectl llmnr {LINK} no",
+        f"resolvectl dnssec {LINK} no",
+        f"resolvectl dnsovertls {LINK} no",
+        f"resolvectl domain {LINK} {' '.join(domains)}",
+        f"resolvectl dns {LINK} 127.0.0.1:{port}",
+    )
+    lines = ["[Unit]", "After=systemd-resolved.service", "[Service]"]
+    if has_token:
+        lines += [
+            f"LoadCredential=names-token:{TOKEN_FILE}",
+            "Environment=WEFT_DNS_TOKEN_FILE=%d/names-token",
+        ]
+    if aliases:
+        lines.append(f'Environment="WEFT_DNS_ALIAS={" ".join(aliases)}"')
+    return "\n".join([*lines, *(f"ExecStartPost=-+{it}" for it in steps), ""])
+
+
+def remove() -> None:
+    """Raises EnvironmentProblem."""
+    if DROP_IN.exists():
+        subprocess.run([program("ip"), "link", "delete", LINK], capture_output=True)
+        systemd.remove_with_folders(DROP_IN, TOKEN_FILE)
+
+
+def _check_machine() -> None:
+    program("ip")
+    if systemd.show(AGENT, "ActiveState") == "inactive" and not SETTINGS_FILE.exists():
+        raise EnvironmentProblem("this machine has no agent; run `weft join` first")
+    if systemd.show("systemd-resolved.service", "ActiveState") != "active":
+        raise EnvironmentProblem(
+            "systemd-resolved does not run here; let your resolver forward .consul to the agent, "
+            "in dnsmasq with server=/consul/127.0.0.1#8600"
+        )

@@ -1,0 +1,130 @@
+"""`weft operator rotate-key` and `rotate-management-token`: replace a secret on all servers."""
+
+import os
+import time
+import uuid
+from contextlib import suppress
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any
+
+import click
+
+from weft.kernel.errors import Unavailable, WeftError
+from weft.kernel.files import read_token, written_whole
+
+from ..client.api import ApiClient, ApiError, takes_address
+from ..views.output import show_result, takes_format
+
+STATUS = "/v1/operator/secrets"
+ROTATE_TOKEN = "/v1/operator/rotate-management-token"
+POLL_S = 0.2
+STALL_S = 30.0  # several elections; the leader seals 1,000 tokens a second
+NEXT = "Older copies of servers.join no longer admit servers. Make a new backup: weft backup DIR"
+
+
+@click.command("rotate-key")
+@takes_address
+@takes_format
+def rotate_key(api: ApiClient, form: str) -> None:
+    """Replace the operator key on all servers, without restarts.
+
+    The command returns when the new key encrypts every secret in the log. Tokens, join tokens and older
+    backups keep working. A server that is down gets the key when it returns.
+    """
+    found = _post(api, "/v1/operator/rotate-key", None)
+    ends = time.monotonic() + STALL_S
+    while left := found["SealedByOlderKeys"]:
+        if time.monotonic() >= ends:
+            raise click.ClickException(
+                f"the operator key is now {found['OperatorKey']}, but older keys still encrypt {left} "
+                "secrets. The leader keeps trying, and its log names the cause"
+            )
+        time.sleep(POLL_S)
+        with suppress(ApiError, Unavailable):
+            found = api.get(STATUS)
+        if found["SealedByOlderKeys"] < left:
+            ends = time.monotonic() + STALL_S
+    show_result(form, found, f"The operator key is now {found['OperatorKey']}. {NEXT}")
+
+
+@click.command("rotate-management-token")
+@click.option(
+    "--out",
+    type=click.Path(path_type=Path, dir_okay=False),
+    required=True,
+    metavar="FILE",
+    help="Write the new token to FILE, mode 0600. It may be the file of the old token.",
+)
+@takes_address
+@takes_format
+def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
+    """Replace the management token on all servers, without restarts. The old token ends at once.
+
+    The new token is in FILE.new before the servers hear of it. If the command is interrupted, run it again.
+    Each server also keeps the token in keys/management.token in its data directory.
+    """
+    out = out.resolve()
+    pending = out.with_name(f"{out.name}.new")
+    found = _resumed(api, pending) if pending.exists() else None
+    if found is None:
+        token = str(uuid.UUID(bytes=os.urandom(16), version=4))
+        _write(pending, token, like=out)
+        try:
+            found = _rotate_to(api, token)
+        except WeftError as error:
+            if isinstance(error, ApiError) and error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
+                pending.unlink()
+                raise
+            raise Unavailable(
+                f"{error}. The token in {pending} may be in force: run the command again"
+            ) from None
+    _write(out, read_token(pending), like=out)
+    pending.unlink()
+    told = f"The management token is now {found['ManagementAccessorID']}, and its secret is in {out}."
+    show_result(form, found, f"{told} {NEXT}")
+
+
+def _resumed(api: ApiClient, pending: Path) -> Any:
+    """Finishes an interrupted rotation. None where the token of `pending` has been revoked since."""
+    from registry.operator.secrets_keeper import WAS_REVOKED
+
+    try:
+        return _rotate_to(api, read_token(pending))
+    except ApiError as error:
+        if WAS_REVOKED not in error.text:
+            raise
+    return None
+
+
+def _rotate_to(api: ApiClient, token: str) -> Any:
+    """If an earlier request got through and its answer did not, only the new token still works."""
+    try:
+        return _post(api, ROTATE_TOKEN, {"Token": token})
+    except ApiError as refusal:
+        if refusal.status != HTTPStatus.FORBIDDEN:
+            raise
+        try:
+            return _post(api.as_token(token), ROTATE_TOKEN, {"Token": token})
+        except ApiError as error:
+            if error.status == HTTPStatus.FORBIDDEN:
+                raise refusal from None
+            raise Unavailable(str(error)) from None
+
+
+def _post(api: ApiClient, path: str, body: object) -> Any:
+    try:
+        return api.call("POST", path, None, body)
+    except ApiError as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        remedy = "upgrade all servers, or rotate by hand as docs/operating/cluster.md says"
+        raise ApiError(error.status, f"the server runs an older version: {remedy}") from None
+
+
+def _write(path: Path, token: str, like: Path) -> None:
+    """Root keeps the owner of `like`, which may be a file that a server reads."""
+    with written_whole(path) as file:
+        file.write(f"{token}\n".encode())
+        if os.geteuid() == 0 and like.exists():
+            os.fchown(file.fileno(), like.stat().st_uid, like.stat().st_gid)

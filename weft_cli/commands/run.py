@@ -1,0 +1,141 @@
+"""`weft run`: registers an application and runs it with its sidecar."""
+
+import math
+import os
+import pwd
+import signal
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from weft.kernel.errors import PortTaken
+
+from ..client.api import takes_address
+from ..options.common import timeout_seconds
+from ..options.redirect import fail_open_option, redirect_of
+from ..options.sidecar import sidecar_options
+from ..supervisor.options import instance_of, instance_options, supervise
+
+if TYPE_CHECKING:
+    from ..client.api import ApiClient
+
+EPILOG = """
+\b
+Two services on this machine:
+  weft dev &
+  weft run --service billing --port 9002 -- python billing.py &
+  weft run --service orders --port 9001 --upstream billing=9102 -- python orders.py
+
+orders calls billing at 127.0.0.1:9102. Each option is also read from the environment: WEFT_SERVICE,
+WEFT_UPSTREAM, and so on.
+"""
+
+
+def _signal(_context: click.Context, _option: click.Parameter, text: str) -> int:
+    name = text.strip().upper().removeprefix("SIG")
+    try:
+        return signal.Signals(int(name)) if name.isdecimal() else signal.Signals[f"SIG{name}"]
+    except (KeyError, ValueError):
+        raise click.BadParameter(f"{text[:80]!r} is no signal; give a name such as INT or QUIT") from None
+
+
+def _timeout(context: click.Context, option: click.Parameter, text: str) -> float:
+    found_s = timeout_seconds(context, option, text)
+    if not 0 < found_s < math.inf:
+        raise click.BadParameter("must be more than 0")
+    return found_s
+
+
+@click.command(
+    epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT", "allow_interspersed_args": False}
+)
+@instance_options
+@click.option(
+    "--stop-signal",
+    default="TERM",
+    show_default=True,
+    callback=_signal,
+    metavar="SIGNAL",
+    help="The signal that asks the application to stop, such as INT for PostgreSQL or QUIT for nginx.",
+)
+@click.option(
+    "--stop-timeout",
+    default="10s",
+    show_default=True,
+    callback=_timeout,
+    metavar="DURATION",
+    help="How long the application may take to stop before it is killed.",
+)
+@click.option(
+    "--user",
+    metavar="USER",
+    help="Run the application as this user, without the variables that hold or name secrets of Weft or "
+    "Consul. Needs root.",
+)
+@click.option(
+    "--pass-token",
+    is_flag=True,
+    help="Let the application of --user inherit WEFT_HTTP_TOKEN, CONSUL_HTTP_TOKEN and their _FILE forms.",
+)
+@click.option(
+    "--redirect",
+    is_flag=True,
+    help="Send the connections of --user to mesh names through the sidecar. Needs nft and CAP_NET_ADMIN.",
+)
+@fail_open_option
+@sidecar_options
+@takes_address
+@click.argument("application", nargs=-1, required=True, metavar="-- COMMAND...", type=click.UNPROCESSED)
+def command(api: "ApiClient", service: str | None, application: tuple[str, ...], **given: Any) -> int:
+    """Run an application with its sidecar, as an instance of a service.
+
+    The command registers the instance with the local registry, or with the one at --http-addr. It then starts
+    the sidecar, waits for the upstreams, and starts the application. The instance receives calls while the
+    application listens and passes its checks.
+
+    On SIGTERM or Ctrl-C, the command drains the instance, stops the application and deregisters the instance.
+    If the application exits, the command stops the sidecar and exits with the application's exit code.
+    Other signals, such as SIGHUP and SIGUSR1, go to the application. So does standard input.
+    """
+    if not service:
+        raise click.UsageError("give --service NAME")
+    if given["redirect"]:
+        return _run_redirected(api, service, application, given)
+    if given["fail_open"]:
+        raise click.UsageError("--fail-open goes with --redirect")
+    return supervise(api, instance_of(api, service, given), application, given, _user(given["user"]))
+
+
+def _run_redirected(
+    api: "ApiClient", service: str, application: tuple[str, ...], given: dict[str, Any]
+) -> int:
+    from ..redirect import machine, nft
+    from ..redirect.holder import Holder
+
+    user = _user(given["user"])
+    if user is None:
+        raise click.UsageError("--redirect needs --user: the rules catch all processes of one user")
+    while True:
+        port = given["redirect_port"] or machine.free_port({it.port for it in nft.loaded() if it.is_held})
+        try:
+            holder = Holder(redirect_of(service, port, given), os.geteuid)
+            break
+        except PortTaken:  # by a redirect that started at the same time
+            if given["redirect_port"]:
+                raise
+    try:
+        instance = instance_of(api, service, given | {"redirect_port": port})
+        return supervise(api, instance, application, given, user, holder)
+    finally:
+        holder.remove()
+
+
+def _user(name: str | None) -> pwd.struct_passwd | None:
+    if not name:
+        return None
+    from ..redirect.machine import account
+
+    user = account(name)
+    if os.geteuid() not in (0, user.pw_uid):
+        raise click.UsageError("only root may give another --user; start a container with --user root")
+    return user

@@ -1,0 +1,338 @@
+"""`weft server`: a member of a registry cluster of one, three or five."""
+
+import ipaddress
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.files import read_token
+from weft.kernel.text import token_text
+
+from ..options.agent_timeouts import agent_timeouts, patience_options
+from ..options.common import (
+    HOST,
+    host,
+    is_v6,
+    log_level_option,
+    port_option,
+    script_options,
+    script_policy,
+    xds_port,
+    xds_port_option,
+)
+from ..options.config_file import config_file, definition_paths
+from ..options.dns import dns_options, dns_settings
+from ..options.limits import limit_options, limit_settings
+from ..options.listeners import listener_options, listener_settings
+from ..options.names import datacenter_name
+from ..options.snapshots import schedule, snapshot_options
+from ..options.ui import ui_options, ui_settings
+from ..views.output import say
+from .audit import audit_options, audit_settings
+from .cluster_init import founding_options, tend, with_own_keys
+
+if TYPE_CHECKING:
+    from registry.processes.cluster_init import OwnKeys
+    from registry.processes.server import Registry
+    from registry.processes.settings import AclSettings, ClusterSettings, ServerSettings
+
+SERVER_PORT = 8300
+EPILOG = """
+\b
+Three servers. The first creates the keys. Copy its DIR/keys/servers.join to the others:
+  weft server --data-dir /var/lib/weft --bind 10.0.0.1 --init
+  weft server --data-dir /var/lib/weft --bind 10.0.0.2 --join-file servers.join
+  weft server --data-dir /var/lib/weft --bind 10.0.0.3 --join-file servers.join
+
+\b
+With your own certificates and keys. Each server names the other two with --retry-join:
+  weft tls ca create
+  weft tls cert create --address 10.0.0.1
+  openssl rand -base64 32 > ca.key; cat /proc/sys/kernel/random/uuid > management.token
+  chmod 600 ca.key management.token
+  weft server --data-dir /var/lib/weft --bind 10.0.0.1 --bootstrap-expect 3
+      --retry-join 10.0.0.2 --retry-join 10.0.0.3 --tls-ca weft-server-ca.pem
+      --tls-cert dc1-server-0.pem --tls-key dc1-server-0-key.pem
+      --ca-key-file ca.key --management-token-file management.token
+
+Every server gets the same weft-server-ca.pem, ca.key and management.token, and a certificate of its own.
+"""
+_FILE = click.Path(path_type=Path)
+
+
+def _addresses(_context: click.Context, _option: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(dict.fromkeys(map(_address, texts)))
+
+
+def _address(text: str) -> str:
+    """`host`, `host:port` or `[v6]:port`, as `host:port`."""
+    try:
+        ip = ipaddress.ip_address(text.strip("[]"))
+        return f"[{ip}]:{SERVER_PORT}" if ip.version == 6 else f"{ip}:{SERVER_PORT}"
+    except ValueError:
+        host, colon, port = text.rpartition(":") if ":" in text else (text, ":", str(SERVER_PORT))
+    inner = host.strip("[]")
+    if not (HOST.fullmatch(host) or is_v6(inner)) or not (port.isascii() and port.isdigit()):
+        raise click.BadParameter(f"{text!r}: give host or host:port")
+    if not 1 <= int(port) <= 65535:
+        raise click.BadParameter(f"{text!r}: the port must be 1 to 65535")
+    return f"{host}{colon}{port}"
+
+
+@click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})
+@config_file(frozenset(("management_token",)))
+@click.option(
+    "--data-dir",
+    type=_FILE,
+    required=True,
+    metavar="DIR",
+    help="Directory for the log and snapshots, mode 0700.",
+)
+@click.option(
+    "--bootstrap-expect",
+    type=click.IntRange(0, 7),
+    default=0,
+    metavar="N",
+    help="Form a cluster once N new servers have found each other (1, 3 or 5).",
+)
+@click.option(
+    "--retry-join",
+    multiple=True,
+    callback=_addresses,
+    metavar="HOST[:PORT]",
+    help=f"Another server's address. The default port is {SERVER_PORT}. May be repeated. This server "
+    "retries until it gets an answer.",
+)
+@click.option(
+    "--datacenter",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="The name of this datacenter.  "
+    "[default: that of the data directory, the join file or --tls-cert; else dc1]",
+)
+@click.option(
+    "--node-name",
+    default="",
+    callback=datacenter_name,
+    metavar="NAME",
+    help="This node's name.  [default: the previous name, or the host name at the first start]",
+)
+@click.option(
+    "--bind",
+    default="127.0.0.1",
+    show_default=True,
+    callback=host,
+    metavar="HOST",
+    help="Listen address for other servers.",
+)
+@click.option(
+    "--advertise",
+    default="",
+    callback=host,
+    metavar="HOST",
+    help="The address at which other machines reach this server.  [default: --bind]",
+)
+@click.option(
+    "--client-address",
+    default="",
+    callback=host,
+    metavar="HOST",
+    help="Listen address for sidecars (gRPC) and clients (HTTPS).  [default: --bind]",
+)
+@port_option("--server-port", SERVER_PORT, "Port for other servers (mTLS)")
+@port_option("--http-port", 8500, "Port of the plaintext HTTP API, on 127.0.0.1")
+@port_option("--https-port", 8501, "Port of the same API over TLS")
+@port_option("--grpc-port", 8502, "Port for sidecars and registration (TLS)")
+@port_option("--agent-port", 8301, "Port for the leases and certificates of agents (mTLS)")
+@port_option(
+    "--peering-port", 8504, "Port for peering through mesh gateways, with PeerThroughMeshGateways (TLS)"
+)
+@listener_options
+@xds_port_option
+@dns_options
+@ui_options
+@audit_options
+@limit_options
+@founding_options
+@click.option("--tls-ca", type=_FILE, metavar="FILE", help="The root certificate of all servers.")
+@click.option(
+    "--tls-cert", type=_FILE, metavar="FILE", help="This server's certificate, from `weft tls cert create`."
+)
+@click.option("--tls-key", type=_FILE, metavar="FILE", help="Private key for --tls-cert, mode 0600.")
+@click.option(
+    "--ca-key-file",
+    "operator_key_file",
+    type=_FILE,
+    metavar="FILE",
+    envvar="WEFT_CA_KEY_FILE",
+    help="The operator's key, which encrypts the CA's key in the log (mode 0600). Use the same key on "
+    "every server.  [env: WEFT_CA_KEY_FILE, WEFT_CA_KEY; or the systemd credential weft-ca-key]",
+)
+@click.option(
+    "--management-token",
+    metavar="TOKEN",
+    help="The management token. Every user of this machine can see it, so prefer --management-token-file.",
+)
+@click.option(
+    "--management-token-file",
+    type=_FILE,
+    metavar="FILE",
+    help="File with a token that has all permissions. Without one, create the first token with: weft acl "
+    "bootstrap",
+)
+@click.option(
+    "--acl-default-policy",
+    type=click.Choice(["allow", "deny"]),
+    default="deny",
+    show_default=True,
+    help="The action for requests that match no rule of their token. Use the same value on every server.",
+)
+@click.option(
+    "--acl-enable-key-list-policy",
+    "key_list_policy",
+    is_flag=True,
+    envvar="WEFT_ACL_ENABLE_KEY_LIST_POLICY",
+    help="Require `list` or `write` on a prefix to read its keys in one request.",
+)
+@click.option("--no-peering", is_flag=True, help="Refuse peering tokens and streams to other clusters.")
+@click.option(
+    "--default-intention",
+    type=click.Choice(["allow", "deny"]),
+    default="deny",
+    show_default=True,
+    help="The action for calls that match no intention. Use the same value on every server.",
+)
+@patience_options
+@snapshot_options
+@script_options
+@click.option(
+    "--consensus",
+    default="",
+    metavar="URL",
+    help="Keep the log in an existing etcd (3.4 or newer) instead of among the servers: "
+    "etcds://[USER@]HOST:PORT[,HOST:PORT]/PREFIX?ca=FILE&cert=FILE&key=FILE&password-file=FILE, "
+    "or etcd:// on this machine.",
+)
+@click.option(
+    "--ready-file",
+    type=_FILE,
+    metavar="FILE",
+    help="Write the server's addresses to FILE as JSON once it listens.",
+)
+@log_level_option()
+def command(**given: Any) -> None:
+    """Run one server of a registry cluster. The cluster loses no data while a majority survives.
+
+    SIGINT and SIGTERM stop the server. A leader transfers leadership first.
+    """
+    # gRPC's C core writes failed connections to stderr on its own; we log them.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+
+    from registry.processes.server import Registry
+    from weft.kernel import logs
+
+    from ..supervisor.daemon import serve
+
+    given, own = with_own_keys(given)
+    settings = settings_of(given, own)
+    logs.configure(given["log_level"])
+    tell = tend(own, _tell) if own else _tell
+    serve(lambda: Registry.start(settings), tell, given["ready_file"])
+
+
+def settings_of(given: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerSettings":
+    """Raises ConfigError where options do not go together."""
+    from registry.processes.settings import ServerSettings
+
+    return ServerSettings(
+        data_dir=given["data_dir"],
+        http_port=given["http_port"],
+        grpc_port=given["grpc_port"],
+        datacenter=given["datacenter"],
+        node_name=given["node_name"],
+        leaf_ttl=None,
+        default_allow=given["default_intention"] == "allow",
+        operator_key_file=given["operator_key_file"],
+        cluster=_cluster(given, own),
+        agent_port=given["agent_port"],
+        xds_port=xds_port(given["xds_port"], given["http_port"]),
+        agent_timeouts=agent_timeouts(given),
+        dns=dns_settings(given),
+        ui=ui_settings(given),
+        listeners=listener_settings(given),
+        acl=_acl(given),
+        scripts=script_policy(given),
+        consensus=given["consensus"],
+        definitions=definition_paths(given),
+        audit=audit_settings(given, given["data_dir"] / "audit.log"),
+        limits=limit_settings(given),
+        snapshots=schedule(given),
+        peering=not given["no_peering"],
+        peering_port=given["peering_port"],
+    )
+
+
+def _cluster(given: dict[str, Any], own: "OwnKeys | None") -> "ClusterSettings":
+    from registry.identity.server_files import ServerFiles
+    from registry.processes.settings import ClusterSettings
+    from weft.kernel.clock import SystemClock
+    from weft.kernel.peers import server_name
+
+    return ClusterSettings(
+        bind=given["bind"],
+        server_port=given["server_port"],
+        advertise=_advertised(given["bind"], given["advertise"]),
+        client_address=given["client_address"] or given["bind"],
+        https_port=given["https_port"],
+        files=ServerFiles(
+            given["tls_ca"],
+            given["tls_cert"],
+            given["tls_key"],
+            server_name(given["datacenter"]),
+            SystemClock(),
+        ),
+        bootstrap_expect=given["bootstrap_expect"],
+        retry_join=given["retry_join"],
+        own=own,
+    )
+
+
+def _advertised(bind: str, advertise: str) -> str:
+    if not advertise and bind in ("0.0.0.0", "::"):
+        raise ConfigError(
+            f"--bind {bind} is every address of this machine: give --advertise with the one that others "
+            "should use"
+        )
+    return advertise or bind
+
+
+def _acl(given: dict[str, Any]) -> "AclSettings":
+    from registry.identity.management import ManagementToken
+    from registry.processes.settings import AclSettings
+
+    token, file = given["management_token"], given["management_token_file"]
+    if token and file:
+        raise ConfigError("give one of --management-token-file and --management-token, not both")
+    secret = read_token(file) if file else token_text(token or "", "--management-token")
+    if token is not None and not secret:
+        raise ConfigError("--management-token: is empty; give a token, or leave the option out")
+    return AclSettings(
+        default_allow=given["acl_default_policy"] == "allow",
+        management=ManagementToken(secret) if secret else None,
+        key_list_policy=given["key_list_policy"],
+    )
+
+
+def _tell(registry: "Registry") -> None:
+    settings = registry.settings
+    say(
+        f"weft server listens: servers {registry.log.address}, HTTPS https://{registry.https}, HTTP "
+        f"http://{registry.http}, gRPC {registry.grpc} (TLS), DNS {registry.dns or 'off'}, "
+        f"agents {registry.agents}, datacenter {settings.datacenter}, node {registry.node}, "
+        f"server {registry.log.server_id}, "
+        f"data in {settings.data_dir}"
+    )

@@ -1,0 +1,172 @@
+"""`weft services`: registers, deregisters and lists this node's services."""
+
+from pathlib import Path
+from typing import Any
+
+import click
+import orjson
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.files import read_text
+
+from ..client import name_completion
+from ..client.api import ApiClient, about, takes_address
+from ..options.checks import check_options, grpc_service, http_target, meta_option, port_option, require_port
+from ..views.output import say, show, show_result, takes_format
+
+Body = dict[str, Any]
+CHECK_INTERVAL = "1s"  # as under `weft run`
+
+
+@click.group()
+def command() -> None:
+    """Register and deregister services of this node."""
+
+
+@command.command()
+@click.argument("file", type=click.Path(path_type=Path), required=False)
+@click.option("--name", default="", metavar="NAME", help="The service's name.")
+@click.option("--id", "service_id", default="", metavar="ID", help="The instance's id.  [default: the name]")
+@port_option("The application's port.")
+@click.option(
+    "--address", default="", metavar="HOST", help="The application's address.  [default: the node's address]"
+)
+@click.option("--tag", "tags", multiple=True, metavar="TAG", help="A tag for the instance. May be repeated.")
+@meta_option
+@check_options
+@click.option("--sidecar", is_flag=True, help="Also register a sidecar. The agent picks its port.")
+@click.option(
+    "--credential",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Write the instance's credential to FILE (mode 0600), for `weft sidecar`. This revokes the "
+    "instance's previous credential.",
+)
+@takes_address
+@takes_format
+def register(
+    api: ApiClient,
+    form: str,
+    file: Path | None,
+    name: str,
+    service_id: str,
+    port: int | None,
+    address: str,
+    tags: tuple[str, ...],
+    meta: dict[str, str],
+    check_http: str | None,
+    check_grpc: str | None,
+    sidecar: bool,
+    credential: Path | None,
+) -> None:
+    """Register the services and checks of FILE (HCL or JSON), or one service from options."""
+    from registry.local_services.definition_shapes import place_of
+
+    require_port(port, check_http, check_grpc)
+    options: dict[str, Any] = {
+        "Name": name,
+        "ID": service_id,
+        "Port": port,
+        "Address": address,
+        "Tags": list(tags),
+        "Meta": meta,
+        "Checks": _checks(address or "127.0.0.1", port, check_http, check_grpc),
+        "Connect": {"SidecarService": {}} if sidecar else None,
+    }
+    given = {key: value for key, value in options.items() if value}
+    if bool(file) == bool(given):
+        raise click.UsageError("give either FILE or --name and other options")
+    services, checks = _read(file, api) if file else ([given], [])
+    if credential and len(services) != 1:
+        raise click.UsageError(f"--credential needs exactly one service, and {file} has {len(services)}")
+    done: list[Body] = []
+    try:
+        for kind, body in [("Service", it) for it in services] + [("Check", it) for it in checks]:
+            with about(place_of(body, kind.lower(), str(file)) if file else ""):
+                done.append(_register(api, kind, body, credential if kind == "Service" else None))
+    finally:  # also where the registry refuses a later one
+        if done:
+            lines = (f"Registered: {it.get('Service') or 'check ' + it['Check']}" for it in done)
+            show_result(form, done if done[1:] else done[0], *lines)
+
+
+def _checks(address: str, port: int | None, http: str | None, grpc: str | None) -> list[Body]:
+    host = f"[{address}]" if ":" in address else address
+    checks = []
+    if http is not None:
+        path, other_port = http_target(http)
+        checks.append({"HTTP": f"http://{host}:{other_port or port}{path}"})
+    if grpc is not None:
+        checks.append({"GRPC": f"{host}:{port}/{grpc_service(grpc)}".removesuffix("/")})
+    return [it | {"Interval": CHECK_INTERVAL} for it in checks]
+
+
+def _register(api: ApiClient, kind: str, body: Body, credential: Path | None) -> Body:
+    from registry.local_services.definition_shapes import field_of
+
+    answer = api.call(
+        "PUT", f"/v1/agent/{kind.lower()}/register", {"credential": ""} if credential else {}, body
+    )
+    if credential:
+        _write(credential, answer)
+    name = field_of(body, "name", "service")
+    return {"ID": field_of(body, "checkid", "id") or name, kind: name}
+
+
+def _read(file: Path, api: ApiClient) -> tuple[list[Body], list[Body]]:
+    """The services and checks of an agent's file, or one service as the API takes it. Raises UsageError."""
+    from registry.local_services.definition_shapes import FILE_BYTES_MAX, bodies, field_of, split
+    from weft.kernel.hcl import loads
+
+    label = str(file)
+    document = loads(read_text(file, label, FILE_BYTES_MAX), label, bytes_max=FILE_BYTES_MAX)
+    ours, others = split(document)
+    if not ours or isinstance(field_of(document, "service", "services", "name"), str):
+        return bodies({"service": document}, "service", label), []
+    services, checks = bodies(ours, "service", label), bodies(ours, "check", label)
+    if not services and not checks:
+        raise ConfigError(f"{file}: defines no service; write one with a name and a port")
+    if len(services) + len(checks) > 1:  # a fault in the last must not leave the first registered
+        from registry.local_services.definition_files import Definitions
+        from registry.local_services.service_definition import NodeRef
+
+        Definitions().add_document(label, ours, NodeRef("", api.get("/v1/catalog/datacenters")[0]))
+    if others:
+        say(f"{file}: without effect here: {', '.join(others)}", err=True)
+    return services, checks
+
+
+def ids_in(file: Path, api: ApiClient) -> list[str]:
+    """Of the services that `file` defines. Raises UsageError."""
+    from registry.local_services.definition_shapes import field_of
+
+    return [str(field_of(it, "id") or field_of(it, "name", "service")) for it in _read(file, api)[0]]
+
+
+def _write(path: Path, answer: Any) -> None:
+    from weft.kernel.credential import Credential
+
+    Credential.from_json(orjson.dumps(answer)).write(path)
+
+
+@command.command()
+@click.argument("service_id", shell_complete=name_completion.instances)
+@takes_address
+@takes_format
+def deregister(api: ApiClient, form: str, service_id: str) -> None:
+    """Remove the instance SERVICE_ID and its sidecar; its certificates are revoked."""
+    api.call("PUT", f"/v1/agent/service/deregister/{service_id}")
+    show_result(form, {"ID": service_id}, f"Deregistered: {service_id}")
+
+
+@command.command("list")
+@takes_address
+@takes_format
+def list_all(api: ApiClient, form: str) -> None:
+    """List the instances registered on this node."""
+    found: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
+    rows = [
+        (row["ID"], row["Service"], row.get("Kind", ""), row["Port"], ",".join(row["Tags"]))
+        for row in found.values()
+    ]
+    show(form, found, ("ID", "Service", "Kind", "Port", "Tags"), rows, "no services on this node")

@@ -1,0 +1,138 @@
+"""`weft sidecar`: the data path of one service instance."""
+
+import os
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from ..client.api import may_take_address
+from ..options.sidecar import SUPERVISOR_VARIABLE, sidecar_options
+from ..supervisor.options import INSTANCE_OPTIONS, instance_options, run_instance
+
+if TYPE_CHECKING:
+    from sidecar.config.options import SidecarConfig
+
+    from ..client.api import ApiClient
+
+
+EPILOG = """
+\b
+A first sidecar, next to a service `web` on port 8080 that calls `orders`:
+  weft dev &
+  echo '{"Name": "web", "Port": 8080, "Connect": {"SidecarService": {"Proxy": {
+    "Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9191}]}}}}' > web.json
+  weft services register --credential web.credential web.json
+  weft sidecar --credential web.credential
+
+\b
+The same in one command, for as long as it runs:
+  weft sidecar --service web --port 8080 --upstream orders=9191
+
+`web` now calls orders at 127.0.0.1:9191, and others call it through the sidecar's public port. Each
+option is also read from the environment: WEFT_CREDENTIAL, WEFT_REGISTRY, and so on.
+"""
+
+
+@click.command(epilog=EPILOG, context_settings={"auto_envvar_prefix": "WEFT"})
+@click.option(
+    "--credential",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="The credential from the instance's registration (mode 0600). It identifies the instance. Give "
+    "either this or --service.",
+)
+@instance_options
+@sidecar_options
+@click.option(
+    "--takeover",
+    is_flag=True,
+    help="Replace the running sidecar that has the same --state-dir, if there is one. The new sidecar "
+    "takes over the listening sockets. The old one drains once the new one serves. On SIGUSR2, a "
+    "sidecar starts its own successor this way.",
+)
+@click.option(
+    "--reload",
+    is_flag=True,
+    allow_from_autoenv=False,
+    help="Do not serve, but ask the running sidecar with the same --state-dir to replace itself. The new "
+    "process gets this command's environment. The command waits until the new process serves. If "
+    "that process fails, the command fails and the old sidecar keeps serving.",
+)
+@may_take_address
+def command(
+    credential: Path | None,
+    takeover: bool,
+    reload: bool,
+    service: str | None,
+    connect: "Callable[[], ApiClient]",
+    **given: Any,
+) -> int:
+    """Run the sidecar of one service instance.
+
+    The sidecar authenticates with the instance's credential. It gets its certificate and configuration from
+    the registry. It proxies the instance's calls over mTLS, and applies intentions, load balancing, ejection
+    and retries. If the registry is down, the sidecar keeps serving with its last configuration. On SIGTERM,
+    it finishes open streams and exits 0.
+
+    With --service, the command registers the instance at each start and deregisters it on exit.
+    """
+    if (credential is None) == (service is None):
+        raise click.UsageError("give either --credential or --service")
+    if service is not None:
+        if takeover or reload:
+            raise click.UsageError("--takeover and --reload go with --credential, not with --service")
+        return run_instance(connect(), service, (), given)
+    if of_service := [name.replace("_", "-") for name in INSTANCE_OPTIONS if given[name]]:
+        raise click.UsageError(
+            f"--{of_service[0]} goes with --service; with --credential, the registration sets it"
+        )
+    assert credential is not None
+    config = _config(credential, takeover, given)
+    # gRPC's C core writes failed connections to stderr on its own; we log them.
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+    if reload:
+        _reload(config.state_dir)
+    else:
+        _run(config)
+    return 0
+
+
+def _config(credential: Path, takeover: bool, given: Mapping[str, Any]) -> "SidecarConfig":
+    from sidecar.config.options import SidecarConfig, parse_admin_address, parse_registry
+
+    admin_host, admin_port = parse_admin_address(given["admin_address"])
+    return SidecarConfig(
+        credential=credential,
+        registry=tuple(parse_registry(address) for address in given["registry"]),
+        admin_host=admin_host,
+        admin_port=admin_port,
+        state_dir=given["state_dir"],
+        takeover=takeover,
+        workers=given["workers"],
+        log_level=given["log_level"],
+        log_format=given["log_format"],
+        ready_file=given["ready_file"],
+        drain_timeout_s=given["drain_timeout"],
+    )
+
+
+def _run(config: "SidecarConfig") -> None:
+    from sidecar import app
+    from weft.kernel import linux, logs
+
+    linux.require()
+    logs.configure(config.log_level, style=config.log_format)
+    supervisor = os.environ.get(SUPERVISOR_VARIABLE, "")
+    app.run(config, int(supervisor) if re.fullmatch("[0-9]{1,9}", supervisor) else 0)
+
+
+def _reload(state_dir: Path | None) -> None:
+    from sidecar.lifecycle.reload import reload
+    from weft.kernel.errors import UsageError
+
+    if state_dir is None:
+        raise UsageError("--reload needs --state-dir to find the running sidecar")
+    reload(state_dir, os.environ)

@@ -1,0 +1,137 @@
+"""`weft snapshot`: saves, inspects and restores the cluster's state."""
+
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import IO, Any
+
+import click
+
+from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.files import written_whole
+
+from ..client.api import TRANSFER_TIMEOUT_S, ApiClient, ApiError, takes_address
+from ..views.output import say, show, show_result, takes_format
+
+PATH = "/v1/snapshot"
+STALE_WARNING = (
+    "warning: no leader has confirmed this state, so it may lack the newest writes; run: weft doctor"
+)
+
+
+@click.group()
+def command() -> None:
+    """Save, inspect and restore the cluster's state.
+
+    A snapshot holds no secret in plain text. It stores credentials as digests. The operator's key encrypts
+    the CA's key, so a restored cluster needs the same operator's key.
+    """
+
+
+@command.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "--stale", is_flag=True, help="Take the snapshot from this server even when there is no leader."
+)
+@takes_address
+@takes_format
+def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
+    """Write a snapshot to FILE. The file appears only when it is complete and verified."""
+    from registry.operator.archive import read_archive
+
+    with written_whole(file) as out:
+        try:
+            out.writelines(api.download(PATH, {"stale": ""} if stale else {}))
+        except ApiError as refusal:
+            if refusal.text != "No cluster leader" or stale:
+                raise
+            raise ApiError(
+                refusal.status, f"{refusal.text}; add --stale to save this server's state"
+            ) from None
+        out.seek(0)
+        with read_archive(out, in_memory=True) as found:
+            meta = found.meta
+    if is_stale(api) and not stale:
+        say(STALE_WARNING, err=True)
+    document = {"File": str(file), "Index": meta.index}
+    show_result(form, document, f"Saved and verified: {file}, index {meta.index}")
+
+
+@command.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option(
+    "--replace-cluster",
+    is_flag=True,
+    help="Restore even if FILE comes from another cluster and this cluster is in use. The snapshot "
+    "replaces the trust domain, tokens, agents and services.",
+)
+@takes_address
+@takes_format
+def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> None:
+    """Replace the cluster's state with the snapshot in FILE.
+
+    All changes since the snapshot are lost, so secrets that were revoked since then work again. The servers
+    need the operator's key of the cluster that saved it.
+    """
+    query = {"report": "", **({"replace-cluster": ""} if replace_cluster else {})}
+    with _opened(file) as content:
+        archive = content.read()
+    report = (
+        api.anew(TRANSFER_TIMEOUT_S).call("PUT", PATH, query, raw=archive) or {}
+    )  # older servers say nothing
+    show_result(form, {"File": str(file), **report}, f"Restored: {file}")
+    say(*_warning(report), err=True)
+
+
+def _warning(report: Mapping[str, Any]) -> Iterator[str]:
+    begin = "warning: secrets that were revoked after the snapshot work again"
+    if not report.get("Known"):
+        yield (
+            f"{begin}: tokens, management tokens, join tokens, credentials and agents. This cluster cannot "
+            "name them; revoke them again"
+        )
+        return
+    yield f"{begin}; revoke them again:" if report["Count"] else f"{begin}; this cluster knows of none"
+    for row in report["Revived"]:
+        yield f"  {row['Kind']} {row['Name']}" + (f" ({row['Description']})" if row["Description"] else "")
+    if left := report["Count"] - len(report["Revived"]):
+        yield f"  and {left} more"
+
+
+def is_stale(api: ApiClient) -> bool:
+    """Whether the newest answer came from a server that could not confirm its state with a leader."""
+    return api.answer_headers.get("X-Consul-Effective-Consistency") == "stale"
+
+
+@command.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@takes_format
+def inspect(form: str, file: Path) -> None:
+    """Verify FILE and summarise its content."""
+    from registry.catalog.snapshot import count_rows
+    from registry.operator.archive import read_archive
+
+    with _opened(file) as content, read_archive(content) as found:
+        meta, kinds = found.meta, count_rows(found.records())
+    made = datetime.fromtimestamp(meta.created_ms / 1000, UTC)
+    document = {
+        "Index": meta.index,
+        "Term": meta.term,
+        "Datacenter": meta.datacenter,
+        "ClusterID": meta.cluster_id,
+        "TrustDomain": meta.trust_domain,
+        "Weft": meta.weft,
+        "Created": made.isoformat(timespec="seconds"),
+        "Size": meta.size,
+        "Rows": kinds,
+    }
+    rows = [(name, value) for name, value in document.items() if name != "Rows"]
+    rows += [(f"  {kind}", number) for kind, number in kinds.items()]
+    show(form, document, ("Snapshot", ""), rows)
+
+
+def _opened(file: Path) -> IO[bytes]:
+    try:
+        return file.open("rb")
+    except OSError as error:
+        raise EnvironmentProblem(f"{file}: cannot be read ({error.strerror}); check the path") from error

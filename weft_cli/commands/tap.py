@@ -1,0 +1,160 @@
+"""`weft tap`: live requests of a service."""
+
+import sys
+import time
+from typing import Any
+from urllib.parse import urlencode
+
+import click
+import orjson
+
+from weft.kernel.escape import printable_json
+
+from ..client import name_completion
+from ..client.api import ApiClient, takes_address
+from ..client.near_names import warn_of_unknown
+from ..options.common import seconds
+from ..views.figures import counted
+from ..views.output import say, takes_format
+
+LIMIT = 100
+
+
+@click.command()
+@click.argument("service", shell_complete=name_completion.services)
+@click.option(
+    "--status", metavar="STATUS", help="Only these statuses, separated by commas: UNAVAILABLE, 503, 5xx."
+)
+@click.option("--path", metavar="PREFIX", help="Only paths that begin with PREFIX.")
+@click.option("--method", metavar="METHOD", help="Only this HTTP or gRPC method.")
+@click.option("--from", "source", metavar="SERVICE", help="Only calls from this service.")
+@click.option("--to", "destination", metavar="SERVICE", help="With --outbound: only calls to this service.")
+@click.option("--outbound", is_flag=True, help="Show calls from SERVICE instead of calls to it.")
+@click.option("--failed", is_flag=True, help="Only failed or given-up requests, and gRPC errors.")
+@click.option(
+    "--limit",
+    type=click.IntRange(1, 100_000),
+    default=LIMIT,
+    show_default=True,
+    metavar="N",
+    help="Stop after this many requests.",
+)
+@click.option(
+    "--for",
+    "duration",
+    default="1m",
+    show_default=True,
+    metavar="DURATION",
+    help="Stop after this time, 1h at most.",
+)
+@click.option("--rate", type=click.FloatRange(0, 1000, min_open=True), default=100.0, show_default=True,
+              metavar="RATE", help="Maximum requests per second that each sidecar reports.")  # fmt: skip
+@takes_address
+@takes_format
+def command(
+    api: ApiClient,
+    service: str,
+    status: str | None,
+    path: str | None,
+    method: str | None,
+    source: str | None,
+    destination: str | None,
+    outbound: bool,
+    failed: bool,
+    limit: int,
+    duration: str,
+    rate: float,
+    form: str,
+) -> None:
+    """Show requests to SERVICE as they finish, from its sidecars on all servers.
+
+    The output has all header names, but only the values of harmless headers. Sidecars do no extra work while
+    no tap is open. The token needs service:write on SERVICE, or operator:write. The audit log records each
+    tap.
+
+      weft tap orders --status UNAVAILABLE --path /shop.Orders/ --from web --limit 100 --for 1m
+    """
+    from weft.kernel.tap_query import parse_tap
+
+    query = {
+        "status": status,
+        "path": path,
+        "method": method,
+        "source": source,
+        "destination": destination,
+        "direction": "outbound" if outbound else "inbound",
+        "failed": "true" if failed else None,
+        "rate": f"{rate:g}",
+        "seconds": f"{seconds(duration, '--for'):g}",
+    }
+    said = {name: value for name, value in query.items() if value is not None}
+    parse_tap(urlencode(said))
+    warn_of_unknown(api, service, source, destination)
+    show = _Shown(service, form)
+    for line in api.lines(f"/v1/mesh/tap/{service}", {**said, "limit": str(limit)}):
+        if line.strip():
+            show(orjson.loads(line))
+    show.end()
+
+
+class _Shown:
+    """Prints one line after the other. What is said about the tap itself goes to stderr."""
+
+    def __init__(self, service: str, form: str) -> None:
+        self._service = service
+        self._form = form
+        self._count = self._lost = 0
+
+    def __call__(self, told: dict[str, Any]) -> None:
+        if about := told.get("tap"):
+            self._about(about)
+            return
+        self._count += 1
+        say(printable_json(orjson.dumps(told)) if self._form == "json" else _line(told))
+        sys.stdout.flush()
+
+    def _about(self, about: dict[str, Any]) -> None:
+        if "sidecars" in about:
+            count = about["sidecars"]
+            what = f"{count} sidecar{'' if count == 1 else 's'} of {self._service}"
+            say(f"tapping {what}" if count else f"no sidecar of {self._service} is connected", err=True)
+        if "note" in about:
+            say(f"note: {about['note']}", err=True)
+        self._lost += about.get("lost", 0)
+
+    def end(self) -> None:
+        lost = f", {self._lost} more came too fast" if self._lost else ""
+        say(f"{counted(self._count, 'request', 'requests')}{lost}", err=True)
+
+
+def _unusual_end(told: dict[str, Any], grpc_status: str) -> str:
+    """The outcome, where the statuses do not show it."""
+    outcome = told.get("outcome")
+    if outcome == "given_up":
+        return "given up"
+    if outcome == "cancelled" and not grpc_status:
+        return "cancelled"
+    has_no_error = grpc_status in ("", "CANCELLED") and told.get("http_status", 0) < 500
+    return "cut off" if outcome == "failed" and has_no_error else ""
+
+
+def _line(told: dict[str, Any]) -> str:
+    """For people: when, who, what, how it ended."""
+    from weft.kernel.grpc_status import STATUSES
+
+    when = float(told.get("time", 0.0))
+    clock = time.strftime("%H:%M:%S", time.gmtime(when)) + f"{when % 1:.3f}"[1:]
+    grpc = told.get("grpc_status")
+    status = STATUSES[grpc] if isinstance(grpc, int) and 0 <= grpc < len(STATUSES) else ""
+    words = (
+        clock,
+        f"{told.get('source', '?')} -> {told.get('destination', '?')}",
+        f"{told.get('method', '')} {told.get('path', '')}",
+        f"{told.get('http_status') or '-'}",
+        status,
+        _unusual_end(told, status),
+        f"{told.get('duration_ms', 0)}ms",
+        f"({told['reason']})" if told.get("reason") else "",
+        f"at {told.get('sidecar', '').rpartition('/')[2]}",
+    )
+    return "  ".join(filter(None, words))

@@ -1,0 +1,1 @@
+"""The findings of `weft doctor`, and the bundle of `weft debug`."""

@@ -1,0 +1,250 @@
+"""Collects the findings of `weft doctor` in the order of cause and effect, and leaves out the effects."""
+
+import socket
+import ssl
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+from weft.kernel.clock import utc_now
+from weft.kernel.errors import Unavailable, WeftError
+
+from ..client.api import ApiClient, ApiError
+from ..options.common import is_loopback
+from . import checks, cluster, queries, units
+from . import servers as doctor_servers
+from .cluster import Reach, Server
+from .finding import Finding, has_problem, is_consequence, note, problem
+from .machine import Machine, is_own, token_file, with_port
+from .queries import FORBIDDEN, PATIENCE_S, Questions
+from .remedies import AGENT, DATA_DIR, SERVER, Remedies, host_of
+
+ACLS_OFF = 401
+Row = Mapping[str, Any]
+
+
+def examine(
+    machine: Machine, api: ApiClient, flags: str, *, is_given: bool, shares_token: bool = True
+) -> list[Finding]:
+    """`flags` make another command reach `api`, and with `shares_token` that command has the same token.
+
+    `is_given` says that the user has named the address of `api`.
+    """
+    examination = _Examination(machine, api, flags, shares_token)
+    examination.run(is_given=is_given)
+    return examination.found
+
+
+class _Examination:
+    def __init__(self, machine: Machine, api: ApiClient, flags: str, shares_token: bool) -> None:
+        self.found: list[Finding] = []
+        self._explained: set[str] = set()
+        self._machine, self._api = machine, api
+        self._questions = Questions(api)
+        # The machine's files say nothing about a registry that the user has named elsewhere.
+        self._is_own = bool(machine.units) and api.registry == machine.registry
+        self._leader: str | None = None
+        self._silence = ""
+        self._membership: Row = {}
+        self._condition: Row = {}
+        self._asked = Server(api.registry.partition("://")[2], "the registry")
+        self._shares_token, self._is_operator = shares_token, False
+        self._ask_registry()
+        self._servers = self._ask_servers()
+        self._ours, self._others = cluster.split(self._servers)
+        self._remedies = self._remedies_for(flags)
+
+    def run(self, *, is_given: bool) -> None:
+        machine, remedies = self._machine, self._remedies
+        if self._leader is None and self._api.registry == machine.registry:
+            self._add(units.disabled(machine, remedies))
+        self._add(units.stopped(machine, remedies), is_cause=True)
+        self._add(units.address(machine, remedies), is_cause=True)
+        self._add((cluster.disk(remedies.here, *it) for it in machine.disks.items()), is_cause=True)
+        is_on_time = self._clocks()
+        self._add(cluster.disks([it for it in self._ours if not (it.is_here and machine.units)]))
+        self._add(units.failing(machine, (SERVER, AGENT), remedies))
+        self._add(cluster.strays(self._ours, self._others, remedies))
+        if self._servers:
+            self._add(cluster.absent(self._servers, self._ours, remedies))
+        self._add(cluster.management_tokens(self._ours, remedies))
+        if is_on_time:
+            self._add(cluster.log_time(self._ours, self._now(), remedies))
+            self._add(self._certificates())
+        is_led = any(it.leader for it in self._ours) or bool(self._leader)
+        if self._membership and (is_led or not has_problem(self.found)):
+            has_address = is_own(self._membership["Address"])
+            self._add(
+                units.membership(self._membership, socket.gethostname(), remedies, has_address=has_address)
+            )
+        if self._leader:
+            self._add(self._refused_tokens())
+        if is_led or not has_problem(self.found):
+            others = [
+                it for it in machine.units if it.startswith(("weft-service", "weft-sidecar", "weft-gateway"))
+            ]
+            self._add(units.failing(machine, others, remedies))
+            self._add(units.waiting(machine, remedies))
+        if self._leader:
+            self._mesh()
+        elif not self._is_own or not has_problem(self.found):
+            self._add(self._no_registry(is_given=is_given))
+        # A later problem overrules a note.
+        self.found = [
+            it for it in self.found if it.level == "problem" or not is_consequence(it, self._explained)
+        ]
+
+    def _add(self, found: Iterable[Finding], *, is_cause: bool = False) -> None:
+        for it in found:
+            if is_cause or not is_consequence(it, self._explained):
+                self.found.append(it)
+                self._explained.update(it.explains if it.level == "problem" else ())
+
+    def _ask_registry(self) -> None:
+        questions = self._questions
+        try:
+            if is_loopback(self._asked.host):
+                self._membership = self._quietly("/v1/agent/membership") or {}
+            self._leader = questions.get("/v1/status/leader", "the leader")
+            if questions.asked.date:
+                ahead = parsedate_to_datetime(questions.asked.date) - utc_now()
+                self._asked = replace(self._asked, ahead_s=round(ahead.total_seconds() + 0.5))
+            if ends := questions.asked.certificate_ends:
+                moment = datetime.fromtimestamp(ssl.cert_time_to_seconds(ends), UTC)
+                self._asked = replace(self._asked, certificate_ends=moment)
+            if self._leader is not None:
+                self._condition = questions.get("/v1/agent/condition", "the servers' disks and logs") or {}
+            if self._leader and self._shares_token:
+                self._is_operator = self._has_all_rights()
+        except Unavailable as error:
+            self._silence = str(error)
+
+    def _quietly(self, path: str) -> Any:
+        """None for any refusal. Raises Unavailable."""
+        with suppress(ApiError):
+            return self._api.anew(PATIENCE_S).get(path)
+        return None
+
+    def _has_all_rights(self) -> bool:
+        try:
+            token = self._api.anew(PATIENCE_S).get("/v1/acl/token/self")
+        except ApiError as refusal:
+            return refusal.status == ACLS_OFF
+        return any(it["Name"] == "global-management" for it in token.get("Policies") or ())
+
+    def _ask_servers(self) -> list[Server]:
+        machine = self._machine if self._is_own else Machine(self._machine.name)
+        known = self._membership.get("Servers", {})
+        addresses = [it["Address"] for it in self._condition.get("Servers", ())]
+        addresses += [*known.get("HTTPS", ()), *known.get("Foreign", ()), *machine.servers]
+        root = machine.root_pem or self._condition.get("ServerCAPEM", "")
+        servers = doctor_servers.ask_all(list(dict.fromkeys(addresses)), root, self._api.token)
+        hosts = {it.host for it in servers}
+        told = {it["Address"]: it for each in servers for it in each.condition.get("Servers", ())}
+        more = [it for it in told if host_of(it) not in hosts]
+        # Without a token, only the voters are public. Their HTTPS port is a guess.
+        voters = {it for each in servers for it in each.voters if not told and host_of(it) not in hosts}
+        guessed = {with_port(host_of(it), machine.https_port): it for it in sorted(voters)}
+        for it in doctor_servers.ask_all([*more, *guessed], root, self._api.token):
+            is_missed = it.reach is Reach.REFUSES and it.address in guessed
+            servers.append(replace(it, is_heard=is_missed and doctor_servers.listens(guessed[it.address])))
+        # What the leader's cluster says comes last, and so counts.
+        for rows in (*(it.condition for it in reversed(cluster.split(servers)[0])), self._condition):
+            told |= {it["Address"]: it for it in rows.get("Servers", ())}
+        return [self._named(it, told.get(it.address), machine) for it in servers]
+
+    def _named(self, server: Server, told: Row | None, machine: Machine) -> Server:
+        if told:
+            is_heard = told["Alive"] and server.reach is not Reach.ANSWERS
+            server = replace(server, name=told["Node"], is_heard=is_heard)
+        if server.address == machine.own_server or (server.is_here and machine.own_server):
+            return replace(server, name=machine.name, is_here=True)
+        return server
+
+    def _remedies_for(self, flags: str) -> Remedies:
+        working = sorted((it for it in self._ours if it.leader), key=lambda it: not it.is_here)
+        told = (it.condition["HasOwnKeys"] for it in self._ours if it.condition)
+        return Remedies(
+            here=self._machine.name,
+            flags=flags,
+            is_operator=self._is_operator,
+            server=working[0].name if working else "",
+            address=working[0].address if working else "",
+            units=tuple(self._machine.units),
+            has_units=self._is_own or any(it.data_dir == DATA_DIR for it in self._servers),
+            own_host=self._membership.get("Address") or host_of(self._machine.own_server),
+            has_own_keys=next(told, self._machine.has_own_keys),
+        )
+
+    def _clocks(self) -> bool:
+        """Returns whether they agree."""
+        others = self._ours or ([] if self._leader is None else [self._asked])
+        found = list(cluster.clocks(self._remedies.here, others)) if others else []
+        self._add(found, is_cause=True)
+        return not has_problem(found)
+
+    def _now(self) -> datetime:
+        """By the servers, so that a wrong clock here makes nothing else look old."""
+        ahead = sorted(it.ahead_s for it in self._ours or [self._asked])
+        return utc_now() + timedelta(seconds=ahead[len(ahead) // 2])
+
+    def _certificates(self) -> Iterator[Finding]:
+        servers: Sequence[Server] = self._ours or [replace(self._asked, name=self._asked.host)]
+        datacenter = self._condition.get("Datacenter") or self._membership.get("Datacenter")
+        datacenter = datacenter or self._machine.settings.get("datacenter", "dc1")
+        ending = sorted((it.certificate_ends, it.name, it.host) for it in servers if it.certificate_ends)
+        found = [
+            checks.server_certificate(ends, self._now(), name, host, datacenter)
+            for ends, name, host in ending
+        ]
+        yield from [it for it in found if it.level != "ok"] or found[:1]
+
+    def _refused_tokens(self) -> Iterator[Finding]:
+        for unit, token in self._machine.tokens.items() if self._is_own else ():
+            if not token or self._is_unknown(token):
+                yield units.refused_token(self._machine, unit, str(token_file(unit)), self._remedies)
+
+    def _is_unknown(self, token: str) -> bool:
+        try:
+            self._api.as_token(token).anew(PATIENCE_S).get("/v1/acl/token/self")
+        except WeftError as error:
+            return isinstance(error, ApiError) and error.status == FORBIDDEN and token != "anonymous"
+        return False
+
+    def _mesh(self) -> None:
+        self.found.append(
+            Finding("ok", f"the registry at {self._api.registry} answers, and {self._leader} leads")
+        )
+        try:
+            if self._silence:
+                raise Unavailable(self._silence)
+            if self._remedies.server and (last := self._questions.get("/v1/operator/backup", "the backup")):
+                changed = self._condition.get("SecretsIndex", 0)
+                self._add([checks.backup(last, self._now(), self._remedies, changed)])
+            self._add(queries.look(self._questions, self._now(), self._explained, self._remedies))
+        except Unavailable as error:
+            if not has_problem(self.found):
+                self._add([problem(f"the registry stopped answering: {error}")])
+        self._add(queries.gaps(self._api, self._questions))
+
+    def _no_registry(self, *, is_given: bool) -> Iterator[Finding]:
+        registry, remedies = self._api.registry, self._remedies
+        steps = [remedies.log_of(remedies.here)] if self._is_own else []
+        if self._leader is None and self._silence:
+            if self._is_own and (unit := next((it for it in (SERVER, AGENT) if it in remedies.units), "")):
+                text = f"{unit} runs, but does not answer at {registry}"
+                yield problem(text, remedies.local(f"systemctl restart {unit}"))
+            else:
+                yield problem(self._silence) if is_given else note(self._silence)
+        elif has_problem(self.found):
+            return
+        elif self._leader is None:
+            told = "; ".join(self._questions.failed) or "it refuses to name the leader"
+            yield problem(f"{registry} reports no cluster ({told}): see its log", *steps)
+        else:
+            yield problem(
+                f"the registry at {registry} has no leader: start its servers that are missing", *steps
+            )

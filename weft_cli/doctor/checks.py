@@ -1,0 +1,217 @@
+"""Sans-IO. Turns responses of the HTTP API into the mesh findings of `weft doctor`."""
+
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime, timedelta
+from shlex import quote
+from typing import Any
+
+from weft.kernel.limits import CLOCK_SKEW_S
+
+from ..commands.intention import source_in
+from ..options.common import is_loopback
+from ..views.failing_checks import ailments, is_maintenance
+from .cluster import span
+from .finding import Finding, Step, bounded, listed, note, problem
+from .remedies import BACKUPS, Remedies, looked_at
+
+BACKUP_AGE = timedelta(days=8)  # a weekly backup is never this old
+ROOT_LEFT = timedelta(days=3)  # with the longest certificates it is replaced earlier, by itself
+SERVER_LEFT = timedelta(days=14)
+AGENT_CHECK = "serfHealth"  # whether servers hear a node's agent
+ALIVE = 1
+SIDECAR = "-sidecar-proxy"
+Row = Mapping[str, Any]
+
+
+def member(node: str, rows: Iterable[Row], remedies: Remedies) -> Iterator[Finding]:
+    """Whether the agent of this machine holds a lease. `rows` as agent/members."""
+    status = next((row["Status"] for row in rows if row["Name"] == node), None)
+    if status == ALIVE:
+        yield Finding("ok", f"{node} is a member of the cluster, and its agent is alive")
+    elif status is None:
+        text = f"{node} has not joined, so servers do not know whether it is alive"
+        yield note(text, *(remedies.agent_joins(node) if remedies.server else ()))
+    else:
+        yield problem(f"servers have lost contact with {node}", remedies.log_of(node), explains=[node])
+
+
+def silent(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) -> Iterator[Finding]:
+    """Nodes that the leader does not hear. `checks` are the critical ones; `members` as agent/members."""
+    nodes = [it["Node"] for it in checks if it["CheckID"] == AGENT_CHECK]
+    agents = [it["Name"] for it in members if it.get("Tags", {}).get("role") == "node"]
+    servers = {it["Name"] for it in members}.difference(agents)
+    if agents and set(agents) <= set(nodes) and remedies.address and remedies.has_units:
+        # So it looks after a restore at new addresses. An agent that is told a known address loses nothing.
+        steps = (Step(it, f"weft join {remedies.joined_at}") for it in agents)
+        text = (
+            f"servers hear no agent: {listed(agents)} may know only the addresses of former servers; but if "
+            "the cluster was restored elsewhere, stop these servers instead"
+        )
+        if len(agents) > 1:
+            yield problem(text, *steps, explains=agents)
+        else:
+            yield note(text, *steps)
+    for node in nodes:
+        who = (
+            f"the leader does not hear the server {node}"
+            if node in servers
+            else f"servers do not hear {node}"
+        )
+        if node == remedies.here:
+            yield problem(who, remedies.log_of(node), explains=[node])
+        else:
+            text = f"{who}; start the machine if it is off, or else look at it"
+            yield problem(text, looked_at(node), explains=[node])
+
+
+def health(checks: Sequence[Row], explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+    """`checks` are the critical ones as health/state has them."""
+    if not checks:
+        yield Finding("ok", "no check of a node or service is critical")
+    failing = {
+        (it["Node"], it["ServiceID"] + SIDECAR) for it in checks
+    }  # a sidecar's check follows its service
+    own = (it for it in checks if (it["Node"], it["ServiceID"]) not in failing)
+    left = (it for it in own if not _is_explained(it["Node"], it["ServiceName"], explained))
+    yield from bounded((_unwell(it, remedies) for it in left), remedies.reader("catalog services"))
+
+
+def _is_explained(node: str, service: str, explained: Collection[str]) -> bool:
+    return node in explained or f"{node}/{service.removesuffix(SIDECAR)}" in explained
+
+
+def _unwell(check: Row, remedies: Remedies) -> Finding:
+    node, instance = check["Node"], check["ServiceID"]
+    name = f"{instance} on {node}" if instance else node
+    (line,) = ailments([{"Service": {"ID": name}, "Checks": [check]}], {}, datetime.min)
+    if is_maintenance(check):
+        words = "maint --disable" + (f" --service {quote(instance)}" if instance else "")
+        return note(line, remedies.reader(words) if node == remedies.here else Step(node, f"weft {words}"))
+    if not instance:
+        return problem(f"{line}; mend what the check tests")
+    step = remedies.reader(f"catalog instances {quote(check['ServiceName'])}")
+    return problem(f"{line}; start or mend the application", step)
+
+
+def connections(found: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+    """`found` as mesh/proxies."""
+    rows: Sequence[Row] = found["Proxies"]
+    wrong = [row for row in rows if row["State"] in ("absent", "refused")]
+    if wrong:
+        left = (it for it in wrong if not _is_explained(_node_of(it), it["Service"], explained))
+        yield from bounded((_disconnected(it, remedies) for it in left), remedies.reader("proxies"))
+    elif rows:
+        yield Finding("ok", f"sidecars are connected to the registry ({len(rows)})")
+    else:
+        yield note("there are no sidecars; weft enable and weft run start one for a service")
+    for name in found["Silent"]:
+        yield problem(f"the server {name} did not report its sidecars", looked_at(name), explains=[name])
+
+
+def _node_of(row: Row) -> str:
+    return str(row["Instance"].split("/")[1])
+
+
+def _disconnected(row: Row, remedies: Remedies) -> Finding:
+    node, service = _node_of(row), row["Service"]
+    if row["State"] == "refused":
+        return problem(
+            f"the sidecar of {row['Instance']} cannot use a part of its configuration: {row['Refused']}; fix "
+            "the config entry or its registration",
+            remedies.reader(f"proxies {quote(service)}"),
+        )
+    text, subject = f"the sidecar of {row['Instance']} is not connected to the registry", f"{node}/{service}"
+    if node != remedies.here:
+        return problem(text, looked_at(node), explains=[subject])
+    if unit := remedies.unit_of(service):
+        return problem(text, remedies.local(f"systemctl restart {quote(unit)}"), explains=[subject])
+    step = remedies.reader(f"services deregister {quote(row['Instance'].split('/', 2)[2])}")
+    return problem(f"{text}; start it as before, or else remove the instance", step, explains=[subject])
+
+
+def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) -> Iterator[Finding]:
+    """Whether other machines reach the sidecars of this one. `services` as agent/services; `own` is this
+    node's address, `addresses` are those of all."""
+    sidecars = {
+        row["ID"]: is_loopback(row["Address"] or own)
+        for row in services
+        if row.get("Kind") == "connect-proxy" and not row.get("SocketPath")
+    }
+    hidden = [name for name, is_hidden in sidecars.items() if is_hidden]
+    if hidden and not all(map(is_loopback, addresses)):
+        yield problem(
+            f"other machines do not reach sidecars on loopback: {listed(hidden)}; register them with this "
+            "machine's address, or give it to the agent with --advertise",
+        )
+    elif sidecars:
+        yield Finding("ok", "sidecars of this machine listen where others reach them")
+
+
+def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
+    """How long the CA's root lasts. `roots` as connect/ca/roots."""
+    active = next((row for row in roots if row["Active"]), None)
+    if active is None:
+        text = "the CA has no root yet, which the leader makes"
+        return problem(text, remedies.log_of(remedies.server or remedies.here, is_server=True))
+    begins, ends = (datetime.fromisoformat(active[name]) for name in ("NotBefore", "NotAfter"))
+    told = f"the CA's root lasts until {active['NotAfter']}"
+    if ends - now > min(ROOT_LEFT, (ends - begins) / 10):
+        return Finding("ok", told)
+    return problem(f"{told}, and should have been replaced by now", remedies.operator("ca rotate"))
+
+
+def server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
+    """Of a server that answers over https. One that has its own keys renews it long before this."""
+    told = f"the certificate of the server {name} lasts until {ends:%Y-%m-%dT%H:%M:%SZ}"
+    if ends - now > SERVER_LEFT:
+        return Finding("ok", told)
+    flags = f"--node {quote(name)} --address {quote(host)} --datacenter {quote(datacenter)}"
+    step = Step("the machine that has weft-server-ca-key.pem", f"weft tls cert create {flags}")
+    return problem(f"{told}; create a new one, and replace the server's two files with it", step)
+
+
+def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
+    """`last` as operator/backup. The cluster's secrets have last changed at `secrets_index`."""
+    step = remedies.operator(f"backup {BACKUPS}")
+    if not last["Time"]:
+        return note("the cluster has no backup yet", step)
+    age = now - datetime.fromisoformat(last["Time"])
+    if age.total_seconds() < -CLOCK_SKEW_S:
+        return note("the age of the last backup is unknown, because a fast clock has dated it", step)
+    told = f"the last good backup is {span(max(age.total_seconds(), 0))} old"
+    if age > BACKUP_AGE:
+        return problem(told, step)
+    if last["Index"] < secrets_index:
+        return note(f"{told}, and the cluster's secrets have changed since", step)
+    return Finding("ok", told)
+
+
+def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allow: bool) -> Finding:
+    """Services of the mesh that nobody may call. `intentions` as connect/intentions."""
+    by_destination: dict[str, dict[str, bool]] = {}
+    for row in intentions:
+        allows = row["Action"] == "allow" or bool(row.get("Permissions"))
+        by_destination.setdefault(row["DestinationName"], {})[source_in(row)] = allows
+    of_all = by_destination.get("*", {})
+    names = [
+        name
+        for name in sorted(set(services))
+        if not _somebody_may(by_destination.get(name, {}), of_all, default_allow)
+    ]
+    if not names:
+        return Finding("ok", "each service of the mesh may be called by somebody")
+    return note(
+        f"nobody may call {listed(names)}; that is right for a client, and any other needs an intention"
+    )
+
+
+def _somebody_may(own: Mapping[str, bool], of_all: Mapping[str, bool], default_allow: bool) -> bool:
+    """By source, what intentions to a service say, and those to all. The more exact one counts, first by its
+    destination."""
+    if any(own.values()):
+        return True
+    if "*" in own:
+        return False
+    if any(allows for source, allows in of_all.items() if source not in own):
+        return True
+    return "*" not in of_all and default_allow

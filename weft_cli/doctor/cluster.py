@@ -1,0 +1,288 @@
+"""Sans-IO. Compares what the servers say of themselves: their cluster, clocks, logs and disks."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from enum import Enum, auto
+from typing import Any
+
+from weft.kernel.disk import Space
+from weft.kernel.limits import CLOCK_SKEW_S
+
+from .finding import Finding, listed, note, problem
+from .remedies import DATA_DIR, SERVER, Remedies, clock_set, host_of, largest_files, looked_at
+
+NOTED_SKEW_S = 5  # an answer tells whole seconds, and takes a while
+VOTERS_LEAST = 3
+WITNESSES_LEAST = 3  # for setting a clock by other clocks; two may share one wrong source
+MIB = 1024 * 1024
+# The shares keep a small, empty disk from counting as full.
+FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # the log may soon have no room
+LOW_BYTES, LOW_SHARE = 1024 * MIB, 0.1  # a large snapshot may have none
+
+
+class Reach(Enum):
+    ANSWERS = auto()
+    REFUSES = auto()  # the machine runs, and nothing listens at the port
+    SILENT = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Server:
+    """What was found at one HTTPS address. `name` is the node's, or the host where that is not known."""
+
+    address: str
+    name: str
+    reach: Reach = Reach.ANSWERS
+    is_here: bool = False
+    is_heard: bool = False  # by the leader, as the catalog says
+    is_stranger: bool = False  # another root has signed its certificate
+    certificate_ends: datetime | None = None
+    leader: str = ""
+    voters: tuple[str, ...] = ()
+    trust_domain: str = ""
+    ahead_s: int = 0  # its clock minus this machine's
+    condition: Mapping[str, Any] = field(default_factory=dict)  # /v1/agent/condition, which needs a token
+
+    @property
+    def host(self) -> str:
+        return host_of(self.address)
+
+    @property
+    def hosts(self) -> set[str]:
+        """Its own, and those of its voters."""
+        return {self.host, *map(host_of, self.voters)}
+
+    @property
+    def uses_etcd(self) -> bool:
+        return self.condition.get("Engine") == "etcd"
+
+    @property
+    def data_dir(self) -> str:
+        return str((self.condition.get("Disk") or {}).get("Path", ""))
+
+    @property
+    def cluster(self) -> str:
+        return str(self.condition.get("ClusterID") or self.trust_domain or "without a name")
+
+    def is_with(self, other: "Server") -> bool:
+        """Whether both are of one cluster. A server that waits to join is of none yet."""
+        ids = self.condition.get("ClusterID"), other.condition.get("ClusterID")
+        if self.is_stranger != other.is_stranger:
+            return False
+        if all(ids):
+            return ids[0] == ids[1]
+        if self.trust_domain and other.trust_domain and self.trust_domain != other.trust_domain:
+            return False
+        # A recovered cluster keeps its trust domain, and has forgotten the servers that still count on it.
+        return not (self._has_dropped(other) or other._has_dropped(self))
+
+    def _has_dropped(self, other: "Server") -> bool:
+        hosts = set(map(host_of, self.voters))
+        was_voter = other.host in map(host_of, other.voters)
+        return bool(self.leader) and was_voter and other.host not in hosts and other.leader != self.leader
+
+
+def split(servers: Sequence[Server]) -> tuple[list[Server], list[Server]]:
+    """Those that answer: the servers of the cluster, and those of another one at a known address."""
+    answering = [it for it in servers if it.reach is Reach.ANSWERS]
+    if home := min(answering, key=lambda it: (it.is_stranger, not it.voters, not it.is_here), default=None):
+        # An address in an old file may belong to somebody else by now. That cluster is none of our business.
+        answering = [it for it in answering if not it.voters or it.hosts & home.hosts or it.is_with(home)]
+
+    def weight(server: Server) -> tuple[int, ...]:
+        # An empty cluster of one leads itself, but must not outweigh the survivors of a larger one.
+        kin = max(len(it.voters) for it in answering if it.trust_domain == server.trust_domain)
+        return kin, not server.is_stranger, bool(server.leader), len(server.voters), not server.is_here
+
+    chief = max(answering, key=weight, default=None)
+    ours = [it for it in answering if chief and it.is_with(chief)]
+    return ours, [it for it in answering if it not in ours]
+
+
+def clocks(here: str, servers: Sequence[Server]) -> Iterator[Finding]:
+    """The majority of the machines decides which clock is wrong."""
+    ahead = {here: 0} | {it.name: it.ahead_s for it in servers if not it.is_here}
+    spread = max(ahead.values()) - min(ahead.values())
+    if spread <= NOTED_SKEW_S:
+        yield Finding("ok", "the clocks of this machine and of the servers agree")
+        return
+    tolerated = f"certificates tolerate {CLOCK_SKEW_S} s"
+    level = "problem" if spread > CLOCK_SKEW_S else "note"
+    right = max(
+        ([it for it in ahead.values() if abs(it - each) <= NOTED_SKEW_S] for each in ahead.values()), key=len
+    )
+    if 2 * len(right) <= len(ahead):
+        text = f"the clocks of {listed(list(ahead))} differ by {span(spread)}, and {tolerated}"
+        yield Finding(level, text, tuple(map(clock_set, ahead)), tuple(ahead) if level == "problem" else ())
+        return
+    agreeing = listed([name for name, seconds in ahead.items() if seconds in right])
+    for name, seconds in ahead.items():
+        if seconds not in right:
+            off_s = seconds - right[0]
+            text = (
+                f"the clock of {name} is {span(off_s)} {'fast' if off_s > 0 else 'slow'} against those of "
+                f"{agreeing}, and {tolerated}; if NTP finds it right, correct theirs"
+            )
+            step = clock_set(name, off_s if len(right) >= WITNESSES_LEAST else 0)
+            yield problem(text, step, explains=[name]) if abs(off_s) > CLOCK_SKEW_S else note(text, step)
+
+
+def span(seconds: float) -> str:
+    """In the largest unit that fits twice."""
+    size, unit = next(
+        (it for it in ((86400, "days"), (3600, "hours"), (60, "minutes")) if abs(seconds) >= 2 * it[0]),
+        (1, "s"),
+    )
+    return f"{round(abs(seconds) / size)} {unit}"
+
+
+def log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) -> Iterator[Finding]:
+    """For clocks that agree. A log that is behind has only been idle."""
+    times = [datetime.fromisoformat(it.condition["LogTime"]) for it in ours if it.condition and it.leader]
+    if not times:
+        return
+    if (ahead := min(times) - now) <= timedelta(seconds=2 * CLOCK_SKEW_S):
+        yield Finding("ok", "the log's time is not ahead of the clocks")
+        return
+    yield problem(
+        f"the log's time is {span(ahead.total_seconds())} ahead, because a leader once had a fast clock; the "
+        "leader sets it back once every server runs the current version, so upgrade the older ones",
+        remedies.reader("members"),
+    )
+
+
+def disk(machine: str, path: str, space: Space) -> Finding:
+    where = f"{space.free // MIB} MiB free for {path}"
+    remedy = largest_files(machine, path)
+    advice = "enlarge it, or move files away that are not Weft's"
+    if space.free < min(FULL_BYTES, space.total * FULL_SHARE):
+        return problem(f"the disk of {machine} is full, with {where}; {advice}", remedy, explains=[machine])
+    if space.free < min(LOW_BYTES, space.total * LOW_SHARE):
+        return note(f"the disk of {machine} has only {where}; {advice}", remedy)
+    return Finding("ok", f"{machine} has {where}")
+
+
+def disks(servers: Sequence[Server]) -> Iterator[Finding]:
+    for it in servers:
+        if told := it.condition.get("Disk"):
+            yield disk(it.name, told["Path"], Space(told["Free"], told["Total"]))
+
+
+def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+    if len(ours) > 1 and not others:
+        yield Finding("ok", f"{listed([it.name for it in ours])} are of the cluster {ours[0].cluster}")
+    for it in others:
+        keys = ", with other keys" if it.is_stranger != ours[0].is_stranger else ""
+        text = (
+            f"{it.name} is of a second cluster ({it.cluster}{keys}), not of {ours[0].cluster} like "
+            f"{listed([each.name for each in ours])}"
+        )
+        if it.leader and it.trust_domain == ours[0].trust_domain:
+            choice = (
+                "both run, because one was restored or recovered from the other; choose the one whose writes "
+                f"you keep, and disable {SERVER} on the servers of the other"
+            )
+            yield problem(f"{text}; {choice}", explains=[it.name])
+        elif any(each.leader for each in ours):
+            steps = remedies.server_joins_anew(it.name)
+            yield problem(
+                f"{text}; stop it, move its data aside, and let it join; the cluster takes none of that data",
+                *steps,
+                explains=[it.name],
+            )
+        else:
+            steps = remedies.stopped(it.name)
+            yield problem(f"{text}; stop it until the others have a leader", *steps, explains=[it.name])
+
+
+def management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+    """A rotation by hand that has not reached every server. The newest token is the wanted one."""
+    made = [(index, it) for it in ours if (index := it.condition.get("ManagementTokenIndex"))]
+    last, newest = max(made, key=lambda it: it[0], default=(0, None))
+    behind = [it.name for index, it in made if index < last]
+    if newest and behind:
+        yield problem(
+            f"the old management token still works, because of {listed(behind)}; put the token of "
+            f"{newest.name} into each token file, and restart the server",
+            *(step for it in behind for step in remedies.token_copied(newest.host, it)),
+        )
+
+
+def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+    """The servers that do not answer, and what that means for the majority."""
+    voters = {host_of(it) for each in ours if each.leader for it in each.voters}
+    away = [it for it in servers if it.reach is not Reach.ANSWERS]
+    if not voters:
+        yield from _leaderless(away, ours, remedies)
+        return
+    for it in away:
+        if it.is_heard:
+            text = f"{remedies.here} cannot reach {it.name} ({it.address}), but the leader hears it"
+            yield Finding("note", text, explains=(it.name,))
+        elif it.host not in voters:
+            continue  # a former server, whose address is still in a file
+        elif it.reach is Reach.REFUSES:
+            yield problem(
+                f"the server on {it.name} does not run", remedies.started(it.name), explains=[it.name]
+            )
+        else:
+            text = f"the server {it.name} does not answer: it hangs, or its machine is off or cut off"
+            yield problem(text, remedies.restarted(it.name), explains=[it.name])
+            yield note(
+                f"if {it.name} is gone for good, add a server in its place",
+                *remedies.new_server(),
+            )
+    if len(voters) < VOTERS_LEAST and not ours[0].uses_etcd:
+        count = "1 voter" if len(voters) == 1 else f"{len(voters)} voters"
+        text = f"the cluster has {count}, and needs {VOTERS_LEAST} to survive the loss of one"
+        yield note(text, *remedies.new_server())
+    for it in ours:
+        if not it.leader:
+            text = f"the server {it.name} runs, but has no contact with the leader"
+            step = remedies.log_of(it.name, is_server=True) if it.is_here else looked_at(it.name)
+            yield problem(text, step, explains=[it.name])
+
+
+def _leaderless(away: Sequence[Server], ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+    voters = {host_of(it) for each in ours for it in each.voters}
+    away = [it for it in away if not voters or it.host in voters]
+    emptied = [it for it in ours if not it.voters and it.host in voters]
+    names = listed([it.name for it in away])
+    steps = [(remedies.started if it.reach is Reach.REFUSES else remedies.restarted)(it.name) for it in away]
+    if not ours:
+        moved = "; if the cluster has moved, run weft doctor on one of its servers"
+        cut = "; this machine may be cut off" if all(it.reach is Reach.SILENT for it in away) else ""
+        text = f"no server answers {remedies.here} at a known address: {names}{cut}{moved}"
+        yield problem(text, *steps, explains=[it.name for it in away])
+    elif ours[0].uses_etcd:
+        text = "the cluster has no leader, because its servers cannot use etcd"
+        yield problem(text, remedies.log_of(ours[0].name, is_server=True))
+    elif voters and 2 * len(away + emptied) >= len(voters):
+        lost = listed([it.name for it in away + emptied])
+        how = "do not answer, or have lost their data" if emptied else "do not answer"
+        yield problem(f"the cluster has lost its majority: of {len(voters)} servers, {lost} {how}", *steps)
+        yield from _recovery(lost, [it for it in ours if it.voters], remedies)
+    elif voters:
+        text = f"the cluster has no leader: {listed([it.name for it in ours])} run, but do not elect one"
+        yield problem(text, *steps, remedies.log_of(ours[0].name, is_server=True))
+    else:
+        text = f"{listed([it.name for it in ours])} cannot join or form a cluster without the other servers"
+        yield problem(text, *steps or [remedies.log_of(ours[0].name, is_server=True)])
+
+
+def _recovery(lost: str, ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
+    warning = f"only if the disks of {lost} are gone for good, and at the cost of writes that only they had"
+    if not all(it.condition for it in ours) and (len(ours) > 1 or not remedies.has_units):
+        yield note(f"{warning}: recover from the longest log, which doctor finds if it has a token")
+        return
+    best = max(ours, key=lambda it: (it.condition.get("Term", 0), it.condition.get("LastIndex", 0)))
+    after = replace(remedies, is_operator=False, server=best.name, address=best.address)
+    yield note(
+        f"{warning}: stop all servers, recover from {best.name}, start it, and add each further server; "
+        "then revoke again what was revoked lately, and repeat a late rotation",
+        *(step for it in ours for step in after.stopped(it.name)),
+        *after.recovered(best.data_dir or DATA_DIR),
+        *(step for it in ours if it is not best for step in after.server_joins_anew(it.name)),
+        *after.new_server(),
+    )

@@ -1,0 +1,77 @@
+"""Tells of routes that lead nowhere: after `weft config write`, and in `weft doctor`."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from shlex import quote
+from typing import Any
+
+from weft.kernel.errors import WeftError
+
+from ..client.api import ApiClient
+from ..client.near_names import PATIENCE_S, hint
+from ..views.output import say
+from .finding import SHOWN_MAX, Finding, Step, bounded, listed
+from .remedies import Remedies
+
+PATH = "/v1/mesh/dead-ends"
+ROUTING_KINDS = frozenset(
+    ("service-router", "service-splitter", "service-resolver", "ingress-gateway", "api-gateway", "http-route",
+     "tcp-route")
+)  # fmt: skip
+Row = Mapping[str, Any]
+
+
+def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> None:
+    """Of these written entries, by kind and name. Never fails: an older server lacks the route."""
+    asked, warnings = api.anew(PATIENCE_S), dict[str, None]()
+    with suppress(WeftError):
+        for kind, name in entries:
+            rows = asked.get(PATH, kind=kind, name=name) if kind in ROUTING_KINDS else ()
+            known = asked.get("/v1/catalog/services") if rows else ()
+            for row in rows:
+                mends = [f"; try: weft {_allowing(it, row)}" for it in row["Callers"][:1] if _is_denied(row)]
+                warnings[_sentence(row, known) + "".join(mends)] = None
+    for warning in warnings:
+        say(f"warning: {warning}", err=True)
+
+
+def findings(rows: list[Row], known: Iterable[str], remedies: Remedies) -> Iterator[Finding]:
+    if not rows:
+        yield Finding("ok", "each route leads to instances that its callers may call")
+    found = (
+        Finding("problem" if row["FailsCalls"] else "note", _sentence(row, known), _remedy(row, remedies))
+        for row in sorted(rows, key=lambda it: not it["FailsCalls"])
+    )
+    yield from bounded(found, remedies.reader("graph"))
+
+
+def misspelt(services: Iterable[Row], known: Iterable[str]) -> Iterator[Finding]:
+    """Upstreams that name no service, but nearly one. Notes, because a service may exist only as a route."""
+    for proxy in (it.get("Proxy") or {} for it in services):
+        for upstream in proxy.get("Upstreams") or ():
+            name, caller = upstream["DestinationName"], proxy["DestinationServiceName"]
+            if not upstream.get("DestinationPeer") and (near := hint(name, known)):
+                yield Finding("note", f"{caller} has the upstream {name}, which is not registered{near}")
+
+
+def _remedy(row: Row, remedies: Remedies) -> tuple[Step, ...]:
+    if _is_denied(row):
+        return tuple(remedies.operator(_allowing(it, row)) for it in row["Callers"][:SHOWN_MAX])
+    return tuple(remedies.reader(f"explain {quote(it)} {quote(row['Service'])}") for it in row["Callers"][:1])
+
+
+def _is_denied(row: Row) -> bool:
+    return bool(row["Problem"] == "no-intention")
+
+
+def _allowing(caller: str, row: Row) -> str:
+    return f"intention create {quote(caller)} {quote(row['Target'])}"
+
+
+def _sentence(row: Row, known: Iterable[str]) -> str:
+    service, target = row["Service"], row["Target"]
+    place = f"subset {row['Subset']} of {target}" if row["Subset"] else target
+    route = f"a route of {service} leads to {place}, but " if place != service else ""
+    if _is_denied(row):
+        return f"{route}no intention lets {listed(row['Callers']) or 'its callers'} call {target}"
+    return f"{route}{'it' if route else place} has no instance in the mesh{hint(target, known)}"

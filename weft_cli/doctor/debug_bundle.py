@@ -1,0 +1,142 @@
+"""What `weft debug` collects. A part that fails is named in the index, and the others go on."""
+
+import io
+import platform
+import subprocess
+import tarfile
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import islice
+from typing import Any
+from urllib.parse import quote
+
+import orjson
+
+from weft import __version__
+from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+
+from ..client.api import TIMEOUT_S, ApiClient, ApiError
+from .debug_redaction import Redactor
+
+LINES_MAX = 10_000  # of each log
+SIDECARS_MAX = 100
+FAILURES_MAX = 3  # in a row; then the registry counts as down, as each failure may take a whole time-out
+_LOCAL = ("agent/self", "agent/version", "agent/host", "agent/services", "agent/checks")
+_CLUSTER = (
+    *("operator/raft/configuration", "catalog/nodes", "health/state/any", "connect/intentions"),
+    *("connect/ca/roots", "peerings", "agent/members", "mesh/proxies"),
+)
+_LEADER = ("operator/autopilot/state", "mesh/graph", "mesh/canaries", "mesh/chaos/experiments")
+
+
+class Bundle:
+    """Writes redacted files to `archive`. `missing` says why each absent one is absent."""
+
+    def __init__(self, api: ApiClient, archive: tarfile.TarFile) -> None:
+        self._api = api
+        self._archive = archive
+        self._redactor = Redactor(api.token)
+        self._failures = 0
+        self.files: list[str] = []
+        self.missing: dict[str, str] = {}
+
+    def collect(self, seconds: float, services: tuple[str, ...], kinds: Iterable[str]) -> None:
+        """What needs no leader comes first."""
+        local = {path: self._read(path) for path in _LOCAL}
+        self._metrics("metrics/before.txt", "/v1/agent/metrics", format="prometheus")
+        with self._part("logs/live.jsonl") as name:
+            self._log(name, self._monitor(seconds))
+        self._metrics("metrics/after.txt", "/v1/agent/metrics", format="prometheus")
+        self._sidecars(_local_proxies(local["agent/self"], local["agent/services"]), services)
+        for path in (*_CLUSTER, *(f"config/{kind}" for kind in kinds)):
+            self._read(path, stale="")
+        for path in _LEADER:
+            self._read(path)
+        try:
+            self._log("logs/journal.jsonl", _journal())
+        except WeftError as error:
+            self.missing["logs/journal.jsonl"] = str(error)
+        index = {
+            "Version": __version__,
+            "Python": platform.python_version(),
+            "Registry": self._api.registry,
+            "Filtered": self._api.why_missing(is_empty=False),
+            "Missing": self.missing,
+        }
+        self._add("index.json", orjson.dumps(index, option=orjson.OPT_INDENT_2))
+
+    def _read(self, path: str, **query: str) -> Any:
+        with self._part(f"{path}.json") as name:
+            found = self._client().get(f"/v1/{path}", **query)
+            # The keys of these two are ids, which say nothing about what is below them.
+            rows = list(found.values()) if path in ("agent/services", "agent/checks") else found
+            self._add(name, orjson.dumps(self._redactor.document(rows), option=orjson.OPT_INDENT_2))
+            return rows
+        return None
+
+    def _metrics(self, name: str, path: str, **query: str) -> None:
+        with self._part(name):
+            self._add(name, b"".join(self._client().lines(path, query)))
+
+    def _sidecars(self, proxies: Iterable[tuple[str, str]], services: tuple[str, ...]) -> None:
+        keys = [key for service, key in proxies if service in services or not services]
+        for key in keys[:SIDECARS_MAX]:
+            self._metrics(f"sidecars/{quote(key, safe='')}.txt", "/v1/agent/metrics/sidecar", instance=key)
+        if keys[SIDECARS_MAX:]:
+            self.missing["sidecars"] = (
+                f"only {SIDECARS_MAX} of {len(keys)} are included; choose with --service"
+            )
+
+    def _monitor(self, seconds: float) -> Iterator[bytes]:
+        query = {"seconds": seconds, "loglevel": "debug", "logjson": "true"}
+        return self._client().anew(seconds + TIMEOUT_S).lines("/v1/agent/monitor", query)
+
+    def _log(self, name: str, lines: Iterable[bytes]) -> None:
+        """Keeps Weft's own lines, which are JSON, also if the log breaks off."""
+        kept = []
+        try:
+            for line in islice(lines, LINES_MAX):
+                with suppress(orjson.JSONDecodeError):
+                    if isinstance(event := orjson.loads(line), dict) and {"event", "@message"} & event.keys():
+                        kept.append(orjson.dumps(self._redactor.document(event)) + b"\n")
+        finally:
+            if kept:
+                self._add(name, b"".join(kept))
+
+    def _client(self) -> ApiClient:
+        if self._failures >= FAILURES_MAX:
+            raise Unavailable(f"not tried after {FAILURES_MAX} failures in a row")
+        return self._api
+
+    @contextmanager
+    def _part(self, name: str) -> Iterator[str]:
+        try:
+            yield name
+            self._failures = 0
+        except WeftError as error:
+            self._failures += not isinstance(error, ApiError) or error.status == 500
+            self.missing[name] = self._redactor.text(str(error))
+
+    def _add(self, name: str, content: bytes) -> None:
+        entry = tarfile.TarInfo(f"weft-debug/{name}")
+        entry.size, entry.mtime, entry.mode = len(content), int(time.time()), 0o600
+        self._archive.addfile(entry, io.BytesIO(content))
+        self.files.append(name)
+
+
+def _local_proxies(agent: Any, services: Any) -> Iterator[tuple[str, str]]:
+    """The service and the instance key of each sidecar and gateway of this node."""
+    for row in services if agent and services else ():
+        if row.get("Kind"):
+            service = (row.get("Proxy") or {}).get("DestinationServiceName") or row["Service"]
+            yield service, f"{agent['Config']['Datacenter']}/{agent['Config']['NodeName']}/{row['ID']}"
+
+
+def _journal() -> list[bytes]:
+    """The last lines of this machine's Weft units. Raises EnvironmentProblem."""
+    command = ["journalctl", "--unit=weft*", f"--lines={LINES_MAX}", "--output=cat", "--no-pager", "--quiet"]
+    try:
+        return subprocess.run(command, capture_output=True, check=True, timeout=TIMEOUT_S).stdout.splitlines()
+    except (OSError, subprocess.SubprocessError):
+        raise EnvironmentProblem("journalctl is missing or failed; it may need root") from None

@@ -1,0 +1,65 @@
+"""Removes secrets from what `weft debug` collects.
+
+Text stays only under a key that is known to hold none, so a field that is added later starts out hidden.
+"""
+
+import re
+from typing import Any
+
+from weft.kernel.logs import REDACTED, without_secrets
+
+_SAFE_KEY = re.compile(
+    r"(name|id|kind|type|node|service|instance|server|peer|leader|voter|silent|datacenter|dc|domain|source"
+    r"|destination|target|subset|upstream|route|addr|address|addresses|host|lan|wan|port|protocol|mode|policy"
+    r"|action|method|status|state|phase|version|feature|os|arch|tag|path|pathexact|pathprefix|retryon"
+    r"|time|timestamp|timeout|interval|duration|ttl|window|since|until|notbefore|notafter|contact|edat"
+    r"|date|expires|dataplane|unsupported|index|ipv4|ipv6|endpoint|sourcens|destinationns"
+    r"|namespace|partition|direction|level|event|message|error|exception|reason|refused|warning|why)s?$"
+)
+# Users choose the keys or the values below these, or the key itself names a secret.
+_OPAQUE_KEY = re.compile(
+    r"meta|header|queryparam|claim|secret|token|password|credential|private|jwks|^(set|add|args|body)$"
+)
+_URL = re.compile(r"(?<=://)(?:[^\s/]*@)?([^\s/?#'\"]*)[^\s'\"]*")
+_JWT = re.compile(r"\beyJ[\w.-]{16,}")
+
+
+class Redactor:
+    """`known` is a secret that may stand anywhere: the command's own token."""
+
+    def __init__(self, known: str) -> None:
+        self._known = known
+
+    def document(self, value: Any, key: str = "") -> Any:
+        """The same JSON, with every text hidden that its key does not vouch for."""
+        if _OPAQUE_KEY.search(key):
+            return _hidden(value)
+        if isinstance(value, dict):
+            return {name: self._field(value, name) for name in value}
+        if isinstance(value, list):
+            return [self.document(it, key) for it in value]
+        if not isinstance(value, str):
+            return value
+        if key.endswith("tags") and "=" in value:  # some routers read passwords from tags
+            return f"{value.partition('=')[0]}={REDACTED}"
+        return self.text(value) if _SAFE_KEY.search(key) else _hidden(value)
+
+    def _field(self, owner: dict[str, Any], name: str) -> Any:
+        value = owner[name]
+        if (
+            name == "Config" and isinstance(value, dict) and "DebugConfig" not in owner
+        ):  # a proxy's is free-form
+            return {key: it if key == "protocol" else _hidden(it) for key, it in value.items()}
+        return self.document(value, name.lower())
+
+    def text(self, text: str) -> str:
+        """Without tokens and keys of known forms. Of a URL, only the scheme and the host stay."""
+        if self._known:
+            text = text.replace(self._known, REDACTED)
+        return _JWT.sub(REDACTED, _URL.sub(r"\1", without_secrets(text)))
+
+
+def _hidden(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _hidden(it) for name, it in value.items()}
+    return REDACTED if value and not isinstance(value, bool) else value

@@ -1,0 +1,187 @@
+"""What `weft doctor` reads from this machine: units, settings, disks and addresses. It needs no registry."""
+
+import json
+import re
+import socket
+import tomllib
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from weft.kernel.disk import Space, space_at
+
+from ..units import state
+from ..units.state import UnitState
+from .remedies import AGENT, SERVER, host_of
+
+SETTINGS, STATE = Path("/etc/weft"), Path("/var/lib")
+HTTP_PORT, HTTPS_PORT = 8500, 8501
+TOKEN_FOLDERS = {"weft-service": "services", "weft-gateway": "gateways"}
+Row = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Machine:
+    """What is missing, or only root may read, is empty. `units` go by their names without `.service`."""
+
+    name: str
+    units: Mapping[str, UnitState] = field(default_factory=dict)
+    settings: Row = field(default_factory=dict)  # of the server, or else of the agent
+    own_server: str = ""  # the HTTPS address of its server
+    servers: tuple[str, ...] = ()  # those that its files name
+    root_pem: str = ""  # of those servers
+    has_own_keys: bool = True  # False: the operator made the server's certificates
+    moved_to: str = ""  # its address, if it has lost the one that its server binds
+    disabled: str = ""  # the unit of a server or an agent that has settings, but neither runs nor is enabled
+    gateways: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # variables, by unit
+    tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by unit; "" for a missing file
+    disks: Mapping[str, Space] = field(default_factory=dict)  # by a directory on each
+
+    @property
+    def registry(self) -> str:
+        """Where its own server or agent serves the HTTP API."""
+        return f"http://127.0.0.1:{self.settings.get('http_port', HTTP_PORT)}"
+
+    @property
+    def https_port(self) -> int:
+        port = self.settings.get("https_port") if SERVER in self.units else None
+        return port if isinstance(port, int) else HTTPS_PORT
+
+
+def read() -> Machine:
+    names = state.weft_units()
+    with ThreadPoolExecutor() as threads:
+        units = {it.unit.removesuffix(".service"): it for it in threads.map(state.state_of, names)}
+    disabled = "" if units.keys() & {SERVER, AGENT} else next(filter(_is_set_up, (SERVER, AGENT)), "")
+    if not units:
+        return Machine(socket.gethostname(), disabled=disabled, disks=_disks(units))
+    own = SERVER if SERVER in units else AGENT
+    settings = _parsed(_settings_file(own))
+    membership = _parsed(STATE / AGENT / "membership.json") if AGENT in units else {}
+    keys = STATE / SERVER / "keys"
+    secrets = (
+        (_parsed(keys / "servers.join") or _parsed(SETTINGS / "server/servers.join")) if own == SERVER else {}
+    )
+    own_root = _text(SETTINGS / "server/ca.pem") if SERVER in units else ""
+    name = membership.get("node") or settings.get("node_name") or socket.gethostname()
+    own_server = ""
+    if own == SERVER:
+        port = settings.get("https_port", HTTPS_PORT)
+        own_server = with_port(str(settings.get("advertise") or settings.get("bind", "127.0.0.1")), port)
+        peers = [*_list(secrets.get("Servers")), *_list(settings.get("retry_join"))]
+        servers = [with_port(host_of(_as_given(it)), port) for it in peers]
+        servers = [own_server, *servers] if settings else servers
+    else:
+        servers = membership.get("https_addresses") or [_as_given(it) for it in _list(settings.get("server"))]
+    return Machine(
+        name=str(name),
+        units=units,
+        settings=settings,
+        own_server=own_server,
+        servers=tuple(dict.fromkeys(servers)),
+        root_pem=own_root or secrets.get("ServerCAPEM") or membership.get("registry_ca_pem", ""),
+        has_own_keys=not own_root,
+        moved_to=_moved_to(settings.get("bind")) if own == SERVER else "",
+        disabled=disabled,
+        gateways={it: _variables(token_file(it).with_suffix(".env")) for it in units if "gateway@" in it},
+        tokens=_tokens(units),
+        disks=_disks(units),
+    )
+
+
+def _settings_file(unit: str) -> Path:
+    return SETTINGS / f"{unit.removeprefix('weft-')}.toml"
+
+
+def _is_set_up(unit: str) -> bool:
+    return bool(_text(_settings_file(unit))) and state.state_of(unit).is_installed
+
+
+def _variables(path: Path) -> dict[str, str]:
+    return dict(re.findall(r"""(?m)^(\w+)=["']?([\w.-]*)""", _text(path)))
+
+
+def is_own(host: str) -> bool:
+    """Whether this machine has the address."""
+    try:
+        with _datagrams(host) as probe:
+            probe.bind((host, 0))
+    except (OSError, UnicodeError, TypeError):
+        return False
+    return True
+
+
+def _moved_to(bind: object) -> str:
+    """The address from which this machine would reach its former one. Nothing is sent."""
+    if not isinstance(bind, str) or is_own(bind):
+        return ""
+    try:
+        with _datagrams(bind) as probe:
+            probe.connect((bind, HTTPS_PORT))
+            return str(probe.getsockname()[0])
+    except (OSError, UnicodeError, TypeError):
+        return ""
+
+
+def _datagrams(host: str) -> socket.socket:
+    return socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM)
+
+
+def with_port(host: str, port: object) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def token_file(unit: str) -> Path:
+    """Of the unit of a service or a gateway."""
+    template, _, instance = unit.partition("@")
+    return SETTINGS / TOKEN_FOLDERS[template] / f"{instance}.token"
+
+
+def _tokens(units: Mapping[str, UnitState]) -> dict[str, str]:
+    found = {}
+    for unit in (it for it in units if it.partition("@")[0] in TOKEN_FOLDERS):
+        try:
+            found[unit] = token_file(unit).read_text(errors="replace").strip()
+        except FileNotFoundError:
+            found[unit] = ""
+        except OSError:
+            continue
+    return found
+
+
+def _disks(units: Mapping[str, UnitState]) -> dict[str, Space]:
+    """One entry for each file system. A user without root sees only the state directories' parent."""
+    found: dict[int, tuple[str, Space]] = {}
+    for path in [STATE / unit.partition("@")[0] for unit in units] + [STATE]:
+        if space := space_at(path):
+            found.setdefault(path.stat().st_dev, (str(path), space))
+    return dict(found.values())
+
+
+def _as_given(server: object) -> str:
+    """A `--server` of the agent, with its port."""
+    text = str(server).removeprefix("https://")
+    has_port = text.count(":") == 1 or "]:" in text
+    return text if has_port else with_port(text.strip("[]"), HTTPS_PORT)
+
+
+def _list(value: object) -> list[object]:
+    return [it for it in value if not str(it).startswith("http://")] if isinstance(value, list) else []
+
+
+def _parsed(path: Path) -> Row:
+    """A damaged file counts as empty. The unit's last error names it."""
+    try:
+        found = tomllib.loads(_text(path)) if path.suffix == ".toml" else json.loads(_text(path))
+    except ValueError:
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def _text(path: Path) -> str:
+    try:
+        return path.read_text(errors="replace").strip()
+    except OSError:
+        return ""

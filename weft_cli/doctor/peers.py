@@ -1,0 +1,102 @@
+"""What `weft doctor` finds across the border: the stream, exports, intentions, and the path of a call."""
+
+import ssl
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from shlex import quote
+from typing import Any
+
+from weft.kernel.peers import qualified
+
+from ..client.connecting import connect
+from .finding import Finding, bounded, listed, note, problem
+from .remedies import Remedies, looked_at
+
+PROBE_S = 3.0
+PROBES_MAX = 32  # they run at the same time
+Row = Mapping[str, Any]
+_REMEDIES = {
+    "PENDING": "nobody has used the token, which the other cluster gives to weft peering accept",
+    "ESTABLISHING": "the first exchange is under way",
+    "TERMINATED": "the peer has deleted it; a new token revives it",
+}
+_ALERTS = {
+    "TLSV1_UNRECOGNIZED_NAME": "a gateway has no route to it",
+    "TLSV1_ALERT_INTERNAL_ERROR": "the peer's gateway cannot reach the instance",
+}
+
+
+def peering(row: Row, remedies: Remedies) -> Iterator[Finding]:
+    """`row` is one of /v1/peerings."""
+    name, state, link = row["Name"], row["State"], row["Link"]
+    status = remedies.reader(f"peering status {quote(name)}")
+    if state == "ACTIVE":
+        yield Finding("ok", f"the peering with {name} is active")
+    else:
+        level = "note" if state in ("PENDING", "ESTABLISHING") else "problem"
+        why = _REMEDIES.get(state) or link["LastError"] or "its stream is down"
+        step = remedies.operator(f"peering invite {quote(name)}") if state == "TERMINATED" else status
+        yield Finding(level, f"the peering with {name} is {state.lower()}: {why}", (step,))
+    if closed := link["ExportedNotAllowed"]:
+        text = f"{name} sees {listed(closed)}, but no intention lets one of its services call"
+        yield note(f"{text}; name the caller as a source with @{name}")
+    if hidden := link["AllowedNotExported"]:
+        yield Finding("note", f"{name} may call {listed(hidden)}, but exported-services has no such export")
+    warnings = (Finding("note", f"peering with {name}: {it}") for it in link["Warnings"])
+    yield from bounded(warnings, status)
+
+
+def crossings(views: list[Row]) -> Iterator[Finding]:
+    """`views` are those of /v1/mesh/proxy for the sidecars of this machine."""
+    probes: dict[tuple[str, str, int], tuple[str, str]] = {}
+    for view in views:
+        rows = (it for of_upstream in view.get("Crossings", {}).values() for it in of_upstream)
+        for row in {(it["Target"], it["Mode"]): it for it in rows}.values():  # upstreams may share a target
+            target = qualified(row["Service"], row["Peer"])
+            if row["Trouble"]:
+                yield Finding("problem", f"{view['Service']} cannot call {target}: {row['Trouble']}")
+            elif found := _endpoints_of(view, row["Target"]):
+                well = next((it for one in found for it in one if it.get("healthy")), None)
+                if well is None:
+                    step = looked_at(f"a server of {row['Peer']}")
+                    yield problem(f"{target} has no healthy instance", step)
+                    continue
+                hops = [(it["Address"], it["Port"]) for it in row["Gateways"]]
+                for hop in hops or [(well["address"], well["port"])]:
+                    probes[target, *hop] = ("through the mesh gateway" if hops else "at", well.get("sni", ""))
+    with ThreadPoolExecutor(PROBES_MAX) as pool:
+        yield from pool.map(_probe, list(probes)[:PROBES_MAX], probes.values())
+    if len(probes) > PROBES_MAX:
+        yield Finding("note", f"{len(probes) - PROBES_MAX} more paths to peers were not tried")
+
+
+def _endpoints_of(view: Row, target: str) -> list[list[Row]]:
+    """Those of the target, and of each of its subsets."""
+    return [
+        it["endpoints"].get("endpoints", [])
+        for it in view["Resources"]
+        if "endpoints" in it and it["name"].endswith((f"/{target}", f".{target}"))
+    ]
+
+
+def _probe(hop: tuple[str, str, int], path: tuple[str, str]) -> Finding:
+    (target, host, port), (how, sni) = hop, path
+    if why := handshake_failure(host, port, sni):
+        return problem(f"{target} does not answer {how} {host}:{port}: {why}", looked_at(host))
+    return Finding("ok", f"{target} answers {how} {host}:{port}")
+
+
+def handshake_failure(host: str, port: int, sni: str) -> str:
+    """Empty if a TLS server answers. This tests the path only: it sends no data and proves no identity."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    try:
+        plain = connect(host, port, PROBE_S)
+    except (OSError, UnicodeError):
+        return "no connection; start the process there, or open that port"
+    try:
+        with plain, context.wrap_socket(plain, server_hostname=sni or None):
+            return ""
+    except OSError as error:
+        reason = error.reason if isinstance(error, ssl.SSLError) else ""
+        return _ALERTS.get(reason, "the handshake got no answer; check the link to the peer's gateways")

@@ -1,0 +1,130 @@
+"""The read-only queries that `weft doctor` sends to a registry. They stop at the first unanswered one."""
+
+import time
+from collections.abc import Collection, Iterator
+from datetime import datetime
+from typing import Any
+
+from ..client.api import NO_TOKEN, ApiClient, ApiError
+from . import checks as mesh
+from . import dead_ends, peers
+from .finding import Finding, bounded, is_consequence, note
+from .remedies import Remedies
+
+PATIENCE_S, PATIENCE_WHOLE_S = 5.0, 15.0  # for each answer, and for all
+LEAST_S = 0.1
+FORBIDDEN, NOT_FOUND = 403, 404
+NOBODY = "weft-doctor"  # a caller and a service that no intention names
+
+
+class Questions:
+    """Notes what the token may not ask, what else was refused, and why answers lack rows. `asked` knows what
+    came with the newest answer."""
+
+    def __init__(self, api: ApiClient) -> None:
+        self._api = api
+        self._left_s = PATIENCE_WHOLE_S
+        self.asked = api
+        self.forbidden: dict[str, str] = {}  # with the registry's reason
+        self.failed: list[str] = []
+        self.why_missing = ""
+
+    def get(self, path: str, about: str, **query: str) -> Any:
+        """None where the registry refuses to tell of `about`. Raises Unavailable."""
+        began = time.monotonic()
+        self.asked = self._api.anew(max(min(PATIENCE_S, self._left_s), LEAST_S))
+        try:
+            found = self.asked.get(path, **query)
+        except ApiError as refusal:
+            if refusal.status == FORBIDDEN:
+                self.forbidden[about] = refusal.text
+            elif refusal.status != NOT_FOUND:  # an older version, or a server, lacks some routes
+                self.failed.append(f"{about}: {refusal.text}")
+            return None
+        finally:
+            self._left_s -= time.monotonic() - began
+        self.why_missing = self.asked.why_missing(is_empty=False) or self.why_missing
+        return found
+
+
+def look(
+    questions: Questions, now: datetime, explained: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
+    """At a registry that has a leader. `explained` grows while the caller takes the findings."""
+    if found := questions.get("/v1/connect/ca/roots", "the CA"):
+        yield mesh.root(found["Roots"], now, remedies)
+    if nodes := questions.get("/v1/catalog/nodes", "nodes"):
+        services = questions.get("/v1/agent/services", "services") or {}
+        members = questions.get("/v1/agent/members", "members")
+        is_whole = members is not None and not questions.asked.why_missing(is_empty=not members)
+        if found := questions.get("/v1/agent/self", "the agent"):
+            node = found["Member"]
+            is_listed = any(it["Name"] == node["Name"] for it in members or ())
+            if (is_whole or is_listed) and node["Name"] not in explained:
+                yield from mesh.member(node["Name"], members, remedies)
+            yield from mesh.out_of_reach(services.values(), node["Addr"], [it["Address"] for it in nodes])
+        yield from _mesh(questions, members or [], explained, remedies)
+        if (rows := questions.get(dead_ends.PATH, "routes")) is not None:
+            known = questions.get("/v1/catalog/services", "services") if rows or services else None
+            yield from dead_ends.findings(rows, known or (), remedies)
+            yield from bounded(dead_ends.misspelt(services.values(), known or ()), remedies.reader("graph"))
+        yield from _peers(questions, services, remedies)
+    else:
+        questions.why_missing = questions.asked.why_missing(is_empty=True)
+
+
+def _mesh(
+    questions: Questions, members: list[Any], explained: Collection[str], remedies: Remedies
+) -> Iterator[Finding]:
+    """Which nodes are heard, whose sidecar is connected, how instances are, and who may be called."""
+    checks = questions.get("/v1/health/state/critical", "checks")
+    silent = mesh.silent([it for it in checks or () if it["Node"] not in explained], members, remedies)
+    yield from bounded((it for it in silent if not is_consequence(it, explained)), remedies.reader("members"))
+    found = questions.get("/v1/mesh/proxies", "sidecars")
+    if found is not None:
+        yield from mesh.connections(found, explained, remedies)
+    if checks is not None:
+        yield from mesh.health(
+            [it for it in checks if it["CheckID"] != mesh.AGENT_CHECK], explained, remedies
+        )
+    if found is None:
+        return
+    intentions = questions.get("/v1/connect/intentions", "intentions")
+    if not found["Proxies"] or intentions is None or questions.asked.why_missing(is_empty=False):
+        return
+    check = questions.get("/v1/connect/intentions/check", "intentions", source=NOBODY, destination=NOBODY)
+    if check is not None:
+        services = [row["Service"] for row in found["Proxies"] if "Kind" not in row]  # no gateways
+        yield mesh.uncalled(services, intentions, default_allow=check["Allowed"])
+
+
+def _peers(questions: Questions, services: dict[str, Any], remedies: Remedies) -> Iterator[Finding]:
+    """Each peering, and the calls that the sidecars of this machine make to peers."""
+    rows = questions.get("/v1/peerings", "peerings") or []
+    for row in rows:
+        yield from peers.peering(row, remedies)
+    callers = {
+        it["Proxy"]["DestinationServiceName"]: it["ID"]
+        for it in services.values()
+        if it.get("Kind") == "connect-proxy"
+        and any(rows or each.get("DestinationPeer") for each in it.get("Proxy", {}).get("Upstreams") or ())
+    }
+    views = (
+        questions.get(f"/v1/mesh/proxy/{name}", "calls to peers", instance=it) for name, it in callers.items()
+    )
+    yield from peers.crossings(list(filter(None, views)))
+
+
+def gaps(api: ApiClient, questions: Questions) -> Iterator[Finding]:
+    """What doctor could not see."""
+    yield from (note(f"could not check {told}") for told in questions.failed)
+    yield _rights(api, questions)
+
+
+def _rights(api: ApiClient, questions: Questions) -> Finding:
+    if questions.forbidden:
+        why = next(iter(questions.forbidden.values())) if api.token else NO_TOKEN
+        return Finding("note", f"not checked: {', '.join(questions.forbidden)}; {why}")
+    if questions.why_missing:
+        return Finding("note", questions.why_missing)
+    return Finding("ok", "access control hides nothing of this mesh")

@@ -1,0 +1,105 @@
+"""The state of this machine's redirects, and what `weft doctor` says about it."""
+
+import socket
+from collections.abc import Iterator
+from enum import StrEnum
+from ipaddress import IPv4Address
+from pathlib import Path
+from shlex import quote
+
+from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.transparent import VIRTUAL_RANGE
+
+from ..commands.enable import files_of
+from ..redirect import machine, nft
+from ..redirect.nft import Loaded
+from ..units import redirects
+from .finding import Finding, Step, problem
+
+NETFILTER = Path("/proc/sys/net/netfilter")
+CONNTRACK_FULL = 0.8  # the kernel drops new connections at 1
+
+
+class State(StrEnum):
+    ON = "on"
+    NO_SIDECAR = "no sidecar"
+    STOPPED = "stopped"
+    LEFT_OVER = "left over"
+
+
+_PROBLEMS = {
+    State.NO_SIDECAR: (
+        "the sidecar of {service} does not listen on port {port}; start it in transparent mode",
+        "systemctl restart weft-service@{service}",
+    ),
+    State.STOPPED: ("the redirect of {service} has stopped", "systemctl restart weft-redirect@{service}"),
+    State.LEFT_OVER: ("the guard of {service} is left over", "weft redirect off {service}"),
+}
+
+
+def states() -> Iterator[tuple[Loaded, State]]:
+    """Raises EnvironmentProblem."""
+    configured = redirects.configured()
+    absent = {name: Loaded(name, "", port) for name, port in configured.items()}
+    for it in sorted((absent | {it.service: it for it in nft.loaded()}).values()):
+        if it.is_held:
+            yield it, State.ON if it.is_catching else State.NO_SIDECAR
+        else:
+            yield it, State.STOPPED if it.service in configured else State.LEFT_OVER
+
+
+def findings(here: str) -> Iterator[Finding]:
+    """None on a machine without redirects."""
+    try:
+        found = list(states())
+    except EnvironmentProblem as error:
+        if redirects.configured():
+            yield Finding("note", f"redirects were not checked: {error}")
+        return
+    for it, state in found:
+        if state is State.ON:
+            yield from _of_running(it, here)
+        else:
+            text, command = (each.format(service=it.service, port=it.port) for each in _PROBLEMS[state])
+            has_unit = state is not State.NO_SIDECAR or files_of(it.service)[0].exists()
+            yield problem(text, *([Step(here, command)] if has_unit else []))
+    if found:
+        yield from _machine_problems(here, found[0][0].service)
+
+
+def name_problems(service: str) -> Iterator[str]:
+    """Resolves the service's own name as an application would."""
+    name = f"{service}.virtual.consul"
+    try:
+        if IPv4Address(socket.gethostbyname(name)) in VIRTUAL_RANGE:
+            return
+    except (OSError, UnicodeError):
+        pass
+    yield f"{name} does not resolve here; see `weft redirect names`, and check the agent's DNS token"
+
+
+def _of_running(it: Loaded, here: str) -> Iterator[Finding]:
+    yield Finding("ok", f"connections of {it.caught} go through the sidecar of {it.service}")
+    yield from (problem(text, Step(here, "weft redirect names")) for text in name_problems(it.service))
+    for unit in redirects.uncaught(it.service):
+        yield problem(f"{unit} started before its redirect", Step(here, f"systemctl restart {quote(unit)}"))
+    if it.caught == f"uid {machine.listener_uid(it.port)}":
+        yield Finding("note", f"the sidecar of {it.service} is caught too; give the application its own user")
+
+
+def _machine_problems(here: str, service: str) -> Iterator[Finding]:
+    try:
+        machine.check_range_unused()
+    except EnvironmentProblem as error:
+        yield problem(str(error), Step(here, "ip route"))
+    if not machine.has_route():
+        step = Step(here, f"systemctl restart {redirects.unit_of(service)}")
+        text = f"there is no route to {VIRTUAL_RANGE}; restart the redirect, which adds one"
+        yield problem(text, *([step] if service in redirects.configured() else []))
+    try:
+        count, most = (int((NETFILTER / f"nf_conntrack_{it}").read_text()) for it in ("count", "max"))
+    except OSError:
+        return
+    if most and count > most * CONNTRACK_FULL:
+        step = Step(here, f"sysctl net.netfilter.nf_conntrack_max={2 * most}")
+        yield problem(f"the kernel tracks {count} of at most {most} connections", step)

@@ -1,0 +1,164 @@
+"""Sans-IO. The commands that `weft doctor` advises. None of them deletes data."""
+
+from dataclasses import dataclass
+from shlex import quote
+
+from .finding import Step
+
+SERVER, AGENT = "weft-server", "weft-agent"
+DATA_DIR = "/var/lib/weft-server"
+SERVER_STATE = "/var/lib/private/weft-server"  # DATA_DIR is only systemd's link to it
+MANAGEMENT_TOKEN = f"{DATA_DIR}/keys/management.token"
+SERVERS_JOIN = "/etc/weft/server/servers.join"
+BACKUPS = "/var/backups/weft"
+NEW_MACHINE = "the new machine"
+
+
+@dataclass(frozen=True, slots=True)
+class Remedies:
+    """`here` is this machine. `server` is a working server, and `address` is its HTTPS address.
+
+    `flags` make another command reach the registry as doctor does. With `is_operator`, they also give it all
+    rights. Otherwise the operator's commands run on `server`, with the token that lies there.
+    """
+
+    here: str
+    flags: str = ""
+    is_operator: bool = False
+    server: str = ""
+    address: str = ""
+    units: tuple[str, ...] = ()  # of this machine
+    has_units: bool = False  # systemd runs the servers
+    has_own_keys: bool = True  # False: the operator makes the servers' certificates, and no token admits one
+    own_host: str = ""  # the address of this machine
+
+    def unit_of(self, service: str) -> str:
+        return next((it for it in self.units if it == f"weft-service@{service}"), "")
+
+    def log_of(self, machine: str, *, is_server: bool = False) -> Step:
+        """Of the machine's server or agent."""
+        if not (self.has_units if is_server else self.units):
+            return self.reader("debug --duration 10s")
+        return journal(machine, SERVER if is_server or SERVER in self.units else AGENT)
+
+    def local(self, command: str) -> Step:
+        return Step(self.here, command)
+
+    def reader(self, words: str) -> Step:
+        """A command that needs no more rights than doctor has."""
+        return Step(self.here, f"weft {words} {self.flags}".strip())
+
+    def operator(self, words: str) -> Step:
+        if self.is_operator or not (self.server and self.has_units):
+            return self.reader(words)
+        return Step(self.server, f"weft {words} --token-file {MANAGEMENT_TOKEN}")
+
+    def delivered(self, words: str, machine: str, path: str, cut: str = "") -> tuple[Step, ...]:
+        """Puts the secret that an operator's command prints into a file of `machine`. `cut` filters it."""
+        maker = self.operator(words)
+        made = f"/root/{path.rpartition('/')[2]}"
+        steps = [Step(maker.machine, f"(umask 077; {maker.command}{cut} > {quote(made)})")]
+        if maker.machine != machine:
+            source = (self.own_host or self.here) if maker.machine == self.here else host_of(self.address)
+            steps.append(_fetched(machine, source, made))
+        if path != made:
+            steps.append(Step(machine, f"install -D -m 600 {quote(made)} {quote(path)}"))
+        return tuple(steps)
+
+    def agent_joins(self, node: str, flags: str = "") -> tuple[Step, ...]:
+        """This machine joins as `node`, with a new join token."""
+        if not self.units:
+            return (self.operator(f"join-token create --node {quote(node)}"),)
+        path = f"/root/{node}.join"
+        token = self.delivered(f"join-token create --node {quote(node)}", self.here, path)
+        return *token, self.local(f"weft join {self.joined_at} {flags}--token-file {quote(path)}")
+
+    def server_token(self, machine: str) -> tuple[Step, ...]:
+        """Admits a server. Without units, it prints the content of the server's --join-file."""
+        if not (self.has_own_keys and self.server):
+            return ()
+        words = "join-token create --server"
+        return self.delivered(words, machine, SERVERS_JOIN) if self.has_units else (self.operator(words),)
+
+    def stopped(self, machine: str) -> tuple[Step, ...]:
+        """Doctor cannot know how a server without a unit is stopped and started."""
+        return (Step(machine, f"systemctl stop {SERVER}"),) if self.has_units else ()
+
+    def server_joins_anew(self, machine: str) -> tuple[Step, ...]:
+        """A server puts its data aside, and joins the cluster as a new one."""
+        if not self.has_units:
+            return self.server_token(machine)
+        return (
+            *self.stopped(machine),
+            Step(machine, f"mv {SERVER_STATE} {SERVER_STATE}.aside-$(date +%s)"),
+            *self.server_token(machine),
+            Step(machine, f"systemctl start {SERVER}"),
+        )
+
+    def new_server(self) -> tuple[Step, ...]:
+        """On a machine that has Weft."""
+        if not (self.has_units and self.has_own_keys):
+            return self.server_token(NEW_MACHINE)
+        token = self.delivered("join-token create --server", NEW_MACHINE, "/root/servers.join")
+        return *token, Step(
+            NEW_MACHINE, f"weft join --as-server {self.joined_at} --token-file /root/servers.join"
+        )
+
+    def token_copied(self, source: str, machine: str) -> tuple[Step, ...]:
+        """A server takes the management token of the one at the address `source`."""
+        if not (self.has_units and self.has_own_keys):
+            return ()
+        kept = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # with its owner
+        return _fetched(machine, source, MANAGEMENT_TOKEN), kept, Step(machine, f"systemctl restart {SERVER}")
+
+    def recovered(self, data_dir: str) -> tuple[Step, ...]:
+        """`server`, which is stopped, becomes a cluster of one."""
+        recover = Step(self.server, f"weft operator raft recover --data-dir {quote(data_dir)} --yes")
+        return (recover, Step(self.server, f"systemctl start {SERVER}")) if self.has_units else (recover,)
+
+    def started(self, machine: str, verb: str = "start") -> Step:
+        """Where the server does not start, doctor reads the reason there."""
+        return (
+            Step(machine, f"systemctl {verb} {SERVER} || weft doctor")
+            if self.has_units
+            else looked_at(machine)
+        )
+
+    def restarted(self, machine: str) -> Step:
+        return self.started(machine, "restart")
+
+    @property
+    def joined_at(self) -> str:
+        """A server, as `weft join` takes it."""
+        return quote(self.address.removesuffix(":8501"))
+
+
+def _fetched(machine: str, source: str, path: str) -> Step:
+    host = f"[{source}]" if ":" in source else source
+    return Step(machine, f"scp {quote(f'{host}:{path}')} /root/")
+
+
+def looked_at(machine: str) -> Step:
+    """For a cause that only that machine can see."""
+    return Step(machine, "weft doctor")
+
+
+def journal(machine: str, unit: str) -> Step:
+    return Step(machine, f"journalctl --no-pager -n 50 -u {quote(unit)}")
+
+
+def clock_set(machine: str, ahead_s: int = 0) -> Step:
+    """`ahead_s` is known where a majority has outvoted the clock. It serves a machine without NTP."""
+    by_hand = f" || date --set='{-ahead_s:+} seconds'" if ahead_s else ""
+    return Step(machine, f"timedatectl set-ntp true{by_hand}")
+
+
+def largest_files(machine: str, path: str) -> Step:
+    """Only a person can tell what may be deleted."""
+    mount = f'"$(df --output=target {quote(path)} | tail -1)"'
+    return Step(machine, f"find {mount} -xdev -type f -size +1M -printf '%k KiB %p\\n' | sort -rn | head")
+
+
+def host_of(address: str) -> str:
+    """Of `host:port`."""
+    return address.rpartition(":")[0].strip("[]")

@@ -1,0 +1,99 @@
+"""Asks each server directly, so that `weft doctor` sees them without an agent and without a leader."""
+
+import http.client
+import json
+import ssl
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import replace
+from email.utils import parsedate_to_datetime
+from typing import Any
+
+from cryptography import x509
+
+from weft.kernel.clock import utc_now
+
+from ..client.connecting import HttpsConnection, connect
+from .cluster import Reach, Server
+from .machine import is_own
+from .remedies import host_of
+
+CONNECT_S = 3.0
+ANSWER_S = 6.0  # a server without a leader tries for 3 s to catch up
+ANSWER_BYTES_MAX = 1024 * 1024
+SERVERS_MAX = 16
+_OUT_OF_DATE = (9, 10)  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
+
+
+def ask_all(addresses: Sequence[str], root_pem: str, token: str) -> list[Server]:
+    """The token goes only to a server whose certificate `root_pem` has signed."""
+    with ThreadPoolExecutor(SERVERS_MAX) as threads:
+        return list(threads.map(lambda it: _ask(it, root_pem, token), addresses[:SERVERS_MAX]))
+
+
+def listens(address: str) -> bool:
+    try:
+        connect(host_of(address), int(address.rpartition(":")[2]), CONNECT_S).close()
+    except (OSError, ValueError):
+        return False
+    return True
+
+
+def _ask(address: str, root_pem: str, token: str) -> Server:
+    found = Server(address, host_of(address), is_here=is_own(host_of(address)))
+    try:
+        if root_pem:
+            try:
+                return _told(found, _context(root_pem), token)
+            except ssl.SSLCertVerificationError as error:
+                found = replace(found, is_stranger=error.verify_code not in _OUT_OF_DATE)
+        return _told(found, _context(""), "")
+    except ConnectionRefusedError:
+        return replace(found, reach=Reach.REFUSES)
+    except (OSError, ValueError, http.client.HTTPException):
+        return replace(found, reach=Reach.SILENT)
+
+
+def _context(root_pem: str) -> ssl.SSLContext:
+    """The root signs only servers, so the name in the certificate does not matter."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    if root_pem:
+        context.load_verify_locations(cadata=root_pem)
+    else:
+        context.verify_mode = ssl.CERT_NONE
+    return context
+
+
+def _told(server: Server, context: ssl.SSLContext, token: str) -> Server:
+    """Every version answers the first three questions, to everybody."""
+    with closing(HttpsConnection(server.address, timeout=CONNECT_S, context=context)) as line:
+        line.connect()
+        line.sock.settimeout(ANSWER_S)
+        certificate = x509.load_der_x509_certificate(line.sock.getpeercert(binary_form=True) or b"")
+        server = replace(server, certificate_ends=certificate.not_valid_after_utc)
+
+        def get(path: str, headers: Mapping[str, str]) -> tuple[Any, str]:
+            line.request("GET", path, headers=headers)
+            answer = line.getresponse()
+            body = answer.read(ANSWER_BYTES_MAX)
+            return json.loads(body) if answer.status == 200 else None, answer.headers.get("Date", "")
+
+        leader, date = get("/v1/status/leader", {})
+        ahead_s = round(
+            (parsedate_to_datetime(date) - utc_now()).total_seconds() + 0.5
+        )  # Date is rounded down
+        voters, _ = get("/v1/status/peers", {})
+        if not isinstance(leader, str) or not isinstance(voters, list):
+            raise ValueError("it is no registry")
+        server = replace(server, leader=leader, voters=tuple(map(str, voters)), ahead_s=ahead_s)
+        with suppress(OSError, http.client.HTTPException):
+            roots, _ = get("/v1/connect/ca/roots?stale", {})
+            domain = roots.get("TrustDomain", "") if isinstance(roots, dict) else ""
+            server = replace(server, trust_domain=str(domain))
+            if context.verify_mode is ssl.CERT_REQUIRED:
+                server = replace(
+                    server, condition=get("/v1/agent/condition", {"X-Consul-Token": token})[0] or {}
+                )
+        return server

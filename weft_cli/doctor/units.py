@@ -1,0 +1,176 @@
+"""Sans-IO. What `weft doctor` says about this machine's units and its agent."""
+
+import re
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
+from shlex import quote
+from typing import TYPE_CHECKING, Any
+
+from .finding import Finding, Step, note, problem
+from .remedies import AGENT, SERVER, Remedies, clock_set, journal
+
+if TYPE_CHECKING:
+    from ..units.state import UnitState
+    from .machine import Machine
+
+Row = Mapping[str, Any]
+SECRET_ID = " | awk '/^SecretID/ {print $2}'"
+_OUTSIDE = re.compile("founded a second cluster|recovered from that server|removed from its cluster")
+_MISSPELT = re.compile(r"(/etc/weft/\w+\.toml): there is no setting '([\w-]+)'; is it (\w+)\?")
+_SETTINGS = re.compile(r"/etc/weft/[\w./@-]+\.(toml|env|hcl|json)")
+_PORT_TAKEN = re.compile(r"(?=.*(?:in use|is taken)).*?(?:port |:)(\d{2,5})\b")
+
+
+def stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    """Units that somebody has stopped. No other fault explains that."""
+    for name, unit in machine.units.items():
+        if unit.active == "inactive" and not unit.has_failed and not name.startswith("weft-redirect@"):
+            step = remedies.local(f"systemctl start {quote(name)}")
+            yield problem(f"{name} on {machine.name} is stopped", step, explains=[_subject(machine, name)])
+
+
+def disabled(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    """For a machine on which no registry answers."""
+    if machine.disabled:
+        step = remedies.local(f"systemctl enable --now {machine.disabled}")
+        yield problem(f"{machine.disabled} on {machine.name} is disabled", step, explains=[machine.name])
+
+
+def address(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    if machine.moved_to:
+        edit = f"""sed -i.bak 's/^bind *=.*/bind = "{machine.moved_to}"/' /etc/weft/server.toml"""
+        yield problem(
+            f"the server binds {machine.settings['bind']}, but the address of {machine.name} is now "
+            f"{machine.moved_to}",
+            remedies.local(edit),
+            remedies.local(f"systemctl restart {SERVER}"),
+            explains=[machine.name],
+        )
+
+
+def failing(machine: "Machine", names: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+    for name, unit in machine.units.items():
+        if name not in names:
+            continue
+        if unit.is_running:
+            yield Finding("ok", f"{name} runs")
+        elif unit.is_crashing:
+            text = f"{name} on {machine.name} fails: {unit.reason}"
+            yield problem(text, *_mend(machine, name, unit, remedies), explains=[_subject(machine, name)])
+
+
+def waiting(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
+    """Units that have started and are not ready. Most wait for something that is a fault itself."""
+    for name, unit in machine.units.items():
+        if unit.active == "activating" and not unit.is_crashing:
+            text = f"{name} on {machine.name} is not ready: {unit.reason}"
+            yield problem(text, journal(machine.name, name), explains=[_subject(machine, name)])
+
+
+def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
+    """Of the unit of a service or a gateway."""
+    template, _, instance = name.partition("@")
+    if template == "weft-gateway":
+        service = _gateway_name(machine, name)
+        words = f"gateway token {quote(instance)} --service {quote(service)}"
+        token = remedies.delivered(words + (" --api" if _is_api(machine, name) else ""), machine.name, path)
+    else:
+        words = f"acl token create --service-identity {quote(instance)}"
+        token = remedies.delivered(words, machine.name, path, SECRET_ID)
+    why = "has been deleted, or has expired" if machine.tokens[name] else "is missing"
+    return problem(
+        f"the token of {name} on {machine.name} {why} ({path})",
+        *token,
+        remedies.local(f"systemctl restart {quote(name)}"),
+        explains=[_subject(machine, name)],
+    )
+
+
+def _subject(machine: "Machine", name: str) -> str:
+    """What the unit's trouble explains: the whole node, or one service on it."""
+    template, _, instance = name.partition("@")
+    service = _gateway_name(machine, name) if template == "weft-gateway" else instance
+    return f"{machine.name}/{service}" if instance else machine.name
+
+
+def _gateway_name(machine: "Machine", name: str) -> str:
+    role = name.partition("@")[2]
+    kind = "api" if _is_api(machine, name) else {"egress": "terminating"}.get(role, role)
+    return machine.gateways.get(name, {}).get("WEFT_SERVICE") or f"{kind}-gateway"
+
+
+def _is_api(machine: "Machine", name: str) -> bool:
+    return machine.gateways.get(name, {}).get("WEFT_API", "").lower() in ("1", "true", "yes", "on")
+
+
+def _mend(machine: "Machine", name: str, unit: "UnitState", remedies: Remedies) -> tuple[Step, ...]:
+    reason, restart = unit.reason, remedies.local(f"systemctl restart {quote(name)}")
+    if name == SERVER and "has restored a backup" in reason:
+        return ()  # two clusters have writes of their own, and only the operator can choose
+    if name == SERVER and _OUTSIDE.search(reason):
+        return remedies.server_joins_anew(machine.name)
+    if name == SERVER and "join-token create --server" in reason and remedies.server:
+        return *remedies.server_token(machine.name), restart
+    if (misspelt := _MISSPELT.search(reason)) and misspelt[3] not in machine.settings:
+        path, wrong, right = misspelt.groups()
+        return remedies.local(f"sed -i.bak -E 's/^( *){wrong}( *=)/\\1{right}\\2/' {path}"), restart
+    if path := _SETTINGS.search(reason):
+        return remedies.local(f"${{EDITOR:-vi}} {path[0]}"), restart
+    template, _, instance = name.partition("@")
+    if instance and "Invalid value for" in reason:
+        variables = f"/etc/weft/{template.removeprefix('weft-')}s/{instance}.env"
+        return remedies.local(f"${{EDITOR:-vi}} {quote(variables)}"), restart
+    if port := _PORT_TAKEN.match(reason):
+        return (remedies.local(f"ss -Hlntup 'sport = :{port[1]}'"),)
+    if name == AGENT and remedies.server:
+        if "is of node" in reason:
+            return (remedies.local(f"weft join {remedies.joined_at} --node-name {quote(machine.name)}"),)
+        if "membership.json: is damaged" in reason:
+            damaged = "/var/lib/weft-agent/membership.json"
+            return remedies.local(f"mv {damaged} {damaged}.aside"), *remedies.agent_joins(machine.name)
+        if re.search("join.token|credentials| refuses: ", reason):
+            return remedies.agent_joins(machine.name)
+    return (restart,) if unit.active == "failed" else (journal(machine.name, name),)
+
+
+def membership(row: Row, host_name: str, remedies: Remedies, *, has_address: bool) -> Iterator[Finding]:
+    """`row` is the local agent's /v1/agent/membership."""
+    node, state = row["Node"], row["State"]
+    if state == "joined":
+        ends = row["CertificateEnds"]
+        yield Finding("ok", f"the agent of {node} is at {row['Address']}; its certificate lasts until {ends}")
+        if not has_address:
+            text = f"{node} lacks {row['Address']}, which its agent advertises; only NAT makes that right"
+            edit = f"sed -i.bak '/^advertise *=/d' /etc/weft/agent.toml && systemctl restart {AGENT}"
+            yield note(text, *([remedies.local(edit)] if remedies.units else []))
+    elif state == "joining":
+        yield note(f"the agent of {node} is joining: {row['Reason']}")
+    elif state in _STATES:
+        reason = row["Reason"].removeprefix("this machine is a clone: ")
+        text = f"the agent of {node} {_STATES[state]}: {reason}"
+        if not remedies.units or state == "foreign cluster":
+            text += f"; {row['Remedy']}"
+        yield problem(text, *_return(row, host_name, remedies), explains=[remedies.here, node])
+
+
+_STATES = {
+    "expired": "has an expired certificate and no valid join token",
+    "removed": "was removed from the cluster",
+    "clone": "is a clone",
+    "foreign cluster": "finds another cluster at its servers' addresses",
+    "wrong clock": "has a wrong clock",
+    "no server": "holds no lease",
+}
+
+
+def _return(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
+    node, state = row["Node"], row["State"]
+    if state == "wrong clock":
+        return (clock_set(remedies.here),)
+    if state == "no server" or not remedies.server:
+        return (remedies.log_of(remedies.here),)
+    if state == "clone":
+        node = host_name if host_name != node else f"{node}-{re.sub('[^0-9a-f]+', '-', row['Address'])}"
+        clone = replace(remedies, here=row["Address"])  # its name may be the original's
+        return clone.agent_joins(node, f"--node-name {quote(node)} ")
+    return remedies.agent_joins(node)

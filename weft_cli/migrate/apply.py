@@ -1,0 +1,166 @@
+"""Shows, applies or checks the plan of a migration."""
+
+from collections.abc import Collection, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import orjson
+from click.decorators import FC
+
+from weft.kernel.errors import EnvironmentProblem, UsageError
+from weft.kernel.files import write_private
+
+from ..client.api import may_take_address
+from ..views.output import say, show_json, takes_format
+from .registries import Registry
+from .report import report, show_check, show_plan
+
+if TYPE_CHECKING:
+    from ..translators.plan import Json, Key, Plan, Target
+
+accepts_wider = click.option(
+    "--accept-wider-access", is_flag=True, help="Go on although the plan lists wider access than before."
+)
+
+
+def plan_options(function: FC) -> FC:
+    options: tuple[Any, ...] = (
+        click.option("--apply", is_flag=True, help="Write the plan to Weft."),
+        click.option("--check", is_flag=True, help="Compare counts and hashes. Exit with 1 if they differ."),
+        click.option("--offline", is_flag=True, help="Do not ask Weft. Plan for an empty cluster."),
+        click.option("--replace", is_flag=True, help="Overwrite items and files that differ from the plan."),
+        accepts_wider,
+        click.option(
+            "--out", type=Path, metavar="DIR", help="Save service definitions, config entries and the report."
+        ),
+        may_take_address,
+        takes_format,
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+class Migration:
+    """One run, with the options of `plan_options`. Each method raises WeftError."""
+
+    def __init__(self, given: Mapping[str, Any]) -> None:
+        if sum(given[it] for it in ("apply", "check", "offline")) > 1:
+            raise UsageError("give only one of --apply, --check and --offline")
+        self._given = given
+        self._is_text = given["form"] != "json"
+        self.weft = None if given["offline"] else Registry(given["connect"](), "Weft")
+
+    def target(self, datacenter: str = "dc1") -> "Target":
+        from ..translators.plan import Target
+
+        return self.weft.settings if self.weft else Target(datacenter)
+
+    def run(self, plan: "Plan", kinds: Collection[str] = ()) -> int:
+        """Returns the exit code. `kinds` are compared even if the plan has none of them."""
+        from ..translators.admission import check_definitions
+        from ..translators.consul.rows import comparable
+
+        check_definitions(plan, lambda it: _admit(it, plan.target.datacenter))
+        given, kinds = self._given, {*kinds, *(it.kind for it in plan.items)}
+        rows = self.weft.rows(kinds) if self.weft else {}
+        found = report(plan, comparable(rows))
+        try:
+            if self._is_text and not given["check"]:
+                show_plan(found)
+            if given["apply"]:
+                self._require_consent(found)
+            if given["out"]:
+                _save(given["out"], plan, found, may_replace=given["replace"])
+            if given["apply"] and self.weft:
+                written = _apply(self.weft, plan, found, rows)
+                found = report(plan, comparable(self.weft.rows(kinds))) | {"Written": written}
+        finally:
+            if not self._is_text:
+                show_json(found)
+        if self._is_text:
+            self._conclude(found)
+        return int(bool(found["Changes"]) and (given["apply"] or given["check"]))
+
+    def _require_consent(self, found: "Json") -> None:
+        needs = []
+        if any(it["Level"] == "wider" for it in found["Notes"]) and not self._given["accept_wider_access"]:
+            needs.append("the plan widens access, which needs --accept-wider-access")
+        if any(it["Action"] == "replace" for it in found["Changes"]) and not self._given["replace"]:
+            needs.append("the plan overwrites items in Weft, which needs --replace")
+        if needs:
+            raise UsageError(f"nothing was written: {'; '.join(needs)}")
+
+    def _conclude(self, found: "Json") -> None:
+        given, count = self._given, len(found["Changes"])
+        if given["apply"] or given["check"]:
+            show_check(found, with_read=given["check"])
+            verdict = f"Items that differ: {count}." if count else "Weft matches the plan."
+            if any(it["Level"] == "dropped" for it in found["Notes"]):
+                verdict += ' The plan lacks what "Not carried over" lists.'
+            say("", f"Items written: {found['Written']}. {verdict}" if given["apply"] else verdict)
+        else:
+            say("", f"Items to write: {count}. Write them with --apply." if count else "Nothing to write.")
+        if found["Definitions"] and not given["check"]:
+            where = f"They are in {given['out']}/services." if given["out"] else "Save them with --out DIR."
+            say(f"Service definitions: {len(found['Definitions'])}. {where}")
+
+
+def _admit(definition: "Json", datacenter: str) -> None:
+    """The checks of an agent and of the catalog, for a machine that is not known yet. Raises WeftError."""
+    from registry.catalog.tables.checks import validate_check
+    from registry.catalog.tables.services import validate_service
+    from registry.local_services.entrance import check_service
+    from registry.local_services.service_definition import NodeRef, parse_service
+    from registry.local_services.sidecar_service import expand
+
+    node, address, sidecar_port = "node", "192.0.2.1", 21_255
+    asked = parse_service(orjson.dumps(definition), NodeRef(node, datacenter))
+    for it in (asked, *([expand(asked, sidecar_port, address)] if asked.sidecar else ())):
+        validate_service(it.service, is_wide=True)
+        check_service(it.service, address)
+        for check in it.checks:
+            validate_check(check, is_wide=True)
+
+
+def _apply(weft: Registry, plan: "Plan", found: "Json", rows: "Mapping[Key, Json]") -> int:
+    from ..translators.plan import Key
+
+    keys = [Key(it["Kind"], it["Name"]) for it in found["Changes"]]
+    refused = weft.write({it: plan.items[it] for it in keys}, rows)
+    for key, reason in refused.items():
+        say(f"{key}: {reason}", err=True)
+    return len(keys) - len(refused)
+
+
+def _save(folder: Path, plan: "Plan", found: "Json", *, may_replace: bool) -> None:
+    """Tokens, keys and private keys go only to the registry."""
+    from ..translators import external
+    from ..translators.admission import file_name
+
+    documents = {f"services/{name}": {"Service": it} for name, it in plan.definitions.items()}
+    for key, body in plan.items.items():
+        if "Kind" in body and "PrivateKey" not in body:
+            documents[f"config/{file_name(*key)}"] = body
+        elif key.kind == external.KIND:
+            documents[file_name("external", key.name)] = body
+    files = {folder / name: _pretty(it) for name, it in documents.items()}
+    if plan.aliases:
+        files[folder / "aliases.txt"] = "".join(
+            f"{host}={it}\n" for host, it in found["Aliases"].items()
+        ).encode()
+    try:
+        new = {path: it for path, it in files.items() if not path.exists() or path.read_bytes() != it}
+        if not may_replace and (edited := next(filter(Path.exists, new), None)):
+            raise UsageError(f"nothing was written: {edited} differs from the plan; give --replace")
+        new[folder / "report.json"] = _pretty({it: found[it] for it in ("Read", "Notes")})
+        for path, content in new.items():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            write_private(path, content)
+    except OSError as error:
+        raise EnvironmentProblem(f"--out {folder}: {error.strerror}; choose another directory") from None
+
+
+def _pretty(document: object) -> bytes:
+    return orjson.dumps(document, option=orjson.OPT_INDENT_2 | orjson.OPT_APPEND_NEWLINE)

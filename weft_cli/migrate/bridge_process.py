@@ -1,0 +1,224 @@
+"""Keeps the bridge's rows in both registries up to date, and runs its proxies."""
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import orjson
+
+from weft.kernel.aio import Tasks
+from weft.kernel.credential import Credential
+from weft.kernel.errors import EnvironmentProblem, Unavailable, UsageError, WeftError
+from weft.kernel.import_path import without_working_directory
+from weft.kernel.programs import ourselves
+
+from ..client.api import ApiError
+from ..options.sidecar import SUPERVISOR_VARIABLE
+from ..supervisor.child_process import Child
+from ..views.output import say
+from .registries import Registry
+
+if TYPE_CHECKING:
+    from ..translators.consul.bridge import Bridge, Side, Wanted
+    from ..translators.plan import Json
+
+STOP_S = 35.0  # for a proxy to drain before it is killed
+SIDECAR_START_S, LOOK_S = 60.0, 0.05
+
+
+class Reconciler:
+    """Each method blocks, and raises WeftError."""
+
+    def __init__(self, consul: Registry, weft: Registry, first_port: int) -> None:
+        self.consul, self.weft = consul, weft
+        self._free = filter(_is_free, range(first_port, 65536))
+        self._ports: dict[str, int] = {}
+        self._sides: dict[Registry, Side] = {}
+        self._warned: set[str] = set()
+
+    def port(self, name: str) -> int:
+        """No port serves two names in one run, so a late call cannot reach the wrong service."""
+        if name not in self._ports:
+            self._ports[name] = next(self._free, 0)
+        if not self._ports[name]:
+            raise EnvironmentProblem("no port is free for the bridge; give a lower --first-port")
+        return self._ports[name]
+
+    def plan(self) -> "Bridge":
+        from ..translators.consul.bridge import Bridge
+
+        self._read()
+        found = Bridge(self._sides[self.consul], self._sides[self.weft], self.port)
+        for it in found.problems:
+            self._warn(it)
+        return found
+
+    def differences(self) -> Iterator[str]:
+        """Where the two meshes would decide differently, as of the last plan."""
+        from ..translators.consul.bridge import different_intentions
+
+        if self.consul.settings.allows_calls != self.weft.settings.allows_calls:
+            yield "One mesh allows calls by default, and the other denies them."
+        if names := different_intentions(*self._sides.values()):
+            yield f"The intentions of these services differ; see `weft migrate consul`: {', '.join(names)}"
+
+    def require_stopped(self) -> None:
+        """Two bridges would undo each other's rows."""
+        from ..translators.consul.overlay import GATEWAY
+
+        weft = self._sides[self.weft]
+        for it in (it for it in weft.instances if it["Service"]["ID"] == GATEWAY):
+            node, is_well = it["Node"]["Node"], all(check["Status"] == "passing" for check in it["Checks"])
+            if is_well if node != weft.node else not _is_free(it["Service"]["Port"]):
+                raise UsageError(f"a bridge is running on {node}; stop it first")
+
+    def sync(self) -> "Bridge":
+        found = self.plan()
+        self._carry_out(self.weft, found.in_weft)
+        self._carry_out(self.consul, found.in_consul)
+        return found
+
+    def remove(self, *, apply: bool) -> int:
+        """Returns the exit code."""
+        from ..translators.consul.bridge import Wanted
+
+        self._read()
+        if apply:
+            self.require_stopped()
+        for registry in self._sides:
+            self._carry_out(registry, Wanted(), apply=apply)
+        if not self._warned:
+            say("The bridge is removed." if apply else "Remove the bridge with --remove --apply.")
+        return int(bool(self._warned))
+
+    def _read(self) -> None:
+        from ..translators.consul.bridge import KINDS, Side
+
+        for it in (self.consul, self.weft):
+            entries, local = it.rows(KINDS), it.get("/v1/agent/services")
+            node, address = it.agent["Config"]["NodeName"], it.agent["Member"]["Addr"]
+            self._sides[it] = Side(node, address, it.instances(), entries, local, it.has_legacy_intentions)
+
+    def _carry_out(self, registry: Registry, wanted: "Wanted", *, apply: bool = True) -> None:
+        from ..translators.consul.bridge_steps import steps
+
+        for step in steps(self._sides[registry], wanted):
+            try:
+                if apply:
+                    registry.send(step.request)
+                say(f"{registry.name}: {step.action} {step.key}")
+            except ApiError as refusal:
+                if step.is_guard or refusal.status == 403:
+                    raise ApiError(refusal.status, f"{step.key}: {refusal.text}") from None
+                self._warn(f"cannot {step.action} {step.key}: {refusal.text}")
+
+    def _warn(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            say(text, err=True)
+
+
+class BridgeProcess:
+    def __init__(self, reconciler: Reconciler, consul_proxy: Sequence[str], consul_ca_file: str) -> None:
+        self._reconciler, self._consul_proxy = reconciler, consul_proxy
+        self._children: dict[tuple[Registry, str], Child] = {}
+        self._tasks = Tasks()
+        # No proxy gets the management token of the other mesh.
+        self._environment = {
+            name: it for name, it in os.environ.items() if not name.startswith(("WEFT_", "CONSUL_HTTP_TOKEN"))
+        }
+        api = reconciler.consul.api
+        told = {
+            "CONSUL_HTTP_ADDR": api.registry,
+            "CONSUL_HTTP_TOKEN": api.token,
+            "CONSUL_CACERT": consul_ca_file,
+        }
+        self._for_consul = self._environment | {name: it for name, it in told.items() if it}
+
+    async def run(self, interval_s: float) -> None:
+        """Returns on a signal. Raises WeftError only at the start: later, the proxies outlast an outage."""
+        self._reconciler.require_stopped()
+        stop = asyncio.Event()
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        with tempfile.TemporaryDirectory(prefix="weft-") as folder:
+            try:
+                await self._round(Path(folder))
+                say("The bridge is running.")
+                while not await _comes_true(stop.is_set, interval_s):
+                    try:
+                        await self._round(Path(folder))
+                    except WeftError as error:
+                        say(f"the bridge is not up to date: {error}", err=True)
+            finally:
+                await self._stop()
+
+    async def _round(self, folder: Path) -> None:
+        """Weft's proxies start first, so that a lane to Weft is whole once Consul sees it."""
+        consul, weft = self._reconciler.consul, self._reconciler.weft
+        found = await asyncio.to_thread(self._reconciler.sync)
+        for name, proxy in found.in_weft.proxies.items():
+            if (weft, name) not in self._children:
+                await self._start_sidecar(name, proxy, folder)
+        for name in found.in_consul.proxies:
+            if (consul, name) not in self._children:
+                port = str(self._reconciler.port(f"{name} admin"))
+                command = [it.replace("{port}", port).replace("{id}", name) for it in self._consul_proxy]
+                self._watch(consul, name, Child(command, self._for_consul))
+        needed = {*found.in_consul.proxies, *(it.name for it in found.closing)}
+        for (registry, name), child in self._children.items():
+            if registry is consul and name not in needed:
+                child.signal(signal.SIGTERM)
+
+    async def _start_sidecar(self, name: str, proxy: "Json", folder: Path) -> None:
+        from ..translators.consul.bridge_steps import registration
+
+        weft, credential, ready = self._reconciler.weft, folder / name, folder / f"{name}.ready"
+        request = registration(name, proxy)._replace(query={"credential": ""})
+        Credential.from_json(orjson.dumps(await asyncio.to_thread(weft.send, request))).write(credential)
+        ready.unlink(missing_ok=True)
+        admin = f"127.0.0.1:{self._reconciler.port(f'{name} sidecar admin')}"
+        flags = ("--credential", str(credential), "--ready-file", str(ready), "--admin-address", admin)
+        environment = without_working_directory(self._environment) | {SUPERVISOR_VARIABLE: str(os.getpid())}
+        self._watch(weft, name, Child((*ourselves(), "sidecar", *flags), environment))
+        await _comes_true(lambda: ready.exists() or (weft, name) not in self._children, SIDECAR_START_S)
+        if not ready.exists():
+            raise Unavailable(f"the proxy {name} did not start; see the lines above")
+
+    def _watch(self, registry: Registry, name: str, child: Child) -> None:
+        """The next round starts a proxy again if the bridge still needs it."""
+
+        async def forget() -> None:
+            say(f"{registry.name}: proxy/{name} has ended with {await child.ended()}")
+            del self._children[registry, name]
+
+        self._children[registry, name] = child
+        self._tasks.spawn(forget(), name)
+
+    async def _stop(self) -> None:
+        for number in (signal.SIGTERM, signal.SIGKILL):
+            for child in self._children.values():
+                child.signal(number)
+            await _comes_true(lambda: not self._children, STOP_S)
+
+
+async def _comes_true(condition: Callable[[], bool], seconds: float) -> bool:
+    for _ in range(round(seconds / LOOK_S)):
+        if condition():
+            break
+        await asyncio.sleep(LOOK_S)
+    return condition()
+
+
+def _is_free(port: int) -> bool:
+    with socket.socket() as probe, contextlib.suppress(OSError):
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        probe.bind(("", port))
+        return True
+    return False

@@ -1,0 +1,124 @@
+"""Connects to Consul, and reads what `weft migrate consul` moves."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.decorators import FC
+
+from weft.kernel.clock import utc_now
+from weft.kernel.errors import ConfigError, UsageError
+from weft.kernel.files import read_text, read_token
+
+from ..client.api import ApiClient
+from ..views.output import say
+from .registries import Registry
+
+if TYPE_CHECKING:
+    from ..translators.consul.definitions import Agent
+    from ..translators.consul.translate import Dump
+    from ..translators.plan import Json
+
+PARTS = ("acl", "config", "kv", "queries", "services")
+
+
+def consul_options(function: FC) -> FC:
+    """They have no variables, because Weft's own options fall back on Consul's."""
+    options = (
+        click.option(
+            "--consul-addr",
+            required=True,
+            metavar="HOST:PORT",
+            help="Consul's HTTP API, or https://HOST:PORT.",
+        ),
+        click.option(
+            "--consul-token-file", type=Path, metavar="FILE", help="A file with a management token of Consul."
+        ),
+        click.option(
+            "--consul-ca-file",
+            default="",
+            metavar="FILE",
+            help="Root certificate that verifies Consul's HTTPS.",
+        ),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def connect(given: Mapping[str, Any], weft: Registry | None, address: str = "") -> Registry:
+    """Raises WeftError."""
+    token = read_token(given["consul_token_file"]) if given["consul_token_file"] else ""
+    address = address or given["consul_addr"]
+    try:
+        consul = Registry(ApiClient(address, token, given["consul_ca_file"]), "Consul")
+    except ConfigError:
+        raise ConfigError(f"Consul's address {address!r}: write host:port or https://host:port") from None
+    if weft and consul.agent["Config"] == weft.agent["Config"]:
+        raise UsageError("--consul-addr and --http-addr name the same registry; give Weft's as --http-addr")
+    return consul
+
+
+def read_dump(
+    consul: Registry, parts: Collection[str], agents: Sequence[Registry], files: Sequence[Path]
+) -> "Dump":
+    """Raises WeftError."""
+    from registry.acl.templates import GLOBAL_MANAGEMENT_ID
+    from registry.config_entries.kinds import KINDS, NOT_YET
+
+    from ..translators.consul.bridge import mark_of
+    from ..translators.consul.rows import ACL_KINDS
+    from ..translators.consul.translate import Dump
+
+    of_part = {"acl": ACL_KINDS, "config": (*KINDS, *NOT_YET), "kv": ("key",), "queries": ("query",)}
+    kinds, has_services = {kind for it in parts for kind in of_part.get(it, ())}, "services" in parts
+    settings, policies = consul.settings, (consul.token or {}).get("Policies") or ()
+    parts_of_files = [_definitions(it) for it in files if has_services]
+    instances = consul.instances() if has_services else []
+    nodes = consul.get("/v1/catalog/nodes") if {"config", "queries", "services"} & set(parts) else []
+    bridged = {it["Node"]["Node"] for it in instances if mark_of(it["Service"])}
+    occupied = {it["Node"]["Node"] for it in instances if not mark_of(it["Service"])}
+    return Dump(
+        settings=settings,
+        now=utc_now(),
+        kinds=kinds,
+        rows=consul.rows(kinds | {"service-defaults", "proxy-defaults"}),  # definitions take their Mode
+        is_whole=not settings.has_acls or any(it["ID"] == GLOBAL_MANAGEMENT_ID for it in policies),
+        needs_list_right=bool(consul.agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy")),
+        others=list(_others(consul)),
+        instances=[it for it in instances if not mark_of(it["Service"])],
+        nodes=[it for it in nodes if it["Node"] in occupied or it["Node"] not in bridged],
+        empty_nodes={it["Node"] for it in nodes if has_services} - occupied,
+        agents=[_agent(it) for it in (consul, *agents) if has_services],
+        files=[it for services, _ in parts_of_files for it in services],
+        file_checks=[it for _, checks in parts_of_files for it in checks],
+    )
+
+
+def _others(consul: Registry) -> Iterator[str]:
+    here = consul.settings.datacenter
+    yield from (f"datacenter/{it}" for it in consul.get("/v1/catalog/datacenters") if it != here)
+    for kind in ("peering", "namespace", "partition"):  # versions and editions without them refuse
+        rows = consul.optional(f"/v1/{kind}s", 400, 404, 500, 501) or ()
+        yield from (f"{kind}/{it['Name']}" for it in rows if it["Name"] != "default")
+
+
+def _agent(agent: Registry) -> "Agent":
+    from ..translators.consul.definitions import Agent
+
+    services, checks = (list(agent.get(f"/v1/agent/{it}").values()) for it in ("services", "checks"))
+    return Agent(agent.agent["Config"]["NodeName"], services, checks)
+
+
+def _definitions(path: Path) -> "list[list[tuple[str, Json]]]":
+    """The services and the checks of a file."""
+    from registry.local_services.definition_shapes import FILE_BYTES_MAX, bodies, split
+    from weft.kernel.hcl import loads
+
+    file = str(path)
+    document = loads(read_text(path, file, FILE_BYTES_MAX), file, bytes_max=FILE_BYTES_MAX)
+    ours, others = split(document)
+    if others:
+        say(f"{file}: not a service, so not in the plan: {', '.join(others)}", err=True)
+    return [[(file, it) for it in bodies(ours, kind, file)] for kind in ("service", "check")]

@@ -1,0 +1,198 @@
+"""Reads and writes the two registries of a migration. Both serve Consul's HTTP API."""
+
+import base64
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+import orjson
+
+from weft.kernel.errors import Unavailable, UsageError
+
+from ..client import kv_import
+from ..client.api import ApiClient, ApiError
+
+if TYPE_CHECKING:
+    from ..translators.consul.rows import Request
+    from ..translators.plan import Json, Key, Target
+
+ANSWER_BYTES_MAX = 512 * 1024 * 1024  # all keys come in one answer, so that they are of one moment
+
+
+class Registry:
+    """Each method raises ApiError, UsageError or Unavailable."""
+
+    def __init__(self, api: ApiClient, name: str) -> None:
+        self.api = api
+        self.name = name  # Consul or Weft
+        self.has_legacy_intentions = False
+
+    @cached_property
+    def agent(self) -> "Json":
+        found = self.get("/v1/agent/self")
+        if not isinstance(found, dict) or "Config" not in found:
+            raise UsageError(f"the server at {self.api.registry} is not {self.name}")
+        if self.name == "Weft" and "WeftVersion" not in found["Config"]:
+            raise UsageError(f"{self.api.registry} is Consul; name Weft with --http-addr or WEFT_HTTP_ADDR")
+        return found
+
+    @cached_property
+    def token(self) -> "Json | None":
+        """None where the registry has no access control."""
+        found: Json | None = self.optional("/v1/acl/token/self", 401)
+        return found
+
+    @cached_property
+    def settings(self) -> "Target":
+        from ..translators.plan import Target
+
+        debug, has_acls = self.agent.get("DebugConfig", {}), self.token is not None
+        policy = debug.get("ACLResolverSettings", debug).get("ACLDefaultPolicy")
+        denies = has_acls and (policy == "deny" or self.api.denies)
+        intention = debug.get("DefaultIntentionPolicy") or ("deny" if denies else "allow")
+        return Target(self.agent["Config"]["Datacenter"], intention == "allow", has_acls, not denies)
+
+    def get(self, path: str, **query: str) -> Any:
+        from ..translators.budget import DEPTH_MAX
+        from ..translators.documents import is_too_deep
+
+        body = bytearray()
+        with self._naming():
+            for block in self.api.download(path, query):
+                body += block
+                if len(body) > ANSWER_BYTES_MAX:
+                    raise UsageError(f"{self.name} has over {ANSWER_BYTES_MAX} bytes at {path}; see --only")
+        self._require_whole()
+        try:
+            found = orjson.loads(body)
+        except orjson.JSONDecodeError:
+            raise Unavailable(
+                f"{self.api.registry}{path} is not JSON; is {self.name} at that address?"
+            ) from None
+        if is_too_deep([found]):
+            raise UsageError(
+                f"{self.name}'s {path} nests more than {DEPTH_MAX} levels deep; flatten that entry"
+            )
+        return found
+
+    def optional(self, path: str, *absent: int, **query: str) -> Any:
+        """None for the statuses in `absent`."""
+        try:
+            return self.get(path, **query)
+        except ApiError as refusal:
+            if refusal.status not in absent:
+                raise
+        self._require_whole()
+        return None
+
+    def send(self, request: "Request") -> Any:
+        with self._naming():
+            answer = self.api.call(*request)
+            if answer is False:
+                raise ApiError(409, "it has changed since it was read")
+        return answer
+
+    def rows(self, kinds: Iterable[str]) -> "dict[Key, Json]":
+        from ..translators.consul.rows import TABLES, key_of
+
+        listed = ((kind, self._table(kind) if kind in TABLES else self._entries(kind)) for kind in kinds)
+        return {key_of(kind, row): row for kind, rows in listed for row in rows}
+
+    def _table(self, kind: str) -> "list[Json]":
+        from ..translators import external
+        from ..translators.consul.bridge import mark_of
+        from ..translators.consul.rows import ACL_KINDS, TABLES
+
+        table = TABLES[kind]
+        if kind == external.KIND:
+            return external.among(it for it in self.instances() if not mark_of(it["Service"]))
+        if kind == "key":
+            return self.optional(table.listing, 404, recurse="", consistent="") or []
+        if kind in ACL_KINDS and not self.settings.has_acls:
+            return []
+        return [
+            it | self.get(f"{table.path}/{it[table.id]}") if table.detail and table.detail not in it else it
+            for it in self.get(table.listing) or ()
+        ]
+
+    def _entries(self, kind: str) -> "list[Json]":
+        from ..translators.consul.translate import legacy_intentions
+
+        try:
+            return [{"Kind": kind} | it for it in self.get(f"/v1/config/{kind}") or ()]
+        except ApiError as refusal:
+            if not any(it in refusal.text for it in ("invalid config entry kind", "is not supported yet")):
+                raise
+        if kind != "service-intentions":
+            return []
+        self.has_legacy_intentions = True
+        return legacy_intentions(self.get("/v1/connect/intentions"))
+
+    def instances(self) -> "list[Json]":
+        """The whole catalog as `health/service` shows it, at one request for each node."""
+        nodes = [self.get(f"/v1/catalog/node/{it['Node']}") for it in self.get("/v1/catalog/nodes")]
+        checks = defaultdict(list)
+        for it in self.get("/v1/health/state/any"):  # read last, so that no new instance lacks its checks
+            checks[it["Node"], it["ServiceID"]].append(it)
+        found = []
+        for each in filter(None, nodes):
+            node = each["Node"]
+            for name, service in sorted((each["Services"] or {}).items()):
+                own = checks[node["Node"], ""] + checks[node["Node"], name]
+                found.append({"Node": node, "Service": service, "Checks": own})
+        return found
+
+    def write(self, items: "Mapping[Key, Json]", stored: "Mapping[Key, Json]") -> "dict[Key, str]":
+        """Writes in the given order, and returns the refusals. It goes round again while that helps, because
+        entries of one kind may depend on each other."""
+        from ..translators.consul.rows import write_request
+
+        waiting = [it for it in items if it.kind != "key"]
+        while True:
+            refused = {}
+            for key in waiting:
+                try:
+                    self.send(write_request(key, items[key], stored.get(key, {})))
+                except ApiError as refusal:
+                    if refusal.status in (403, 429) or key.kind in ("policy", "role", "service-intentions"):
+                        # Later items would open what this one restricts.
+                        raise ApiError(
+                            refusal.status, f"{key}: {refusal.text}; mend it and run again"
+                        ) from None
+                    refused[key] = refusal.text
+            if len(refused) in (0, len(waiting)):
+                break
+            waiting = list(refused)
+        self._write_keys([body for key, body in items.items() if key.kind == "key"])
+        return refused
+
+    def _write_keys(self, rows: "Sequence[Json]") -> None:
+        pairs = (
+            kv_import.Pair(it["Key"], it.get("Flags", 0), base64.b64decode(it.get("Value", "")))
+            for it in rows
+        )
+        with self._naming():
+            for batch in kv_import.batches(pairs):
+                kv_import.write(self.api, batch)
+
+    def _require_whole(self) -> None:
+        if self.api.why_missing(is_empty=False):
+            raise UsageError(f"{self.name} hides rows from this token; use a management token")
+
+    @contextmanager
+    def _naming(self) -> Iterator[None]:
+        """The client's messages speak of one registry, and of Weft's options."""
+        try:
+            yield
+        except ApiError as refusal:
+            text = refusal.text
+            if self.name == "Consul" and refusal.status == 403:
+                text = f"{text.partition(' (no token')[0]}; give a management token with --consul-token-file"
+            raise ApiError(refusal.status, f"{self.name}: {text}") from None
+        except Unavailable as error:
+            if self.name == "Weft":
+                raise
+            reason = f"cannot read Consul at {self.api.registry} ({error.__cause__ or error})"
+            raise Unavailable(f"{reason}; check --consul-addr and --consul-ca-file") from None

@@ -1,0 +1,104 @@
+"""The report of a migration: a document for programs, and its text for people."""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING
+
+from ..views.output import say, show
+
+if TYPE_CHECKING:
+    from ..translators.plan import Json, Key, Plan
+
+NAMES_MAX = 20  # of one kind in the text; the document has all
+_HEADINGS = {
+    "wider": "Wider access than before",
+    "dropped": "Not carried over",
+    "changed": "Works differently",
+    "todo": "Left for you to do",
+}
+
+
+def report(plan: "Plan", stored: "Mapping[Key, Json]") -> "Json":
+    """It holds no secret and no value of a key."""
+    from ..translators.compare import balances, changes
+
+    return {
+        "Read": [
+            {
+                "Kind": kind,
+                "Read": it.total(),
+                "Whole": it["whole"],
+                "Partial": it["partial"],
+                "LeftOut": it["left out"],
+            }
+            for kind, it in plan.tally().items()
+        ],
+        "Notes": [dict(zip(("Level", "Resource", "Field", "Text"), it, strict=True)) for it in plan.notes],
+        "Changes": [
+            {
+                "Action": "replace" if fields else "create",
+                "Kind": key.kind,
+                "Name": key.name,
+                "Fields": fields,
+            }
+            for key, fields in changes(plan.items, stored)
+        ],
+        "Balances": [
+            dict(zip(("Kind", "Planned", "Stored", "PlannedHash", "StoredHash"), it, strict=True))
+            for it in balances(plan.items, stored)
+        ],
+        "OnlyInWeft": [
+            {"Kind": it.kind, "Name": it.name} for it in sorted(stored.keys() - plan.items.keys())
+        ],
+        "Definitions": sorted(plan.definitions),
+        "Aliases": dict(sorted(plan.aliases.items())),
+    }
+
+
+def show_plan(found: "Json") -> None:
+    _show_read(found)
+    for level, heading in _HEADINGS.items():
+        places = defaultdict(list)
+        for it in (it for it in found["Notes"] if it["Level"] == level):
+            places[it["Text"]].append(f"{it['Resource']} {it['Field']}".strip())
+        if places:
+            say("", f"{heading}:")
+        for text, names in places.items():
+            say(f"  {text}", *(f"      {it}" for it in names if it))
+    _show_changes(found, "To create", "To replace")
+
+
+def show_check(found: "Json", *, with_read: bool) -> None:
+    if with_read:
+        _show_read(found)
+    say("")
+    columns = ("Kind", "Planned", "In Weft", "Planned hash", "Hash in Weft")
+    show("table", None, columns, [list(it.values()) for it in found["Balances"]])
+    _show_changes(found, "Missing in Weft", "Different in Weft")
+    _show_names("Only in Weft", found["OnlyInWeft"])
+
+
+def _show_read(found: "Json") -> None:
+    show(
+        "table",
+        None,
+        ("Kind", "Read", "Whole", "Partial", "Left out"),
+        [list(it.values()) for it in found["Read"]],
+    )
+
+
+def _show_changes(found: "Json", new: str, different: str) -> None:
+    for action, heading in (("create", new), ("replace", different)):
+        _show_names(heading, [it for it in found["Changes"] if it["Action"] == action])
+
+
+def _show_names(heading: str, items: "Sequence[Json]") -> None:
+    kinds = defaultdict(list)
+    for it in items:
+        kinds[it["Kind"]].append(it["Name"] + (f" ({', '.join(it['Fields'])})" if it.get("Fields") else ""))
+    if kinds:
+        say("", f"{heading}:")
+    for kind, names in kinds.items():
+        say(*(f"  {kind}/{it}" for it in names[:NAMES_MAX]))
+        if names[NAMES_MAX:]:
+            say(f"  and {len(names) - NAMES_MAX} more of kind {kind}; --format json lists all")

@@ -1,0 +1,49 @@
+"""The options that set the time-outs for silent agents."""
+
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from .common import seconds_between
+
+if TYPE_CHECKING:
+    from registry.liveness.limits import AgentTimeouts
+
+F = TypeVar("F", bound=Callable[..., Any])
+LOST_AFTER_S_MIN, LOST_AFTER_S_MAX = 1.0, 3600.0
+GONE_AFTER_S_MIN, GONE_AFTER_S_MAX = 10.0, 366 * 24 * 3600.0
+
+
+def patience_options(function: F) -> F:
+    """Adds `--agent-lost-after` and `--reconnect-timeout`."""
+    options = (
+        click.option(
+            "--agent-lost-after",
+            default="4s",
+            show_default=True,
+            callback=seconds_between(LOST_AFTER_S_MIN, LOST_AFTER_S_MAX),
+            metavar="DURATION",
+            help="Mark a node critical when no server has heard from its agent for this long. Use the "
+            "same value on every server.",
+        ),
+        click.option(
+            "--reconnect-timeout",
+            default="72h",
+            show_default=True,
+            callback=seconds_between(GONE_AFTER_S_MIN, GONE_AFTER_S_MAX),
+            metavar="DURATION",
+            help="Deregister a node that has been critical for this long. Use the same value on every "
+            "server.",
+        ),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def agent_timeouts(given: Mapping[str, Any]) -> "AgentTimeouts":
+    """What the options say."""
+    from registry.liveness.limits import AgentTimeouts
+
+    return AgentTimeouts(given["agent_lost_after"], given["reconnect_timeout"])

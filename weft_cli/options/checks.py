@@ -1,0 +1,93 @@
+"""The options for an instance's port, checks and metadata, which several commands share."""
+
+import re
+import shlex
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import click
+from click.decorators import FC
+
+from .common import pair
+
+_HTTP = re.compile(r"(?:(?:http://)?(?:127\.0\.0\.1|localhost|\[::1\])?:([0-9]{1,5}))?(/[!-~]*)?")
+
+
+def _once(_context: click.Context, option: click.Parameter, values: Sequence[Any]) -> Any:
+    """Click would keep the last value and drop the others."""
+    if len(set(values)) > 1:
+        remedy = "; run one instance for each port" if option.name == "port" else ""
+        raise click.UsageError(f"{option.opts[0]} is given more than once, but an instance has one{remedy}")
+    return values[0] if values else None
+
+
+def port_option(what: str, **more: Any) -> Callable[[FC], FC]:
+    return click.option(
+        "--port",
+        type=click.IntRange(1, 65535),
+        multiple=True,
+        callback=_once,
+        metavar="PORT",
+        help=what,
+        **more,
+    )
+
+
+def http_target(text: str) -> tuple[str, int]:
+    """The path and the port of --check-http; port 0 is the application's. Raises BadParameter."""
+    found = _HTTP.fullmatch(text)
+    if not text or not found or not 0 < int(found[1] or 1) < 65536:
+        raise click.BadParameter(f"{text[:80]!r}: write /PATH, or :PORT/PATH", param_hint="--check-http")
+    return found[2] or "/", int(found[1] or 0)
+
+
+def grpc_service(text: str) -> str:
+    """The name that the health service is asked for."""
+    return "" if text == "*" else text
+
+
+def check_options(function: FC) -> FC:
+    http = click.option(
+        "--check-http",
+        multiple=True,
+        callback=_once,
+        metavar="PATH",
+        help="The instance is healthy only while GET PATH returns 2xx. :PORT/PATH asks another port.",
+    )
+    grpc = click.option(
+        "--check-grpc",
+        is_flag=False,
+        flag_value="*",
+        metavar="[SERVICE]",
+        help="The instance is healthy only while grpc.health.v1 says SERVING, for SERVICE or for the whole "
+        "server (*).",
+    )
+    return http(grpc(function))
+
+
+def require_port(port: int | None, check_http: str | None, check_grpc: str | None) -> None:
+    if not port and (check_http is not None or check_grpc is not None):
+        raise click.UsageError("--check-http and --check-grpc need --port")
+
+
+class _Pair(click.types.StringParamType):
+    def split_envvar_value(self, rv: str) -> Sequence[str]:
+        """As a shell does, because a value may have spaces."""
+        try:
+            return shlex.split(rv)
+        except ValueError as error:
+            raise click.UsageError(f"WEFT_META: {error}; quote it as for a shell") from None
+
+
+def _meta(_context: click.Context, _option: click.Parameter, values: Sequence[str]) -> dict[str, str]:
+    return dict(pair(it, "--meta", "KEY=VALUE") for it in values)
+
+
+meta_option = click.option(
+    "--meta",
+    type=_Pair(),
+    multiple=True,
+    callback=_meta,
+    metavar="KEY=VALUE",
+    help="Metadata of the instance, which subsets can select. May be repeated.",
+)

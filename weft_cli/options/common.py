@@ -1,0 +1,179 @@
+"""Options that several commands share, and the parsers of their values."""
+
+import ipaddress
+import re
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.decorators import FC
+
+from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
+from weft.kernel.files import read_bounded
+from weft.kernel.text import decode, trimmed
+
+if TYPE_CHECKING:
+    from registry.local_services.scripts import ScriptPolicy
+
+HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
+
+
+def host(_context: click.Context, _option: click.Parameter, text: str) -> str:
+    """The callback of an option that names a host: an IP address or a DNS name, without a port."""
+    text = trimmed(text)
+    try:
+        return text and str(ipaddress.ip_address(text.strip("[]")))
+    except ValueError:
+        if not HOST.fullmatch(text):
+            raise click.BadParameter("give an IP address or a DNS name, without a port") from None
+        return text
+
+
+def is_v6(text: str) -> bool:
+    try:
+        return ipaddress.ip_address(text).version == 6
+    except ValueError:
+        return False
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def pair(text: str, option: str, form: str = "NAME=VALUE") -> tuple[str, str]:
+    """What stands before and after the first `=`. Raises BadParameter."""
+    name, equals, value = text.partition("=")
+    if not equals or not name.strip():
+        raise click.BadParameter(f"{text[:80]!r}: write {form}", param_hint=option)
+    return name.strip(), value
+
+
+def one_word(text: str, option: str) -> str:
+    """Text for a file of settings, without the blanks around it. Raises BadParameter."""
+    word = text.strip()
+    if " " in word or not word.isprintable():
+        raise click.BadParameter(
+            f"{text[:80]!r}: write it without spaces, line breaks and control characters", param_hint=option
+        )
+    return word
+
+
+def seconds(text: str, option: str | None = None) -> float:
+    """A duration as 1m30s. Raises BadParameter."""
+    try:
+        return parse_duration_s(trimmed(text))
+    except InvalidDuration as error:
+        raise click.BadParameter(str(error), param_hint=option) from None
+
+
+def seconds_between(least: float, most: float) -> Callable[[click.Context, click.Parameter, str], float]:
+    """The callback of an option that is a duration."""
+
+    def parse(_context: click.Context, _option: click.Parameter, text: str) -> float:
+        found_s = seconds(text)
+        if not least <= found_s <= most:
+            raise click.BadParameter(f"must be between {format_duration(least)} and {format_duration(most)}")
+        return found_s
+
+    return parse
+
+
+def timeout_seconds(_context: click.Context, _option: click.Parameter, text: str) -> float:
+    """The callback of a duration that released versions took as a number of seconds."""
+    try:
+        return float(text)
+    except ValueError:
+        return seconds(text)
+
+
+def percent(text: str) -> float:
+    """The type of an option that is a percentage, with or without its sign. Raises BadParameter."""
+    with suppress(ValueError):
+        if 0 <= (found := float(text.strip().removesuffix("%"))) <= 100:
+            return found
+    raise click.BadParameter(f"{text[:40]!r}: write a percentage, such as 1% or 0.5%")
+
+
+def read_given(name: str, option: str, bytes_max: int) -> bytes:
+    """The content of a file, or of standard input where it is called `-`; `option` is "" for an argument.
+    Raises ConfigError as `read_bounded`."""
+    source = sys.stdin.buffer if name == "-" else Path(name)
+    return read_bounded(source, f"{option} {name}".strip(), bytes_max)
+
+
+def read_given_text(name: str, option: str, bytes_max: int, *, is_secret: bool = False) -> str:
+    """As `read_given`, for text in any usual spelling."""
+    return decode(read_given(name, option, bytes_max), f"{option} {name}".strip(), is_secret=is_secret)
+
+
+def host_option(flag: str, what: str) -> Callable[[FC], FC]:
+    return click.option(flag, default="", callback=host, metavar="HOST", help=what)
+
+
+def port_option(flag: str, default: int, what: str) -> Callable[[FC], FC]:
+    return click.option(
+        flag,
+        type=click.IntRange(0, 65535),
+        default=default,
+        show_default=True,
+        metavar="PORT",
+        help=f"{what}; 0 picks a free port.",
+    )
+
+
+def log_level_option(default: str = "info") -> Callable[[FC], FC]:
+    return click.option(
+        "--log-level",
+        type=click.Choice(("debug", "info", "warning", "error")),
+        default=default,
+        show_default=True,
+        help="The lowest level that the process logs.",
+    )
+
+
+description_option = click.option(
+    "--description", default="", metavar="TEXT", help="A note for other operators."
+)
+
+xds_port_option = click.option(
+    "--xds-port",
+    type=click.IntRange(-1, 65535),
+    metavar="PORT",
+    help="Port for Envoy and proxyless gRPC, on 127.0.0.1 only; 0 picks a free port, -1 turns it off.  "
+    "[default: 15010, or a free port if that is taken or --http-port is 0]",
+)
+
+
+def xds_port(given: int | None, http_port: int) -> int | None:
+    """None lets the process pick."""
+    return 0 if given is None and http_port == 0 else given
+
+
+def script_options(command: FC) -> FC:
+    """Whether checks may run programs; `script_policy` reads what was given."""
+    anywhere = click.option(
+        "--enable-script-checks",
+        is_flag=True,
+        help="Let checks run programs on this machine (Args). Any client that may register a service can "
+        "then run any program with the rights of this process. Use this only with ACLs.",
+    )
+    local = click.option(
+        "--enable-local-script-checks",
+        is_flag=True,
+        help="Let checks from local definition files run programs. Checks registered through the API cannot.",
+    )
+    return anywhere(local(command))
+
+
+def script_policy(given: Mapping[str, Any]) -> "ScriptPolicy":
+    from registry.local_services.scripts import ScriptPolicy
+
+    if given["enable_script_checks"]:
+        return ScriptPolicy.ALL
+    return ScriptPolicy.LOCAL if given["enable_local_script_checks"] else ScriptPolicy.OFF

@@ -1,0 +1,126 @@
+"""Options from TOML files: each key is a flag's name with underscores for dashes.
+
+Flags win over the environment, the environment over the file, the file over defaults.
+"""
+
+import difflib
+import tomllib
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.decorators import FC
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.files import read_private, read_secret
+
+if TYPE_CHECKING:
+    from registry.local_services.definitions import DefinitionPaths
+
+FILE_BYTES_MAX = 64 * 1024
+OPTION, FOLDERS = "config_file", "config_dir"
+DEFINITION_SUFFIXES = (".hcl", ".json")  # as registry.local_services.definition_shapes has them
+_MAY_BE_READ = 0  # a file without secrets may have any mode
+
+
+def config_file(secrets: frozenset[str] = frozenset()) -> Callable[[FC], FC]:
+    """The options `--config-file` and `--config-dir`; `definition_paths` tells what was given of definitions.
+
+    Files that hold one of `secrets` must be for their owner only.
+    """
+
+    def take(context: click.Context, _option: click.Parameter, paths: tuple[Path, ...]) -> tuple[Path, ...]:
+        for path in paths:
+            if path.suffix.lower() not in DEFINITION_SUFFIXES:
+                context.default_map = {**(context.default_map or {}), **_values(context, path, secrets)}
+        return tuple(path for path in paths if path.suffix.lower() in DEFINITION_SUFFIXES)
+
+    files = click.option(
+        "--config-file",
+        OPTION,
+        type=click.Path(path_type=Path),
+        multiple=True,
+        callback=take,
+        is_eager=True,
+        metavar="FILE",
+        help="A TOML file that sets the options below, with underscores for dashes: data_dir = "
+        '"/var/lib/weft". A .hcl or .json file instead defines this machine\'s services and checks, '
+        "in Consul's format. Weft reloads definitions when they change and on SIGHUP. May be "
+        "repeated.",
+    )
+    folders = click.option(
+        "--config-dir",
+        FOLDERS,
+        type=click.Path(path_type=Path),
+        multiple=True,
+        metavar="DIR",
+        help="Load service and check definitions from all .hcl and .json files in DIR. May be repeated.",
+    )
+    return lambda command: files(folders(command))
+
+
+def definition_paths(given: Mapping[str, Any]) -> "DefinitionPaths":
+    """Where definitions are, from the options of `config_file`."""
+    from registry.local_services.definitions import DefinitionPaths
+
+    return DefinitionPaths(given[OPTION], given[FOLDERS])
+
+
+def _values(context: click.Context, path: Path, secrets: frozenset[str]) -> dict[str, Any]:
+    """By the names that click knows them by. Raises ConfigError for what is no TOML, or no option."""
+    values = _parse(path, read_secret(path, "configuration", FILE_BYTES_MAX, _MAY_BE_READ))
+    if secrets & values.keys():
+        read_private(path, "configuration", FILE_BYTES_MAX)  # the same, with the mode that a secret needs
+    known = _keys(context.command)
+    found: dict[str, Any] = {}
+    for key, value in values.items():
+        if key not in known:
+            from registry.local_services.consul_keys import mend_for
+
+            if mend := mend_for(key):
+                raise ConfigError(f"{path}: {key} is a key of Consul; set {mend}")
+            close = difflib.get_close_matches(key, known, 1)
+            raise ConfigError(f"{path}: there is no setting {key!r}{f'; is it {close[0]}?' if close else ''}")
+        option = known[key]
+        if isinstance(value, list) != option.multiple or isinstance(value, dict):
+            raise ConfigError(f"{path}: {key} must be {'a list' if option.multiple else 'one value'}")
+        name = str(option.name)
+        if name in found:
+            raise ConfigError(f"{path}: {key} is there twice, once as {_other(values, known, key)}: keep one")
+        if not context.resilient_parsing:
+            _check_type(context, option, value, f"{path}: {key} ({option.opts[0]})")
+        found[name] = value
+    return found
+
+
+def _check_type(context: click.Context, option: click.Option, value: object, label: str) -> None:
+    """Raises ConfigError. Click itself would name the flag and not the file."""
+    try:
+        option.type_cast_value(context, value)
+    except click.BadParameter as error:
+        raise ConfigError(f"{label}: {error.message}") from None
+    except ValueError:  # the machine cannot name such a path
+        raise ConfigError(
+            f"{label}: is not a valid path here; remove zero bytes, or set LC_ALL=C.UTF-8"
+        ) from None
+    except (TypeError, AttributeError):
+        raise ConfigError(f"{label}: has the wrong type; see --help") from None
+
+
+def _keys(command: click.Command) -> dict[str, click.Option]:
+    """The names of flags; then names of parameters, some of which 0.1.0 took instead."""
+    options = [it for it in command.params if isinstance(it, click.Option) and it.name != OPTION]
+    flags = {flag.lstrip("-").replace("-", "_"): it for it in options for flag in it.opts}
+    return {**{str(it.name): it for it in options}, **flags}
+
+
+def _other(values: Mapping[str, Any], known: Mapping[str, click.Option], key: str) -> str:
+    return next(it for it in values if it != key and known.get(it) is known[key])
+
+
+def _parse(path: Path, text: str) -> dict[str, Any]:
+    try:
+        return tomllib.loads(text)
+    except tomllib.TOMLDecodeError as error:
+        raise ConfigError(f"{path}: not TOML ({error})") from None

@@ -1,0 +1,133 @@
+"""What the `weft connect` commands share: flags in Consul's style, and the proxy's lookup."""
+
+import socket
+from itertools import islice
+from typing import TYPE_CHECKING, Any, NamedTuple
+from urllib.parse import urlsplit
+
+import click
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.text import trimmed
+
+from ..client.api import ApiClient, ApiError, is_local
+
+if TYPE_CHECKING:
+    from registry.ads.bootstrap import Address
+
+grpc_address_option = click.option(
+    "--grpc-addr",
+    default="",
+    envvar=("WEFT_GRPC_ADDR", "CONSUL_GRPC_ADDR"),
+    show_envvar=True,
+    metavar="ADDRESS",
+    help="The agent's xDS port, as HOST:PORT or unix://PATH.  [default: ask the agent]",
+)
+
+
+class GoFlagsCommand(click.Command):
+    """Also reads `-name` for `--name`, and `-switch=true`."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        options = {
+            name: it for it in self.get_params(ctx) if isinstance(it, click.Option) for name in it.opts
+        }
+        end = args.index("--") if "--" in args else len(args)
+        words, rest = [], iter(args[:end])
+        for word in rest:
+            flag = f"-{word}" if word.startswith("-") and word[1:2] != "-" and len(word) > 2 else word
+            name, equals, value = flag.partition("=")
+            option = options.get(name)
+            if option and option.is_flag and value in ("true", "false"):
+                words += [name] if value == "true" else []
+            elif option and not option.is_flag and not equals:
+                words += [name, *islice(rest, 1)]
+            else:
+                words.append(flag)
+        return super().parse_args(ctx, words + args[end:])
+
+
+class Sidecar(NamedTuple):
+    """The registration of a proxy, and the xDS port of its agent."""
+
+    id: str
+    service: str
+    config: dict[str, Any]
+    node: str
+    xds_port: int
+    address: str  # "" is the node's
+    exposed: list[dict[str, Any]]  # Proxy.Expose.Paths, with keys in lower case
+
+
+def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar:
+    """Raises ConfigError, ApiError, Unavailable. The token must have the right that the xDS stream needs."""
+    from registry.ads.contract import DENIAL_REMEDY
+
+    try:
+        row = api.get(f"/v1/agent/service/{proxy_id or _sidecar_of(api, service_id)}", xds="")
+    except ApiError as error:
+        if error.status == 404:
+            raise ConfigError(
+                f"this node has no sidecar {proxy_id or 'for ' + service_id}: register the service with "
+                "Connect.SidecarService, or find out why its registration was refused"
+            ) from None
+        if error.status == 403:
+            raise ApiError(403, f"{error.text}; {DENIAL_REMEDY}") from None
+        raise
+    if row.get("Kind") != "connect-proxy":
+        raise ConfigError(f"{row['ID']} is not a sidecar: use --sidecar-for, or `weft gateway` for a gateway")
+    proxy, xds = row["Proxy"], row.get("xDS", {"Node": "", "Port": -1})  # an older agent has none
+    service, config = proxy["DestinationServiceName"], proxy.get("Config") or {}
+    paths = _folded(proxy.get("Expose")).get("paths") or []
+    exposed = [_folded(it) for it in (paths if isinstance(paths, list) else [paths])]
+    return Sidecar(row["ID"], service, config, xds["Node"], xds["Port"], row["Address"], exposed)
+
+
+def _folded(given: object) -> dict[str, Any]:
+    """The agent echoes `Expose` as it came: in either spelling, and from HCL as a list of one."""
+    pairs = given[0] if isinstance(given, list) and given else given
+    return {key.replace("_", "").lower(): it for key, it in pairs.items()} if isinstance(pairs, dict) else {}
+
+
+def _sidecar_of(api: ApiClient, service: str) -> str:
+    """`service` is an instance's id, or the name of a service that has one instance here."""
+    known = api.get("/v1/agent/services")
+    rows = [it for it in known.values() if it.get("Kind") == "connect-proxy"]
+    if service in known:  # another team's proxy may name this id too
+        rows = [it for it in rows if it["Proxy"].get("DestinationServiceName") == known[service]["Service"]]
+    for key in ("DestinationServiceID", "DestinationServiceName"):
+        found = sorted(str(it["ID"]) for it in rows if it["Proxy"].get(key) == service)
+        if len(found) > 1:
+            raise ConfigError(f"{service} has several sidecars ({', '.join(found[:10])}): give --proxy-id")
+        if found:
+            return found[0]
+    return f"{service}-sidecar-proxy"  # the agent then says whether it is missing or hidden
+
+
+def xds_address(api: ApiClient, sidecar: Sidecar, given: str) -> "Address":
+    """Raises ConfigError."""
+    if given:
+        return parse_address(given, "--grpc-addr")
+    if not is_local(api.registry):
+        raise ConfigError(
+            f"{api.registry} serves xDS only on its own loopback: run `weft agent` on this machine, and name "
+            "it with --http-addr"
+        )
+    if sidecar.xds_port < 0:
+        raise ConfigError(f"{api.registry} serves no xDS: upgrade it, or start it without --xds-port -1")
+    return "127.0.0.1", sidecar.xds_port
+
+
+def parse_address(text: str, label: str) -> "Address":
+    """Envoy takes only IP addresses, so a name is resolved here, IPv4 first. Raises ConfigError."""
+    text = trimmed(text)
+    if text.startswith("unix://"):
+        return text.removeprefix("unix://")
+    try:
+        parts = urlsplit(text if "://" in text else f"//{text}")
+        if parts.hostname and parts.port is not None:
+            found = socket.getaddrinfo(parts.hostname, None, type=socket.SOCK_STREAM)
+            return str(min(found, key=lambda it: it[0])[4][0]), parts.port
+    except (ValueError, OSError):
+        pass
+    raise ConfigError(f"{label} {text[:80]!r}: write HOST:PORT with a known host, or unix://PATH")

@@ -1,0 +1,131 @@
+"""The options that serve the HTTP API on a Unix socket, and without TLS to containers."""
+
+import grp
+import ipaddress
+import pwd
+import re
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.decorators import FC
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.text import trimmed
+
+if TYPE_CHECKING:
+    from registry.processes.settings import ListenerSettings, SocketSettings
+
+SOCKET_MODE = "0660"
+_ADDRESS = re.compile(r"(?:\[(.+)\]|([^:]+)|(.*:.*:.*))(?::(\d{1,5}))?", re.ASCII)
+_NAME = re.compile(r"\w([\w.-]{0,251}\w)?", re.ASCII)  # Compose allows underscores
+_ID_MAX = 2**32 - 2
+
+
+def _address(text: str, port: int) -> tuple[str, int]:
+    """`IP`, `IP:PORT` or `[v6]:PORT`. Raises ConfigError."""
+    found = _ADDRESS.fullmatch(trimmed(text))
+    try:
+        if found and int(found[4] or 0) <= 65535:
+            return str(ipaddress.ip_address(found[1] or found[2] or found[3])), int(found[4] or port)
+    except ValueError:
+        pass
+    raise ConfigError(
+        f"--plain-http-address {text[:80]!r}: give an IP address or IP:PORT; a name goes to --plain-http-host"
+    )
+
+
+def _name(text: str) -> str:
+    """Raises ConfigError."""
+    name = trimmed(text).lower().removesuffix(".")
+    if not _NAME.fullmatch(name):
+        raise ConfigError(f"--plain-http-host {text[:80]!r}: give a host name without a port, such as consul")
+    return name
+
+
+def _id(text: str, look_up: Callable[[str], int]) -> int:
+    """-1 for none. Raises ConfigError."""
+    if text.isascii() and text.isdigit() and len(text) <= 10 and int(text) <= _ID_MAX:
+        return int(text)
+    try:
+        return look_up(text) if text else -1
+    except (KeyError, ValueError):
+        raise ConfigError(f"--http-socket-owner: this machine has no user or group {text[:80]!r}") from None
+
+
+def socket_options(command: FC) -> FC:
+    """Adds them to a command; `listener_settings` reads what was given."""
+    path = click.option(
+        "--http-socket",
+        type=click.Path(path_type=Path),
+        metavar="FILE",
+        help="Serve the HTTP API on this Unix socket too. Its callers count as programs of this machine.",
+    )
+    mode = click.option(
+        "--http-socket-mode",
+        default=SOCKET_MODE,
+        show_default=True,
+        metavar="MODE",
+        help="The socket's permissions, in octal. A caller needs write permission.",
+    )
+    owner = click.option(
+        "--http-socket-owner",
+        default="",
+        metavar="[USER][:GROUP]",
+        help="The socket's owner.  [default: that of this process]",
+    )
+    return path(mode(owner(command)))
+
+
+def listener_options(command: FC) -> FC:
+    """The same, and plain HTTP for other machines."""
+    address = click.option(
+        "--plain-http-address",
+        multiple=True,
+        metavar="IP[:PORT]",
+        help="Serve the HTTP API without TLS on this address too, for containers. Tokens then cross the "
+        "network in plain text. ACLs must deny by default. Callers count as remote, and get no default "
+        "token. The default port is --http-port. May be repeated.",
+    )
+    host = click.option(
+        "--plain-http-host",
+        multiple=True,
+        metavar="NAME",
+        help="A host name by which callers reach --plain-http-address, such as consul. May be repeated.",
+    )
+    return address(host(socket_options(command)))
+
+
+def listener_settings(given: Mapping[str, Any]) -> "ListenerSettings":
+    """Raises ConfigError."""
+    from registry.processes.settings import ListenerSettings
+
+    plain = dict.fromkeys(_address(it, given["http_port"]) for it in given.get("plain_http_address", ()))
+    hosts = tuple(map(_name, given.get("plain_http_host", ())))
+    if hosts and not plain:
+        raise ConfigError("--plain-http-host: give --plain-http-address too")
+    for policy in ("acl_default_policy", "acl_down_policy"):
+        if plain and given.get(policy) == "allow":
+            raise ConfigError(
+                "--plain-http-address needs ACLs that deny by default: "
+                f"leave out --{policy.replace('_', '-')} allow, or use HTTPS"
+            )
+    return ListenerSettings(tuple(plain), hosts, _socket(given))
+
+
+def _socket(given: Mapping[str, Any]) -> "SocketSettings | None":
+    from registry.processes.settings import SocketSettings
+
+    path, mode, owner = given["http_socket"], trimmed(given["http_socket_mode"]), given["http_socket_owner"]
+    if not re.fullmatch("0?[0-7]{3}", mode):
+        raise ConfigError(f"--http-socket-mode {mode[:80]!r}: give octal digits, such as {SOCKET_MODE}")
+    if path is None:
+        if owner or mode != SOCKET_MODE:
+            raise ConfigError("--http-socket-mode and --http-socket-owner: give --http-socket too")
+        return None
+    if str(path).startswith("unix:"):
+        raise ConfigError("--http-socket: give the path without unix://")
+    user, _, group = trimmed(owner).partition(":")
+    ids = _id(user, lambda it: pwd.getpwnam(it).pw_uid), _id(group, lambda it: grp.getgrnam(it).gr_gid)
+    return SocketSettings(path.absolute(), int(mode, 8), *ids)

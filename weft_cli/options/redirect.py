@@ -1,0 +1,85 @@
+"""The options that `weft redirect`, `weft run` and `weft sidecar` share for a transparent proxy."""
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.decorators import FC
+
+from .common import pair
+
+if TYPE_CHECKING:
+    from ..redirect.rules import Redirect
+
+fail_open_option = click.option(
+    "--fail-open",
+    is_flag=True,
+    help="While the sidecar is down, let connections to --catch addresses pass directly, without mTLS.",
+)
+dry_run_option = click.option("--dry-run", is_flag=True, help="Print the changes, and make none.")
+
+
+def listener_options(function: FC) -> FC:
+    function = click.option(
+        "--catch",
+        multiple=True,
+        metavar="IP:PORT=NAME",
+        help="Send redirected connections for this real address to the service NAME. May be repeated.",
+    )(function)
+    return click.option(
+        "--redirect-port",
+        type=click.IntRange(1, 65535),
+        metavar="PORT",
+        help="The loopback port at which the sidecar takes redirected connections, usually 15001.",
+    )(function)
+
+
+def service_name(text: str, flag: str = "--service") -> str:
+    """Raises BadParameter."""
+    from ..redirect.rules import SERVICE_PATTERN
+
+    if not re.fullmatch(SERVICE_PATTERN, text):
+        raise click.BadParameter(
+            f"{text[:80]!r}: use 1 to 128 letters, digits, '.', '-', '_'", param_hint=flag
+        )
+    return text
+
+
+def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
+    """`IP:PORT` -> service. Raises BadParameter."""
+    from weft.kernel.transparent import ADDRESSES_MAX, real_address
+
+    if len(texts) > ADDRESSES_MAX:
+        raise click.BadParameter(f"give at most {ADDRESSES_MAX}", param_hint="--catch")
+    found: dict[str, str] = {}
+    for text in texts:
+        address, service = pair(text, "--catch", "IP:PORT=NAME")
+        try:
+            real_address(address)
+        except ValueError as error:
+            raise click.BadParameter(f"{text[:80]!r}: {error}", param_hint="--catch") from None
+        for part in service.split("@", 1):
+            service_name(part, "--catch")
+        if found.setdefault(address, service) != service:
+            raise click.BadParameter(f"{address} names two services; keep one", param_hint="--catch")
+    return found
+
+
+def redirect_of(service: str, port: int, given: Mapping[str, Any], slice_name: str = "") -> "Redirect":
+    """Catches the slice, or else `--user`. Raises click's UsageError and ours."""
+    from weft.kernel.transparent import real_address
+
+    from ..redirect import machine
+    from ..redirect.rules import Redirect
+
+    if given["fail_open"] and not given["catch"]:
+        raise click.UsageError("--fail-open needs --catch: only a sidecar can reach a virtual address")
+    return Redirect(
+        service_name(service),
+        port,
+        uid=0 if slice_name else machine.account(given["user"]).pw_uid,
+        cgroup=machine.cgroup_of(slice_name) if slice_name else "",
+        addresses=tuple(map(real_address, caught_addresses(given["catch"]))),
+        fail_open=given["fail_open"],
+    )

@@ -1,0 +1,83 @@
+"""The sidecar options that `weft sidecar` and `weft run` share."""
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+from click.decorators import FC
+
+from .common import log_level_option, timeout_seconds
+
+SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
+"""Not a flag: after a rollback, a running supervisor starts an older sidecar from disk."""
+
+_OPTIONS = (
+    click.option(
+        "--registry",
+        multiple=True,
+        metavar="HOST:PORT",
+        help="The registry's gRPC address, instead of those in the credential. May be repeated.",
+    ),
+    click.option(
+        "--admin-address",
+        default="127.0.0.1:0",
+        show_default=True,
+        metavar="HOST:PORT",
+        help="Listen address for /ready, /metrics and /config; loopback only. With port 0, the sidecar "
+        "picks a free port and logs it.",
+    ),
+    click.option(
+        "--state-dir",
+        type=click.Path(path_type=Path),
+        metavar="DIR",
+        help="Store the last configuration, certificate and key here (mode 0600), so the sidecar can "
+        "start while the registry is down. Without this option, the sidecar writes nothing to disk.",
+    ),
+    click.option(
+        "--workers",
+        type=int,
+        default=1,
+        show_default=True,
+        metavar="N",
+        help="Number of worker processes. Each can keep one CPU core busy. The sidecar divides rate "
+        "limits and circuit breakers among them.",
+    ),
+    click.option(
+        "--drain-timeout",
+        callback=timeout_seconds,
+        default="30s",
+        show_default=True,
+        metavar="DURATION",
+        help="How long open streams may run after SIGTERM. A second signal ends them at once.",
+    ),
+    click.option(
+        "--ready-file",
+        type=click.Path(path_type=Path),
+        metavar="FILE",
+        help='Write {"admin": "HOST:PORT"} to FILE once the sidecar serves calls.',
+    ),
+    log_level_option(),
+    click.option(
+        "--log-format",
+        type=click.Choice(("auto", "text", "json")),
+        default="auto",
+        show_default=True,
+        help="The form of the log. auto is text on a terminal, and JSON lines otherwise.",
+    ),
+)
+
+
+def sidecar_options(function: FC) -> FC:
+    for option in reversed(_OPTIONS):
+        function = option(function)
+    return function
+
+
+def sidecar_flags(given: Mapping[str, Any]) -> Iterator[str]:
+    """The same as a command line, but for the ready file and the state directory."""
+    for address in given["registry"]:
+        yield f"--registry={address}"
+    for name in ("admin_address", "workers", "drain_timeout", "log_level", "log_format"):
+        if given[name] is not None:
+            yield f"--{name.replace('_', '-')}={given[name]}"

@@ -1,0 +1,55 @@
+"""The options for a server's scheduled snapshots."""
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+
+from .common import seconds_between
+
+if TYPE_CHECKING:
+    from registry.operator.snapshot_saver import Schedule
+
+F = TypeVar("F", bound=Callable[..., Any])
+S_MIN, S_MAX = 60.0, 366 * 24 * 3600.0
+
+
+def snapshot_options(function: F) -> F:
+    """Adds `--snapshot-dir`, `--snapshot-interval` and `--snapshot-retain`."""
+    options = (
+        click.option(
+            "--snapshot-dir",
+            type=click.Path(path_type=Path, file_okay=False),
+            metavar="DIR",
+            help="Save snapshots to DIR while this server is the leader, as `weft snapshot save` does.",
+        ),
+        click.option(
+            "--snapshot-interval",
+            default="1h",
+            show_default=True,
+            callback=seconds_between(S_MIN, S_MAX),
+            metavar="DURATION",
+            help="Time between snapshots.",
+        ),
+        click.option(
+            "--snapshot-retain",
+            default="24h",
+            show_default=True,
+            callback=seconds_between(S_MIN, S_MAX),
+            metavar="DURATION",
+            help="How long the server keeps each snapshot. It always keeps the newest.",
+        ),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def schedule(given: Mapping[str, Any]) -> "Schedule | None":
+    """What the options say; None without a directory."""
+    from registry.operator.snapshot_saver import Schedule
+
+    if given["snapshot_dir"] is None:
+        return None
+    return Schedule(given["snapshot_dir"], given["snapshot_interval"], given["snapshot_retain"])

@@ -1,0 +1,204 @@
+"""The program `weft`: finds the command, runs it, and turns its errors into an exit code.
+
+Each command is a module that exports `command`, a click command or group. `TASKS` lists them, so `weft
+--help` imports none of them.
+"""
+
+import gc
+import importlib
+import os
+import re
+import signal
+import sys
+from collections.abc import Sequence
+from itertools import takewhile
+from typing import TYPE_CHECKING
+
+import click
+
+from weft import __version__
+from weft.kernel.errors import InvariantBroken, UsageError, WeftError
+from weft.kernel.escape import printable
+from weft.kernel.text import trimmed
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
+TASKS = {
+    "Run services": {
+        "dev": "Run registry, CA and API on this machine, with no setup.",
+        "run": "Register an application and run it with its sidecar.",
+        "sidecar": "Run the sidecar of one service instance.",
+        "enable": "Add a local service to the mesh, now and at each boot.",
+        "disable": "Remove an enabled service from the mesh.",
+        "connect": "Use Envoy or proxyless gRPC as the data plane of a service.",
+        "redirect": "Send an application's connections to mesh names through its sidecar.",
+        "gateway": "Run a mesh, ingress or egress gateway.",
+    },
+    "Manage services and keys": {
+        "services": "Register and deregister services of this node.",
+        "catalog": "List services, nodes and instances.",
+        "drain": "Take an instance out of use without failing a request.",
+        "maint": "Put this node or one service into maintenance.",
+        "kv": "Read and write the key/value store.",
+    },
+    "Control traffic": {
+        "intention": "Allow or deny calls between services.",
+        "config": "Manage config entries: routing, defaults, permissions, faults, limits.",
+        "explain": "Show how config entries would route and authorise a request.",
+        "canary": "Shift traffic to a new version, with automatic rollback.",
+        "chaos": "Inject faults for a limited time: aborts, delays, resets.",
+    },
+    "Observe and diagnose": {
+        "top": "Show a live table of the calls between services, worst first.",
+        "graph": "Draw the service graph with request rates, errors and latency.",
+        "tap": "Show live requests of a service.",
+        "proxies": "List sidecars and the state of their configuration.",
+        "doctor": "Check this machine and the mesh for problems.",
+        "debug": "Save state, logs and metrics for a bug report, without secrets.",
+    },
+    "Run a cluster": {
+        "server": "Run one server of a registry cluster.",
+        "agent": "Run this machine's agent: services, checks and the local API.",
+        "join": "Join this machine to a cluster, under systemd.",
+        "leave": "Remove this machine from its cluster.",
+        "members": "List the servers of the cluster, and its agents.",
+        "operator": "Manage the cluster: Raft peers, autopilot, agents.",
+        "peering": "Join this cluster to others.",
+        "backup": "Write all that a restore needs, and verify it.",
+        "snapshot": "Save, inspect and restore the cluster's state.",
+    },
+    "Control access": {
+        "acl": "Manage access control: tokens, policies, roles.",
+        "login": "Log in with an auth method and save the token.",
+        "logout": "Revoke the token of a login.",
+        "join-token": "Manage the tokens that let agents join.",
+        "ca": "Configure the certificate authority and rotate its root.",
+        "tls": "Create certificates for registry servers.",
+        "audit": "Verify the audit logs of servers.",
+    },
+    "Set up and migrate": {
+        "assets": "Write the dashboards, alert rules or example entries into a directory.",
+        "completion": "Print the completion script of a shell.",
+        "migrate": "Move from App Mesh, Consul or Istio.",
+        "consul": "Run a command in Consul's spelling, or install a `consul` that does.",
+    },
+}
+"""Heading of `weft --help` -> command name -> its line there."""
+COMMANDS = {name: line for commands in TASKS.values() for name, line in commands.items()}
+
+_DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway"))
+_YOUNG_OBJECTS = 10_000  # between two collections. Imports make little garbage, and 700 slows them down
+
+
+def module_of(command: str) -> str:
+    return f"{__package__}.commands.{command.replace('-', '_')}"
+
+
+class LazyGroup(click.Group):
+    """Imports a command's module when that command runs, and not before."""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(COMMANDS)
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        if cmd_name not in COMMANDS:
+            return None
+        command = importlib.import_module(module_of(cmd_name)).command
+        if not isinstance(command, click.Command):
+            raise InvariantBroken(f"{module_of(cmd_name)} exports no click command")
+        return command
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> "list[CompletionItem]":
+        from click.shell_completion import CompletionItem
+
+        named = [
+            CompletionItem(name, help=line) for name, line in COMMANDS.items() if name.startswith(incomplete)
+        ]
+        return named + click.Command.shell_complete(self, ctx, incomplete)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, COMMANDS))
+        for task, commands in TASKS.items():
+            with formatter.section(task):
+                formatter.write_dl([(name.ljust(width), line) for name, line in commands.items()])
+
+
+def _show_version(context: click.Context, _option: click.Parameter, is_asked: bool) -> None:
+    """Scripts read the version from stdout, so the form goes to stderr."""
+    if is_asked and not context.resilient_parsing:
+        from sidecar.compiled import form
+
+        click.echo(f"weft {__version__}")
+        click.echo(f"the sidecar's hot path is {form()}", err=True)
+        context.exit()
+
+
+@click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_show_version,
+    help="Show the version and exit.",
+)
+def root() -> None:
+    """Weft, a service mesh for VMs, bare metal and compose files."""
+
+
+def run(arguments: Sequence[str]) -> int:
+    """Runs one command line and answers its exit code. Expected errors are one line on stderr."""
+    try:
+        _take_in(arguments)
+        result = root.main(list(arguments), prog_name="weft", standalone_mode=False)
+    except click.exceptions.NoArgsIsHelpError as error:
+        click.echo(error.format_message(), err=True)
+        return error.exit_code
+    except click.UsageError as error:
+        where = error.ctx.command_path if error.ctx else "weft"
+        return _complain(f"{error.format_message()} (see: {where} --help)", error.exit_code)
+    except click.ClickException as error:
+        return _complain(error.format_message(), error.exit_code)
+    except (click.Abort, KeyboardInterrupt):
+        return _complain("interrupted", 130)
+    except InvariantBroken:
+        raise  # a bug: the traceback is what the report needs
+    except WeftError as error:
+        return _complain(str(error), error.exit_code)
+    return result if isinstance(result, int) else 0
+
+
+def _take_in(arguments: Sequence[str]) -> None:
+    """Trims our variables: Docker keeps the CR of an environment file. Raises UsageError for an argument
+    that a terminal sent in another encoding, unless it names a file or is for another program."""
+    for name, value in os.environ.items():
+        if name.startswith("WEFT_"):
+            os.environ[name] = trimmed(value)
+    for number, word in enumerate(takewhile(lambda it: it != "--", arguments), 1):
+        if re.search("[\udc80-\udcff]", word) and "/" not in word and not os.path.lexists(word.lstrip("@")):
+            flag = arguments[number - 2]
+            named = flag if re.fullmatch("--[a-z-]+", flag) else f"argument {number}"
+            raise UsageError(f"{named} is not UTF-8; set the terminal to UTF-8")
+
+
+def main() -> None:
+    """The `weft` program."""
+    if os.getpid() == 1:
+        signal.signal(signal.SIGTERM, _end)
+    gc.set_threshold(_YOUNG_OBJECTS)
+    if _DAEMONS.intersection(sys.argv[1:2]):
+        # structlog imports rich for tracebacks that we never print: 5 MB and 40 ms.
+        sys.modules.setdefault("rich", None)  # type: ignore[arg-type]  # None is how Python says "not here"
+    sys.exit(run(sys.argv[1:]))
+
+
+def _end(number: int, _frame: object) -> None:
+    """What signals do by themselves, but not to the first process of a container. Commands that run for long
+    take this over once they have begun."""
+    sys.exit(128 + number)
+
+
+def _complain(message: str, code: int) -> int:
+    print("weft: " + printable(" ".join(message.split())), file=sys.stderr)
+    return code

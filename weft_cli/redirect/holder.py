@@ -1,0 +1,93 @@
+"""Keeps a redirect loaded for exactly as long as the sidecar listens."""
+
+import asyncio
+from collections.abc import Callable
+
+import structlog
+
+from weft.kernel.errors import EnvironmentProblem, PortTaken
+
+from . import machine, nft, rules
+from .rules import Redirect
+
+POLL_S = 0.2
+
+log = structlog.get_logger(__name__)
+
+
+class Holder:
+    """Watches the listener and not a process, since supervisors and hot restarts replace the process.
+
+    A listener counts only if it belongs to `sidecar_uid()`. All methods raise EnvironmentProblem.
+    """
+
+    _session: nft.Session
+    _is_catching: bool
+    _cgroup_id: int
+
+    def __init__(self, redirect: Redirect, sidecar_uid: Callable[[], int | None]) -> None:
+        self._redirect = redirect
+        self._sidecar_uid = sidecar_uid
+        if any(it.is_held and it.service == redirect.service for it in nft.loaded()):
+            raise EnvironmentProblem(f"{redirect.service} is redirected already; see: weft redirect list")
+        check(redirect)
+        self._load()
+
+    def update(self) -> bool:
+        """Makes the rules match the machine. Returns whether connections are redirected now."""
+        redirect = self._redirect
+        if not self._session.is_alive() or self._cgroup_id != self._find_cgroup():
+            self._session.close()
+            self._load()
+        uid = machine.listener_uid(redirect.port)
+        listens = uid is not None and uid == self._sidecar_uid()
+        if listens != self._is_catching:
+            self._session.run(rules.catch(redirect) if listens else rules.release(redirect))
+            self._is_catching = listens
+            log.info("redirecting" if listens else "not redirecting: no sidecar listens", port=redirect.port)
+        return listens
+
+    async def follow(self) -> None:
+        while True:
+            self.update()
+            await asyncio.sleep(POLL_S)
+
+    def close(self) -> None:
+        """Leaves the guard, and loads it again in case a firewall has flushed it."""
+        try:
+            nft.run(rules.guard(self._redirect))
+        finally:
+            self._session.close()
+
+    def remove(self) -> None:
+        """Leaves nothing."""
+        self._session.close()
+        nft.remove_guard(self._redirect.service)
+
+    def _load(self) -> None:
+        self._cgroup_id, self._is_catching = self._find_cgroup(), False
+        self._session = nft.Session()
+        try:
+            self._session.run(rules.start(self._redirect))
+            machine.ensure_route()
+        except EnvironmentProblem:
+            self._session.close()
+            check(self._redirect)  # names a holder that was quicker
+            raise
+
+    def _find_cgroup(self) -> int:
+        return machine.cgroup_id(self._redirect.cgroup) if self._redirect.cgroup else 0
+
+
+def check(redirect: Redirect) -> None:
+    """Raises EnvironmentProblem if the redirect would take connections that belong to others."""
+    machine.check_range_unused()
+    for other in nft.loaded():
+        if not other.is_held or other.service == redirect.service:
+            continue
+        if other.caught == redirect.caught:
+            raise EnvironmentProblem(
+                f"{other.caught} already calls as {other.service}; give each service its own user or unit"
+            )
+        if other.port == redirect.port:
+            raise PortTaken(f"{other.service} has port {other.port}; give another --redirect-port")

@@ -1,0 +1,139 @@
+"""What a redirect needs from the machine: programs, users, slices, routes and listeners."""
+
+import pwd
+import re
+import shutil
+import socket
+import struct
+import subprocess
+import sys
+from collections.abc import Collection
+from ipaddress import IPv4Address, IPv4Network
+from pathlib import Path
+
+from weft.kernel.errors import EnvironmentProblem, UsageError
+from weft.kernel.transparent import LISTENER_HOST, LISTENER_PORT, VIRTUAL_RANGE
+
+CGROUPS = Path("/sys/fs/cgroup")
+PORTS = range(LISTENER_PORT, LISTENER_PORT + 256)  # as many as a machine has sidecars
+
+_PACKAGES = {"nft": "nftables", "ip": "iproute2"}
+_ROUTED = IPv4Network("240.0.0.0/5")  # the whole range would take in the broadcast address
+_ROUTE = (str(_ROUTED), "dev", "lo", "src", LISTENER_HOST)
+
+# sock_diag(7)
+_SOCK_DIAG, _BY_FAMILY, _DUMP_REQUEST, _LISTENING = 4, 20, 0x301, 1 << 10
+_REQUEST = struct.Struct("=IHH8xBBxxI2s46x")
+_REPLY = struct.Struct("=IH10x8x4s52xI")  # length, type, local address, uid
+
+
+def program(name: str) -> str:
+    """Raises EnvironmentProblem."""
+    if found := shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin"):
+        return found
+    raise EnvironmentProblem(f"a redirect needs the program {name}; install the package {_PACKAGES[name]}")
+
+
+def account(user: str) -> pwd.struct_passwd:
+    """By name or number. A number needs no entry in /etc/passwd. Raises UsageError."""
+    is_number = re.fullmatch("[0-9]{1,10}", user) and int(user) < 2**32 - 1
+    try:
+        return pwd.getpwuid(int(user)) if is_number else pwd.getpwnam(user)
+    except (KeyError, ValueError):
+        if not is_number:
+            raise UsageError(f"there is no user {user[:80]!r} here; give a user's name or number") from None
+    return pwd.struct_passwd((user, "x", int(user), int(user), "", "/", ""))
+
+
+def owner_of(path: Path) -> int | None:
+    try:
+        return path.stat().st_uid
+    except OSError:
+        return None
+
+
+def cgroup_of(slice_name: str) -> str:
+    """The path of a top-level slice, as nft takes it."""
+    return f"unified/{slice_name}" if (CGROUPS / "unified").is_dir() else slice_name
+
+
+def cgroup_id(cgroup: str) -> int:
+    """The number that a rule holds in place of the path. Raises EnvironmentProblem."""
+    try:
+        return (CGROUPS / cgroup).stat().st_ino
+    except OSError:
+        raise EnvironmentProblem(
+            f"there is no cgroup {CGROUPS / cgroup}; start the slice, or give --user"
+        ) from None
+
+
+def listener_uid(port: int) -> int | None:
+    """Who would get a connection to this loopback port. Raises EnvironmentProblem."""
+    head = (_REQUEST.size, _BY_FAMILY, _DUMP_REQUEST)
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
+            kernel.send(
+                _REQUEST.pack(*head, socket.AF_INET, socket.IPPROTO_TCP, _LISTENING, port.to_bytes(2))
+            )
+            replies = kernel.recv(65536)
+    except OSError as error:
+        raise EnvironmentProblem(f"cannot list listeners ({error.strerror}); allow AF_NETLINK") from None
+    owners: dict[str, int] = {}
+    while len(replies) >= _REPLY.size:
+        length, kind, address, uid = _REPLY.unpack_from(replies)
+        if kind != _BY_FAMILY:
+            raise EnvironmentProblem("the kernel does not list listeners; load the module tcp_diag")
+        owners[socket.inet_ntoa(address)] = uid
+        replies = replies[length:]
+    return owners.get(LISTENER_HOST, owners.get("0.0.0.0"))
+
+
+def free_port(reserved: Collection[int]) -> int:
+    """Raises EnvironmentProblem."""
+    for port in PORTS:
+        if port not in reserved and listener_uid(port) is None:
+            return port
+    raise EnvironmentProblem(f"no port from {PORTS[0]} to {PORTS[-1]} is free; give --redirect-port")
+
+
+def check_range_unused() -> None:
+    """Raises EnvironmentProblem if a real network uses the virtual range."""
+    for network, device in _routes():
+        if device != "lo" and network.subnet_of(VIRTUAL_RANGE) and network[0] != VIRTUAL_RANGE[-1]:
+            raise EnvironmentProblem(
+                f"{device} has a route to {network}, which a redirect of {VIRTUAL_RANGE} would cut off; "
+                "use upstream ports on this machine"
+            )
+
+
+def has_route() -> bool:
+    """Without one, `connect` fails before any rule sees it."""
+    return any(VIRTUAL_RANGE[1] in network for network, _ in _routes())
+
+
+def ensure_route() -> None:
+    """Raises EnvironmentProblem."""
+    if not has_route():
+        _ip_route("replace")
+
+
+def remove_route() -> None:
+    """Raises EnvironmentProblem."""
+    if (_ROUTED, "lo") in _routes():
+        _ip_route("delete")
+
+
+def _ip_route(verb: str) -> None:
+    done = subprocess.run([program("ip"), "route", verb, *_ROUTE], capture_output=True, text=True)
+    if done.returncode:
+        raise EnvironmentProblem(f"cannot {verb} the route to {_ROUTED}: {' '.join(done.stderr.split())}")
+
+
+def _routes() -> list[tuple[IPv4Network, str]]:
+    """The main table, without routes that only reject."""
+
+    def address(digits: str) -> IPv4Address:
+        return IPv4Address(int(digits, 16).to_bytes(4, sys.byteorder))
+
+    rows = map(str.split, Path("/proc/self/net/route").read_text().splitlines()[1:])
+    return [(IPv4Network(f"{address(it[1])}/{address(it[7])}"), it[0]) for it in rows if it[0] != "*"]

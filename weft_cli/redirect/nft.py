@@ -1,0 +1,106 @@
+"""Runs nft. Everything here raises EnvironmentProblem."""
+
+import contextlib
+import re
+import subprocess
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from weft.kernel.errors import EnvironmentProblem
+
+from .machine import program, remove_route
+from .rules import GUARD_PREFIX, REDIRECT_PREFIX, SERVICE_PATTERN, delete_guard
+
+_ENVIRONMENT = {"LC_ALL": "C", "HOME": "/nonexistent"}  # English errors, and no history file
+_MARK, _MARK_ANSWER = "describe meta mark", "meta expression"  # nft does not confirm a command
+_OURS = re.compile(rf"^table inet ({GUARD_PREFIX}|{REDIRECT_PREFIX})({SERVICE_PATTERN})$", re.MULTILINE)
+
+
+class Loaded(NamedTuple):
+    """A service's rules as the kernel has them."""
+
+    service: str
+    caught: str
+    port: int
+    is_held: bool = False
+    is_catching: bool = False
+    connections: int = 0
+
+
+class Session:
+    """A child process that owns tables. It ends when its pipe closes, so also when we are killed."""
+
+    def __init__(self) -> None:
+        self._process = subprocess.Popen(
+            [program("nft"), "--interactive"],
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            env=_ENVIRONMENT,
+            process_group=0,  # Ctrl-C must not take the rules from an application that still drains
+        )
+
+    def is_alive(self) -> bool:
+        return self._process.poll() is None
+
+    def run(self, commands: Sequence[str]) -> None:
+        """As one transaction."""
+        assert self._process.stdin and self._process.stdout
+        with contextlib.suppress(BrokenPipeError):
+            print("; ".join(commands), _MARK, sep="\n", file=self._process.stdin, flush=True)
+        output = ""
+        while (line := self._process.stdout.readline()) and _MARK_ANSWER not in line:
+            output += line
+        if not line or "Error:" in output:
+            raise _problem(output)
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.communicate()
+
+
+def run(commands: Sequence[str]) -> None:
+    """As one transaction."""
+    _nft("; ".join(commands))
+
+
+def loaded() -> list[Loaded]:
+    """By service. A redirect table hides its guard."""
+    found = {}
+    for prefix, service in sorted(_OURS.findall(_nft("list tables"))):
+        try:
+            text = _nft(f"list table inet {prefix}{service}")
+        except EnvironmentProblem:  # its holder has just ended
+            continue
+        comment = re.search(r'comment "port ([0-9]+) for (.*)"', text)
+        caught, port = (comment[2], int(comment[1])) if comment else ("", 0)
+        counts = [int(it) for it in re.findall(r"packets ([0-9]+) bytes [0-9]+ redirect", text)]
+        found[service] = Loaded(service, caught, port, prefix == REDIRECT_PREFIX, bool(counts), sum(counts))
+    return sorted(found.values())
+
+
+def remove_guard(service: str) -> None:
+    """The route goes with the last guard."""
+    run(delete_guard(service))
+    if not loaded():
+        remove_route()
+
+
+def _nft(command: str) -> str:
+    done = subprocess.run([program("nft"), command], capture_output=True, text=True, env=_ENVIRONMENT)
+    if done.returncode:
+        raise _problem(done.stderr)
+    return done.stdout
+
+
+def _problem(output: str) -> EnvironmentProblem:
+    if "not permitted" in output:
+        return EnvironmentProblem(
+            "redirect rules need CAP_NET_ADMIN; run this as root, and give a container --cap-add NET_ADMIN"
+        )
+    reason = re.search("Error: (.*)", output)
+    return EnvironmentProblem(
+        f"nft failed ({reason[1] if reason else output.strip()[:200] or 'it has ended'}); "
+        "a redirect needs Linux 5.13 and nftables 0.9.9, or newer"
+    )

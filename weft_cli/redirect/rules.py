@@ -1,0 +1,123 @@
+"""Sans-IO. The nftables commands of one service's redirect.
+
+The redirect table belongs to the process that loads it. Others cannot flush it, and the kernel deletes it
+when that process ends. The guard table stays, and refuses the connections that nothing has redirected.
+"""
+
+from dataclasses import dataclass
+
+from weft.kernel.transparent import VIRTUAL_RANGE
+
+REDIRECT_PREFIX, GUARD_PREFIX = "weft_redirect_", "weft_guard_"
+SERVICE_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}"  # safe in the names of tables, units and files
+
+_PRIORITY = -110  # before the NAT rules of Docker and firewalld, from -100
+# The first NAT rule of a machine starts connection tracking, to which open connections look new.
+_NEW = "tcp flags & (fin|syn|rst|ack) == syn"
+
+
+@dataclass(frozen=True, slots=True)
+class Redirect:
+    """Catches the processes in `cgroup`, a path below /sys/fs/cgroup, or else those of `uid`."""
+
+    service: str
+    port: int
+    uid: int = 0
+    cgroup: str = ""
+    addresses: tuple[tuple[str, int], ...] = ()  # real ones, besides the virtual range
+    fail_open: bool = False
+
+    @property
+    def table(self) -> str:
+        return f"inet {REDIRECT_PREFIX}{self.service}"
+
+    @property
+    def caught(self) -> str:
+        return self.cgroup.rpartition("/")[2] or f"uid {self.uid}"
+
+
+def guard_table(service: str) -> str:
+    return f"inet {GUARD_PREFIX}{service}"
+
+
+def delete_guard(service: str) -> list[str]:
+    """Succeeds also if there is none."""
+    return [f"{verb} table {guard_table(service)}" for verb in ("add", "delete")]
+
+
+def open_guard(service: str) -> list[str]:
+    """A guard that refuses nothing. Open redirected connections would hang without any NAT rule."""
+    table = guard_table(service)
+    return [*delete_guard(service), f"add table {table}", *_keep_nat(table)]
+
+
+def guard(redirect: Redirect) -> list[str]:
+    return [*open_guard(redirect.service), *_refuse(guard_table(redirect.service), redirect)]
+
+
+def owned_table(redirect: Redirect) -> list[str]:
+    """It repeats the guard, which `nft flush ruleset` would remove."""
+    table = redirect.table
+    priority = _PRIORITY - bool(redirect.cgroup)  # a unit is more specific than its user
+    return [
+        f"add table {table} {{ flags owner; }}",
+        f"add chain {table} catch {{ type nat hook output priority {priority}; }}",
+        *_keep_nat(table),
+        *_refuse(table, redirect),
+    ]
+
+
+def claims(redirect: Redirect) -> list[str]:
+    """Empty tables as locks. Of two holders that start at once, only one gets a port, user or slice."""
+    caught = redirect.caught.replace(" ", "_").replace(":", "-")
+    return [
+        f"create table inet weft_claim_{it} {{ flags owner; }}" for it in (f"port_{redirect.port}", caught)
+    ]
+
+
+def start(redirect: Redirect) -> list[str]:
+    return [*claims(redirect), *guard(redirect), *owned_table(redirect)]
+
+
+def catch(redirect: Redirect) -> list[str]:
+    action = f"counter redirect to :{redirect.port}"
+    return [
+        f"add rule {redirect.table} catch {to} {_NEW} {_source(redirect)} {action}"
+        for to in (f"ip daddr {VIRTUAL_RANGE}", *_real(redirect))
+    ]
+
+
+def release(redirect: Redirect) -> list[str]:
+    return [f"flush chain {redirect.table} catch"]
+
+
+def script(redirect: Redirect) -> list[str]:
+    """All that is loaded while the sidecar listens."""
+    return [*start(redirect), *catch(redirect)]
+
+
+def _keep_nat(table: str) -> list[str]:
+    return [
+        f"add chain {table} keep_nat {{ type nat hook output priority {_PRIORITY}; }}",
+        f'add rule {table} keep_nat meta length 0 redirect comment "never matches"',
+    ]
+
+
+def _refuse(table: str, redirect: Redirect) -> list[str]:
+    """This chain runs after NAT. `weft redirect list` reads the comment."""
+    rule, reset = f"add rule {table} refuse", "counter reject with tcp reset"
+    closed = [] if redirect.fail_open else _real(redirect)
+    comment = f"port {redirect.port} for {redirect.caught}"[:128]  # nft's limit
+    return [
+        f"add chain {table} refuse {{ type filter hook output priority 0; }}",
+        f'{rule} ip daddr {VIRTUAL_RANGE} meta l4proto tcp {reset} comment "{comment}"',
+        *(f"{rule} {to} {_NEW} {_source(redirect)} {reset}" for to in closed),
+    ]
+
+
+def _real(redirect: Redirect) -> list[str]:
+    return [f"ip daddr {host} tcp dport {port}" for host, port in redirect.addresses]
+
+
+def _source(redirect: Redirect) -> str:
+    return f'socket cgroupv2 level 1 "{redirect.cgroup}"' if redirect.cgroup else f"meta skuid {redirect.uid}"

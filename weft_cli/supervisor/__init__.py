@@ -1,0 +1,1 @@
+"""Runs a service instance: its registration, its sidecar and its application."""

@@ -1,0 +1,136 @@
+"""Whether an application is ready: it listens on loopback, and passes its HTTP and gRPC checks."""
+
+import asyncio
+import contextlib
+import os
+import re
+import socket
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from weft.kernel import dialling
+from weft.kernel.listening import listeners
+
+LOOPBACK = ("127.0.0.1", "::1")
+CONNECT_S = 1.0
+ANSWER_S = 4.0  # both checks together must leave time for the next report within the TTL
+BODY_BYTES_MAX = 1024 * 1024
+
+
+class Verdict(NamedTuple):
+    """`host` is where the application listens; "" if that is not on loopback."""
+
+    is_well: bool
+    note: str = ""
+    host: str = ""
+    is_mistake: bool = False  # waiting will not mend it
+
+
+@dataclass(frozen=True, slots=True)
+class Checks:
+    """`http_port` 0 is the application's port. An empty `grpc_service` is the whole server."""
+
+    http_path: str = ""
+    http_port: int = 0
+    grpc_service: str | None = None
+
+
+def strangers_on(port: int) -> frozenset[int]:
+    """The inodes of the listeners before the application starts. A socket that it inherits is its own."""
+    inherited = set()
+    for path in Path("/proc/self/fd").glob("*"):
+        with contextlib.suppress(OSError):
+            inherited.add(os.readlink(path))  # noqa: PTH115 - it is no path
+    return frozenset(it.inode for it in listeners(port) if f"socket:[{it.inode}]" not in inherited)
+
+
+async def check(port: int, checks: Checks, strangers: frozenset[int] = frozenset()) -> Verdict:
+    verdict = await listens(port, strangers)
+    if verdict.is_well and checks.http_path:
+        at = await listens(checks.http_port) if checks.http_port else verdict
+        if at.is_well:
+            at = await _ask_http(at.host, checks.http_port or port, checks.http_path)
+        verdict = at._replace(host=verdict.host)
+    if verdict.is_well and checks.grpc_service is not None:
+        verdict = await asyncio.to_thread(_ask_grpc, verdict.host, port, checks.grpc_service)
+    return verdict
+
+
+async def listens(port: int, strangers: frozenset[int] = frozenset()) -> Verdict:
+    return await asyncio.to_thread(_listens, port, strangers)
+
+
+def _listens(port: int, strangers: frozenset[int]) -> Verdict:
+    """Connects only where no listener is seen: a firewall rule may lead the port elsewhere."""
+    is_taken = False
+    for host in LOOPBACK:
+        taking = [it for it in listeners(port) if it.takes(host)]
+        if taking and all(it.inode in strangers for it in taking):
+            is_taken = True
+            continue
+        if taking and all(it.is_full for it in taking):
+            return Verdict(False, f"port {port} takes no connections: its backlog is full", host)
+        if taking or _connects(host, port):
+            return Verdict(True, f"port {port} takes connections", host)
+    if is_taken:
+        note = f"port {port} was taken before the application started; end that process, or change --port"
+        return Verdict(False, note, is_mistake=True)
+    own = (it for it in listeners(port) if it.inode not in strangers)
+    if elsewhere := [it.host for it in own if not any(map(it.takes, LOOPBACK))]:
+        note = f"the application listens on {_joined(elsewhere[0], port)} only; bind it to 127.0.0.1 or ::1"
+        return Verdict(False, note, is_mistake=True)
+    return Verdict(False, f"nothing listens on port {port}")
+
+
+def _connects(host: str, port: int) -> bool:
+    with (
+        contextlib.suppress(OSError),
+        socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as probe,
+    ):
+        probe.settimeout(CONNECT_S)
+        probe.connect((host, port))
+        return bool(probe.getsockname() != probe.getpeername())  # TCP lets a socket connect to itself
+    return False
+
+
+async def _ask_http(host: str, port: int, path: str) -> Verdict:
+    fields = f"Host: {_joined(host, port)}\r\nUser-Agent: Weft Health Check\r\nConnection: close"
+    status = None
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            reader, writer = await dialling.open_connection(host, port)
+            with contextlib.closing(writer):
+                writer.write(f"GET {path} HTTP/1.1\r\n{fields}\r\n\r\n".encode())
+                while status is None or status < 200:
+                    head = await reader.readuntil(b"\r\n\r\n")
+                    if not (found := re.match(rb"HTTP/1\.[01] ([0-9]{3})", head)):
+                        return Verdict(False, f"GET {path}: the response is not HTTP/1.1", host)
+                    status = int(found[1])
+                # A server logs an error if its client leaves before the body is written.
+                length = re.search(rb"(?i)\ncontent-length: *([0-9]{1,6})\r", head)
+                await reader.readexactly(int(length[1]) if length else BODY_BYTES_MAX)
+    except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError) as error:
+        if status is None or status < 200:
+            why = f"within {ANSWER_S:g} s" if isinstance(error, TimeoutError) else "on the connection"
+            return Verdict(False, f"GET {path}: no response {why}", host)
+    return Verdict(200 <= status < 300, f"GET {path}: {status}", host)
+
+
+def _ask_grpc(host: str, port: int, service: str) -> Verdict:
+    import grpc
+    from grpc_health.v1 import health_pb2, health_pb2_grpc
+
+    options = [("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+    with grpc.insecure_channel(_joined(host, port), options) as channel:
+        request = health_pb2.HealthCheckRequest(service=service)
+        try:
+            answer = health_pb2_grpc.HealthStub(channel).Check(request, timeout=ANSWER_S)
+            status = "SERVING" if answer.status == answer.SERVING else "NOT_SERVING"
+        except grpc.RpcError as error:
+            status = error.code().name
+    return Verdict(status == "SERVING", f"gRPC health of {service or 'the server'}: {status}", host)
+
+
+def _joined(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

@@ -1,0 +1,98 @@
+"""Starts Weft's own child processes, and reaps the orphans that this process inherits."""
+
+import contextlib
+import os
+import signal
+import subprocess
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+from weft.kernel.errors import EnvironmentProblem
+from weft.kernel.programs import ended
+
+SIGNALLED = 128  # what shells add to the number of the signal that ended a program
+
+_running: "dict[int, Child]" = {}
+
+
+class Child:
+    """A program in a process group of its own: Ctrl-C reaches it through its parent alone."""
+
+    def __init__(self, command: Sequence[str], environment: Mapping[str, str], **how: Any) -> None:
+        """`how` is what Popen takes. Raises EnvironmentProblem."""
+        try:
+            self._process = start(command, environment, **{"stdin": subprocess.DEVNULL, **how})
+        except OSError as error:
+            raise EnvironmentProblem(f"{command[0]} cannot be started ({error.strerror})") from error
+        self.pid = self._process.pid
+        _running[self.pid] = self
+
+    async def ended(self) -> int:
+        """The exit code, as a shell has it. What it has left in its group is killed."""
+        if self._process.returncode is None:
+            await ended(self.pid)
+        return self.kill()
+
+    def kill(self) -> int:
+        """Ends the whole group now. The exit code."""
+        if _running.pop(self.pid, None):
+            signal_group(self.pid, signal.SIGKILL)
+        if self._process.stdin is not None:
+            self._process.stdin.close()
+        return _as_in_a_shell(self._process.wait())
+
+    def signal(self, number: int) -> None:
+        """Nothing happens to one that has ended."""
+        if self._process.returncode is None:
+            os.kill(self.pid, number)
+
+
+def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) -> "subprocess.Popen[bytes]":
+    """In a new process group. Raises OSError."""
+    return subprocess.Popen(command, env=environment, process_group=0, **how)
+
+
+def die_by(number: int) -> int:
+    """Ends this process by the signal. A shell script goes on after a command that only exits with 130, and
+    systemd counts 143 as a failure. Returns that code to PID 1, which no signal of its own ends."""
+    signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
+    return SIGNALLED + number
+
+
+def signal_each(pids: Iterable[int], number: int) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.kill(pid, number)
+
+
+def signal_group(group: int, number: int) -> bool:
+    """Whether the group has a process that we may signal."""
+    try:
+        os.killpg(group, number)
+    except (ProcessLookupError, PermissionError):
+        return False
+    return True
+
+
+def own_groups() -> set[int]:
+    """The process groups of this process and of each `Child`."""
+    return {os.getpgrp(), *_running}
+
+
+def reap() -> dict[int, int]:
+    """Waits for all children that have ended. The exit codes of those that are no `Child`, by process id."""
+    codes = {}
+    with contextlib.suppress(ChildProcessError):
+        while found := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            if child := _running.get(found.si_pid):
+                child.kill()
+            else:
+                codes[found.si_pid] = _as_in_a_shell(
+                    os.waitstatus_to_exitcode(os.waitpid(found.si_pid, 0)[1])
+                )
+    return codes
+
+
+def _as_in_a_shell(code: int) -> int:
+    return SIGNALLED - code if code < 0 else code

@@ -1,0 +1,133 @@
+"""Makes sure that an instance's id and ports are free before it registers.
+
+A registration withdraws the credential of whoever had the id. Locks find a rival on this machine at once. The
+registry's checks find one in another container or on another machine.
+"""
+
+import asyncio
+import contextlib
+import fcntl
+import os
+import secrets
+import socket
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import structlog
+
+from weft.kernel.errors import DataDirProblem, EnvironmentProblem, PortTaken
+from weft.kernel.listening import listeners
+
+from .instance import TTL_S, Instance, Registration
+from .local_lock import holder, lock
+
+LOOK_S = 0.1
+RELEASE_S = 3.0  # for the sidecar of a killed supervisor to close its ports, and for its check to notice
+EXPIRY_S = TTL_S + RELEASE_S  # after this, no check of a dead instance passes
+
+log = structlog.get_logger(__name__)
+
+
+class Claim:
+    """Holds an id until `close`."""
+
+    def __init__(self, registration: Registration) -> None:
+        self._registration = registration
+        self._locks = contextlib.ExitStack()
+        self.for_application: tuple[int, ...] = ()
+        """Descriptors that keep a successor waiting for as long as they are open."""
+
+    async def take(self) -> bool:
+        """Whether the id stays: a second run of a job gets another. Raises EnvironmentProblem."""
+        instance = self._registration.instance
+        is_job = not instance.port and not instance.kind
+        rival = await self._rival(is_job)
+        if rival and not is_job:
+            raise EnvironmentProblem(f"{instance.id} already runs {rival}; stop it, or give another --id")
+        await _await_ports(instance, rival)
+        if rival:
+            self.close()
+            self._registration.instance = replace(instance, id=f"{instance.id}-{secrets.token_hex(4)}")
+            log.info(f"{instance.id} already runs {rival}", instance=self._registration.instance.id)
+        return not rival
+
+    def take_directory(self, path: Path) -> None:
+        """Makes and holds the state directory. Raises DataDirProblem."""
+        try:
+            path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            held = os.open(path, os.O_RDONLY)
+        except OSError as error:
+            raise DataDirProblem(
+                f"state directory {path}: {error.strerror}; give another --state-dir"
+            ) from error
+        self._locks.callback(os.close, held)
+        try:
+            fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise DataDirProblem(f"{path} is in use; give each instance its own --state-dir") from None
+        except OSError:  # NFS cannot lock a directory
+            log.debug("the state directory is not locked", path=str(path))
+
+    def close(self) -> None:
+        self._locks.close()
+        self.for_application = ()
+
+    async def _rival(self, is_job: bool) -> str:
+        """Where another instance with this id runs; "" if none does."""
+        name = self._registration.name
+        if not self._lock(name):
+            return f"as process {pid}" if (pid := holder(name)) else "on this machine"
+        begun, is_told = time.monotonic(), False
+        while not (held := self._lock(f"{name} application")):  # its tether has the lock
+            if not is_told and time.monotonic() - begun > RELEASE_S:
+                if is_job:
+                    return "without its supervisor"
+                log.warning("waiting for the application of a killed supervisor to stop")
+                is_told = True
+            await asyncio.sleep(LOOK_S)
+        self.for_application = (held.fileno(),)
+        is_alive = self._registration.seems_alive
+        if await _lasts(is_alive, RELEASE_S):
+            if not is_job:
+                log.warning(
+                    f"the registry has a live instance of this id; waiting up to {TTL_S} s for its end"
+                )
+            if is_job or await _lasts(is_alive, EXPIRY_S - RELEASE_S):
+                return "elsewhere, as the registry's checks show"
+        return ""
+
+    def _lock(self, name: str) -> socket.socket | None:
+        held = lock(name)
+        return held and self._locks.enter_context(held)
+
+
+async def _await_ports(instance: Instance, rival: str) -> None:
+    """Raises PortTaken."""
+    remedy = "end it, or give another port"
+    if rival:
+        remedy = (
+            f"{instance.id} already runs {rival}; start each run under `flock FILE` to queue them, "
+            "or give each its own port or Unix socket"
+        )
+    for upstream in instance.upstreams:
+        if (port := upstream.port) and await _lasts(partial(_is_taken, port), RELEASE_S):
+            raise PortTaken(
+                f"--upstream {upstream.service}={port}: 127.0.0.1:{port} is taken by another process; "
+                f"{remedy}"
+            )
+
+
+def _is_taken(port: int) -> bool:
+    return any(it.takes("127.0.0.1") for it in listeners(port))
+
+
+async def _lasts(condition: Callable[[], bool], duration_s: float) -> bool:
+    ends = time.monotonic() + duration_s
+    while await asyncio.to_thread(condition):
+        if time.monotonic() >= ends:
+            return True
+        await asyncio.sleep(LOOK_S)
+    return False

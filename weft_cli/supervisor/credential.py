@@ -1,0 +1,114 @@
+"""Keeps the credential of a supervised instance: across restarts, outages and moves of the servers."""
+
+import asyncio
+import contextlib
+import time
+from dataclasses import replace
+from pathlib import Path
+
+import structlog
+
+from weft.kernel import systemd
+from weft.kernel.credential import Credential, load
+from weft.kernel.errors import ConfigError, Unavailable, WeftError
+
+from ..client.api import START_PAUSE_S, START_S, ApiError
+from .instance import Registration
+
+AGAIN_S = 1.0  # before a registry is asked again
+CLONE = 409  # the answer of an agent whose node belongs to another machine
+
+log = structlog.get_logger(__name__)
+
+
+class KeptCredential:
+    """The file `path`, which the sidecar reads. `outlives_us` if it lies in a state directory."""
+
+    def __init__(self, registration: Registration, path: Path, *, outlives_us: bool) -> None:
+        self._registration = registration
+        self._outlives_us = outlives_us
+        self._problem = ""  # the last one that was logged
+        self.path = path
+        self.is_old = False  # of an earlier run, so it may have been withdrawn
+
+    async def obtain(self) -> None:
+        """Registers the instance. Without a leader, the credential of the last run does. Raises Refused."""
+        patient_until = time.monotonic() + START_S
+        while absence := await self._renew():
+            is_refused = isinstance(absence.__cause__, ConnectionRefusedError)
+            may_be_starting = is_refused and self._registration.is_local and time.monotonic() < patient_until
+            if not may_be_starting and await self._is_usable():
+                log.warning("no registry answers: the instance goes on as it was registered last")
+                self.is_old = True
+                return
+            if not self._problem:
+                log.warning("waiting for a registry that can register the instance", reason=str(absence))
+            self._problem = str(absence)
+            systemd.notify(f"STATUS=cannot register yet: {' '.join(self._problem.split())}")
+            await asyncio.sleep(START_PAUSE_S if may_be_starting else AGAIN_S)
+
+    async def replace(self) -> None:
+        """For the next sidecar. Without a leader, the credential stays. Raises Refused."""
+        while (absence := await self._renew()) and not await self._is_usable():
+            if str(absence) != self._problem:
+                log.warning("waiting for a registry that can register the instance", reason=str(absence))
+            self._problem = str(absence)
+            await asyncio.sleep(AGAIN_S)
+
+    async def follow_servers(self) -> None:
+        """Writes the servers' current addresses into the file. The secret stays, and so does the sidecar's
+        certificate. A wrong address gains nothing, because the sidecar verifies the pinned root."""
+        with contextlib.suppress(WeftError):
+            addresses, kept = await asyncio.to_thread(self._registration.servers), self._kept()
+            if kept and addresses and set(addresses) != set(kept.registry_addresses):
+                replace(kept, registry_addresses=addresses).write(self.path)
+                log.info("the servers have other addresses", addresses=addresses)
+
+    async def give_up(self, *, is_outage: bool) -> None:
+        """Deregisters the instance. An agent accepts that without its servers, and the credential is then
+        still valid. The file stays in that case, so that the next start needs no server."""
+        try:
+            await asyncio.to_thread(self._registration.remove)
+        except WeftError as error:
+            if self.path.exists():
+                log.warning("not deregistered", reason=str(error))
+            return
+        if self._outlives_us and not is_outage and not await asyncio.to_thread(self._registration.outage):
+            self.path.unlink(missing_ok=True)
+
+    async def _renew(self) -> WeftError | None:
+        """Tries once. Returns why it is worth another try. Raises Refused where it is not."""
+        registration, kept = self._registration, self._kept()
+        if kept and (outage := await asyncio.to_thread(registration.outage)):
+            return outage  # a registration would wait for much longer
+        try:
+            credential = await asyncio.to_thread(registration.make)
+        except Unavailable as error:
+            return error
+        except ApiError as error:
+            if error.status >= 500 or (error.status == CLONE and await self._node() is None):
+                return error
+            if error.status != 403:
+                raise
+            if kept and await asyncio.to_thread(registration.trust_domain) not in ("", kept.trust_domain):
+                return Unavailable("another cluster answers, or one that has not been restored yet")
+            remedy = f"give a token that may register {registration.instance.service}"
+            raise ApiError(error.status, f"{error.text.rstrip('.')}; {remedy}") from None
+        self.path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        credential.write(self.path)
+        self.is_old, self._problem = False, ""
+        return None
+
+    async def _is_usable(self) -> bool:
+        """A clone's disk holds the original's credential, and a renamed node that of its old name."""
+        kept, node = self._kept(), await self._node()
+        return kept is not None and node in ("", kept.instance_key.split("/")[1])
+
+    async def _node(self) -> str | None:
+        return await asyncio.to_thread(self._registration.node)
+
+    def _kept(self) -> Credential | None:
+        try:
+            return load(self.path)
+        except ConfigError:
+            return None

@@ -1,0 +1,97 @@
+"""The registration of a gateway, from the options of `weft gateway`."""
+
+import contextlib
+import socket
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from ipaddress import ip_address
+from typing import Any
+
+from weft.kernel.errors import UsageError
+
+from ..client.api import ApiClient
+from .instance import Instance, own_address
+
+_ANY = ("0.0.0.0", "::")
+
+
+@dataclass(frozen=True, slots=True)
+class Gateway(Instance):
+    """An instance without an application: `sidecar_port` is its own. An empty host is the inside address."""
+
+    bind: str = ""
+    wan: tuple[str, int] | None = None
+    wan_bind: tuple[str, int] = ("", 0)
+
+    def definition(self) -> dict[str, Any]:
+        said = Instance.definition(self) | {"Kind": self.kind, "Port": self.sidecar_port}
+        del said["Connect"]
+        said["Check"]["Name"] = "Gateway"
+        host, port = self.wan_bind
+        config = {"bind_address": self.bind, "wan_bind_address": host, "wan_bind_port": port}
+        if any(config.values()):
+            said["Proxy"] = {"Config": {key: value for key, value in config.items() if value}}
+        if self.wan:
+            said["TaggedAddresses"] = {"wan": {"Address": self.wan[0], "Port": self.wan[1]}}
+        return said
+
+
+def gateway_of(api: ApiClient, kind: str, given: Mapping[str, Any]) -> Gateway:
+    """Raises WeftError."""
+    if given["address"] in _ANY:
+        raise UsageError(f"--address {given['address']}: nobody can dial that; give it as --bind")
+    service, port, address = given["service"] or kind, given.get("port", 0), own_address(api.registry)
+    parts = (service, socket.gethostname() if address else "", str(port or ""))
+    return Gateway(
+        service=service,
+        id=given["id"] or "-".join(filter(None, parts)),
+        address=given["address"] or address,
+        sidecar_port=port,
+        tags=given["tag"],
+        kind=kind,
+        bind=given["bind"] and _ip("--bind", given["bind"]),
+    )
+
+
+def with_outside(gateway: Gateway, wan_address: str, wan_bind: str, default_port: int) -> Gateway:
+    """The mesh gateway with its outside listener. Raises WeftError."""
+    host, port = _host_port("--wan-address", wan_address) if wan_address else (gateway.address, default_port)
+    if host in _ANY:
+        raise UsageError(f"--wan-address {wan_address}: peers cannot dial that; give it as --wan-bind")
+    if wan_bind:
+        bind_host, bind_port = _host_port("--wan-bind", wan_bind)
+        bind_host = _ip("--wan-bind", bind_host)
+        if not wan_address:
+            host, port = host if bind_host in _ANY else bind_host, bind_port
+    else:
+        bind_host, bind_port = local_ip(host) if wan_address else "", port
+    inside = gateway.bind or gateway.address
+    if bind_port == gateway.sidecar_port and (bind_host in ("", inside, *_ANY) or inside in ("", *_ANY)):
+        raise UsageError(f"both listeners would have port {bind_port}; give another --port or --wan-bind")
+    return replace(gateway, wan=(host, port), wan_bind=(bind_host, bind_port))
+
+
+def _host_port(flag: str, text: str) -> tuple[str, int]:
+    from sidecar.config.options import split_address
+
+    host, port = split_address(flag, text)
+    if not port:
+        raise UsageError(f"{flag} {text}: give a port from 1 to 65535")
+    return host, port
+
+
+def _ip(flag: str, text: str) -> str:
+    try:
+        return str(ip_address(text))
+    except ValueError:
+        raise UsageError(f"{flag} {text[:80]!r}: give an IP address of this machine") from None
+
+
+def local_ip(host: str) -> str:
+    """An address of `host` that this machine has; "" behind NAT or a load balancer."""
+    with contextlib.suppress(OSError, UnicodeError):
+        for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM):
+            with contextlib.suppress(OSError), socket.socket(family, kind) as probe:
+                probe.bind(address)
+                return str(address[0])
+    return ""

@@ -1,0 +1,186 @@
+"""The options that describe a service instance, and the function that runs one."""
+
+import os
+import pwd
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+import click
+from click.decorators import FC
+
+from ..client.api import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
+from ..options.checks import check_options, grpc_service, http_target, meta_option, port_option, require_port
+from ..options.common import host_option, pair
+from ..options.redirect import caught_addresses, listener_options
+
+if TYPE_CHECKING:
+    from ..client.api import ApiClient
+    from ..redirect.holder import Holder
+    from .application_check import Checks
+    from .instance import Instance, Upstream
+
+INSTANCE_OPTIONS = (
+    *("port", "upstream", "id", "address", "sidecar_port", "tag", "meta"),
+    *("check_http", "check_grpc", "redirect_port", "catch"),
+)
+"""Those that go with `--service`."""
+_WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
+_PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
+# Variables that hold a secret or name its file. A pattern also covers those of Consul's own tools.
+_SECRET = re.compile(r"(WEFT|CONSUL)_.*(TOKEN|KEY|CREDENTIAL|AUTH|LOGIN|JOIN_FILE).*|CREDENTIALS_DIRECTORY")
+
+
+def instance_options(function: FC) -> FC:
+    options: tuple[Callable[[FC], FC], ...] = (
+        click.option("--service", metavar="NAME", help="Register an instance of this service."),
+        port_option("The application's local port. Without it, the instance receives no calls."),
+        click.option(
+            "--upstream",
+            multiple=True,
+            metavar="NAME=PORT",
+            help="Let the application call the service NAME at 127.0.0.1:PORT. NAME=/PATH is a Unix socket. "
+            "NAME@PEER is a service of a peered cluster. May be repeated.",
+        ),
+        click.option(
+            "--id",
+            default="",
+            metavar="ID",
+            help="The instance's id.  [default: NAME-PORT, or NAME-HOSTNAME-PORT if the registry is on "
+            "another machine]",
+        ),
+        host_option(
+            "--address",
+            "The address at which other machines reach this one.  [default: the local address used to "
+            "reach the registry]",
+        ),
+        click.option(
+            "--sidecar-port",
+            type=click.IntRange(1, 65535),
+            metavar="PORT",
+            help="The port at which other sidecars call this one. Give it where two clusters share a "
+            "machine.  [default: from 21000]",
+        ),
+        click.option("--tag", multiple=True, metavar="TAG", help="A tag for the instance. May be repeated."),
+        meta_option,
+        check_options,
+    )
+    function = listener_options(function)
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def run_instance(api: "ApiClient", service: str, application: Sequence[str], given: Mapping[str, Any]) -> int:
+    return supervise(api, instance_of(api, service, given), application, given)
+
+
+def supervise(
+    api: "ApiClient",
+    instance: "Instance",
+    application: Sequence[str],
+    given: Mapping[str, Any],
+    user: pwd.struct_passwd | None = None,
+    holder: "Holder | None" = None,
+) -> int:
+    """Registers the instance and runs its sidecar, and its application unless that is empty, until a signal
+    or the application's end. The exit code. Raises WeftError."""
+    import asyncio
+
+    from weft.kernel import linux, logs
+    from weft.kernel.import_path import without_working_directory
+    from weft.kernel.systemd import below
+
+    from ..options.sidecar import sidecar_flags
+    from .application import Program
+    from .child_process import die_by
+    from .instance import Registration
+    from .supervisor import InstanceSupervisor, SupervisorSettings
+
+    linux.require()
+    logs.configure(given["log_level"], style=given["log_format"])
+    ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
+    inherited = without_working_directory(below(os.environ))
+    for_application = _without_secrets(below(os.environ), given["pass_token"]) if user else below(os.environ)
+    program = None
+    if application:
+        program = Program(
+            tuple(application), for_application, user, given["stop_signal"], given["stop_timeout"]
+        )
+    plan = SupervisorSettings(
+        sidecar=tuple(sidecar_flags(given)),
+        application=program,
+        environment={name: value for name, value in inherited.items() if name not in ours},
+        registry=api.environment(),
+        drain_s=given["drain_timeout"],
+        ready_file=given["ready_file"],
+        state_dir=given["state_dir"],
+        checks=checks_of(given),
+    )
+    code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
+    if code >= 0:
+        return code
+    if holder is not None and os.getpid() != 1:  # elsewhere, the caller's `finally` will not run
+        holder.remove()
+    return die_by(-code)
+
+
+def checks_of(given: Mapping[str, Any]) -> "Checks":
+    """Raises UsageError."""
+    from .application_check import Checks
+
+    http, grpc = given.get("check_http"), given.get("check_grpc")
+    require_port(given.get("port"), http, grpc)
+    path, port = ("", 0) if http is None else http_target(http)
+    return Checks(path, port, None if grpc is None else grpc_service(grpc))
+
+
+def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict[str, str]:
+    passed = (*TOKEN_VARIABLES, *TOKEN_FILE_VARIABLES) if passes_token else ()
+    return {name: it for name, it in environment.items() if name in passed or not _SECRET.fullmatch(name)}
+
+
+def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "Instance":
+    import socket
+
+    from .instance import Instance, free_port, own_address
+
+    if given.get("catch") and not given["redirect_port"]:
+        raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
+    upstreams = tuple(map(_upstream, given["upstream"]))
+    ports = [it for it in (given["port"], *(upstream.port for upstream in upstreams)) if it]
+    if twice := [it for it in ports if ports.count(it) > 1]:
+        raise click.UsageError(
+            f"port {twice[0]} is given twice; the application and each upstream need their own"
+        )
+    address = own_address(api.registry)
+    parts = (service, socket.gethostname() if address else "", str(given["port"] or ""))
+    address = given["address"] or address
+    return Instance(
+        service=service,
+        id=given["id"] or "-".join(part for part in parts if part),
+        port=given["port"] or 0,
+        address=address,
+        sidecar_port=given.get("sidecar_port") or (free_port(address) if address else 0),
+        upstreams=upstreams,
+        tags=given["tag"],
+        meta=tuple(given.get("meta", {}).items()),
+        redirect_port=given.get("redirect_port") or 0,
+        caught=tuple(caught_addresses(given.get("catch", ())).items()),
+    )
+
+
+def _upstream(text: str) -> "Upstream":
+    """Raises BadParameter."""
+    from .instance import Upstream
+
+    short = _WITH_COLON.fullmatch(text)
+    name, where = short.groups() if short else pair(text, "--upstream", "NAME=PORT")
+    if "@" in name and not re.fullmatch("[^@]+@[^@]+", name):
+        raise click.BadParameter(f"{text[:80]!r}: write NAME@PEER=PORT", param_hint="--upstream")
+    if where.startswith("/"):
+        return Upstream(name, socket_path=where)
+    found = _PORT.fullmatch(where)
+    if not found or not 0 < int(found[1]) < 65536:
+        raise click.BadParameter(f"{text[:80]!r}: write NAME=PORT or NAME=/PATH", param_hint="--upstream")
+    return Upstream(name, port=int(found[1]))

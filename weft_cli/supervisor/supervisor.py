@@ -1,0 +1,423 @@
+"""Supervises the processes of one service instance: its sidecar and, optionally, its application.
+
+The supervisor registers the instance, starts the sidecar, waits for the upstreams and starts the application.
+It then reports to the registry whether the application is ready. On a signal, it drains the
+instance, stops both processes and deregisters. It restarts a sidecar that dies. When the application exits,
+it stops everything.
+"""
+
+import asyncio
+import contextlib
+import itertools
+import math
+import os
+import signal
+import tempfile
+import time
+from collections.abc import Coroutine, Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import structlog
+
+from weft.kernel import systemd
+from weft.kernel.aio import Tasks
+from weft.kernel.credential import SUPERVISED_FILE
+from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+from weft.kernel.files import write_private
+from weft.kernel.programs import ourselves
+
+from ..client.api import ApiError
+from ..options.sidecar import SUPERVISOR_VARIABLE
+from .application import FORWARDED, Application, Program
+from .application_check import LOOPBACK, Checks, Verdict, check, listens, strangers_on
+from .child_process import SIGNALLED, Child, reap
+from .claim import Claim
+from .credential import KeptCredential
+from .instance import TTL_S, Registration
+from .upstream_readiness import page, public_port, unanswered
+
+if TYPE_CHECKING:
+    from ..redirect.holder import Holder
+
+LOOK_S = 0.25  # between two looks at what is not there yet
+WATCH_S = 1.0  # and at an application that is well
+REPORT_S = TTL_S / 3
+STARTS_MAX = 3  # of a sidecar that has never served
+AGAIN_S = 1.0  # before a sidecar is started again that has died soon after its start
+STEADY_S = 5.0  # one that has run for longer is started again at once
+CONNECTED_S = 2.0  # between two looks at whether the sidecar has a server
+STRANDED_S = 30.0  # for a sidecar to reach servers that answer; it tries one at least every 10 s
+PROBED_S = 3.0  # the registry probes a new sidecar each second, but may be unable to reach it
+UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
+SILENT_S = 10.0  # for the application to listen, before the log says that it does not
+NOTICE_S = 1.0  # for callers, also those of peers, to hear that a gateway leaves
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class SupervisorSettings:
+    """`sidecar` are flags of `weft sidecar`; `registry` is the environment by which commands find it. An
+    `application` of None runs without us."""
+
+    sidecar: tuple[str, ...]
+    application: Program | None
+    environment: Mapping[str, str]
+    registry: Mapping[str, str]
+    drain_s: float
+    ready_file: Path | None
+    state_dir: Path | None
+    checks: Checks
+
+
+class InstanceSupervisor:
+    def __init__(
+        self, registration: Registration, plan: SupervisorSettings, holder: "Holder | None" = None
+    ) -> None:
+        self._holder = holder
+        self._registration = registration
+        self._plan = plan
+        self._tasks = Tasks()
+        self._claim = Claim(registration)
+        self._credential: KeptCredential | None = None  # once the id and the state directory are ours
+        self._sidecar: Child | None = None
+        self._application = Application(plan.application) if plan.application else None
+        self._hurried = asyncio.Event()
+        self._announced = False
+        self._is_job = plan.application is not None and not registration.instance.port
+        self._signal = 0  # that began the end
+        self._strangers: frozenset[int] = frozenset()
+        self._has_served = False
+        self._must_resume = False  # the registry may lack the instance, or have it with other settings
+        self._refusal = ""  # of the last report
+        self._is_outage = False  # at the time of the drain
+
+    async def run(self) -> int:
+        """The exit code: the application's, or 0 where a signal has stopped a service. For a job that a
+        signal has cut short, it is minus that signal. Raises WeftError."""
+        loop = asyncio.get_running_loop()
+        self._over: asyncio.Future[int | None] = loop.create_future()
+        for number in (signal.SIGINT, signal.SIGTERM):
+            loop.add_signal_handler(number, self._asked, number)
+        for forwarded in FORWARDED:
+            loop.add_signal_handler(forwarded, self._forward, forwarded)
+        if os.getpid() == 1:
+            loop.add_signal_handler(signal.SIGCHLD, reap)  # until the application takes this over
+        with tempfile.TemporaryDirectory(prefix="weft-") as folder, contextlib.closing(self._claim):
+            self._folder = Path(folder)
+            self._spawn(self._begin(), "start")
+            try:
+                code = await self._over
+                return await self._finish() if code is None else code
+            finally:
+                await self._leave()
+
+    def _asked(self, number: int) -> None:
+        """The first signal begins the end. Each further one ends the wait that is under way."""
+        if not self._over.done():
+            self._signal = number
+            self._over.set_result(None)
+            return
+        self._hurried.set()
+        if self._application is not None:
+            self._application.hurry()
+
+    def _forward(self, number: int) -> None:
+        if number == signal.SIGHUP and self._sidecar is not None and self._ready.exists():
+            self._sidecar.signal(number)  # it reopens its access log
+        if self._application is not None and self._application.is_started:
+            self._application.forward(number)
+        elif number == signal.SIGQUIT:
+            self._asked(number)
+        elif number in (signal.SIGUSR1, signal.SIGUSR2):
+            log.warning("signal ignored: no application runs here", signal=signal.Signals(number).name)
+
+    def _spawn(self, work: Coroutine[Any, Any, int | None], name: str) -> None:
+        """A part of the instance: its failure is the end, and so is an exit code."""
+
+        async def watched() -> None:
+            try:
+                code = await work
+            except WeftError as error:
+                if not self._over.done():
+                    self._over.set_exception(error)
+            else:
+                if code is not None and not self._over.done():
+                    self._over.set_result(code)
+
+        self._tasks.spawn(watched(), name)
+
+    # --- start ---
+
+    async def _begin(self) -> None:
+        if not await self._claim.take():
+            self._plan = replace(self._plan, state_dir=None)
+        state_dir = self._plan.state_dir
+        if state_dir:
+            self._claim.take_directory(state_dir)
+        path = (state_dir or self._folder) / SUPERVISED_FILE
+        self._credential = credential = KeptCredential(self._registration, path, outlives_us=bool(state_dir))
+        await credential.obtain()
+        if credential.is_old:
+            systemd.notify("STATUS=no server answers; it serves if its last certificate is still valid")
+        self._spawn(self._keep_sidecar(credential), "sidecar")
+        self._spawn(self._keep_connected(credential), "servers")
+        while not await asyncio.to_thread(self._ready.exists):  # noqa: ASYNC110 - another process makes it
+            await asyncio.sleep(LOOK_S / 5)
+        self._has_served, self._must_resume = True, credential.is_old
+        if self._holder is not None:
+            self._holder.update()
+            self._spawn(self._holder.follow(), "redirect")
+        if self._application is not None:
+            await self._await_upstreams()
+            if self._over.done():
+                return
+            if port := self._registration.instance.port:
+                self._strangers = strangers_on(port)
+            self._application.start(is_job=self._is_job, held=self._claim.for_application)
+            self._spawn(self._watch_application(self._application), "application")
+        else:
+            if self._registration.instance.kind and not credential.is_old:
+                await self._is_told(Verdict(is_well=True))
+            self._announce()  # a unit that waits for us may be the program itself
+        self._spawn(self._report(), "health")
+
+    @property
+    def _ready(self) -> Path:
+        return self._folder / "ready"
+
+    async def _keep_sidecar(self, credential: KeptCredential) -> None:
+        flags = ["--credential", str(credential.path), "--ready-file", str(self._ready)]
+        if self._plan.state_dir is not None:
+            flags.append(f"--state-dir={self._plan.state_dir}")
+        for starts in itertools.count(1):
+            self._sidecar = Child(
+                (*ourselves(), "sidecar", *self._plan.sidecar, *flags),
+                {**self._plan.environment, SUPERVISOR_VARIABLE: str(os.getpid())},
+            )
+            begun = time.monotonic()
+            if await self._sidecar.ended() == 2:
+                raise EnvironmentProblem("the sidecar rejected its settings; see the line above")
+            if not credential.is_old and not self._announced:
+                if self._registration.instance.kind:
+                    raise EnvironmentProblem("the gateway did not start; see the line above")
+                if not self._has_served and starts >= STARTS_MAX:
+                    raise EnvironmentProblem("the sidecar did not start; see the line above")
+            self._ready.unlink(missing_ok=True)
+            log.error("the sidecar has ended; it is started again")
+            if time.monotonic() - begun < STEADY_S:
+                await asyncio.sleep(AGAIN_S)
+            await credential.replace()
+
+    async def _keep_connected(self, credential: KeptCredential) -> None:
+        """Leads a sidecar without a server to the servers' new addresses. If that does not help one that has
+        no certificate to lose, it is replaced: the servers may have another root."""
+        replace_at = math.inf
+        while True:
+            await asyncio.sleep(CONNECTED_S)
+            state = await asyncio.to_thread(page, self._ready, "/ready")
+            is_serving = await asyncio.to_thread(self._ready.exists)
+            if state.get("registry_connected", is_serving):
+                replace_at = math.inf
+                continue
+            await credential.follow_servers()
+            is_lost = state.get("reason") == "certificate expired" or (
+                not is_serving and (credential.is_old or self._has_served)
+            )
+            if not is_lost or await asyncio.to_thread(self._registration.outage) is not None:
+                replace_at = math.inf
+                continue
+            replace_at = min(replace_at, time.monotonic() + STRANDED_S)
+            if time.monotonic() >= replace_at and self._sidecar is not None:
+                log.warning("the registry answers, but the sidecar does not reach it; it is replaced")
+                self._sidecar.kill()
+                replace_at = math.inf
+
+    async def _await_upstreams(self) -> None:
+        """Until each has an instance, so that the application's first call is answered."""
+        ends = time.monotonic() + UPSTREAMS_S
+        while missing := await asyncio.to_thread(unanswered, self._ready):
+            if time.monotonic() > ends:
+                log.warning("no healthy instance of what the application calls", upstreams=missing)
+                return
+            await asyncio.sleep(LOOK_S)
+
+    # --- while it runs ---
+
+    async def _watch_application(self, application: Application) -> int:
+        code = await application.exited()
+        if self._over.done():
+            return code
+        log.info("the application has ended", exit_code=code)
+        left = ", ".join(await application.left_behind(is_job=self._is_job))
+        if left and not self._over.done():
+            problem = f"{application.name} has exited and left {left} in the background"
+            remedy = "; start a daemon with the option that keeps it in the foreground"
+            if code == 0 and await self._is_daemon():
+                raise EnvironmentProblem(problem + remedy)
+            if self._is_job:
+                remedy = "; let the job wait for it, or raise --stop-timeout"
+            log.warning(f"{problem}, which is now stopped{'' if code else remedy}")
+        await application.stop()
+        return -signal.SIGINT if application.is_interrupted and self._is_job else code
+
+    async def _is_daemon(self) -> bool:
+        """Whether the processes that are left are the service itself, and not helpers of one that is done."""
+        port = self._registration.instance.port
+        return bool(port) and (not self._announced or (await listens(port, self._strangers)).is_well)
+
+    async def _report(self) -> None:
+        """Tells the registry whether the application is ready: at once where that has changed, and often
+        enough to be believed."""
+        told = seen = None
+        told_at, complain_at = 0.0, time.monotonic() + SILENT_S
+        while True:
+            verdict = await self._verdict()
+            now = time.monotonic()
+            is_starting = not (verdict.host or verdict.is_mistake or verdict.is_well) and now < complain_at
+            if verdict != seen and not is_starting:
+                seen = verdict
+                if not (verdict.is_well or self._over.done() or self._registration.instance.kind):
+                    log.warning("the application is not ready", reason=verdict.note)
+            if self._must_resume and verdict.is_well and not self._announced:
+                self._announce()  # callers still know the instance, and no registry may answer for long
+            if (verdict != told or now - told_at >= REPORT_S) and await self._is_told(verdict):
+                if verdict.is_well and not self._announced:
+                    self._announce()
+                told, told_at = verdict, now
+            await asyncio.sleep(WATCH_S if verdict.is_well or verdict.host else LOOK_S)
+
+    async def _is_told(self, verdict: Verdict) -> bool:
+        registration = self._registration
+        try:
+            if self._must_resume:
+                port = await asyncio.to_thread(public_port, self._ready)
+                await asyncio.to_thread(registration.resume, port)
+                self._must_resume = False
+            if verdict.host and verdict.host != (registration.instance.local_address or LOOPBACK[0]):
+                await asyncio.to_thread(registration.move_application, verdict.host)
+            await asyncio.to_thread(registration.tell, verdict.is_well, verdict.note)
+        except ApiError as error:
+            if str(error) != self._refusal:
+                log.warning("the registry does not take the instance's health", reason=str(error))
+            self._refusal = str(error)
+            if error.status == 404:
+                await self._register_again()
+            return False
+        except Unavailable:
+            return False
+        self._refusal = ""
+        return True
+
+    async def _register_again(self) -> None:
+        """The registry has forgotten the instance. The next sidecar's registration brings it back. In an
+        outage, the sidecar that serves must stay."""
+        sidecar = self._sidecar
+        if await asyncio.to_thread(self._registration.outage):
+            self._must_resume = True
+        elif sidecar is not None and await asyncio.to_thread(self._ready.exists):
+            sidecar.signal(signal.SIGTERM)
+            await asyncio.sleep(AGAIN_S)
+
+    async def _verdict(self) -> Verdict:
+        instance = self._registration.instance
+        if instance.kind:
+            return Verdict(await asyncio.to_thread(self._ready.exists))
+        if not instance.port:
+            return Verdict(is_well=True)
+        return await check(instance.port, self._plan.checks, self._strangers)
+
+    def _announce(self) -> None:
+        self._announced = True
+        self._spawn(
+            self._say_in_service(self._ready.read_bytes() if self._plan.ready_file else b""), "announcement"
+        )
+
+    async def _say_in_service(self, ready: bytes) -> None:
+        """Callers get the instance only after the registry's next probe of the sidecar's port."""
+        instance, ends = self._registration.instance, time.monotonic() + PROBED_S
+        while instance.port and not instance.kind and not self._must_resume and time.monotonic() < ends:
+            if await asyncio.to_thread(self._registration.seems_alive):
+                break
+            await asyncio.sleep(LOOK_S)
+        if self._over.done():
+            return
+        log.info("in service", instance=instance.id)
+        systemd.notify("READY=1", "STATUS=in service")
+        self._tasks.spawn(systemd.feed_watchdog(), "watchdog")
+        if self._plan.ready_file is not None:
+            write_private(self._plan.ready_file, ready)
+
+    # --- end ---
+
+    async def _finish(self) -> int:
+        """Asked to end: first without new requests, then without an application."""
+        systemd.notify("STOPPING=1")
+        instance = self._registration.instance
+        if self._sidecar is not None and self._plan.drain_s and (instance.port or instance.kind):
+            await self._drain()
+        application = self._application
+        if application is None or not self._is_job:
+            return await self._stop_application()
+        if self._signal == signal.SIGINT:
+            application.interrupt()
+        code = await self._stop_application()
+        if code or (application.is_started and not application.is_cut_short):
+            return code
+        return SIGNALLED + self._signal if self._signal == signal.SIGQUIT else -self._signal  # no core dump
+
+    async def _stop_application(self) -> int:
+        application = self._application
+        return await application.stop() if application is not None and application.is_started else 0
+
+    async def _drain(self) -> None:
+        """A second signal ends it."""
+        if await asyncio.to_thread(self._registration.outage):  # no caller would hear of it
+            self._is_outage = True
+            return
+        if self._registration.instance.kind:  # a gateway waits for its own connections, on SIGTERM
+            with contextlib.suppress(WeftError, TimeoutError):
+                await asyncio.to_thread(self._registration.enter_maintenance)
+                await asyncio.wait_for(self._hurried.wait(), NOTICE_S)
+            return
+        instance = self._registration.instance.id
+        words = ("drain", instance, "--keep", "--wait", f"{self._plan.drain_s:g}s")
+        progress, output = os.pipe()
+        self._tasks.spawn(asyncio.to_thread(_log_lines, progress), "progress")
+        try:
+            environment = {**self._plan.environment, **self._plan.registry}
+            drain = Child((*ourselves(), *words), environment, stdout=output)
+        finally:
+            os.close(output)
+        hurried = self._tasks.spawn(self._hurried.wait(), "hurried")
+        done = self._tasks.spawn(drain.ended(), "drain")
+        await asyncio.wait((done, hurried), return_when=asyncio.FIRST_COMPLETED)
+        drain.kill()
+
+    async def _stop_sidecar(self, sidecar: Child) -> None:
+        sidecar.signal(signal.SIGTERM)
+        ending = self._tasks.spawn(sidecar.ended(), "end")
+        hurried = self._tasks.spawn(self._hurried.wait(), "hurried")
+        await asyncio.wait(
+            (ending, hurried), timeout=self._plan.drain_s + 1, return_when=asyncio.FIRST_COMPLETED
+        )
+        if not ending.done():
+            log.warning("killed, as it does not end", program="sidecar")
+            sidecar.kill()
+
+    async def _leave(self) -> None:
+        await self._tasks.close()
+        await self._stop_application()
+        if self._sidecar is not None:
+            await self._stop_sidecar(self._sidecar)
+        if self._credential is not None:
+            await self._credential.give_up(is_outage=self._is_outage)
+        await self._tasks.close()
+
+
+def _log_lines(descriptor: int) -> None:
+    with os.fdopen(descriptor, errors="replace") as lines:
+        for line in lines:
+            log.info("drain", progress=line.strip())

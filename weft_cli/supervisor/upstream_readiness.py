@@ -1,0 +1,55 @@
+"""Asks a running sidecar for its state, such as the upstreams without a healthy instance."""
+
+import contextlib
+import http.client
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from ..client.connecting import HttpConnection
+
+TIMEOUT_S = 1.0
+NO_LISTENER = ":0"
+
+
+def unanswered(ready: Path) -> list[str]:
+    """Upstreams that nobody could answer, as the sidecar sees them."""
+    snapshot = page(ready, "/config").get("snapshot")
+    return awaited(snapshot) if snapshot else []
+
+
+def public_port(ready: Path) -> int:
+    """Where other sidecars call this one; 0 if it does not tell."""
+    snapshot = page(ready, "/config").get("snapshot")
+    return int(snapshot["inbound"]["listen"].rpartition(":")[2]) if snapshot else 0
+
+
+def page(ready: Path, path: str) -> dict[str, Any]:
+    """A page of the admin port that the ready file names. It is empty while no sidecar serves."""
+    try:
+        sidecar = HttpConnection(json.loads(ready.read_text())["admin"], timeout=TIMEOUT_S)
+        with contextlib.closing(sidecar):
+            sidecar.request("GET", path)
+            return dict(json.load(sidecar.getresponse()))
+    except (OSError, http.client.HTTPException, ValueError):
+        return {}
+
+
+def awaited(snapshot: Mapping[str, Any]) -> list[str]:
+    """Upstreams without a healthy instance or fail-over. A peer that has not joined is not awaited."""
+    targets = snapshot["targets"]
+    live = {name for name, it in targets.items() if any(one["healthy"] for one in it["instances"])}
+    served = live | {name for name, it in targets.items() if live.intersection(it["failover"])}
+    joined = {"", *(it["peer"] for it in snapshot.get("peers", {}).values())}
+    possible = {name for name, it in targets.items() if it.get("peer", "") in joined}
+    # A transparent proxy has an upstream for all that it may call, and the application may need none of them.
+    led_to = {
+        name: _led_to(it) for name, it in snapshot["upstreams"].items() if it.get("listen") != NO_LISTENER
+    }
+    return [name for name, its in led_to.items() if its & possible and not its & served]
+
+
+def _led_to(upstream: Mapping[str, Any]) -> set[str]:
+    """The targets of its routes."""
+    return {split["target"] for route in upstream["routes"] for split in route["splits"]}

@@ -1,0 +1,292 @@
+"""Applies the registry's own rules to a plan, so that the report shows a refusal before any write."""
+
+import re
+from collections.abc import Callable, Collection, Iterator
+from typing import Any
+
+import orjson
+
+from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.state import Cluster
+from registry.config_entries.api_rules import taken
+from registry.config_entries.checks import NAME
+from registry.config_entries.errors import InvalidEntry
+from registry.config_entries.ingress_routes import HttpRoute, TcpRoute
+from registry.config_entries.kinds import KINDS, entry_of
+from registry.config_entries.schema import Spec, canonical, fields_of, show
+from registry.discovery_chain.compile import compile_chain
+from registry.discovery_chain.validate import ROUTING
+from registry.errors import ImpossibleChain
+from registry.mesh.entrance import chain_troubles, check_parts, vouched_headers
+from registry.mesh.gateways.ingress_bindings import check_load
+from weft.kernel.errors import WeftError
+
+from .external import KIND as EXTERNAL
+from .like_envoy import adapt
+from .plan import Json, Key, Level, Plan, compact
+from .redirect_ports import assign_ports
+from .source import Field
+
+INTENTIONS = "service-intentions"
+ENTRY_STEPS, LOOKUP_STEPS = 50, 5  # to read an entry again, and for each entry that its chain asks for
+DENY_ALL = {"Name": "*", "Action": "deny"}
+_ESSENTIAL = re.compile(
+    r"\b(Match|Matches|Sources|JWT|Filter|Hosts|Hostnames?|Ports?|Name|Service|ServiceSubset|Peer"
+    r"|Namespace|Partition)\b"
+)
+"""Fields that select requests or targets. Without one, the rest of its entry would mean something else."""
+_ADAPTED = ("service-router", "service-splitter", "service-defaults", "exported-services")
+"""Kinds that may lose their one spelling after the first check."""
+_HOST = re.compile(r"[\w.-]+", re.ASCII)
+_ENVOY_VARIABLE = re.compile(r"%[A-Z_]{3,}[%(]")
+_GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization)\b")
+"""Fields that may keep a caller out."""
+
+
+def normal(entry: Json) -> Json:
+    """The one spelling of a config entry. Raises InvalidEntry."""
+    shown: Json = show(taken(orjson.dumps(entry)))
+    if shown["Kind"] == INTENTIONS:
+        sources = ({key: value for key, value in it.items() if key != "Type"} for it in shown["Sources"])
+        shown["Sources"] = sorted(sources, key=lambda it: (it["Name"] == "*", it["Name"], *_place(it)))
+    return shown
+
+
+def _place(source: Json) -> tuple[str, str]:
+    return str(source.get("Peer") or ""), str(source.get("SamenessGroup") or "")
+
+
+def finish(plan: Plan) -> Plan:
+    """Removes and reports what a registry would refuse, and what no translator has read."""
+    entries = [it for it in plan.items if it.kind in KINDS]
+    for key in entries:
+        plan.spend_on(plan.items[key], plan.origins[key])
+    for key in entries:
+        removed = list(_prune(KINDS[key.kind], plan.items[key], ""))
+        try:
+            plan.items[key] = normal(plan.items[key])
+            check_parts(entry_of(plan.items[key]))
+        except InvalidEntry as error:
+            _refuse(plan, key, error)
+            continue
+        resource = plan.origins[key].resource
+        for path, reason in removed:
+            level = Level.WIDER if _GUARD.search(f"{key.kind}/{path}") else Level.DROPPED
+            place = path if resource == str(key) else f"(as {key} {path})"
+            plan.note(level, Field(None, resource, path=place), reason)
+    _drop_reserved(plan)
+    adapt(plan)
+    for key in [it for it in plan.items if it.kind in _ADAPTED]:
+        try:
+            plan.items[key] = normal(plan.items[key])
+        except InvalidEntry as error:
+            _refuse(plan, key, error)
+    _limit_gateways(plan)
+    _require_providers(plan)
+    _require_groups(plan)
+    while broken := list(_broken_chains(plan)):
+        first = min(broken, key=lambda it: -ROUTING.index(it[0].kind))[0].kind  # resolvers break routers
+        for key, fault in broken:
+            if key.kind == first:
+                _refuse(plan, key, fault)
+    for host, service in list(plan.aliases.items()):
+        if not (_HOST.fullmatch(host) and _HOST.fullmatch(service)):
+            del plan.aliases[host]
+            plan.note(Level.DROPPED, f"host {host[:80]}", "This is not a host name. It gets no alias.")
+    assign_ports(plan)
+    plan.drop_unread()
+    return plan
+
+
+def pruned(plan: Plan, kind: type, part: Json, origin: Field) -> Json:
+    """One resource's part of a shared entry, without what Weft refuses. That resource gets the notes."""
+    for path, reason in list(_prune(kind, part, "")):
+        plan.note(Level.DROPPED, Field(None, origin.resource, path=f"(as {path})"), reason)
+    return part
+
+
+def remove_edits(edits: Json, verb: str, names: Collection[str]) -> None:
+    """`verb` is Set, Add or Remove."""
+    left = [it for it in edits[verb] if it not in names]
+    edits[verb] = left if verb == "Remove" else {it: edits[verb][it] for it in left}
+
+
+def file_name(folder: str, name: str) -> str:
+    """A relative path that cannot leave its directory."""
+    parts = (re.sub(r"^\.|[^\w.-]", lambda it: f"%{ord(it[0]):02X}", it) for it in (folder, name) if it)
+    return "/".join(parts) + ".json"
+
+
+def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str = "") -> None:
+    """Adds a service definition."""
+    plan.spend_on(definition, origin)
+    file = file_name(folder, name)
+    plan.definitions[file], plan.origins[Key("definition", file)] = definition, origin
+
+
+def check_definitions(plan: Plan, admit: Callable[[Json], object]) -> None:
+    """Removes and reports the services for which `admit`, a registry's own checks, raises WeftError."""
+    for file, definition in list(plan.definitions.items()):
+        try:
+            admit(definition)
+        except WeftError as error:
+            del plan.definitions[file]
+            origin = plan.origins[Key("definition", file)]
+            plan.leave_out(origin, f"Weft refuses the service definition: {error}.")
+    for key in [it for it in plan.items if it.kind == EXTERNAL]:
+        try:
+            admit(plan.items[key]["Service"])
+        except WeftError as error:
+            del plan.items[key]
+            plan.leave_out(plan.origins[key], f"Weft refuses {key}: {error}.")
+
+
+def _prune(kind: Any, raw: Any, path: str) -> Iterator[tuple[str, str]]:
+    """Removes the optional settings that Weft refuses. Yields the path and the reason of each."""
+    if isinstance(raw, list):
+        for at, item in enumerate(raw):
+            yield from _prune(kind, item, f"{path}[{at}]")
+    for key, value in list(raw.items()) if isinstance(raw, dict) else ():
+        known, place = fields_of(kind).get(canonical(key)), f"{path}.{key}".lstrip(".")
+        if value is None or (known is None and not compact(value)):
+            del raw[key]
+        elif known and known.spec.inner:
+            is_keyed = known.default == {} and isinstance(value, dict)
+            for name, child in value.items() if is_keyed else [("", value)]:
+                yield from _prune(known.spec.inner, child, f"{place}.{name}".rstrip("."))
+        elif _ESSENTIAL.search(place):
+            continue
+        elif known is None:
+            del raw[key]
+            yield place, "Weft has no such setting."
+        elif _fault(known.spec, value):
+            yield from _prune_value(known.spec, raw, key, place)
+        if key in ("Set", "Add") and _ENVOY_VARIABLE.search(str(value)):
+            yield place, "Weft does not expand Envoy's variables. The header gets the text as it is."
+
+
+def _prune_value(spec: Spec, raw: Json, key: str, place: str) -> Iterator[tuple[str, str]]:
+    """A list or a map loses only the members that are at fault."""
+    value = raw.pop(key)
+    if isinstance(value, list):
+        faults = {f"{place}[{at}]": _fault(spec, [it]) for at, it in enumerate(value)}
+        raw[key] = [it for it in value if not _fault(spec, [it])]
+    elif isinstance(value, dict):
+        faults = {f"{place}.{name}": _fault(spec, {name: it}) for name, it in value.items()}
+        raw[key] = {name: it for name, it in value.items() if not _fault(spec, {name: it})}
+    else:
+        faults = {place: _fault(spec, value)}
+    yield from ((path, fault) for path, fault in faults.items() if fault)
+
+
+def _fault(spec: Spec, value: Any) -> str:
+    try:
+        spec.read(value, "value")
+    except InvalidEntry as error:
+        return f"The value {str(error).partition(': ')[2]}."
+    return ""
+
+
+def _drop_reserved(plan: Plan) -> None:
+    """Removes the edits of headers that Weft vouches for, and the export of the servers."""
+    ours = vouched_headers(entry_of(it) for key, it in plan.items.items() if key.kind == "jwt-provider")
+    for key, entry in plan.items.items():
+        if key.kind == "exported-services":
+            kept = [it for it in entry.get("Services", ()) if it["Name"] != SERVER_SERVICE]
+            if kept != entry.get("Services", []):
+                entry["Services"] = kept
+                plan.note_sources(Level.DROPPED, key, f"Weft never exports its servers, `{SERVER_SERVICE}`.")
+        if key.kind not in ROUTING:
+            continue
+        parts = (*(it.get("Destination", {}) for it in entry.get("Routes", ())), *entry.get("Splits", ()))
+        for edits in (it.get("RequestHeaders", {}) for it in parts):
+            for verb in list(edits):
+                names = [it for it in edits[verb] if it.lower().encode() in ours]
+                remove_edits(edits, verb, names)
+                for it in names:
+                    text = (
+                        f"Weft vouches for the header {it.lower()}, so the plan omits this edit. "
+                        "Only the Filters of a gateway's http-route may edit it."
+                    )
+                    plan.note_sources(Level.DROPPED if verb == "Add" else Level.WIDER, key, text)
+
+
+def _limit_gateways(plan: Plan) -> None:
+    """Removes the routes that would give a gateway more than it can load."""
+    loads: dict[str, list[HttpRoute | TcpRoute]] = {}
+    for key in sorted(it for it in plan.items if it.kind in (HttpRoute.KIND, TcpRoute.KIND)):
+        route = entry_of(plan.items[key])
+        assert isinstance(route, HttpRoute | TcpRoute)
+        grown = {it.name: [*loads.get(it.name, ()), route] for it in route.parents}
+        plan.spend(LOOKUP_STEPS * sum(map(len, grown.values())), plan.origins[key])
+        try:
+            for gateway, routes in grown.items():
+                check_load(gateway, routes)
+        except InvalidEntry as error:
+            _refuse(plan, key, error)
+        else:
+            loads |= grown
+
+
+def _require_providers(plan: Plan) -> None:
+    """A registry refuses intentions that name a missing JWT provider. The service would then have none."""
+    for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
+        holders = (entry, *(it for source in entry["Sources"] for it in source.get("Permissions", ())))
+        names = {it["Name"] for each in holders for it in each.get("JWT", {}).get("Providers", ())}
+        if missing := sorted(it for it in names if Key("jwt-provider", it) not in plan.items):
+            _refuse(plan, key, InvalidEntry("JWT", f"the plan lacks the provider {missing[0]!r}"))
+
+
+def _require_groups(plan: Plan) -> None:
+    """Removes the sources whose sameness group the plan lacks. A registry refuses those that deny."""
+    for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
+        kept = []
+        for it in entry["Sources"]:
+            group = it.get("SamenessGroup")
+            if not group or Key("sameness-group", group) in plan.items:
+                kept.append(it)
+            else:
+                level = Level.DROPPED if it.get("Action") == "allow" else Level.WIDER
+                text = f"The plan lacks the sameness group {group!r}, so it omits the source {it['Name']}."
+                plan.note_sources(level, key, text)
+        if not kept:
+            plan.note_sources(Level.CHANGED, key, "No source is left, so the plan denies all callers.")
+        entry["Sources"] = kept or [dict(DENY_ALL)]
+
+
+def _refuse(plan: Plan, key: Key, error: WeftError) -> None:
+    body, origin, text = plan.items.pop(key), plan.origins[key], f"Weft refuses {key}: {error}."
+    if key.kind == INTENTIONS and (key.name == "*" or NAME.fullmatch(key.name)):
+        places = sorted({*map(_place, body["Sources"]), ("", "")})
+        sources = [compact(DENY_ALL | {"Peer": peer, "SamenessGroup": group}) for peer, group in places]
+        plan.items[key] = {"Kind": INTENTIONS, "Name": key.name, "Sources": sources}
+        text += " The plan denies all callers instead."
+    is_guard = key.kind in ("service-router", "http-route", "mesh", "egress")  # a route may hide a path
+    level = Level.WIDER if is_guard else Level.DROPPED
+    if origin.resource == str(key):
+        plan.drop(origin, text, level)
+    else:
+        plan.note_sources(level, key, text)
+
+
+def _broken_chains(plan: Plan) -> Iterator[tuple[Key, WeftError]]:
+    entries = {key: entry_of(it) for key, it in plan.items.items() if key.kind in KINDS}
+    looked: list[Key] = []
+    cluster = Cluster("", plan.target.datacenter, "plan.consul")
+    for key in entries:
+        plan.spend(ENTRY_STEPS + LOOKUP_STEPS * len(looked), plan.origins[key])
+        looked.clear()
+        if key.kind not in ROUTING:
+            continue
+        above = {Key(kind, key.name) for kind in ROUTING[: ROUTING.index(key.kind)]}
+
+        def lookup(kind: str, name: str, above: set[Key] = above) -> Any:
+            looked.append(Key(kind, name))
+            return None if (kind, name) in above else entries.get(Key(kind, name))
+
+        try:
+            chain = compile_chain(key.name, cluster.datacenter, lookup)
+            if why := next(chain_troubles(cluster, chain), ""):
+                raise ImpossibleChain(why)
+        except WeftError as error:
+            yield key, error

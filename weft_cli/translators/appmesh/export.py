@@ -1,0 +1,153 @@
+"""Finds App Mesh resources in answers of the AWS API, CloudFormation, Terraform state and manifests."""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from registry.config_entries.schema import canonical
+from weft.kernel.errors import UsageError
+
+from ..documents import Document
+from ..plan import Level, Plan
+from ..source import Field, add_once, unknowns
+from . import cloudformation
+from .kubernetes import Manifests
+
+KINDS = ("gatewayRoute", "route", "virtualNode", "virtualService", "virtualRouter", "virtualGateway", "mesh")
+"""A child comes before its parent, whose name it also carries."""
+TASK = "taskDefinition"
+_PARENTS = {"route": "virtualRouterName", "gatewayRoute": "virtualGatewayName"}
+_BY_TYPE = {canonical(it): it for it in KINDS}
+_LISTINGS = {"meshes" if it == "mesh" else f"{it}s": it for it in KINDS}
+_BOOKKEEPING = ("metadata", "status", "clientToken", "meshOwner", "resourceOwner")
+_TERRAFORM_OWN = ("id", "arn", "region", "created_date", "last_updated_date", "tags_all")
+_TERRAFORM_LISTS = ("listener", "backend", "weighted_target", "header", "query_parameter")
+
+Export = dict[str, dict[str, Field]]
+"""Kind -> name -> resource. A route's name is `<parent>/<route>`."""
+
+
+class _Found(NamedTuple):
+    file: str
+    kind: str
+    body: Any
+    logical_id: str = ""
+    is_listed: bool = False  # by `list-*`, which gives only names
+
+
+def read_export(plan: Plan, documents: Sequence[Document], given: Mapping[str, str], mesh: str) -> Export:
+    """The resources of one mesh. Raises UsageError."""
+    export: Export = {kind: {} for kind in (*KINDS, TASK)}
+    meshes, listed = set[str](), []
+    for found in _all(plan, documents, given):
+        head = Field(found.body, found.logical_id or found.kind, found.file)
+        if mesh or not unknowns(head["meshName"].value):
+            meshes.add(own := head["meshName"].text())
+            if mesh and own not in ("", mesh):
+                continue
+        name = _name(found, head)
+        resource = Field(found.body, f"{found.kind}/{name}", found.file)
+        if found.is_listed:
+            listed.append((found.kind, name, resource))
+        else:
+            resource.skip("meshName", f"{found.kind}Name", _PARENTS.get(found.kind, ""), *_BOOKKEEPING)
+            add_once(export[found.kind], name, resource)
+    names = ", ".join(sorted(meshes - {""}))
+    if (mesh not in meshes and names) if mesh else len(meshes - {""}) > 1:
+        raise UsageError(f"the input has these meshes: {names}; choose one with --mesh")
+    if not any(export[kind] for kind in KINDS):
+        raise UsageError(
+            "the input has no App Mesh resource; give answers of `aws appmesh describe-*`, CloudFormation "
+            "templates, Terraform state, or manifests of the controller for Kubernetes"
+        )
+    for kind, name, resource in listed:
+        if name not in export[kind]:
+            plan.drop(plan.read(resource), "The input lists it without its spec. Add the describe-* answer.")
+    for kind in KINDS:
+        export[kind] = {name: plan.read(it) for name, it in sorted(export[kind].items())}
+        for resource in export[kind].values():
+            plan.drop(resource["tags"], "Weft has no resource tags. Entries and services have Meta.")
+    return export
+
+
+def _name(found: _Found, head: Field) -> str:
+    if found.kind == TASK:
+        return found.logical_id or head["family"].text(found.file)
+    own = head[f"{found.kind}Name"]
+    if found.kind == "mesh" and unknowns(own.value):
+        return found.logical_id
+    name = own.text(found.logical_id) or own.required()
+    return f"{head[_PARENTS[found.kind]].required()}/{name}" if found.kind in _PARENTS else name
+
+
+def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) -> Iterator[_Found]:
+    templates, parameters, manifests = [], {}, Manifests(plan)
+    for file, value, _ in documents:
+        for body in value if isinstance(value, list) else [value]:
+            top = Field(body if isinstance(body, dict) else {}, "", file)
+            if top["terraformVersion"]:
+                yield from _terraform(top["values"]["rootModule"] or top)
+            elif isinstance(template := top["TemplateBody"].value or body, dict) and "Resources" in template:
+                templates.append(Document(file, template))
+            elif top["apiVersion"] and top["kind"]:
+                manifests.add(top)
+            elif top["ParameterKey"]:
+                parameters[top["ParameterKey"].text()] = top["ParameterValue"].text()
+            elif found := list(_of_api(top)):
+                yield from found
+                if top["nextToken"]:
+                    plan.note(Level.TODO, file, "This list has a next page. Check that the input has it too.")
+            else:
+                plan.note(Level.DROPPED, file, "A document in this file is not an App Mesh export.")
+    yield from (_Found(*it) for it in manifests.resources())
+    for file, logical_id, kind, body in cloudformation.resources(
+        templates, parameters | dict(given), plan.budget
+    ):
+        if kind == cloudformation.STACK:
+            plan.note(Level.TODO, f"stack/{logical_id}", "Check that the input has this nested template.")
+        elif kind == cloudformation.TASK:
+            yield _Found(file, TASK, body, logical_id)
+        elif known := _BY_TYPE.get(canonical(kind.removeprefix(cloudformation.APP_MESH))):
+            yield _Found(file, known, body, logical_id)
+        else:
+            raise UsageError(f"{file}: {logical_id}: App Mesh has no type {kind}")
+
+
+def _of_api(top: Field) -> Iterator[_Found]:
+    """Answers of `describe-*` and `list-*`, and the input of `create-*`."""
+    if top["spec"] and not top["apiVersion"]:
+        kind = next((it for it in KINDS if top[f"{it}Name"]), "")
+        if not kind or (kind == "mesh" and any(top["spec"][it] for it in ("listeners", "provider"))):
+            top.refuse('has a spec without a name; add the name beside it, as "virtualNodeName": "cart"')
+        yield _Found(top.file, kind, top.value)
+    elif top["containerDefinitions"]:
+        yield _Found(top.file, TASK, top.value)
+    yield from (_Found(top.file, kind, top[kind].value) for kind in (*KINDS, TASK) if top[kind])
+    for key, kind in _LISTINGS.items():
+        yield from (_Found(top.file, kind, it.value, is_listed=not it["spec"]) for it in top[key])
+
+
+def _terraform(module: Field) -> Iterator[_Found]:
+    """A state file, or a module of `terraform show -json`."""
+    for resource in module["resources"]:
+        name = resource["type"].text()
+        kind = name.startswith("aws_appmesh_") and _BY_TYPE.get(canonical(name.removeprefix("aws_appmesh_")))
+        if kind and resource["mode"].text() != "data":
+            for values in filter(
+                None, (resource["values"], *(it["attributes"] for it in resource["instances"]))
+            ):
+                body = {key: it.value for key, it in values.pairs() if key not in (*_TERRAFORM_OWN, "name")}
+                yield _Found(module.file, kind, _as_api(body) | {f"{kind}Name": values["name"].required()})
+    for child in module["childModules"]:
+        yield from _terraform(child)
+
+
+def _as_api(value: Any) -> Any:
+    """Terraform names lists in the singular, and stores zeros for what is not set."""
+    if isinstance(value, list):
+        return [_as_api(it) for it in value]
+    if not isinstance(value, dict):
+        return value
+    found = {f"{key}s" if key in _TERRAFORM_LISTS else key: _as_api(it) for key, it in value.items() if it}
+    if isinstance(value.get("attributes"), dict):
+        found["attributes"] = [{"key": key, "value": it} for key, it in value["attributes"].items()]
+    return found

@@ -1,0 +1,256 @@
+"""Joins the resources of a mesh: a service for each virtual node, and a router for each virtual service."""
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from ipaddress import IPv4Address
+
+from registry.config_entries.routing import RouteDestination
+
+from .. import traffic
+from ..admission import DENY_ALL, INTENTIONS, define, finish, pruned
+from ..budget import Budget
+from ..documents import Document
+from ..plan import OUTPUT_STEPS, Json, Key, Level, Plan, Target, compact
+from ..source import Field, unknowns
+from . import gateways, nodes, routes
+from .export import TASK, Export, read_export
+from .nodes import Listener
+
+FIRST_ADDRESS = IPv4Address("127.0.0.12")  # Docker's resolver has 127.0.0.11
+RESOLVER_ADDRESSES = ("127.0.0.53", "127.0.0.54")  # of systemd
+_NODE_VARIABLES = ("APPMESH_RESOURCE_ARN", "APPMESH_VIRTUAL_NODE_NAME")
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    mesh: str = ""
+    parameters: Mapping[str, str] = field(default_factory=dict)
+    is_transparent: bool = True
+    has_default_retries: bool = True
+
+
+def translate(documents: Sequence[Document], options: Options, target: Target) -> Plan:
+    """Raises UsageError for input that cannot be read."""
+    plan = Plan(target, Budget(sum(it.chars for it in documents)))
+    export = read_export(plan, documents, options.parameters, options.mesh)
+    _Mesh(plan, export, options).translate()
+    for mesh in export["mesh"].values():
+        _egress(plan, mesh["spec"]["egressFilter"])
+        nodes.ip_preference(plan, mesh["spec"]["serviceDiscovery"])
+    if not export["mesh"]:
+        _egress(plan, Field(None, "mesh (not in the input)"))
+    for task in export[TASK].values():
+        _task(plan, task)
+    for text in (
+        "App Mesh has no intentions. The plan allows the calls that backends and gateway routes name.",
+        traffic.OTHER_DEFAULTS,
+        "A request that matches no route gets 503, not 404.",
+    ):
+        plan.note(Level.CHANGED, "", text)
+    return finish(plan)
+
+
+class _Mesh:
+    def __init__(self, plan: Plan, export: Export, options: Options) -> None:
+        self._plan, self._export, self._options = plan, export, options
+        self._retries = routes.DEFAULT_RETRIES if options.has_default_retries else {}
+        self._nodes = {
+            name: nodes.listeners(self._service_name(name), it) for name, it in export["virtualNode"].items()
+        }
+        self._routes = routes.by_parent(plan, export["route"])
+        self._fronts: dict[str, list[Listener]] = {}  # of each virtual service
+        self._behind: dict[str, set[str]] = defaultdict(set)  # a front's service -> those that it leads to
+        self._callers: dict[str, set[str]] = defaultdict(set)
+        self._used: set[str] = set()
+        addresses = (str(FIRST_ADDRESS + it) for it in range(2**23))
+        free = (it for it in addresses if it not in RESOLVER_ADDRESSES)
+        self._addresses = dict(zip(export["virtualService"], free, strict=False))
+
+    def translate(self) -> None:
+        plan, export = self._plan, self._export
+        for name, resource in export["virtualService"].items():
+            self._virtual_service(name, resource)
+        for name, resource in export["virtualNode"].items():
+            self._virtual_node(name, resource)
+        self._gateways()
+        for listener in (it for listeners in self._nodes.values() for it in listeners):
+            name, callers = listener.service, self._callers[listener.service]
+            traffic.override(plan, callers, name, nodes.upstream_settings(plan, listener), listener.spec)
+            allowed = [{"Name": it, "Action": "allow"} for it in callers]
+            plan.entry(INTENTIONS, name, listener.spec)["Sources"] = [*allowed, DENY_ALL]
+        all_routes = (it.resource for group in self._routes.values() for it in group)
+        for resource in (*export["virtualRouter"].values(), *all_routes):
+            if resource.resource not in self._used:
+                plan.drop(resource, "No virtual service in the input leads a call to it.")
+
+    def _service_name(self, node: str) -> str:
+        """Nodes, virtual services and gateways share one space of names in Weft."""
+        namesake = self._export["virtualService"].get(node)
+        is_taken = namesake and namesake["spec"]["provider"]["virtualNode"]["virtualNodeName"].text() != node
+        if not is_taken and node not in self._export["virtualGateway"]:
+            return node
+        name = f"{node}-node"
+        while any(name in known for known in self._export.values()):
+            name += "-node"
+        self._plan.remark(Field(node, f"virtualNode/{node}"), f"The name is taken. The service is {name}.")
+        return name
+
+    def _virtual_service(self, name: str, resource: Field) -> None:
+        provider = resource["spec"]["provider"]
+        kind = "virtualNode" if provider["virtualNode"] else "virtualRouter"
+        behind = provider[kind][f"{kind}Name"].text()
+        found = self._export[kind].get(behind)
+        if not found or not found["spec"]["listeners"]:
+            self._plan.drop(resource, "The input lacks its provider, or the provider has no listener.")
+            return
+        self._used.add(found.resource)
+        self._fronts[name] = nodes.listeners(name, found)
+        for at, front in enumerate(self._fronts[name]):
+            self._plan.entry("service-defaults", front.service, resource)["VirtualPort"] = front.port
+            if kind == "virtualNode":
+                self._straight(front, self._nodes[behind][at].service, resource)
+            else:
+                self._plan.spend(len(self._routes.get(behind, ())), resource)
+                own = [it for it in self._routes.get(behind, ()) if it.port in (0, front.port)]
+                self._routed(front, own, resource)
+
+    def _straight(self, front: Listener, service: str, origin: Field) -> None:
+        self._behind[front.service].add(service)
+        if front.protocol == "tcp":
+            traffic.redirect(self._plan, front.service, [(1, {"Service": service})], origin)
+            return
+        to = {"Service": service} | routes.policies(
+            front.spec["timeout"][front.protocol], None, self._retries
+        )
+        route = {"Match": {"HTTP": {"PathPrefix": "/"}}, "Destination": to}
+        self._plan.entry("service-router", front.service, origin)["Routes"] = [route]
+
+    def _routed(self, front: Listener, own: list[routes.Route], origin: Field) -> None:
+        for route in own:
+            self._used.add(route.resource.resource)
+            weighted = route.spec["action"]["weightedTargets"]
+            targets = [(it["weight"].integer(), {"Service": self._target(it)}) for it in weighted]
+            self._behind[front.service].update(to["Service"] for _, to in targets)
+            if route.protocol == "tcp":
+                traffic.redirect(self._plan, front.service, targets, weighted)
+                return
+            splitter = f"{front.service}.{route.resource.resource.rpartition('/')[2]}"
+            to = traffic.destination(self._plan, splitter, targets, weighted)
+            to |= routes.policies(route.spec["timeout"], route.spec["retryPolicy"], self._retries)
+            to = pruned(self._plan, RouteDestination, to, route.resource)
+            router = self._plan.entry("service-router", front.service, origin)
+            router.setdefault("Routes", []).append({"Match": route.match or None, "Destination": to})
+            self._plan.entry("service-router", front.service, route.resource)
+
+    def _target(self, target: Field) -> str:
+        name = target["virtualNode"].required()
+        return self._at_port(self._nodes.get(name, []), name, target)
+
+    def _at_port(self, listeners: list[Listener], name: str, target: Field) -> str:
+        port = target["port"].integer()
+        self._plan.spend(len(listeners), target)
+        found = next((it.service for it in listeners if port in (0, it.port)), "")
+        if found:
+            return found
+        if listeners:
+            self._plan.note(
+                Level.DROPPED, target, f"{name} has no listener on port {port}. These calls fail."
+            )
+            return traffic.NO_ROUTE
+        text = f"The input lacks {name}. These calls fail until you define the service and its intentions."
+        self._plan.note(Level.DROPPED, target, text)
+        return name
+
+    def _virtual_node(self, name: str, node: Field) -> None:
+        """The sidecar of the first listener makes the node's calls."""
+        plan, listeners = self._plan, self._nodes[name]
+        caller = listeners[0].service if listeners else self._service_name(name)
+        nodes.proxy_settings(plan, node["spec"])
+        backends = {
+            it["virtualService"]["virtualServiceName"].required(): it for it in node["spec"]["backends"]
+        }
+        upstreams = [it for host, origin in backends.items() for it in self._upstreams(caller, host, origin)]
+        proxy: Json = {"Upstreams": upstreams}
+        if any("LocalBindPort" not in it for it in upstreams):
+            proxy["Mode"] = "transparent"
+        meta = nodes.discovery(plan, node)
+        for listener in listeners or [Listener(caller, 0, "", Field(None, ""))]:
+            if listener.port:
+                nodes.defaults(plan, listener)
+            made = compact({"Name": listener.service, "Port": listener.port, "Meta": meta})
+            if check := nodes.check(listener):
+                made["Check"] = check
+            if "H2PING" in check:
+                plan.drop(listener.spec["healthCheck"]["path"], "The check sends an HTTP/2 PING instead.")
+            sidecar = compact({"Proxy": proxy}) if listener.service == caller else {}
+            define(plan, listener.service, made | {"Connect": {"SidecarService": sidecar}}, node)
+
+    def _upstreams(self, caller: str, host: str, origin: Field) -> list[Json]:
+        fronts = self._fronts.get(host, [])
+        if not fronts:
+            self._plan.drop(origin, f"The input does not say where {host} leads.")
+            return []
+        for front in fronts:
+            self._calls(caller, front.service, origin)
+        if self._options.is_transparent and len(fronts) == 1:  # a redirect does not tell ports apart
+            self._plan.aliases[host] = host
+            return [{"DestinationName": host}]
+        address = self._addresses[host]
+        text = (
+            f"Add `{address} {host}` to /etc/hosts. No program may listen on that port of all addresses. "
+            "Two callers of this host need separate network namespaces."
+        )
+        self._plan.note(Level.TODO, origin, text)
+        return [
+            {"DestinationName": it.service, "LocalBindAddress": address, "LocalBindPort": it.port}
+            for it in fronts
+        ]
+
+    def _calls(self, caller: str, front: str, origin: Field) -> None:
+        self._plan.spend(OUTPUT_STEPS + len(self._behind[front]), origin)
+        for service in self._behind[front]:
+            self._callers[service].add(caller)
+
+    def _gateways(self) -> None:
+        for name, resource in self._export["virtualGateway"].items():
+            gateways.gateway(self._plan, name, resource)
+        for parent, own in routes.by_parent(self._plan, self._export["gatewayRoute"]).items():
+            for route in own:
+                if parent not in self._export["virtualGateway"]:
+                    self._plan.drop(route.resource, "The input lacks its virtual gateway.")
+                    continue
+                opened = self._plan.items.get(Key("api-gateway", parent), {}).get("Listeners", ())
+                self._plan.spend(len(opened), route.resource)
+                if not any(route.port in (0, it["Port"]) for it in opened):
+                    self._plan.drop(route.resource, "The plan has no listener of its gateway for it.")
+                    continue
+                target = route.spec["action"]["target"]
+                host = target["virtualService"]["virtualServiceName"].required()
+                service = self._at_port(self._fronts.get(host, []), host, target)
+                gateways.gateway_route(self._plan, parent, route, service)
+                self._calls(parent, service, target)
+
+
+def _egress(plan: Plan, rule: Field) -> None:
+    if rule["type"].choice("DROP_ALL", "ALLOW_ALL") == "DROP_ALL":
+        text = (
+            "DROP_ALL, the default, blocks hosts outside the mesh. Weft does not. Block them in a firewall, "
+            "and list the exceptions in an egress entry."
+        )
+        plan.note(Level.WIDER, rule, text)
+
+
+def _task(plan: Plan, task: Field) -> None:
+    """Says which definition an ECS task needs."""
+    for variable in (it for each in task["containerDefinitions"] for it in _known(each, "environment")):
+        if unknowns(variable.value) or variable["name"].value not in _NODE_VARIABLES:
+            continue
+        name = str(variable["value"].value).rpartition("/")[2]
+        node = "its virtual node" if "\0" in name else name
+        text = f"Replace the Envoy container and proxyConfiguration with Weft's proxy for {node}."
+        plan.note(Level.TODO, task, text)
+
+
+def _known(parent: Field, key: str) -> list[Field]:
+    return [] if unknowns(parent.value) or unknowns(parent[key].value) else list(parent[key])

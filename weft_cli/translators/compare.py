@@ -1,0 +1,70 @@
+"""Compares a plan with what a registry holds."""
+
+import hashlib
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from registry.config_entries.schema import canonical_json
+
+from .plan import Json, Key
+
+WRITE_ORDER = (
+    *("policy", "role", "token", "auth-method", "binding-rule", "mesh", "proxy-defaults", "service-defaults"),
+    *("jwt-provider", "sameness-group", "service-intentions"),
+    *("service-resolver", "service-splitter", "service-router"),
+)
+"""Kinds that others depend on. Intentions come before anything that opens a way to a service."""
+_WRITE_ONLY = {"inline-certificate": "PrivateKey", "query": "Token"}  # reads hide them
+
+
+class Change(NamedTuple):
+    key: Key
+    fields: tuple[str, ...]  # that differ; none if the registry lacks the item
+
+
+class Balance(NamedTuple):
+    """The planned items of one kind, and those of them that the registry holds."""
+
+    kind: str
+    planned: int
+    stored: int
+    planned_hash: str
+    stored_hash: str
+
+
+def write_order(key: Key) -> tuple[int, Key]:
+    return WRITE_ORDER.index(key.kind) if key.kind in WRITE_ORDER else len(WRITE_ORDER), key
+
+
+def changes(planned: Mapping[Key, Json], stored: Mapping[Key, Json]) -> list[Change]:
+    found = []
+    for key in sorted(planned, key=write_order):
+        if key not in stored:
+            found.append(Change(key, ()))
+            continue
+        new, old = _readable(key, planned[key]), _readable(key, stored[key])
+        if new != old:
+            found.append(Change(key, tuple(sorted(it for it in new | old if new.get(it) != old.get(it)))))
+    return found
+
+
+def balances(planned: Mapping[Key, Json], stored: Mapping[Key, Json]) -> list[Balance]:
+    kinds: dict[str, list[Key]] = {}
+    for key in sorted(planned, key=write_order):
+        kinds.setdefault(key.kind, []).append(key)
+    return [
+        Balance(kind, len(keys), sum(it in stored for it in keys), _hash(keys, planned), _hash(keys, stored))
+        for kind, keys in kinds.items()
+    ]
+
+
+def fingerprint(value: object) -> str:
+    return hashlib.sha256(canonical_json(value)).hexdigest()[:16]
+
+
+def _hash(keys: list[Key], items: Mapping[Key, Json]) -> str:
+    return fingerprint([(it.name, fingerprint(_readable(it, items[it]))) for it in keys if it in items])
+
+
+def _readable(key: Key, body: Json) -> Json:
+    return {name: value for name, value in body.items() if name != _WRITE_ONLY.get(key.kind)}

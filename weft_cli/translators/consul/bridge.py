@@ -1,0 +1,309 @@
+"""What each registry must hold, so that services of Consul and Weft find and call each other.
+
+    caller in Weft ──▶ egress gateway ──▶ Consul's proxy `mesh-bridge` ──▶ service in Consul
+    caller in Consul ──▶ Consul's proxy for the service ──▶ Weft's sidecar `mesh-bridge` ──▶ service in Weft
+
+The first hop ends in the caller's mesh, which routes the call and applies the service's intentions to the
+real caller. The far mesh must not route again, so each subset has a lane of its own.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.tables.services import CONNECT_PROXY, TERMINATING_GATEWAY, UPSTREAMS_MAX
+from registry.config_entries.checks import NAME
+from registry.discovery_chain.validate import KINDS as CHAIN_KINDS
+from registry.discovery_chain.validate import ROUTING
+from registry.filter.expression import filter_of
+from registry.filter.rows import HEALTH_ENTRY
+from weft.kernel.errors import WeftError
+
+from .. import external
+from ..admission import INTENTIONS, normal
+from ..plan import Json, Key, compact
+from .overlay import BRIDGE, GATEWAY, RESOLVER, VIA_CONSUL, VIA_WEFT, is_of_bridge, lane_name, without_bridge
+
+KINDS = (*CHAIN_KINDS, INTENTIONS, TERMINATING_GATEWAY)
+"""The config entries that the bridge reads."""
+LANES_TO_CONSUL_MAX = 1024  # the services of one egress gateway
+LOOPBACK = "127.0.0.1"
+Ports = Callable[[str], int]  # gives each name a port of this machine, and always the same
+
+
+@dataclass(frozen=True)
+class Side:
+    """What one registry holds."""
+
+    node: str  # of its agent on the bridge's machine
+    address: str  # of that node
+    instances: Sequence[Json]  # as `health/service` shows them
+    entries: Mapping[Key, Json]
+    local: Mapping[str, Json]  # the agent's services, by id
+    has_legacy_intentions: bool = False
+
+    @cached_property
+    def real(self) -> list[Json]:
+        return [it for it in self.instances if not mark_of(it["Service"])]
+
+    @cached_property
+    def in_mesh(self) -> dict[str, list[Json]]:
+        """The proxies and native instances of each service."""
+        found = defaultdict(list)
+        for it in self.real:
+            service = it["Service"]
+            if service.get("Kind") == CONNECT_PROXY:
+                found[service["Proxy"]["DestinationServiceName"]].append(it)
+            elif (service.get("Connect") or {}).get("Native"):
+                found[service["Service"]].append(it)
+        return dict(sorted(found.items()))
+
+    def setting(self, kind: str, name: str, key: str) -> Any:
+        return self.entries.get(Key(kind, name), {}).get(key)
+
+
+@dataclass
+class Wanted:
+    """The bridge's part of one registry. An empty one stands for no bridge."""
+
+    proxies: dict[str, Json] = field(default_factory=dict)  # registrations with the agent, by id
+    instances: dict[tuple[str, str], Json] = field(default_factory=dict)  # in the catalog, by node and id
+    entries: dict[Key, Json] = field(default_factory=dict)
+    callees: set[str] = field(default_factory=set)  # that the bridge may call
+    failover: dict[str, str] = field(default_factory=dict)  # lane -> the service that fails over to it
+
+
+class Lane(NamedTuple):
+    name: str
+    service: str
+    subset: str
+    healthy: list[Json]
+
+
+class Bridge:
+    def __init__(self, consul: Side, weft: Side, port: Ports) -> None:
+        self._consul, self._weft, self._port = consul, weft, port
+        self.in_consul, self.in_weft = Wanted(), Wanted()
+        self.problems: list[str] = []
+        self.to_consul = self._within(list(self._lanes(consul, VIA_CONSUL)), LANES_TO_CONSUL_MAX)
+        self.to_weft = self._within(self._called_lanes(), UPSTREAMS_MAX)
+        self.closing = list(self._closing_lanes())
+        if self.to_consul:  # a Consul without a mesh may have no Envoy
+            self._caller(consul, self.in_consul, self.to_consul, VIA_CONSUL)
+        self._caller(weft, self.in_weft, [*self.to_weft, *self.closing][:UPSTREAMS_MAX], VIA_WEFT)
+        self._gateway()
+        for lane in self.to_weft:
+            self._consul_proxy(lane)
+        for name, it in self.in_consul.proxies.items():
+            it["Proxy"]["DestinationServiceID"] = name  # without a local id, Consul's agent logs errors
+        shared = _external_names(consul) & _external_names(weft)
+        _copy_names(consul, self.in_weft, VIA_CONSUL, shared)
+        _copy_names(weft, self.in_consul, VIA_WEFT, shared)
+
+    def _lanes(self, far: Side, suffix: str) -> Iterator[Lane]:
+        for service, rows in far.in_mesh.items():
+            healthy = [it for it in rows if _status(it) != "critical"]
+            yield Lane(lane_name(service, "", suffix), service, "", healthy)
+            for subset, rule in (far.setting(RESOLVER, service, "Subsets") or {}).items():
+                try:
+                    keeps = filter_of(rule["Filter"], HEALTH_ENTRY) if rule.get("Filter") else bool
+                    yield Lane(
+                        lane_name(service, subset, suffix), service, subset, list(filter(keeps, healthy))
+                    )
+                except WeftError as error:
+                    self.problems.append(f"subset {subset} of {service} has no lane: {error}")
+
+    def _called_lanes(self) -> list[Lane]:
+        """Each lane to Weft costs a process, so only services that Consul's proxies may call get one."""
+        consul = self._consul
+        rows = [it["Service"] for rows in consul.in_mesh.values() for it in rows]
+        words = set(_words([(it.get("Proxy") or {}).get("Upstreams") for it in rows]))
+        routing = (
+            it for key, it in consul.entries.items() if key.kind in ROUTING and not is_of_bridge(key.name)
+        )
+        words.update(_words([it | {"Name": ""} for it in routing]))
+        calls_any = (
+            _is_transparent(consul)
+            or any(not it.get("Kind") or it["Proxy"].get("Mode") == "transparent" for it in rows)
+            or any(it["Service"].get("Kind", "").endswith("-gateway") for it in consul.real)
+        )
+        lanes = [
+            it
+            for it in self._lanes(self._weft, VIA_WEFT)
+            if it.healthy and (calls_any or it.service in words)
+        ]
+        divided = {it.service for it in lanes if it.subset}
+        return [it for it in lanes if it.subset or it.service not in divided]
+
+    def _closing_lanes(self) -> Iterator[Lane]:
+        """Lanes to Weft that leave Consul in this round. They serve until the next, so callers can notice."""
+        staying = {it.name for it in self.to_weft}
+        for name, proxy in self._consul.local.items():
+            if name.endswith(VIA_WEFT) and mark_of(proxy) and name not in staying:
+                service = proxy["Proxy"]["DestinationServiceName"]
+                yield Lane(name, service, name.removesuffix(VIA_WEFT)[len(service) :].lstrip("-"), [])
+
+    def _within(self, lanes: list[Lane], most: int) -> list[Lane]:
+        fit = [it for it in lanes if NAME.fullmatch(it.name)]
+        self.problems += [
+            f"{it.service} has no lane: its name does not fit" for it in lanes if not NAME.fullmatch(it.name)
+        ]
+        self.problems += [f"{it.service} has no lane: the limit is {most}" for it in fit[most:]]
+        return fit[:most]
+
+    def _caller(self, far: Side, wanted: Wanted, lanes: list[Lane], suffix: str) -> None:
+        """The proxy that makes the calls in the far mesh. A redirect passes by routers and splitters."""
+        upstreams = []
+        for lane in lanes:
+            wanted.callees.add(lane.service)
+            is_routed = lane.subset or any(
+                Key(it, lane.service) in far.entries for it in ROUTING if it != RESOLVER
+            )
+            if is_routed:
+                _same_protocol(far, wanted, lane)
+                _add(
+                    wanted,
+                    RESOLVER,
+                    lane.name,
+                    Redirect={"Service": lane.service, "ServiceSubset": lane.subset},
+                )
+            name = lane.name if is_routed else lane.service
+            upstreams.append({"DestinationName": name, "LocalBindPort": self._port(lane.name)})
+        proxy = {
+            "DestinationServiceName": BRIDGE,
+            "Upstreams": upstreams,
+            "Config": {"bind_address": LOOPBACK},
+        }
+        wanted.proxies[BRIDGE] = {
+            "Kind": CONNECT_PROXY,
+            "Name": f"{BRIDGE}-sidecar-proxy",
+            "Port": self._port(BRIDGE + suffix),
+            "Proxy": proxy | _direct(far),
+        }
+
+    def _gateway(self) -> None:
+        """In Weft, a lane is an outside service with the intentions of the service that it leads to."""
+        weft, wanted = self._weft, self.in_weft
+        for lane in self.to_consul:
+            wanted.failover[lane.name] = lane.service
+            _same_protocol(weft, wanted, lane)
+            self._copy_intentions(lane)
+            service = {"ID": lane.name, "Service": lane.name, "Port": self._port(lane.name)}
+            _register(wanted, BRIDGE, LOOPBACK, service, "passing" if lane.healthy else "critical")
+        if self.to_consul:
+            _add(wanted, TERMINATING_GATEWAY, GATEWAY, Services=[{"Name": it.name} for it in self.to_consul])
+        wanted.proxies[GATEWAY] = {"Kind": TERMINATING_GATEWAY, "Name": GATEWAY} | self._listening(
+            weft, GATEWAY
+        )
+
+    def _copy_intentions(self, lane: Lane) -> None:
+        """The bridge's own calls fail over too, from the round in which it may make them."""
+        entry = self._weft.entries.get(Key(INTENTIONS, lane.service), {"Kind": INTENTIONS, "Sources": []})
+        sources = list(entry["Sources"])
+        if lane.service in self.in_weft.callees and all(it["Name"] != BRIDGE for it in sources):
+            sources.append({"Name": BRIDGE, "Action": "allow"})
+        if sources:
+            copy = entry | {"Name": lane.name, "Sources": sources}
+            self.in_weft.entries[Key(INTENTIONS, lane.name)] = normal(copy)
+
+    def _consul_proxy(self, lane: Lane) -> None:
+        """In Consul, a lane is one more proxy of the service, with the labels of an instance behind it."""
+        model = lane.healthy[0]["Service"]
+        # It shares the name of the other proxies. Consul 1.20 leaves an endpoint in Envoy if the last proxy
+        # of one name goes while a proxy of another name stays.
+        others = (it["Service"] for it in self._consul.in_mesh.get(lane.service, ()))
+        names = (it["Service"] for it in (self._consul.local.get(lane.name, {}), *others) if it.get("Kind"))
+        proxy = {"DestinationServiceName": lane.service, "LocalServicePort": self._port(lane.name)}
+        self.in_consul.proxies[lane.name] = {
+            "Kind": CONNECT_PROXY,
+            "Name": next(names, f"{lane.service}-sidecar-proxy"),
+            "Tags": model.get("Tags") or [],
+            "Meta": model.get("Meta") or {},
+            "Proxy": proxy | _direct(self._consul),
+        } | self._listening(self._consul, lane.name)
+
+    def _listening(self, side: Side, name: str) -> Json:
+        port, host = (
+            self._port(f"{name} listener"),
+            f"[{side.address}]" if ":" in side.address else side.address,
+        )
+        return {"Address": side.address, "Port": port, "Check": {"TCP": f"{host}:{port}", "Interval": "1s"}}
+
+
+def different_intentions(one: Side, other: Side) -> list[str]:
+    def rules(side: Side, key: Key) -> object:
+        own = key in side.entries and without_bridge(side.entries[key])
+        try:
+            return normal(compact(own)) if own else None
+        except WeftError:
+            return own
+
+    keys = sorted(it for it in {*one.entries, *other.entries} if it.kind == INTENTIONS)
+    return [it.name for it in keys if rules(one, it) != rules(other, it)]
+
+
+def mark_of(service: Json) -> str:
+    """The fingerprint of a registration that the bridge made; "" for any other."""
+    return str((service.get("Meta") or {}).get(BRIDGE, ""))
+
+
+def _external_names(side: Side) -> set[str]:
+    return set(map(external.name_of, external.among(side.real)))
+
+
+def _copy_names(source: Side, wanted: Wanted, suffix: str, shared: set[str]) -> None:
+    """Plain copies of the instances, for DNS and health queries. No agent owns their nodes.
+
+    Both registries already hold the `shared` external services.
+    """
+    for it in (it for it in source.real if external.name_of(it) not in shared):
+        node, service = it["Node"], it["Service"]
+        if not service.get("Kind") and service["Service"] != SERVER_SERVICE:
+            keys = ("ID", "Service", "Tags", "Address", "Port", "Meta", "Weights")
+            copy = {key: service[key] for key in keys if service.get(key)}
+            _register(wanted, node["Node"] + suffix, node["Address"], copy, _status(it))
+
+
+def _register(wanted: Wanted, node: str, address: str, service: Json, status: str) -> None:
+    name = service["ID"]
+    check = {
+        "CheckID": f"service:{name}",
+        "Name": "Health in the other mesh",
+        "ServiceID": name,
+        "Status": status,
+    }
+    wanted.instances[node, name] = {"Node": node, "Address": address, "Service": service, "Check": check}
+
+
+def _add(wanted: Wanted, kind: str, name: str, **fields: object) -> None:
+    wanted.entries[Key(kind, name)] = compact({"Kind": kind, "Name": name, **fields})
+
+
+def _same_protocol(side: Side, wanted: Wanted, lane: Lane) -> None:
+    if protocol := side.setting("service-defaults", lane.service, "Protocol"):
+        _add(wanted, "service-defaults", lane.name, Protocol=protocol)
+
+
+def _status(instance: Json) -> str:
+    found = {it["Status"] for it in instance["Checks"]}
+    return "passing" if found <= {"passing"} else "warning" if found <= {"passing", "warning"} else "critical"
+
+
+def _is_transparent(side: Side) -> bool:
+    return any(it.get("Mode") == "transparent" for it in side.entries.values())
+
+
+def _direct(side: Side) -> Json:
+    """Only where it is needed: Consul before 1.10 refuses the field."""
+    return {"Mode": "direct"} if _is_transparent(side) else {}
+
+
+def _words(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for it in value.values() if isinstance(value, dict) else value:
+            yield from _words(it)

@@ -1,0 +1,112 @@
+"""The requests that bring the bridge's part of a registry up to date. They touch nothing else."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from registry.catalog.tables.services import TERMINATING_GATEWAY
+
+from ..admission import INTENTIONS, normal
+from ..compare import fingerprint, write_order
+from ..plan import Json, Key, compact
+from .bridge import Side, Wanted, mark_of
+from .overlay import BRIDGE, RESOLVER, is_of_bridge, with_failover, without_bridge
+from .rows import Request
+
+
+class Step(NamedTuple):
+    action: str  # `write` or `remove`
+    key: Key
+    request: Request
+    is_guard: bool = False  # no later step may run if this one fails
+
+
+def steps(side: Side, wanted: Wanted) -> Iterator[Step]:
+    """A lane gets its intentions before it opens, and keeps them until it has closed."""
+    for key in sorted(wanted.entries, key=write_order):
+        if key not in side.entries or normal(compact(side.entries[key])) != normal(wanted.entries[key]):
+            request = Request("PUT", "/v1/config", {}, wanted.entries[key])
+            yield Step("write", key, request, key.kind in (INTENTIONS, TERMINATING_GATEWAY))
+    yield from _permissions(side, wanted)
+    yield from _proxies(side, wanted)
+    yield from _instances(side, wanted)
+    yield from _failover(side, wanted)
+    for key in sorted(side.entries, key=write_order, reverse=True):
+        if is_of_bridge(key.name) and key not in wanted.entries:
+            yield Step(
+                "remove", key, Request("DELETE", f"/v1/config/{key}", {}), key.kind == TERMINATING_GATEWAY
+            )
+
+
+def registration(name: str, proxy: Json) -> Request:
+    return Request("PUT", "/v1/agent/service/register", {}, _marked(proxy | {"ID": name}, proxy))
+
+
+def _marked(service: Json, content: Json) -> Json:
+    return service | {"Meta": service.get("Meta", {}) | {BRIDGE: fingerprint(content)}}
+
+
+def _permissions(side: Side, wanted: Wanted) -> Iterator[Step]:
+    """A denial of the bridge is the operator's, and stays."""
+    entries = (
+        it for key, it in side.entries.items() if key.kind == INTENTIONS and not is_of_bridge(key.name)
+    )
+    stored = {entry["Name"]: it for entry in entries for it in entry["Sources"] if it["Name"] == BRIDGE}
+    path = "/v1/connect/intentions"
+    for name in sorted(wanted.callees ^ stored.keys()):
+        key, pair = Key("intention", f"{BRIDGE} to {name}"), {"source": BRIDGE, "destination": name}
+        if name in wanted.callees:
+            body = {"SourceName": BRIDGE, "DestinationName": name, "SourceType": "consul", "Action": "allow"}
+            old, new = Request("POST", path, {}, body), Request("PUT", f"{path}/exact", pair, body)
+            yield Step("write", key, old if side.has_legacy_intentions else new)
+        elif stored[name].get("Action") == "allow":
+            old = Request("DELETE", f"{path}/{stored[name].get('LegacyID')}", {})
+            yield Step(
+                "remove", key, old if side.has_legacy_intentions else Request("DELETE", f"{path}/exact", pair)
+            )
+
+
+def _proxies(side: Side, wanted: Wanted) -> Iterator[Step]:
+    for name, proxy in wanted.proxies.items():
+        if mark_of(side.local.get(name, {})) != fingerprint(proxy):
+            yield Step("write", Key("proxy", name), registration(name, proxy), is_guard=name == BRIDGE)
+    for name, service in side.local.items():
+        if mark_of(service) and name not in wanted.proxies:
+            yield Step(
+                "remove", Key("proxy", name), Request("PUT", f"/v1/agent/service/deregister/{name}", {})
+            )
+
+
+def _instances(side: Side, wanted: Wanted) -> Iterator[Step]:
+    ours = (it for it in side.instances if is_of_bridge(it["Node"]["Node"]) and mark_of(it["Service"]))
+    stored = {(it["Node"]["Node"], it["Service"]["ID"]): mark_of(it["Service"]) for it in ours}
+    for (node, name), instance in wanted.instances.items():
+        service = _marked(instance["Service"], instance)
+        if stored.get((node, name)) != mark_of(service):
+            request = Request("PUT", "/v1/catalog/register", {}, instance | {"Service": service})
+            yield Step("write", Key("instance", f"{node}/{name}"), request, node == BRIDGE)
+    kept = {node for node, _ in wanted.instances} | {it["Node"]["Node"] for it in side.real}
+    gone = {(node, name if node in kept else "") for node, name in stored.keys() - wanted.instances.keys()}
+    for node, name in sorted(gone):
+        request = Request("PUT", "/v1/catalog/deregister", {}, {"Node": node, "ServiceID": name})
+        yield Step("remove", Key("instance", f"{node}/{name}") if name else Key("node", node), request)
+
+
+def _failover(side: Side, wanted: Wanted) -> Iterator[Step]:
+    names = {key.name for key in side.entries if key.kind == RESOLVER and not is_of_bridge(key.name)}
+    for name in sorted(names | set(wanted.failover.values())):
+        key, bare = Key(RESOLVER, name), {"Kind": RESOLVER, "Name": name}
+        old = side.entries.get(key, bare)
+        new = with_failover(without_bridge(old) or bare, wanted.failover)
+        if _lanes(new) == _lanes(old):
+            continue
+        cas = {"cas": old.get("ModifyIndex", 0)}
+        if new == bare:
+            yield Step("remove", key, Request("DELETE", f"/v1/config/{key}", cas))
+        else:
+            yield Step("write", key, Request("PUT", "/v1/config", cas, new))
+
+
+def _lanes(resolver: Json) -> set[tuple[str, str]]:
+    lists = (resolver.get("Failover") or {}).items()
+    found = ((subset, it.get("Service", "")) for subset, each in lists for it in each.get("Targets") or ())
+    return {it for it in found if is_of_bridge(it[1])}

@@ -1,0 +1,221 @@
+"""Service definitions, from the files and registrations of Consul's agents.
+
+The catalog does not have them: it lacks the targets of checks. Consul's own proxies never carry over, or
+Weft would take the Envoys for its sidecars.
+"""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from posixpath import dirname
+from typing import Any, NamedTuple
+
+from registry.catalog.tables.checks import NODE_ALIVE_ID
+from registry.config_entries.schema import canonical, fields_of
+from registry.config_entries.service_defaults import UpstreamConfig
+
+from ..admission import define
+from ..plan import Json, Level, Plan, compact
+from ..source import Field
+from .checks import stand_ins
+from .overlay import BRIDGE
+from .upstreams import Defaults, settings
+
+_PLAIN = ("ID", "Tags", "Address", "Port", "SocketPath", "Meta", "Weights", "EnableTagOverride", "Locality")
+_PROXY = ("LocalServiceAddress", "LocalServicePort", "LocalServiceSocketPath", "Mode", "MeshGateway")
+_UPSTREAM = (
+    *("DestinationName", "DestinationPeer", "DestinationNamespace", "DestinationPartition", "MeshGateway"),
+    *("LocalBindAddress", "LocalBindPort", "LocalBindSocketPath", "LocalBindSocketMode"),
+)
+_SCRIPT = ("Args", "ScriptArgs")
+_CHECK_HEAD = ("id", "checkid", "serviceid", "token")
+_NO_TOKEN = "The file has no token. Give it when you register the service."
+_USUAL_CHECKS = "The sidecar gets Weft's usual checks instead."
+_DERIVED = ("Datacenter", "ContentHash", "CreateIndex", "ModifyIndex")
+_AUTOMATIC_ADDRESSES = ("lan_ipv4", "wan_ipv4", "lan_ipv6", "wan_ipv6", "consul-virtual")
+_CONFIG = {key for key, it in fields_of(UpstreamConfig).items() if it.spec.is_supported}
+BIND_KEYS = ("bind_address", "bind_port")  # Weft reads them only from a definition
+_CONFIG |= set(map(canonical, BIND_KEYS))
+_ENVOY_KEYS = ("envoy_prometheus_bind_addr", "envoy_ready_bind_addr", "envoy_stats_tags")
+_NEEDS_ENVOY = "Run the sidecar with `weft connect envoy`. `weft sidecar` ignores this setting."
+
+
+class Agent(NamedTuple):
+    node: str
+    services: Sequence[Json]
+    checks: Sequence[Json]
+
+
+def define_all(
+    plan: Plan,
+    agents: Sequence[Agent],
+    files: Sequence[tuple[str, Json]],
+    file_checks: Sequence[tuple[str, Json]],
+    defaults: Defaults,
+) -> set[str]:
+    """Returns the names of the services. `file_checks` stand beside the services in their files."""
+    names, beside = set[str](), defaultdict(list)
+    for file, body in file_checks:
+        beside[Field(body, "check", file)["ServiceID"].text()].append(Field(body, "check", file))
+    read: dict[str, Field] = {}
+    for number, (file, body) in enumerate(files, 1):
+        name = _id_of(Field(body, "service", file))
+        name += f"-{number}" if name in read else ""
+        read[name] = plan.read(Field(body, f"service/{name}", file))
+    separate, meshed = _separate_proxies(read.values()), set[str]()
+    merged = set(separate.values())
+    for name, service in read.items():
+        if service in merged:
+            for key in ("Check", "Checks"):
+                plan.drop(service[key], _USUAL_CHECKS)
+            plan.drop(service["Token"], _NO_TOKEN, Level.TODO)
+            continue
+        checks = {it: service[it].take() for it in ("Check", "Checks") if service[it]}
+        if more := [_as_part(plan, service, it) for it in beside.pop(name, ())]:
+            checks["Checks"] = [*(it.value for it in service["Checks"]), *more]
+        if any(it[key] for it in (service["Check"], *Field(checks, "")["Checks"]) for key in _SCRIPT):
+            plan.note(Level.TODO, service, "It has a script check. The agent must allow script checks.")
+        sidecar = separate.get(service, service["Connect"]["SidecarService"])
+        if made := _definition(plan, service, sidecar, defaults):
+            define(plan, name, made | checks, service)
+        meshed.update([name] if sidecar else ())
+        names.add(service["Name"].text())
+    for it in (it for group in beside.values() for it in group):
+        _node_check(plan, (it["ID"] or it["CheckID"] or it["Name"]).text())
+    for agent in agents:
+        by_service = defaultdict(list)
+        for check in agent.checks:
+            by_service[check.get("ServiceID") or ""].append(check)
+        for check in (it for it in by_service[""] if it["CheckID"] != NODE_ALIVE_ID):
+            _node_check(plan, f"{agent.node}/{check['CheckID']}")
+        own = [it for it in agent.services if BRIDGE not in (it.get("Meta") or ())]
+        proxies = {_served_by(Field(it, "")): it for it in own if it.get("Proxy")}
+        for name in (read.keys() & proxies.keys()) - meshed:
+            text = "The files lack the proxy that the agent has for it. Add a sidecar_service to its file."
+            plan.note(Level.DROPPED, read[name], text)
+        attached = {proxies[it["ID"]]["ID"] for it in own if it["ID"] in proxies}
+        for row in (it for it in own if it["ID"] not in read and it["ID"] not in attached):
+            body = compact(row | {"Sidecar": proxies.get(row["ID"])}) | {"Meta": row.get("Meta") or None}
+            body["Weights"] = row.get("Weights")
+            service = plan.read(Field(body, f"service/{agent.node}/{row['ID']}"))
+            if made := _definition(plan, service, service["Sidecar"], defaults):
+                made |= stand_ins(plan, service, by_service[row["ID"]])
+                define(plan, row["ID"], made, service, agent.node)
+            for check in by_service[body["Sidecar"]["ID"]] if "Sidecar" in body else ():
+                if check.get("Type", "tcp") not in ("tcp", "alias"):
+                    place = Field(None, service.resource, path=f"check {check['CheckID']}")
+                    plan.note(Level.DROPPED, place, _USUAL_CHECKS)
+            names.add(row["Service"])
+    return names
+
+
+def _id_of(service: Field) -> str:
+    return (service["ID"] or service["Name"]).required()
+
+
+def _served_by(proxy: Field) -> str:
+    return (proxy["Proxy"]["DestinationServiceID"] or proxy["Proxy"]["DestinationServiceName"]).text()
+
+
+def _separate_proxies(services: Collection[Field]) -> dict[Field, Field]:
+    """For each service without a sidecar_service, the connect-proxy that its folder defines for it."""
+    proxies = {
+        (dirname(it.file), _served_by(it)): it for it in services if it["Kind"].text() == "connect-proxy"
+    }
+    found = {}
+    for it in (it for it in services if not (it["Kind"] or it["Connect"]["SidecarService"])):
+        if proxy := proxies.pop((dirname(it.file), _id_of(it)), None):
+            found[it] = proxy
+    return found
+
+
+def _as_part(plan: Plan, service: Field, check: Field) -> Json:
+    """Alone, a check without an id goes by its name."""
+    if check["Token"]:
+        plan.note(Level.TODO, service, _NO_TOKEN)
+    own = {key: it for key, it in check.value.items() if canonical(key) not in _CHECK_HEAD}
+    return own | {"CheckID": (check["ID"] or check["CheckID"] or check["Name"]).text()}
+
+
+def _node_check(plan: Plan, name: str) -> None:
+    text = "The check belongs to no service in the plan. Register it with Weft's agent on its machine."
+    plan.drop(plan.read(Field(name or "unnamed", f"check/{name}")), text)
+
+
+def _definition(plan: Plan, service: Field, sidecar: Field, defaults: Defaults) -> Json:
+    if service["Kind"].text():
+        plan.drop(
+            service, "This is a proxy of Consul's. Start `weft gateway` or `weft sidecar` in its place."
+        )
+        return {}
+    service.skip(*_DERIVED)
+    name = (service["Name"] or service["Service"]).required()
+    made = {"Name": name} | _copied(service, (*_PLAIN, "Namespace", "Partition"))
+    addresses = {key: it.take() for key, it in service["TaggedAddresses"].pairs()}
+    own = {key: it for key, it in addresses.items() if service.file or key not in _AUTOMATIC_ADDRESSES}
+    made |= compact({"TaggedAddresses": own})
+    plan.drop(service["Token"], _NO_TOKEN, Level.TODO)
+    text = "The service gets a sidecar. Let the application speak plaintext on loopback."
+    if service["Connect"]["Native"].flag():
+        plan.note(Level.TODO, service["Connect"]["Native"], text)
+    elif not sidecar:
+        return made
+    return made | {"Connect": {"SidecarService": _sidecar(plan, sidecar, defaults.mode(name), defaults)}}
+
+
+def _sidecar(plan: Plan, sidecar: Field, mode: str, defaults: Defaults) -> Json:
+    sidecar.skip("Kind", "ID", "Service", "Name", "Namespace", "Partition", "TaggedAddresses", *_DERIVED)
+    plan.remark(sidecar["Port"], "Weft's agent chooses the sidecar's port.")
+    proxy, upstreams = sidecar["Proxy"], []
+    proxy.skip("DestinationServiceName", "DestinationServiceID")
+    drop_extensions(plan, proxy["EnvoyExtensions"])
+    if proxy["Expose"]["Checks"].flag():
+        plan.drop(proxy["Expose"]["Checks"], "Weft exposes no path for checks. The agent checks on loopback.")
+    if exposed := _copied(proxy["Expose"], ["Paths"]):
+        plan.note(Level.TODO, proxy["Expose"]["Paths"], _NEEDS_ENVOY)
+    plan.drop(proxy["AccessLogs"], "Only proxy-defaults sets access logs.")
+    here, is_transparent = plan.target.datacenter, proxy["Mode"].text(mode) == "transparent"
+    if not sidecar.file and any(it["Config"] for it in (proxy, *proxy["Upstreams"])):
+        text = "The agent merges defaults into each Config. Remove them, or they override your entries."
+        plan.note(Level.TODO, proxy, text)
+    for it in proxy["Upstreams"]:
+        if it["CentrallyConfigured"].flag() or it["DestinationName"].text() == "*":
+            it.take()  # the agent has merged it in from service-defaults
+        elif not (it["LocalBindPort"] or it["LocalBindSocketPath"] or is_transparent):
+            plan.drop(it, "It has no local address.")
+        elif it["DestinationType"].text("service") != "service" or it["Datacenter"].text(here) != here:
+            plan.drop(it, "An upstream is a service of this cluster or of a peer. Use a resolver or peering.")
+        else:
+            config, protocol = it["Config"], defaults.protocol(it["DestinationName"].text())
+            kept = settings(plan, config, known_config(plan, config), protocol)
+            upstreams.append(_copied(it, _UPSTREAM) | ({"Config": kept} if kept else {}))
+    redirect = _copied(proxy["TransparentProxy"], ["OutboundListenerPort"])
+    shared = {key: defaults.config[key] for key in BIND_KEYS if key in defaults.config}
+    own = shared | known_config(plan, proxy["Config"])
+    parts = {"Mode": mode, "Upstreams": upstreams, "TransparentProxy": redirect, "Config": own}
+    parts["Expose"] = exposed
+    made = {key: it for key, it in parts.items() if it} | _copied(proxy, _PROXY)
+    return _copied(sidecar, ("Address", "Tags", "Meta", "Weights")) | {"Proxy": made}
+
+
+def _copied(source: Field, keys: Sequence[str]) -> dict[str, Any]:
+    return {key: source[key].value for key in keys if source[key].take()}
+
+
+def drop_extensions(plan: Plan, extensions: Field) -> None:
+    for it in extensions:
+        plan.drop(it, f"{it['Name'].text()} does not carry over. What it did to requests ends.", Level.WIDER)
+
+
+def known_config(plan: Plan, config: Field) -> Json:
+    """The part of an opaque `Config` that has an effect in Weft."""
+    kept = {}
+    for key, it in config.pairs():
+        if canonical(key) in _CONFIG:
+            kept[key] = it.take()
+        elif key in _ENVOY_KEYS:
+            kept[key] = it.take()
+            plan.note(Level.TODO, it, _NEEDS_ENVOY)
+        else:
+            level = Level.WIDER if key.endswith("listener_json") else Level.DROPPED
+            plan.drop(it, "This key has no effect in Weft. See service-defaults and proxy-defaults.", level)
+    return kept

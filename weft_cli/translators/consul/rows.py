@@ -1,0 +1,130 @@
+"""The rows of Consul's HTTP API, which Weft serves too: their names, their one spelling, and their writes."""
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from registry.acl.login import as_stored
+from registry.acl.rules import spelled_out
+from registry.acl.templates import GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID
+from registry.catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
+
+from .. import external
+from ..admission import normal
+from ..compare import fingerprint
+from ..plan import Json, Key, compact
+from .overlay import keeping_bridge, without_bridge
+
+GRANTS = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities", "TemplatedPolicies")
+
+
+class Table(NamedTuple):
+    listing: str
+    path: str
+    id: str  # the field that follows `path`
+    fields: tuple[str, ...]  # that carry over
+    detail: str = ""  # a field that the listing may lack
+
+
+TABLES = {
+    "policy": Table(
+        "/v1/acl/policies", "/v1/acl/policy", "ID", ("Name", "Description", "Rules", "Datacenters"), "Rules"
+    ),
+    "role": Table("/v1/acl/roles", "/v1/acl/role", "ID", ("Name", "Description", *GRANTS)),
+    "token": Table(
+        "/v1/acl/tokens",
+        "/v1/acl/token",
+        "AccessorID",
+        ("AccessorID", "SecretID", "Description", "Local", "ExpirationTime", *GRANTS),
+        "SecretID",
+    ),
+    "auth-method": Table(
+        "/v1/acl/auth-methods",
+        "/v1/acl/auth-method",
+        "Name",
+        ("Name", "Type", "DisplayName", "Description", "MaxTokenTTL", "Config"),
+        "Config",
+    ),
+    "binding-rule": Table(
+        "/v1/acl/binding-rules",
+        "/v1/acl/binding-rule",
+        "ID",
+        ("AuthMethod", "Selector", "BindType", "BindName", "BindVars", "Description"),
+    ),
+    "query": Table("/v1/query", "/v1/query", "ID", ("Name", "Token", "Template", "Service", "DNS")),
+    "key": Table("/v1/kv/", "/v1/kv", "Key", ("Key", "Flags", "Value")),
+    external.KIND: Table("/v1/catalog/nodes", "/v1/catalog/register", "", ("Node", "Service", "Checks")),
+}
+"""All other kinds are config entries."""
+ACL_KINDS = tuple(kind for kind, it in TABLES.items() if it.path.startswith("/v1/acl/"))
+
+
+class Request(NamedTuple):
+    method: str
+    path: str
+    query: Mapping[str, object]
+    body: Json | None = None
+
+
+def key_of(kind: str, row: Json) -> Key:
+    """Ids differ between two registries, so a row goes by its name or its content."""
+    if kind == external.KIND:
+        return Key(kind, external.name_of(row))
+    if kind == "binding-rule":
+        return Key(kind, f"{row['AuthMethod']}/{fingerprint(shape(kind, row))[:12]}")
+    return Key(kind, row.get("Name") or (row[TABLES[kind].id] if kind in TABLES else kind))
+
+
+def is_built_in(row: Json) -> bool:
+    is_bare = row.get("AccessorID") == ANONYMOUS_ACCESSOR and not any(map(row.get, GRANTS))
+    return is_bare or row.get("ID") in (GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID)
+
+
+def shape(kind: str, row: Json) -> Json:
+    """A row of TABLES as it is written and compared. Raises WeftError where Weft would refuse it."""
+    if kind == external.KIND:
+        return external.registration(row)
+    body: Json = compact({it: row.get(it) for it in TABLES[kind].fields})
+    for links in body.keys() & {"Policies", "Roles"}:
+        body[links] = [{"Name": it["Name"]} for it in body[links]]
+    for it in body.get("TemplatedPolicies", ()):
+        it.pop("TemplateID", None)
+        if variables := it.get("TemplateVariables"):
+            it["TemplateVariables"] = {"Name": variables.get("name") or variables["Name"]}
+    for grants in body.keys() & GRANTS:
+        body[grants] = sorted(body[grants], key=fingerprint)
+    if "ExpirationTime" in body:
+        moment = datetime.fromisoformat(body["ExpirationTime"]).astimezone(UTC)
+        body["ExpirationTime"] = moment.isoformat(timespec="seconds")
+    if "Rules" in body:
+        body["Rules"] = spelled_out(body["Rules"])
+    if "Config" in body:
+        body["Config"] = as_stored(body["Config"])
+    if body.get("MaxTokenTTL") == "0s":
+        del body["MaxTokenTTL"]
+    for name in ("NodeMeta", "ServiceMeta") if kind == "query" else ():
+        if pairs := row["Service"].get(name):
+            body["Service"][name] = pairs  # an empty value is a condition too
+    return body
+
+
+def comparable(rows: Mapping[Key, Json]) -> dict[Key, Json]:
+    """What users have written to Weft, in the spelling of a plan."""
+    found = {}
+    for key, row in rows.items():
+        if key.kind not in TABLES:
+            if own := without_bridge(row):
+                found[key] = normal(own)
+        elif not is_built_in(row):
+            found[key] = shape(key.kind, row)
+    return found
+
+
+def write_request(key: Key, body: Json, old: Json) -> Request:
+    """`old` is the stored row, or empty. Keys go in transactions instead."""
+    if key.kind not in TABLES:
+        return Request("PUT", "/v1/config", {"cas": old.get("ModifyIndex", 0)}, keeping_bridge(body, old))
+    table = TABLES[key.kind]
+    if old and table.id:
+        return Request("PUT", f"{table.path}/{old[table.id]}", {}, body)
+    return Request("POST" if key.kind == "query" else "PUT", table.path, {}, body)

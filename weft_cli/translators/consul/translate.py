@@ -1,0 +1,320 @@
+"""Sorts what a Consul datacenter holds into what Weft takes and what it does not."""
+
+import base64
+import re
+from collections.abc import Collection, Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+import orjson
+
+from registry.acl.limits import TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN
+from registry.acl.login import read_config
+from registry.acl.rules import parse_rules
+from registry.acl.secrets import HIDDEN
+from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.tables.acl_auth_methods import AuthMethod, validate_auth_method
+from registry.catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
+from registry.config_entries.kinds import KINDS
+from weft.kernel.durations import parse_duration_s
+from weft.kernel.errors import UsageError, WeftError
+
+from .. import external
+from ..admission import DENY_ALL, INTENTIONS, finish
+from ..compare import write_order
+from ..plan import Json, Key, Level, Plan, Target, compact
+from ..source import Field
+from .definitions import BIND_KEYS, Agent, define_all, drop_extensions, known_config
+from .overlay import RESOLVER, without_bridge
+from .rows import ACL_KINDS, TABLES, is_built_in, shape
+from .upstreams import Defaults, settings
+
+_BOOKKEEPING = (
+    "ID",
+    "Hash",
+    "CreateIndex",
+    "ModifyIndex",
+    "CreateTime",
+    "LockIndex",
+    "Namespace",
+    "Partition",
+)
+_OWN_META = ("consul-", "weft-")  # agents set these keys themselves
+_NODE_META = re.compile(r"\bNode\W+Meta\b")
+_LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)  # leaves time between the plan and the write
+
+
+@dataclass(frozen=True, slots=True)
+class Dump:
+    """What was read from Consul."""
+
+    settings: Target
+    now: datetime
+    kinds: Collection[str]  # that were asked for
+    rows: Mapping[Key, Json]
+    is_whole: bool = True  # the token may read everything
+    needs_list_right: bool = False
+    others: Sequence[str] = ()  # datacenters, peerings, namespaces and partitions, as `peering/west`
+    agents: Sequence[Agent] = ()
+    files: Sequence[tuple[str, Json]] = ()  # service definitions, each with its file
+    file_checks: Sequence[tuple[str, Json]] = ()  # that stand beside them
+    instances: Sequence[Json] = ()  # of the catalog, as `health/service` shows them
+    nodes: Sequence[Json] = ()  # as `catalog/nodes` shows them
+    empty_nodes: Collection[str] = ()  # that have no service
+
+
+def translate(dump: Dump, target: Target) -> Plan:
+    """Raises UsageError if Consul has nothing to move."""
+    plan, refused, defaults = Plan(target), set[Key](), Defaults(dump.rows)
+    for key in sorted((it for it in dump.rows if it.kind in dump.kinds), key=write_order):
+        row = dump.rows[key]
+        if key.kind not in TABLES:
+            if own := without_bridge(row):
+                _entry(plan, key, deepcopy(own), dump.settings, defaults)
+        elif not is_built_in(row) and not _row(plan, key, row, refused, dump.now):
+            refused.add(key)
+    _services(plan, dump, defaults)
+    _nodes(plan, dump)
+    if not plan.tally():
+        raise UsageError("Consul has nothing to move; check --consul-addr and the token")
+    for name in dump.others:
+        text = (
+            "The command moves one datacenter and its default namespace. Join clusters with `weft peering`."
+        )
+        plan.drop(plan.read(Field(name, name)), text)
+    _acl_defaults(plan, dump)
+    if INTENTIONS in dump.kinds:
+        _mesh_defaults(plan, dump.settings)
+    return finish(plan)
+
+
+def _services(plan: Plan, dump: Dump, defaults: Defaults) -> None:
+    defined = define_all(plan, dump.agents, dump.files, dump.file_checks, defaults)
+    covered = {(Field(it, "")["Name"] or Field(it, "")["Service"]).text() for _, it in dump.files}
+    outside = {external.name_of(it): it for it in external.among(dump.instances)}
+    read = {it.node for it in dump.agents}
+    for it in dump.instances:
+        name, service = external.name_of(it), it["Service"]["Service"]
+        if it["Service"].get("Kind") or service == SERVER_SERVICE or it["Node"]["Node"] in read:
+            continue
+        if name in outside:
+            _external(plan, Key(external.KIND, name), it)
+        elif service not in covered:
+            text = "No definition was read. Give --agent or --definitions, or register the service with Weft."
+            resource = f"service/{name if service in defined else service}"
+            plan.drop(plan.read(Field(name, resource)), text, Level.TODO)
+
+
+def _nodes(plan: Plan, dump: Dump) -> None:
+    """Only a node without an agent keeps its metadata."""
+    written = {it["Node"] for key, it in plan.items.items() if key.kind == external.KIND}
+    lost = set[str]()
+    for node in (it for it in dump.nodes if it["Node"] not in written):
+        resource = Field(node["Node"], f"node/{node['Node']}")
+        resource.take()
+        if keys := sorted(it for it in node.get("Meta") or () if not it.startswith(_OWN_META)):
+            lost.update(keys)
+            text = f"Weft's agents have no node metadata. Add {', '.join(keys)} to the Meta of the services."
+            plan.note(Level.DROPPED, plan.read(resource), text)
+        if node["Node"] in dump.empty_nodes:
+            text = "It has no service. Start Weft's agent there, or write the node with catalog/register."
+            plan.drop(plan.read(resource), text, Level.TODO)
+    for key, body in plan.items.items() if lost else ():
+        if key.kind == "query" and body.get("Service", {}).get("NodeMeta"):
+            text = "NodeMeta finds no instance on a node with an agent. Select by ServiceMeta."
+            plan.note_sources(Level.DROPPED, key, text)
+        subsets = Field(body, str(key))["Subsets"].pairs() if key.kind == RESOLVER else ()
+        for it in (it["Filter"] for _, it in subsets if _NODE_META.search(it["Filter"].text())):
+            plan.note(
+                Level.DROPPED, it, "Node.Meta is empty on a node with an agent. Select by Service.Meta."
+            )
+
+
+def _external(plan: Plan, key: Key, instance: Json) -> None:
+    resource = plan.read(Field(None, str(key)))
+    for it in instance["Checks"]:
+        text = "The check keeps the status that it has now. Point the program that updates it at Weft."
+        plan.note(Level.DROPPED, Field(None, str(key), path=f"check {it['CheckID']}"), text)
+    if (instance["Service"].get("Connect") or {}).get("Native"):
+        text = "It has no certificate of Weft's. Give it a sidecar, or link it to an egress gateway."
+        plan.note(Level.DROPPED, Field(None, str(key), path="Connect.Native"), text)
+    plan.put(key, external.registration(instance), resource)
+
+
+def _row(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> bool:
+    """Whether the plan takes it."""
+    unknown = {name: it for name, it in row.items() if name not in (*TABLES[key.kind].fields, *_BOOKKEEPING)}
+    resource = plan.read(Field(compact(unknown), str(key)))
+    if not (reason := _obstacle(plan, key, row, refused, now)):
+        try:
+            body = shape(key.kind, row)
+            _validate(key, body)
+        except WeftError as error:
+            reason = f"Weft refuses it: {error}."
+    if reason:
+        plan.drop(resource, reason)
+        return False
+    if resource["TokenLocality"].text() == "global":
+        plan.drop(resource["TokenLocality"], "A token is valid in one cluster.")
+    if "Failover" in body.get("Service", ()):
+        plan.note(Level.CHANGED, resource, "A query fails over only to peers.")
+    if key.kind == "binding-rule" and any(it.kind == row["BindType"] for it in refused):
+        plan.note(Level.WIDER, resource, "It may bind a role or policy that stays behind, with its denials.")
+    plan.put(key, body, resource)
+    return True
+
+
+def _obstacle(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> str:
+    if key.kind in ACL_KINDS and not plan.target.has_acls:
+        return "This Weft cluster has no access control."
+    if HIDDEN in (row.get("SecretID"), row.get("Token")):
+        return "Consul hides its secret. Read with a management token."
+    if row.get("Session"):
+        return "A session holds it, and sessions stay behind. Its owner must write it again."
+    if key.kind == "query" and not row.get("Name"):
+        return "It has no name, and its id would change. Give it a name."
+    if key.kind == "token" and row.get("AuthMethod"):
+        return "A login made this token. Its holder must log in to Weft."
+    if key.kind == "token" and (row.get("Rules") or row.get("Legacy")):
+        return "This legacy token has rules of its own. Move them to a policy."
+    if ends := row.get("ExpirationTime"):
+        life = datetime.fromisoformat(ends) - now
+        if not _LIFE_MIN <= life <= timedelta(milliseconds=TOKEN_TTL_MS_MAX):
+            return "It expires in under 2 minutes or in over 24 hours. Create a new token."
+    needs = [Key("policy", it["Name"]) for it in row.get("Policies") or ()]
+    needs += [Key("role", it["Name"]) for it in row.get("Roles") or ()]
+    needs.append(Key("auth-method", row.get("AuthMethod", "")))
+    # Without one of its policies, a token would lose that policy's denials too.
+    return next((f"It needs {it}, which stays behind." for it in needs if it in refused), "")
+
+
+def _validate(key: Key, body: Json) -> None:
+    """Raises WeftError."""
+    if key.kind == "policy":
+        parse_rules(body.get("Rules", ""))
+    elif key.kind == "auth-method":
+        method = AuthMethod(
+            name=key.name,
+            type=body["Type"],
+            max_token_ttl_ms=round(parse_duration_s(body.get("MaxTokenTTL", "0")) * 1000),
+            config_json=orjson.dumps(body.get("Config", {})),
+        )
+        validate_auth_method(method)
+        read_config(method)
+    elif key.kind == "key":
+        validate_key(key.name)
+        if key.name.startswith("/"):
+            raise UsageError("a key cannot begin with a slash")
+        if len(base64.b64decode(body.get("Value", ""))) > KV_VALUE_BYTES_MAX:
+            raise UsageError(f"a value has at most {KV_VALUE_BYTES_MAX} bytes")
+
+
+def _entry(plan: Plan, key: Key, body: Json, consul: Target, defaults: Defaults) -> None:
+    resource = plan.read(Field(dict(body), str(key)))
+    resource.take()  # admission reports each field that Weft lacks
+    here = plan.target.datacenter
+    if key.kind not in KINDS:
+        plan.drop(
+            resource, "Weft lacks this kind. See inline-certificate, and the request limits of servers."
+        )
+        return
+    if resource["Redirect"]["Datacenter"].text(here) != here:
+        plan.drop(
+            resource, "Calls cannot go to another datacenter. Peer the clusters, and use Redirect.Peer."
+        )
+        return
+    if key.kind == RESOLVER and set(filter(body.get, body)) <= {"Kind", "Name", *_BOOKKEEPING}:
+        return  # it says what holds without it
+    for target in (it for _, each in resource["Failover"].pairs() for it in each["Targets"]):
+        if target["Datacenter"].text(here) != here:
+            plan.drop(target["Datacenter"], "It has no effect. Peer the clusters, and use Peer.")
+    upstreams = resource["UpstreamConfig"]
+    for it in filter(None, (upstreams["Defaults"], *upstreams["Overrides"])):
+        made = settings(plan, it, it.value, defaults.protocol(it["Name"].text()) if it["Name"] else "")
+        it.value.clear()  # it is a part of `body`
+        it.value.update(made)
+    if body.pop("Mode", "") == "transparent":
+        plan.note(Level.TODO, resource["Mode"], "The definitions carry the mode. Set up `weft redirect`.")
+    if key.kind == "mesh" and compact(body.pop("TransparentProxy", None)):
+        text = "Weft does not block hosts outside the mesh. Use a firewall."
+        plan.drop(resource["TransparentProxy"], text, Level.WIDER)
+    if body.pop("EnvoyExtensions", None):
+        drop_extensions(plan, resource["EnvoyExtensions"])
+    if body.pop("Config", None):
+        config = resource["Config"]
+        if kept := settings(plan, config, known_config(plan, config), ""):
+            body["Config"] = kept
+        for it in filter(None, map(config.__getitem__, BIND_KEYS)):
+            plan.note(Level.TODO, it, "Only a definition sets it. Add it to those that the plan lacks.")
+    if key.kind.endswith("-gateway"):
+        plan.note(Level.TODO, resource, "Start a gateway of this name with `weft gateway`.")
+    if key.kind == INTENTIONS:
+        body["Sources"] = [it.value for it in resource["Sources"] if _is_kept(plan, it, consul)]
+        if not body["Sources"]:
+            body["Sources"] = [DENY_ALL]
+            plan.note(Level.CHANGED, resource, "No source is left, so the plan denies all callers.")
+    plan.put(key, body, resource)
+
+
+def _is_kept(plan: Plan, source: Field, consul: Target) -> bool:
+    if any(source[it].text("default") != "default" for it in ("Namespace", "Partition")):
+        level = Level.DROPPED if source["Action"].text() == "allow" else Level.WIDER
+        plan.drop(source, "A source is a service of this cluster, of a peer or of a sameness group.", level)
+        return False
+    if source["Permissions"] and consul.allows_calls:
+        plan.note(
+            Level.CHANGED, source, "Weft denies a request that matches no permission. Consul allows it."
+        )
+    if source["LegacyMeta"].value:
+        plan.drop(source["LegacyMeta"], "Only the whole entry has Meta.")
+    return True
+
+
+def _acl_defaults(plan: Plan, dump: Dump) -> None:
+    consul, weft = dump.settings, plan.target
+    risks = {
+        "The token has no global-management policy, so Consul may have hidden rules.": not dump.is_whole,
+        "Consul checks tokens, and this Weft cluster does not.": consul.has_acls and not weft.has_acls,
+        "Consul denies requests by default. Start Weft with --acl-default-policy deny.": (
+            weft.has_acls and weft.allows_requests and not consul.allows_requests
+        ),
+        "Consul needs the right `list` for keys. Weft needs it only with --acl-enable-key-list-policy.": (
+            dump.needs_list_right
+        ),
+        f"Rules for the datacenter {consul.datacenter} end, and those for {weft.datacenter} apply.": (
+            consul.has_acls and consul.datacenter != weft.datacenter
+        ),
+    }
+    for text in filter(risks.get, risks):
+        plan.note(Level.WIDER, "", text)
+    if consul.allows_requests and not weft.allows_requests:
+        plan.note(
+            Level.TODO, "", "Consul allows requests by default, and Weft does not. Clients need tokens."
+        )
+
+
+def _mesh_defaults(plan: Plan, consul: Target) -> None:
+    if plan.target.allows_calls and not consul.allows_calls:
+        sources = plan.entry(INTENTIONS, "*", Field(None, "")).setdefault("Sources", [])
+        if not any(it["Name"] == "*" and not (it.get("Peer") or it.get("SamenessGroup")) for it in sources):
+            sources.append(DENY_ALL)
+            plan.note(Level.CHANGED, "", "Consul denies calls by default, so the plan denies `*` to `*`.")
+    elif consul.allows_calls and not plan.target.allows_calls:
+        plan.note(Level.TODO, "", "Consul allows calls without an intention, and Weft denies them. Add some.")
+    for text in (
+        "Consul ends an HTTP request after 15 s. Weft does so only with a RequestTimeout.",
+        "Without a declared Protocol, Weft detects HTTP. Declare `tcp` where the server speaks first.",
+        "Weft has its own CA and trust domain. Consul's roots, sessions and events stay behind.",
+    ):
+        plan.note(Level.CHANGED, "", text)
+
+
+def legacy_intentions(rows: Sequence[Json]) -> list[Json]:
+    """Config entries for the intentions of a Consul before 1.9."""
+    sources: dict[str, list[Json]] = {}
+    for it in rows:
+        source = {"Name": it["SourceName"], "Namespace": it.get("SourceNS"), "LegacyMeta": it.get("Meta")}
+        source |= {"Action": it["Action"], "Description": it.get("Description"), "LegacyID": it["ID"]}
+        sources.setdefault(it["DestinationName"], []).append(compact(source))
+    return [{"Kind": INTENTIONS, "Name": name, "Sources": it} for name, it in sources.items()]

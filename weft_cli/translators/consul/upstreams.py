@@ -1,0 +1,51 @@
+"""Settings of upstreams that Weft takes under Consul's name, but that would act otherwise."""
+
+from collections.abc import Mapping
+from copy import deepcopy
+
+from registry.config_entries.schema import canonical
+
+from .. import traffic
+from ..plan import Json, Key, Level, Plan
+from ..source import Field
+
+_NO_TCP_LIMIT = "Weft does not limit a caller's TCP connections. Set MaxInboundConnections at the callee."
+_NO_SHARED_LIMIT = "It would limit no call. Set MaxConcurrentRequests for each HTTP upstream."
+
+
+class Defaults:
+    """What Consul's service-defaults and proxy-defaults say."""
+
+    def __init__(self, rows: Mapping[Key, Json]) -> None:
+        self._rows = rows
+        self._shared = rows.get(Key("proxy-defaults", "global"), {})
+        self.config: Json = self._shared.get("Config") or {}
+
+    def mode(self, service: str) -> str:
+        return str(self._own(service).get("Mode") or self._shared.get("Mode") or "")
+
+    def protocol(self, service: str) -> str:
+        return str(self._own(service).get("Protocol") or self.config.get("protocol") or "tcp")
+
+    def _own(self, service: str) -> Json:
+        return self._rows.get(Key("service-defaults", service), {})
+
+
+def settings(plan: Plan, config: Field, kept: Json, protocol: str) -> Json:
+    """`kept` is the part of `config` that Weft reads. An empty `protocol` stands for several upstreams."""
+    made, limits = deepcopy(kept), config["Limits"]
+    enforcing = config["PassiveHealthCheck"]["EnforcingConsecutive5xx"]
+    if 0 < enforcing.integer() < 100:
+        plan.note(Level.CHANGED, enforcing, "Weft ejects always or never. The plan ejects always.")
+    if not limits["MaxConnections"].integer():
+        return made
+    protocol = config["Protocol"].text(protocol).lower()
+    made = {key: it for key, it in made.items() if canonical(key) != "limits"}
+    connections = limits["MaxConnections"]
+    if protocol in ("", "tcp"):
+        plan.drop(connections, _NO_TCP_LIMIT if protocol else _NO_SHARED_LIMIT)
+        connections = Field(None, "")
+    found = traffic.limits(
+        plan, protocol, connections, limits["MaxPendingRequests"], limits["MaxConcurrentRequests"]
+    )
+    return made | ({"Limits": found} if found else {})

@@ -1,0 +1,51 @@
+"""Instances on nodes without an agent. They live only in the catalog, so a plan writes them there."""
+
+from collections.abc import Iterable
+
+from registry.catalog.feature_level import SERVER_SERVICE
+from registry.catalog.tables.checks import NODE_ALIVE_ID
+
+from .plan import Json, compact
+
+KIND = "external-service"
+_SERVICE = ("ID", "Service", "Tags", "Address", "Port", "SocketPath", "TaggedAddresses", "EnableTagOverride")
+_CHECK = ("CheckID", "Name", "Status", "Notes", "ServiceID")
+_USUAL_WEIGHTS = {"Passing": 1, "Warning": 1}
+
+
+def among(instances: Iterable[Json]) -> list[Json]:
+    """Of rows as `health/service` shows them. A service with a proxy needs an agent in Weft."""
+    rows = [it for it in instances if all(check.get("CheckID") != NODE_ALIVE_ID for check in it["Checks"])]
+    servers = {it["Node"]["Node"] for it in rows if it["Service"]["Service"] == SERVER_SERVICE}
+    proxied = {
+        (it["Node"]["Node"], (it["Service"].get("Proxy") or {}).get("DestinationServiceID")) for it in rows
+    }
+    return [
+        it
+        for it in rows
+        if not it["Service"].get("Kind")
+        and it["Node"]["Node"] not in servers
+        and (it["Node"]["Node"], it["Service"]["ID"]) not in proxied
+    ]
+
+
+def name_of(instance: Json) -> str:
+    return f"{instance['Node']['Node']}/{instance['Service']['ID']}"
+
+
+def registration(instance: Json) -> Json:
+    """The body of `catalog/register`, in one spelling."""
+    node, service = instance["Node"], instance["Service"]
+    made = {it: service[it] for it in (*_SERVICE, "Meta") if service.get(it)}
+    if service.get("Weights") not in (None, _USUAL_WEIGHTS):
+        made["Weights"] = service["Weights"]
+    checks = (compact({key: it.get(key) for key in _CHECK}) for it in instance["Checks"])
+    body = {
+        "Node": node["Node"],
+        "Address": node["Address"],
+        "TaggedAddresses": node.get("TaggedAddresses"),
+        "NodeMeta": node.get("Meta"),
+        "Service": made,
+        "Checks": sorted(checks, key=lambda it: it["CheckID"]),
+    }
+    return {key: it for key, it in body.items() if it}

@@ -1,0 +1,196 @@
+"""A DestinationRule becomes a resolver, and upstream settings of its callers."""
+
+import json
+import re
+from collections.abc import Collection, Mapping
+
+from registry.config_entries.routing import ServiceResolver
+
+from .. import traffic
+from ..admission import pruned
+from ..plan import Json, Level, Plan, compact
+from ..source import Field
+from .inventory import HALF_NAME, UNKNOWN_HOST, Inventory, Service
+from .outside import Outside
+
+MAX_EJECTION_PERCENT = 10  # Istio's default
+_POLICIES = {
+    "ROUND_ROBIN": "round_robin",
+    "RANDOM": "random",
+    "LEAST_REQUEST": "least_request",
+    "LEAST_CONN": "least_request",
+}
+
+
+def subset_name(name: str) -> str:
+    return re.sub(r"[^a-z0-9-]", "-", name.lower())
+
+
+def subset(labels: Mapping[str, str]) -> Json:
+    tests = []
+    for label, value in sorted(labels.items()):
+        key = traffic.meta_key(label)
+        selector = f".{key}" if re.fullmatch(r"[A-Za-z]\w*", key) else f'["{key}"]'
+        text = value if re.fullmatch(r"v[0-9]+", value) else json.dumps(value, ensure_ascii=False)
+        tests.append(f"Service.Meta{selector} == {text}")
+    return {"Filter": " and ".join(tests)}
+
+
+class Destinations:
+    """`callers` has the upstreams of each service with workloads; None stands for all."""
+
+    def __init__(
+        self, mesh: Inventory, outside: Outside, callers: Mapping[str, Collection[str] | None]
+    ) -> None:
+        self._mesh, self._plan, self._outside, self._callers = mesh, mesh.plan, outside, callers
+        self._ruled: dict[str, list[Field]] = {}  # by host
+
+    def add(self, rule: Field) -> None:
+        """Adds the subsets, which routes need."""
+        plan, spec = self._plan, rule["spec"]
+        host = spec["host"].required()
+        if "*" in host or spec["workloadSelector"]:
+            plan.drop(
+                rule, "A resolver is for one service and all its callers. See UpstreamConfig for others."
+            )
+            return
+        if self._mesh.is_half_name(host):
+            plan.drop(rule, HALF_NAME)
+            return
+        service = self._outside.called(host) if host in self._outside else self._mesh.service(host, rule)
+        if "." in host and service.name == host and not service.is_declared:
+            plan.note(Level.DROPPED, spec["host"], UNKNOWN_HOST)
+        service.has_retry_limit |= bool(spec["trafficPolicy"]["connectionPool"]["http"]["maxRetries"])
+        self._ruled.setdefault(service.name, []).append(rule)
+        for it in spec["subsets"]:
+            subsets = plan.entry("service-resolver", service.name, rule).setdefault("Subsets", {})
+            made = subset(it["labels"].text_map())
+            if subsets.setdefault(subset_name(it["name"].required()), made) != made:
+                plan.drop(it, "Another subset of this service has the same name in Weft. Rename one.")
+            level = Level.WIDER if service.is_outside else Level.DROPPED  # calls may leave without their TLS
+            plan.drop(it["trafficPolicy"], "The policy of a service holds for all its subsets.", level)
+
+    def add_policies(self, gateways: Collection[str]) -> None:
+        """After the routes, which find the ports of outside hosts. As in Istio, one policy counts."""
+        mesh = self._mesh
+        for name, rules in self._ruled.items():
+            shared = (mesh.services[name].namespace, mesh.options.root_namespace)
+            with_policy = [it for it in rules if it["spec"]["trafficPolicy"]]
+            with_policy.sort(key=lambda it: (*shared, mesh.namespace(it)).index(mesh.namespace(it)))
+            for it in with_policy[1:]:
+                self._plan.drop(it["spec"]["trafficPolicy"], "Another DestinationRule sets this service's.")
+            for rule in with_policy[:1]:
+                links = self._outside.links(name)
+                namespace = "" if mesh.namespace(rule) in shared or links else mesh.namespace(rule)
+                services = [it.service for it in links] or [mesh.services[name]]
+                policies = _by_port(self._plan, rule["spec"]["trafficPolicy"], [it.port for it in services])
+                for link in links:
+                    self._outside.originate_tls(link, policies[link.service.port]["tls"])
+                for service in services:
+                    self._policy(service, policies[service.port], namespace, gateways)
+
+    def _policy(self, service: Service, policy: Field, namespace: str, gateways: Collection[str]) -> None:
+        """With a `namespace`, Istio applies the policy only to the callers there."""
+        plan, name = self._plan, service.name
+        if not service.is_outside and policy["tls"]["mode"].text("ISTIO_MUTUAL") != "ISTIO_MUTUAL":
+            text = "Sidecars always use mutual TLS. For TLS to an outside host, use an egress gateway."
+            plan.drop(policy["tls"], text)
+        by_locality = policy["loadBalancer"]["localityLbSetting"]["enabled"]
+        if by_locality.flag():
+            plan.note(Level.TODO, by_locality, "Add a Locality to each service definition.")
+        own = {
+            "LoadBalancer": _balancer(plan, policy["loadBalancer"]),
+            "ConnectTimeout": policy["connectionPool"]["tcp"]["connectTimeout"].text(),
+            "PrioritizeByLocality": by_locality.flag() and {"Mode": "failover"},
+        }
+        if own := compact(own):
+            plan.entry("service-resolver", name, policy).update(pruned(plan, ServiceResolver, own, policy))
+            if namespace:
+                plan.note(Level.CHANGED, policy, "Its balancing now holds for the callers of all namespaces.")
+        if traffic.protocol_of(plan, name) == "tcp":
+            connections = policy["connectionPool"]["tcp"]["maxConnections"]
+            if service.is_outside:
+                plan.drop(connections, "Weft does not limit the TCP connections to an outside host.")
+            else:
+                traffic.limit_tcp(plan, name, connections)
+        if settings := _upstream_settings(plan, policy, traffic.protocol_of(plan, name)):
+            plan.spend(len(self._callers), policy)
+            callers = {
+                it
+                for it, upstreams in self._callers.items()
+                if (upstreams is None or name in upstreams or service.is_outside)
+                and it != name
+                and namespace in ("", self._mesh.services[it].namespace)
+            }
+            traffic.override(plan, callers.union(() if namespace else gateways), name, settings, policy)
+
+
+def _by_port(plan: Plan, policy: Field, ports: list[int]) -> dict[int, Field]:
+    """The settings for a port replace the whole policy. They inherit nothing."""
+    found = dict.fromkeys(ports, policy)
+    for it in policy["portLevelSettings"]:
+        if found.get(number := it["port"]["number"].integer()) is policy:
+            found[number] = it
+        else:
+            plan.drop(it, "The plan has no service for this port.")
+    if policy not in found.values():
+        policy.skip("loadBalancer", "connectionPool", "outlierDetection", "tls")
+    return found
+
+
+def _balancer(plan: Plan, balancer: Field) -> Json:
+    simple, hashed = balancer["simple"], balancer["consistentHash"]
+    if simple.text() not in (*_POLICIES, "UNSPECIFIED"):
+        plan.drop(simple, "Weft always balances among the registered instances.")
+    slow_start = (balancer["warmup"]["duration"] or balancer["warmupDurationSecs"]).text()
+    if not hashed:
+        return {"Policy": _POLICIES.get(simple.text()), "SlowStart": slow_start}
+    cookie = hashed["httpCookie"]
+    names = {
+        "header": hashed["httpHeaderName"],
+        "query_parameter": hashed["httpQueryParameterName"],
+        "cookie": cookie["name"],
+    }
+    source: Json = next(({"Field": key, "FieldValue": it.text()} for key, it in names.items() if it), {})
+    ttl = cookie["ttl"].text()
+    source["CookieConfig"] = {"Path": cookie["path"].text()} | (
+        {"Session": True} if ttl == "0s" else {"TTL": ttl}
+    )
+    source["SourceIP"] = hashed["useSourceIp"].flag()
+    plan.drop(hashed["maglev"]["tableSize"], "Weft chooses the size of the table.")
+    size = hashed["ringHash"]["minimumRingSize"] or hashed["minimumRingSize"]
+    return {
+        "Policy": "maglev" if hashed["maglev"] else "ring_hash",
+        "HashPolicies": [source],
+        "RingHashConfig": {"MinimumRingSize": size.integer()},
+        "SlowStart": slow_start,
+    }
+
+
+def _upstream_settings(plan: Plan, policy: Field, protocol: str) -> Json:
+    pool, outliers = policy["connectionPool"], policy["outlierDetection"]
+    http = pool["http"]
+    if http["h2UpgradePolicy"].value == "UPGRADE" and protocol != "tcp":
+        protocol = "http2"
+    limits = traffic.limits(
+        plan,
+        protocol,
+        pool["tcp"]["maxConnections"],
+        http["http1MaxPendingRequests"],
+        http["http2MaxRequests"],
+    )
+    plan.drop(http["maxRetries"], "Set RetryBudget on the routes.")
+    found: Json = compact({"Limits": limits})
+    if outliers:
+        errors = outliers["consecutive5xxErrors"].integer(5)
+        gateway_errors = (outliers["consecutiveGatewayErrors"] or outliers["consecutiveErrors"]).integer()
+        found["PassiveHealthCheck"] = {
+            "Consecutive5xx": errors,
+            "EnforcingConsecutive5xx": None if errors else 0,
+            "ConsecutiveGatewayFailure": gateway_errors,
+            "Interval": outliers["interval"].text(),
+            "BaseEjectionTime": outliers["baseEjectionTime"].text(),
+            "MaxEjectionPercent": outliers["maxEjectionPercent"].integer() or MAX_EJECTION_PERCENT,
+            "PanicPercent": outliers["minHealthPercent"].integer() or None,
+        }
+    return found

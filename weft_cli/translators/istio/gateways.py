@@ -1,0 +1,182 @@
+"""The Gateways of one ingress become an api-gateway. Each host gets a router, in Istio's order of routes."""
+
+from typing import NamedTuple
+
+from registry.config_entries.ingress_gateways import LISTENERS_MAX
+from weft.proxy_rules.headers import FORWARDED
+
+from ..admission import remove_edits
+from ..plan import Json, Key, Level, compact
+from ..source import Field
+from ..traffic import NO_ROUTE
+from .inventory import Inventory
+from .outside import Outside
+from .routes import NO_MATCH, Router, is_open, merge_routes, route_count
+
+_PROTOCOLS = {"HTTP": "http", "HTTPS": "http", "HTTP2": "http2", "GRPC": "grpc", "TCP": "tcp", "TLS": "tcp"}
+
+
+class Listener(NamedTuple):
+    gateway: str  # in Weft
+    name: str
+    port: int
+    is_tcp: bool
+    namespace: str  # of the VirtualServices that may attach, or `*`
+    host: str
+    source: str  # the Gateway
+
+
+def gateways(mesh: Inventory, resources: list[Field]) -> dict[str, list[Listener]]:
+    """The listeners of each Gateway. Those that select one ingress share its ports, under the first name."""
+    owners: dict[object, str] = {}
+    sections: dict[str, dict[tuple[int, str], Json]] = {}
+    found = {}
+    for resource in resources:
+        name, labels = mesh.name(resource), resource["spec"]["selector"].text_map()
+        pods = mesh.selected_workloads(labels, resource) if labels else []
+        marks = [frozenset(labels.items()) or name, *(it.resource for it in pods)]
+        owner = mesh.gateways[name] = next((owners[it] for it in marks if it in owners), name)
+        owners.update({it: owner for it in marks if it not in owners})
+        found[name] = _gateway(mesh, resource, sections.setdefault(owner, {}))
+    return found
+
+
+def _gateway(mesh: Inventory, resource: Field, made: dict[tuple[int, str], Json]) -> list[Listener]:
+    """Adds to `made`, the listeners of its api-gateway by port and host."""
+    plan, source, found = mesh.plan, mesh.name(resource), []
+    name, earlier = mesh.gateways[source], set(made)
+    plan.spend(len(made), resource)
+    text = f"Run `weft gateway ingress --api --service {name}`, and allow its calls with intentions."
+    plan.note(Level.TODO, resource, text)
+    resource["spec"].skip("selector")
+    for server in resource["spec"]["servers"]:
+        server.skip("name")
+        server["port"].skip("name")
+        tls, port = server["tls"], server["port"]["number"].integer()
+        word = server["port"]["protocol"].text().upper()
+        protocol, has_tls = _PROTOCOLS.get(word, "tcp"), word in ("HTTPS", "TLS") or bool(tls["mode"])
+        if tls["mode"].text() != "SIMPLE" if has_tls else tls["httpsRedirect"].flag():
+            text = (
+                "The gateway has no redirects, passthrough or client certificates. This server stays closed."
+            )
+            plan.drop(server, text)
+            continue
+        plan.drop(server["bind"], "Give this address to the gateway with --bind.", Level.WIDER)
+        shared = {"Port": port, "Protocol": protocol, "TLS": _tls(mesh, tls, source) if has_tls else None}
+        plan.spend(len(made), server)
+        first = next((it for it in made.values() if it["Port"] == port), shared)
+        is_tcp_taken = protocol == "tcp" and (port, "") in earlier
+        if is_tcp_taken or (first["Protocol"], bool(first["TLS"])) != (protocol, has_tls):
+            plan.drop(server, "An earlier server has this port for another use. Give this one its own port.")
+            continue
+        for namespace, _, host in (it.lower().rpartition("/") for it in server["hosts"].texts()):
+            # Istio pools the hosts of a plaintext port. There, only the routes name them.
+            hostname = host if has_tls and host != "*" and protocol != "tcp" else ""
+            if (port, hostname) not in made and len(made) == LISTENERS_MAX:
+                plan.note(
+                    Level.DROPPED, server, f"A gateway has {LISTENERS_MAX} listeners. Use a second one."
+                )
+                continue
+            new = {"Name": f"listener-{len(made) + 1}", "Hostname": hostname, **shared}
+            section = made.setdefault((port, hostname), new)["Name"]
+            if made[port, hostname]["TLS"] != shared["TLS"]:
+                plan.note(
+                    Level.CHANGED, tls, "An earlier server has this port and host. Its TLS settings hold."
+                )
+            namespace = mesh.namespace(resource) if namespace == "." else namespace or "*"
+            found.append(Listener(name, section, port, protocol == "tcp", namespace, host, source))
+    if found:
+        plan.entry("api-gateway", name, resource)["Listeners"] = list(made.values())
+    return found
+
+
+def _tls(mesh: Inventory, tls: Field, gateway: str) -> Json:
+    name = tls["credentialName"].text(gateway)
+    tls.skip("serverCertificate", "privateKey")
+    text = f"Store the certificate with `weft gateway certificate {name}`. Until then the port is closed."
+    mesh.plan.note(Level.TODO, tls, text)
+    versions = {f"{it}Version": tls[f"{it}ProtocolVersion"].text() for it in ("Min", "Max")}
+    return {"Certificates": [{"Name": name}], **versions}
+
+
+def attach(
+    mesh: Inventory, outside: Outside, resource: Field, listeners: list[Listener], added: set[tuple[str, str]]
+) -> bool:
+    """Binds a VirtualService to the listeners that admit it. Returns whether any does.
+
+    `added` gathers the routers that have its routes, each with the Gateway if its matches name any.
+    """
+    plan, is_bound = mesh.plan, False
+    names_gateways = any(it["gateways"] for route in resource["spec"]["http"] for it in route["match"])
+    plan.spend(len(listeners), resource)
+    for listener in (it for it in listeners if it.namespace in ("*", mesh.namespace(resource))):
+        for wanted in (it.lower() for it in resource["spec"]["hosts"].texts()):
+            if not (covers(listener.host, wanted) or covers(wanted, listener.host)):
+                continue
+            host = wanted if covers(listener.host, wanted) else listener.host
+            label = "tcp" if listener.is_tcp else host.replace("*", "_")
+            name = f"{listener.gateway}.{listener.port}.{label}"
+            router = Router(mesh, outside, resource, name, listener.source, listener.port)
+            mark = name, listener.source if names_gateways else ""
+            if listener.is_tcp:
+                if not router.tcp():
+                    continue
+                route = plan.entry("tcp-route", name, resource)
+                route["Services"] = [{"Name": name}]
+            else:
+                if mark not in added:
+                    start = route_count(mesh, name)
+                    router.http()
+                    if route_count(mesh, name) == start:
+                        continue
+                    plan.spend(start, resource)
+                    merge_routes(mesh, name, start)
+                route = plan.entry("http-route", name, resource)
+                route.update(Hostnames=[] if host == "*" else [host], Rules=[{"Services": [{"Name": name}]}])
+            added.add(mark)
+            is_bound = True
+            parent = {"Name": listener.gateway, "SectionName": listener.name}
+            plan.spend(len(route.setdefault("Parents", [])), resource)
+            if parent not in route["Parents"]:
+                route["Parents"].append(parent)
+    return is_bound
+
+
+def report_unmatched(mesh: Inventory) -> None:
+    """After all VirtualServices, since several may share a host."""
+    for key in [it for it in mesh.plan.items if it.kind == "http-route"]:
+        for source in mesh.plan.sources[key].values() if is_open(mesh, key.name) else ():
+            mesh.plan.note(Level.CHANGED, source, NO_MATCH)
+
+
+def move_forwarded(mesh: Inventory) -> None:
+    """Only a gateway's own rule may edit X-Forwarded-Proto and its like. It takes what all routes share."""
+    plan = mesh.plan
+    for key in [it for it in plan.items if it.kind == "http-route"]:
+        routes = plan.items[Key("service-router", key.name)]["Routes"]
+        plan.spend(len(routes), plan.origins[key])
+        edits = [
+            it["Destination"].get("RequestHeaders", {})
+            for it in routes
+            if it["Destination"].get("Service") != NO_ROUTE
+        ]
+        found = [
+            {
+                verb: {
+                    name: it for name, it in each.get(verb, {}).items() if name.lower().encode() in FORWARDED
+                }
+                for verb in ("Set", "Add")
+            }
+            | {"Remove": [it for it in each.get("Remove", ()) if it.lower().encode() in FORWARDED]}
+            for each in edits
+        ]
+        if not found or not compact(found[0]) or any(it != found[0] for it in found):
+            continue
+        plan.items[key]["Rules"][0]["Filters"] = {"Headers": [compact(found[0])]}
+        for each in edits:
+            for verb, names in compact(found[0]).items():
+                remove_edits(each, verb, names)
+
+
+def covers(pattern: str, host: str) -> bool:
+    return host.endswith(pattern[1:]) if pattern.startswith("*") else host == pattern

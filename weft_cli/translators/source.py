@@ -1,0 +1,147 @@
+"""Reads a resource of another mesh, and remembers which of its fields were read."""
+
+import re
+from collections.abc import Iterator
+from typing import Any, NoReturn
+
+from registry.config_entries.schema import canonical
+from weft.kernel.errors import UsageError
+from weft.kernel.text import as_number
+
+from .budget import CHARS_PER_STEP, Budget
+
+_UNKNOWN = re.compile("\0([^\0]*)\0")
+
+
+def unknown(parameter: str) -> str:
+    """Stands for a value that only the deployed stack has. It is an error only if a translator reads it."""
+    return f"\0{parameter}\0"
+
+
+def unknowns(value: object) -> list[str]:
+    return _UNKNOWN.findall(value) if isinstance(value, str) else []
+
+
+class Field:
+    """A value within a resource. It is false if it is absent. Readers raise UsageError for a wrong type.
+
+    `portMapping`, `PortMapping` and `port_mapping` are the same key.
+    """
+
+    def __init__(self, value: Any, resource: str, file: str = "", path: str = "") -> None:
+        self.value = value
+        self.resource = resource  # as `virtualNode/cart`
+        self.file = file
+        self.path = path
+        self.budget: Budget | None = None  # of a resource that a plan has read; each reading then pays
+        self._root = self
+        self._children: dict[str | int, Field] = {}
+        self._is_read = False
+        self._is_entered = False
+
+    def __bool__(self) -> bool:
+        return self.value not in (None, "", [])
+
+    def __getitem__(self, key: str) -> "Field":
+        found, wanted = self._object(), canonical(key)
+        self._spend(len(found), sum(map(len, found)))
+        spelt = next((it for it in found if canonical(it) == wanted), key)
+        return self._child(spelt, found.get(spelt))
+
+    def __iter__(self) -> Iterator["Field"]:
+        if self and not isinstance(self.value, list):
+            self.refuse("must be a list")
+        self._is_entered = True
+        return (self._child(at, it) for at, it in enumerate(self.value or ()))
+
+    def pairs(self) -> list[tuple[str, "Field"]]:
+        """The members of an object whose keys are data."""
+        return [(key, self._child(key, it)) for key, it in self._object().items()]
+
+    def take(self) -> Any:
+        """The raw value. Everything within it counts as read."""
+        self._is_read = True
+        return self.value
+
+    def skip(self, *keys: str) -> None:
+        """Marks members that configure nothing, such as timestamps."""
+        for key in keys:
+            self[key].take()
+
+    def text(self, default: str = "") -> str:
+        self._spend(1, len(self.value) if isinstance(self.value, str) else 0)
+        if isinstance(self.take(), dict | list) or unknowns(self.value):
+            self.refuse("must be text")
+        if isinstance(self.value, bool):
+            return str(self.value).lower()
+        return str(self.value) if self else default
+
+    def required(self) -> str:
+        return self.text() or self.refuse("is missing")
+
+    def choice(self, *choices: str) -> str:
+        """One of the words, in any case. The first is the default."""
+        word = self.text(choices[0]).lower()
+        found = next((it for it in choices if it.lower() == word), "")
+        return found or self.refuse(f"must be one of {', '.join(choices)}")
+
+    def texts(self) -> list[str]:
+        return [it.text() for it in self]
+
+    def text_map(self) -> dict[str, str]:
+        return {key: it.text() for key, it in self.pairs()}
+
+    def number(self, default: float = 0) -> float:
+        found: float = as_number(self.take()) if self else default
+        is_number = type(found) in (int, float) and 0 <= found < 2**63
+        return found if is_number else self.refuse("must be a plain number, 0 or more")
+
+    def integer(self, default: int = 0) -> int:
+        found = self.number(default)
+        return found if isinstance(found, int) else self.refuse("must be a whole number")
+
+    def flag(self) -> bool:
+        return self.choice("false", "true", "no", "yes", "off", "on") in ("true", "yes", "on")
+
+    def unread(self) -> Iterator["Field"]:
+        """The outermost fields with a value that nobody has read."""
+        if self._is_read or not self:
+            return
+        if not self._is_entered:
+            yield self
+            return
+        for child in self if isinstance(self.value, list) else dict(self.pairs()).values():
+            yield from child.unread()
+
+    def refuse(self, reason: str) -> NoReturn:
+        if names := dict.fromkeys(unknowns(self.value)):
+            flags = " ".join(f"--parameter {it}=VALUE" for it in names)
+            reason = f"needs a value of the deployed stack; give {flags}"
+        raise UsageError(": ".join(filter(None, (self.file, self.resource, self.path, reason))))
+
+    def _object(self) -> dict[str, Any]:
+        if isinstance(self.value, list) and len(self.value) == 1:
+            self.value = self.value[0]  # Terraform writes a block as a list of one
+        if self and not isinstance(self.value, dict):
+            self.refuse("must be an object")
+        self._is_entered = True
+        return self.value or {}
+
+    def _child(self, key: str | int, value: Any) -> "Field":
+        self._spend(1, len(self.path))
+        if key not in self._children:
+            step = f"[{key}]" if isinstance(key, int) else f".{key}" if self.path else key
+            self._children[key] = Field(value, self.resource, self.file, self.path + step)
+            self._children[key]._root = self._root
+        return self._children[key]
+
+    def _spend(self, steps: int, chars: int) -> None:
+        if budget := self._root.budget:
+            budget.spend(steps + chars // CHARS_PER_STEP, self.file, self.resource)
+
+
+def add_once(known: dict[str, Field], name: str, resource: Field) -> None:
+    """Raises UsageError if the input has two versions of one resource."""
+    first = known.setdefault(name, resource)
+    if first["spec"].value != resource["spec"].value:
+        resource.refuse(f"differs from its definition in {first.file}; give only the one that is in force")

@@ -1,0 +1,142 @@
+"""The parts of config entries that App Mesh and Istio both need."""
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from registry.config_entries.service_defaults import OVERRIDES_MAX, UpstreamConfig
+from weft.proxy_rules.routes import ALL
+from weft.proxy_rules.targets import PENDING_DEFAULT
+
+from .admission import pruned
+from .plan import Json, Key, Level, Plan, compact
+from .source import Field
+
+PENDING_REQUESTS_MAX = 65_536  # what the registry takes
+REQUESTS_MAX = 1_000_000  # likewise; a higher limit stands for none
+OTHER_DEFAULTS = (
+    "By default, Weft ejects an instance after 5 failures in a row, "
+    f"and lets {PENDING_DEFAULT} requests wait. Without a RetryBudget, it retries a fifth of the requests "
+    "at most."
+)
+NO_ROUTE = "no-route"
+"""A service without instances. It takes the requests that the source would not forward."""
+NO_RETRY_BUDGET = {"Percent": 100, "Min": 10_000}  # the most that the registry takes
+NO_QUEUE = (
+    "The plan limits concurrent requests to the number of HTTP/1.1 connections. "
+    "Further requests get 503 at once, and do not wait."
+)
+Weighted = Sequence[tuple[int, Json]]  # relative weights, each with the fields of a split
+
+
+def destination(plan: Plan, splitter: str, targets: Weighted, origin: Field) -> Json:
+    """Where a route leads. Weights belong to a route, so several targets get a splitter of their own."""
+    if len(targets) == 1:
+        return dict(targets[0][1])
+    if not any(weight for weight, _ in targets):
+        origin.refuse("needs a target with a weight above 0")
+    shares = percentages([weight for weight, _ in targets])
+    splits = [{"Weight": share, **to} for share, (_, to) in zip(shares, targets, strict=True)]
+    plan.entry("service-splitter", splitter, origin)["Splits"] = splits
+    return {"Service": splitter}
+
+
+def redirect(plan: Plan, name: str, targets: Weighted, origin: Field) -> Json:
+    """Leads the TCP connections of `name` to the heaviest target, and returns that target."""
+    if not targets:
+        origin.refuse("needs a target")
+    _, to = max(targets, key=lambda it: it[0])
+    if sum(weight > 0 for weight, _ in targets) > 1:
+        heaviest = "/".join(filter(None, (to["Service"], to.get("ServiceSubset"))))
+        plan.note(Level.DROPPED, origin, f"Weft does not split TCP. All connections go to {heaviest}.")
+    if to["Service"] != name:
+        plan.entry("service-resolver", name, origin)["Redirect"] = to
+    elif to.get("ServiceSubset"):
+        plan.entry("service-resolver", name, origin)["DefaultSubset"] = to["ServiceSubset"]
+    return to
+
+
+def percentages(weights: Sequence[int]) -> list[float]:
+    """Steps of 0.01 that sum to 100, by the largest remainder."""
+    total = sum(weights)
+    steps = [weight * ALL // total for weight in weights]
+    for at in sorted(range(len(weights)), key=lambda it: -(weights[it] * ALL % total))[: ALL - sum(steps)]:
+        steps[at] += 1
+    return [it * 100 / ALL for it in steps]
+
+
+def protocol_of(plan: Plan, service: str) -> str:
+    """As the plan declares it so far."""
+    return str(plan.items.get(Key("service-defaults", service), {}).get("Protocol", ""))
+
+
+def limits(plan: Plan, protocol: str, connections: Field, pending: Field, requests: Field) -> Json:
+    """Envoy's circuit breakers. Sidecars multiplex, so Weft's MaxConnections would limit no call.
+
+    Envoy's does not limit HTTP/2 either. A service without a declared protocol counts as HTTP/1.1.
+    For TCP, see `limit_tcp`.
+    """
+    most, waiting = requests.integer(), min(pending.integer(), PENDING_REQUESTS_MAX)
+    if not connections.integer() or protocol in ("http2", "grpc"):
+        if connections.integer():
+            plan.remark(connections, "It limits no HTTP/2 request, so the plan omits it.")
+        if pending.integer() > waiting:
+            plan.remark(pending, f"Weft lets at most {PENDING_REQUESTS_MAX} requests wait.")
+    elif (
+        protocol != "tcp" and connections.integer() <= REQUESTS_MAX and not 0 < most <= connections.integer()
+    ):
+        plan.drop(connections, NO_QUEUE)
+        most, waiting = connections.integer(), 0
+    return dict(
+        compact({"MaxConcurrentRequests": most if most <= REQUESTS_MAX else 0, "MaxPendingRequests": waiting})
+    )
+
+
+def limit_tcp(plan: Plan, service: str, connections: Field) -> None:
+    """App Mesh and Istio hold each instance to the limit."""
+    if 0 < connections.integer() <= REQUESTS_MAX:
+        plan.entry("service-defaults", service, connections)["MaxInboundConnections"] = connections.integer()
+        text = (
+            "The plan sets MaxInboundConnections. An instance refuses further connections at once, and takes "
+            "no more callers' sidecars than that."
+        )
+        plan.drop(connections, text)
+
+
+def override(plan: Plan, callers: Iterable[str], service: str, settings: Json, origin: Field) -> None:
+    """Weft keeps ejection and connection limits with each caller."""
+    names, settings = sorted(callers), pruned(plan, UpstreamConfig, settings, origin)
+    if settings and not names:
+        text = "The input names no caller. Set ejection and limits in the UpstreamConfig of each caller."
+        plan.note(Level.DROPPED, origin, text)
+    plan.spend(len(names), origin)
+    for caller in names if settings else ():
+        config = plan.entry("service-defaults", caller, origin).setdefault("UpstreamConfig", {})
+        if len(overrides := config.setdefault("Overrides", [])) < OVERRIDES_MAX:
+            overrides.append({"Name": service, **settings})
+        else:
+            plan.note(Level.DROPPED, origin, f"A caller has settings for at most {OVERRIDES_MAX} upstreams.")
+
+
+def meta_key(label: str) -> str:
+    return re.sub(r"[^A-Za-z0-9_-]", "_", label)
+
+
+def meta(labels: Mapping[str, str]) -> dict[str, str]:
+    return {meta_key(key): value for key, value in labels.items()}
+
+
+def range_pattern(start: int, end: int) -> str:
+    """A pattern for the decimal integers from `start` up to, but not including, `end`."""
+    above, below = "|".join(_blocks(max(start, 0), end)), "|".join(_blocks(max(1 - end, 1), 1 - start))
+    return "|".join(f"{sign}0*({digits})" for sign, digits in ((r"\+?", above), ("-", below)) if digits)
+
+
+def _blocks(start: int, end: int) -> Iterator[str]:
+    while start < end:
+        free = 0  # trailing digits that may be anything
+        while start and start % 10 ** (free + 1) == 0 and start + 10 ** (free + 1) <= end:
+            free += 1
+        head, first = divmod(start // 10**free, 10)
+        count = min(10 - first, (end - start) // 10**free)
+        yield f"{head or ''}[{first}-{first + count - 1}]" + (rf"\d{{{free}}}" if free else "")
+        start += count * 10**free

@@ -1,0 +1,1 @@
+"""The systemd units of this machine."""

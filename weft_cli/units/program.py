@@ -1,0 +1,85 @@
+"""Finds the program that a unit starts, and what would keep the unit from running it."""
+
+import os
+import re
+import stat
+import sys
+import sysconfig
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import click
+
+from weft.kernel.errors import EnvironmentProblem
+
+USUAL = Path("/opt/weft/bin/weft")  # the link to the current version, which the units start
+HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")  # by ProtectHome= and PrivateTmp=
+_EXEC_START = re.compile(r'^ExecStart=("[^"\n]+/weft"|/\S+/weft) ', re.MULTILINE)
+_LINKS_MAX = 40  # as the kernel has it
+_REINSTALL = (
+    "install Weft in /opt/weft, from the Debian package or with the system's Python, and run it from there"
+)
+
+
+def is_current() -> bool:
+    """Whether USUAL links to this installation. What outlives an upgrade must name the link."""
+    return USUAL.resolve() == Path(sys.prefix, "bin/weft").resolve()
+
+
+def ours() -> str:
+    """This program, as the first word of a command line of systemd.service(5). Raises EnvironmentProblem."""
+    places = (Path(sys.executable).parent / "weft", Path(sysconfig.get_path("scripts"), "weft"))
+    program = next((it for it in places if it.exists()), None)
+    path = str(USUAL if is_current() or not program else program)
+    if re.search(r"""["'\\]""", path) or not path.isprintable():
+        raise EnvironmentProblem(f"systemd cannot start {path!r}: install Weft in a folder such as /opt/weft")
+    modules = (os.__file__, click.__file__, __file__) if program else ()
+    if found := obstacle([*_needed_by(Path(path)), *map(Path, modules)]):
+        raise EnvironmentProblem(found)
+    return (f'"{path}"' if " " in path else path).replace("%", "%%")
+
+
+def working_copy(unit: str) -> str:
+    """The text of a unit. If the unit could not run its program, it gets ours. Raises EnvironmentProblem."""
+    word = _EXEC_START.search(unit)
+    if word is None or not obstacle(_needed_by(Path(word[1].strip('"').replace("%%", "%")))):
+        return unit
+    return unit.replace(f"={word[1]} ", f"={ours()} ")
+
+
+def obstacle(paths: Iterable[Path]) -> str:
+    """Why a unit with a dynamic user could not use one of these files, and the remedy; "" if it can."""
+    for path in paths:
+        for name in _names(path):
+            if hidden := next((it for it in HIDDEN if name.is_relative_to(it)), ""):
+                return f"Weft's units cannot see {hidden}, and so cannot run {name}; {_REINSTALL}"
+        if not path.exists():
+            return f"a unit cannot run {path}, which is missing; {_REINSTALL}"
+        for part in (*reversed(path.parents), *reversed(path.resolve().parents), path):
+            mode = part.stat().st_mode
+            needed = stat.S_IXOTH if stat.S_ISDIR(mode) else stat.S_IROTH | (mode & stat.S_IXUSR) >> 6
+            if mode & needed != needed:
+                prefix = next((it for it in (sys.prefix, sys.base_prefix) if part.is_relative_to(it)), "")
+                mend = f"chmod -R o+rX {prefix}" if prefix else f"chmod o+rX {part}"
+                return f"a unit's user may not read {part}, and so cannot run Weft; run: {mend}"
+    return ""
+
+
+def _needed_by(program: Path) -> list[Path]:
+    """A script and its interpreter."""
+    try:
+        with program.open("rb") as script:
+            found = re.match(rb"#!(/\S+)", script.readline(4096))
+    except OSError:
+        found = None
+    return [program, Path(os.fsdecode(found[1]))] if found else [program]
+
+
+def _names(path: Path) -> Iterator[Path]:
+    """Each name on the way along symbolic links."""
+    for _ in range(_LINKS_MAX):
+        yield path
+        yield path.parent.resolve() / path.name
+        if not path.is_symlink():
+            return
+        path = Path(os.path.normpath(path.parent.resolve() / path.readlink()))

@@ -1,0 +1,125 @@
+"""The files and units that keep a service redirected across reboots. All of it raises EnvironmentProblem."""
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+
+from weft.kernel.errors import EnvironmentProblem
+
+from ..commands.enable import unit_of as sidecar_unit
+from ..redirect import nft, rules
+from ..redirect.rules import Redirect
+from . import systemd
+
+TEMPLATE = "weft-redirect@.service"
+FOLDER = systemd.SETTINGS / "redirects"
+
+
+def unit_of(service: str) -> str:
+    return TEMPLATE.replace("@", f"@{service}")
+
+
+def slice_of(service: str) -> str:
+    """A dash would nest the slice in another."""
+    return f"weft_{service.replace('-', ':')}.slice"
+
+
+def configured() -> dict[str, int]:
+    """Service -> port."""
+    ports = {it.stem: re.search("PORT=([0-9]+)", it.read_text()) for it in sorted(FOLDER.glob("*.env"))}
+    return {service: int(port[1]) if port else 0 for service, port in ports.items()}
+
+
+def files(redirect: Redirect, catch: Sequence[str], applications: Sequence[str]) -> dict[Path, str]:
+    """`applications` are the units that move into the service's slice."""
+    service, unit, slice_name = redirect.service, unit_of(redirect.service), slice_of(redirect.service)
+    shared = [f"WEFT_REDIRECT_PORT={redirect.port}", f"WEFT_CATCH={' '.join(catch)}"]
+    caught = f"WEFT_SLICE={slice_name}" if applications else f"WEFT_USER={redirect.uid}"
+    made = {
+        _settings(service): [*shared, caught, f"WEFT_FAIL_OPEN={int(redirect.fail_open)}"],
+        _drop_in(sidecar_unit(service), service): ["[Service]", *(f'Environment="{it}"' for it in shared)],
+    }
+    if applications:
+        made[_drop_in(unit, service)] = ["[Unit]", f"Requires={slice_name}", f"After={slice_name}"]
+    for application in applications:
+        order = ["[Unit]", f"Wants={unit}", f"After={unit}"]
+        made[_drop_in(application, service)] = [*order, "[Service]", f"Slice={slice_name}"]
+    return {path: "\n".join(lines) + "\n" for path, lines in made.items()}
+
+
+def check_application(unit: str, service: str) -> None:
+    if unit.startswith(("weft-agent.", "weft-server.", "weft-service@", "weft-sidecar@", "weft-redirect@")):
+        raise EnvironmentProblem(f"{unit} is part of Weft; give the application's unit")
+    if systemd.show(unit, "LoadState") != "loaded":
+        raise EnvironmentProblem(f"there is no unit {unit}; name the application with --unit or --user")
+    for other in configured().keys() - {service}:
+        if _drop_in(unit, other).exists():
+            raise EnvironmentProblem(f"{unit} already calls as {other}; turn that redirect off first")
+    found = systemd.show(unit, "Slice")
+    if not found.startswith(("system.", "system-", "weft_")):
+        raise EnvironmentProblem(f"{unit} would lose the limits of {found}; give --user instead")
+
+
+def uncaught(service: str) -> list[str]:
+    """The application's units that have run since before they were given the slice."""
+    units = {it.parent.stem for it in _drop_ins(service)} - {unit_of(service), sidecar_unit(service)}
+    cgroups = {unit: systemd.cgroups(unit) for unit in sorted(units)}
+    return [unit for unit, found in cgroups.items() if found and f"/{slice_of(service)}/" not in found]
+
+
+def turn_on(service: str, wanted: dict[Path, str]) -> None:
+    """Restarts only what has new settings. A failure brings the earlier settings back."""
+    systemd.require_runnable(TEMPLATE)
+    before = _installed(service)
+    try:
+        _apply(service, wanted)
+    except EnvironmentProblem:
+        if before:
+            _apply(service, before)
+        else:
+            turn_off(service)
+        raise
+
+
+def turn_off(service: str, *, keeps_sidecar: bool = True) -> None:
+    systemd.stop(unit_of(service))
+    nft.run(rules.open_guard(service))
+    last = [] if configured().keys() - {service} else [systemd.UNITS / TEMPLATE]
+    systemd.remove_with_folders(*_installed(service))
+    systemd.remove(*last)
+    try:
+        if keeps_sidecar:  # it ends the redirected connections while NAT still works
+            systemd.restart_unless_stopped(sidecar_unit(service))
+    finally:
+        nft.remove_guard(service)
+
+
+def _apply(service: str, wanted: dict[Path, str]) -> None:
+    before, sidecar = _installed(service), sidecar_unit(service)
+    for path, text in wanted.items():
+        systemd.write(path, text, 0o644)
+    systemd.install(TEMPLATE)
+    systemd.remove_with_folders(*before.keys() - wanted.keys())
+    listener = _drop_in(sidecar, service)
+    for unit, has_changed in (
+        (sidecar, before.get(listener) != wanted.get(listener)),
+        (unit_of(service), before != wanted),
+    ):
+        if has_changed or systemd.show(unit, "ActiveState") != "active":
+            systemd.start(unit)
+
+
+def _installed(service: str) -> dict[Path, str]:
+    return {path: path.read_text() for path in (_settings(service), *_drop_ins(service)) if path.exists()}
+
+
+def _settings(service: str) -> Path:
+    return FOLDER / f"{service}.env"
+
+
+def _drop_in(unit: str, service: str) -> Path:
+    return systemd.UNITS / f"{unit}.d" / f"weft-redirect-{service}.conf"
+
+
+def _drop_ins(service: str) -> list[Path]:
+    return list(systemd.UNITS.glob(f"*.d/{_drop_in('', service).name}"))

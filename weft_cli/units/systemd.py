@@ -1,0 +1,171 @@
+"""Installs, starts and stops systemd units."""
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from weft.kernel import linux
+from weft.kernel.errors import EnvironmentProblem
+
+from ..commands import assets
+from ..views.output import say
+from . import program
+from .state import state_of
+
+SETTINGS = Path("/etc/weft")
+UNITS = Path("/etc/systemd/system")
+PACKAGED = Path("/usr/lib/systemd/system")
+BOOTED = Path("/run/systemd/system")
+LOOK_S = 3.0  # between two looks at a unit that is starting
+
+
+def require() -> None:
+    """Raises EnvironmentProblem where we cannot start units."""
+    if not BOOTED.exists():
+        raise EnvironmentProblem(
+            "this machine was not booted with systemd: run `weft agent` and `weft sidecar --service NAME` "
+            "under its own service manager"
+        )
+    if os.geteuid() != 0:
+        raise EnvironmentProblem("only root may install units: run this with sudo")
+    linux.require()
+
+
+def require_runnable(name: str = "weft-agent.service") -> None:
+    """Raises EnvironmentProblem if `install` would. It changes nothing."""
+    _text_of(name)
+
+
+def install(name: str) -> None:
+    """Writes a unit, with the path of this program. A unit of that name stays if it can run its own program.
+    Raises EnvironmentProblem."""
+    text = _text_of(name)
+    if text != _installed(name):
+        write(UNITS / name, text, 0o644)
+        reload()
+
+
+def _installed(name: str) -> str:
+    """The text that systemd would load, or ""."""
+    return next(((it / name).read_text() for it in (UNITS, PACKAGED) if (it / name).exists()), "")
+
+
+def _text_of(name: str) -> str:
+    if (UNITS / name).exists() or (PACKAGED / name).exists():
+        return program.working_copy(_installed(name))
+    source = assets.folder_of("units") / name
+    return source.read_text().replace(f"={program.USUAL} ", f"={program.ours()} ")
+
+
+def environment_file(variables: Mapping[str, str]) -> str:
+    """The variables that have a value, quoted as systemd.exec(5) says for `EnvironmentFile=`."""
+
+    def quoted(value: str) -> str:
+        if re.fullmatch(r"[\w =@:/.\[\]-]+", value):
+            return value
+        return '"' + re.sub(r'["\\`$]', r"\\\g<0>", value) + '"'
+
+    return "".join(f"{name}={quoted(value)}\n" for name, value in variables.items() if value)
+
+
+def write(path: Path, text: str, mode: int = 0o600) -> None:
+    """Whole or not at all. Raises EnvironmentProblem."""
+    from weft.kernel.files import write_private
+
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+    except OSError as error:
+        raise EnvironmentProblem(f"cannot make {path.parent} ({error.strerror})") from error
+    write_private(path, text.encode())
+    path.chmod(mode)
+
+
+def start(unit: str, until_working: Callable[[], None] = lambda: None) -> None:
+    """Now and at each boot; returns once it is ready, and `until_working` has returned.
+
+    Raises EnvironmentProblem, with what the unit says.
+    """
+    _systemctl("enable", "--quiet", unit)
+    _restart(unit)
+    until_working()
+
+
+def stop(*units: str) -> None:
+    """Now and for good; also those that are not there, or whose file is gone."""
+    steps = [("disable", "--no-reload", it) for it in units] + [("stop", *units), ("reset-failed", *units)]
+    for words in steps if units else ():
+        subprocess.run(["systemctl", "--quiet", *words], check=False, stderr=subprocess.DEVNULL)
+
+
+def remove(*paths: Path) -> None:
+    for path in paths:
+        path.unlink(missing_ok=True)
+    reload()
+
+
+def remove_with_folders(*paths: Path) -> None:
+    """Also removes the folders that become empty."""
+    remove(*paths)
+    for path in paths:
+        with contextlib.suppress(OSError):
+            path.parent.rmdir()
+
+
+def reload() -> None:
+    _systemctl("daemon-reload")
+
+
+def restart_unless_stopped(unit: str) -> None:
+    if show(unit, "ActiveState") != "inactive":
+        _restart(unit)
+
+
+def show(unit: str, name: str) -> str:
+    """One property of a unit."""
+    command = ["systemctl", "show", "--value", "--property", name, unit]
+    return subprocess.run(command, capture_output=True, text=True).stdout.strip()
+
+
+def cgroups(unit: str) -> str:
+    """Those of the unit's main process, as /proc lists them; "" if it does not run."""
+    try:
+        return Path(f"/proc/{show(unit, 'MainPID')}/cgroup").read_text()
+    except OSError:
+        return ""
+
+
+def remove_state(path: Path) -> None:
+    """A directory, or the link that systemd makes to a private one."""
+    if path.is_symlink():
+        path.unlink()
+    else:
+        shutil.rmtree(path, ignore_errors=True)
+
+
+def _restart(unit: str) -> None:
+    """A unit may wait for ever, so each new reason for the wait is printed."""
+    told = {""}
+    with subprocess.Popen(["systemctl", "restart", "--", unit], stderr=subprocess.PIPE, text=True) as job:
+        while True:
+            try:
+                _, complaint = job.communicate(timeout=LOOK_S)
+                break
+            except subprocess.TimeoutExpired:
+                state = state_of(unit)
+            reason = state.status or state.last_error
+            if state.active == "activating" and not state.has_failed and reason not in told:
+                told.add(reason)
+                say(f"{unit} waits: {reason}", err=True)
+    if job.returncode:
+        reason = state_of(unit).last_error or " ".join(complaint.split())
+        raise EnvironmentProblem(f"{unit} does not start: {reason}")
+
+
+def _systemctl(*words: str) -> None:
+    done = subprocess.run(["systemctl", *words], capture_output=True, text=True)
+    if done.returncode:
+        raise EnvironmentProblem(f"systemctl {' '.join(words)} failed: {' '.join(done.stderr.split())}")

@@ -1,0 +1,137 @@
+"""Puts the figures of calls into words. An older server leaves out the newer fields."""
+
+from collections.abc import Iterator
+from datetime import datetime
+from typing import Any
+
+from weft.kernel.durations import format_duration, parse_duration_s
+
+STATE_COLOURS = {  # worst first
+    "down": "red",
+    "failing": "red",
+    "denied": "magenta",
+    "refused": "blue",
+    "degraded": "yellow",
+    "ok": "green",
+    "idle": "dim",
+}
+_RANKS = {state: at for at, state in enumerate(STATE_COLOURS)}
+HOSTS_MAX = 10  # lines about refused egress hosts
+Figures = dict[str, Any]  # of a service, an edge, a target, an instance, a route or a method
+Graph = dict[str, Any]  # as /v1/mesh/graph answers
+
+
+def is_sick(figures: Figures) -> bool:
+    return figures.get("State", "ok") not in ("ok", "idle")
+
+
+def rank(figures: Figures) -> int:
+    """Worst first. A state of a newer server comes before all."""
+    return _RANKS.get(figures["State"], -1)
+
+
+def bad_rate(figures: Figures) -> float:
+    """The share of calls that failed or were given up."""
+    return float(figures["ErrorRate"] + figures.get("GivenUpRate", 0.0))
+
+
+def cells(figures: Figures) -> dict[str, str]:
+    """By the heading of their column. Refusals alone say nothing about the speed of a service."""
+    if not figures["Requests"]:
+        return {}
+    is_timed = figures.get("Refused") != figures["Requests"]
+    return {
+        "requests": rate(figures["RequestsPerSecond"]),
+        "errors": share(figures["ErrorRate"]),
+        "given up": share(figures["GivenUpRate"]) if "GivenUpRate" in figures else "-",
+        "refused": share(figures.get("RefusedRate", 0.0)),
+        "p50": ms(figures["P50Ms"]) if is_timed else "-",
+        "p99": ms(figures["P99Ms"]) if is_timed else "-",
+    }
+
+
+def activity(figures: Figures) -> str:
+    """What has no column, as in "5 open, 1.2 kB sent, 30.1 kB received"."""
+    parts = []
+    if figures.get("Open"):
+        waiting = f" ({figures['Waiting']:,} waiting)" if figures.get("Waiting") else ""
+        parts.append(f"{figures['Open']:,} open{waiting}")
+    if figures.get("RequestBytes") or figures.get("ResponseBytes"):
+        parts += f"{size(figures['RequestBytes'])} sent", f"{size(figures['ResponseBytes'])} received"
+    for key, one, many in (
+        ("Retries", "retry", "retries"),
+        ("Ejections", "ejection", "ejections"),
+        ("FailedMirrors", "failed mirror", "failed mirrors"),
+    ):
+        if figures.get(key):
+            parts.append(counted(figures[key], one, many))
+    if figures.get("Ejected"):
+        parts.append(f"{counted(figures['Ejected'], 'instance', 'instances')} ejected now")
+    return ", ".join(parts)
+
+
+def origins(graph: Graph) -> Iterator[str]:
+    """A line for each service where failures begin."""
+    for service in sorted((it for it in graph["Services"] if it.get("Origin")), key=lambda it: -bad_rate(it)):
+        began = since(service, graph)
+        yield f"failures begin at {service['Name']}{began and ', '}{began}"
+
+
+def since(figures: Figures, graph: Graph) -> str:
+    """As in "since 18:25:10Z (4m10s)". `--at` reads that time. Empty if nothing fails.
+
+    The failures of a long window may have ended, so they get no duration.
+    """
+    if not figures.get("FailingSince"):
+        return ""
+    began = datetime.fromisoformat(figures["FailingSince"])
+    if parse_duration_s(graph["Window"]) > 60:
+        return f"from {began:%H:%M:%S}Z, perhaps no longer"
+    lasts_s = max(0, round((datetime.fromisoformat(graph["Until"]) - began).total_seconds()))
+    return f"since {began:%H:%M:%S}Z ({format_duration(lasts_s)})"
+
+
+def refused_hosts(graph: Graph) -> list[str]:
+    """The most frequent first."""
+    hosts = sorted(graph.get("RefusedHosts", ()), key=lambda it: -it["Requests"])
+    lines = [
+        f"egress refused: {it['Source']} ▶ {it['Host']}, {counted(it['Requests'], 'call', 'calls')}"
+        for it in hosts[:HOSTS_MAX]
+    ]
+    more = len(hosts) - len(lines)
+    return [*lines, f"egress refused: {more} more; --format json prints all"] if more else lines
+
+
+def window(graph: Graph) -> str:
+    """The server writes an hour as 3600s."""
+    text = format_duration(parse_duration_s(graph["Window"]))
+    return text.replace("m0s", "m").replace("h0m", "h")
+
+
+def counted(count: int, one: str, many: str) -> str:
+    return f"{count:,} {one if count == 1 else many}"
+
+
+def rate(per_second: float) -> str:
+    """A few calls in a long window are not none."""
+    if 0 < per_second < 0.05:
+        return "<0.1/s"
+    return f"{per_second / 1000:.1f}k/s" if per_second >= 1000 else f"{per_second:.1f}/s"
+
+
+def share(part: float) -> str:
+    """As percent, with as many digits as tell it from none."""
+    return "0 %" if not part else f"{part * 100:.2f} %" if part < 0.01 else f"{part * 100:.1f} %"
+
+
+def ms(value: float) -> str:
+    return (
+        f"{value / 1000:.2f} s" if value >= 1000 else f"{value:.1f} ms" if value < 100 else f"{value:.0f} ms"
+    )
+
+
+def size(count: int) -> str:
+    for unit, factor in (("TB", 10**12), ("GB", 10**9), ("MB", 10**6), ("kB", 10**3)):
+        if count >= factor:
+            return f"{count / factor:.1f} {unit}"
+    return f"{count} B"

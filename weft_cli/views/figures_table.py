@@ -1,0 +1,90 @@
+"""Lays out the tables of `weft graph` and `weft top`. It never cuts a name or a figure."""
+
+import textwrap
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
+
+from rich.cells import cell_len
+from rich.console import Console
+from rich.text import Text
+
+from weft.kernel.escape import printable
+
+GAP = "  "
+
+
+class Page(NamedTuple):
+    """A pipe has a width too, but its lines do not wrap, so that `grep` finds them whole."""
+
+    width: int = 80
+    wraps: bool = False
+
+    @classmethod
+    def of(cls, console: Console) -> "Page":
+        return cls(console.width, console.is_terminal)
+
+    def prose(self, text: str, style: str = "", indent: str = "", hanging: str = "  ") -> list[Text]:
+        text = printable(text)
+        if not self.wraps:
+            return [Text(indent + text, style)]
+        room = max(20, self.width - len(indent + hanging))
+        first, *rest = textwrap.wrap(text, room, break_on_hyphens=False) or [""]
+        return [Text(indent + first, style), *(Text(indent + hanging + it, style) for it in rest)]
+
+
+class Row(NamedTuple):
+    names: Sequence[str]
+    cells: Mapping[str, str]  # by heading
+    style: str = ""
+    remarks: Sequence[str] = ()  # lines below the row
+    indent: str = GAP  # of the remarks
+    styles: Mapping[str, str] = {}  # of single cells
+
+
+def table(
+    page: Page, names: Sequence[str], figures: Sequence[str], rows: Sequence[Row], spare: str
+) -> list[list[Text]]:
+    """The lines of the headings, and of each row. A narrow page loses the column `spare`. If a row still
+    does not fit a terminal, its names get a line of their own."""
+    header = Row(names, {it: it for it in figures}, "dim")
+    rows = [row._replace(names=[printable(it) for it in row.names]) for row in (header, *rows)]
+    widths = {it: max(len(row.cells.get(it, "")) for row in rows) for it in figures}
+    aligned = [row.names for row in rows if row.cells or len(names) > 1]
+    name_widths = [max(map(cell_len, column)) for column in zip(*aligned, strict=True)]
+    if _span([*name_widths, *widths.values()]) > page.width:
+        widths.pop(spare, None)
+    if page.wraps:
+        name_widths = _fitted(aligned, page.width - len(GAP) - _span([*widths.values()]))
+    return [_lines(page, row, name_widths, widths) for row in rows]
+
+
+def _span(widths: Sequence[int]) -> int:
+    return sum(widths) + len(GAP) * (len(widths) - 1)
+
+
+def _fitted(names: Sequence[Sequence[str]], room: int) -> list[int]:
+    """The widths of columns that hold the shortest names, as many as fit."""
+    widths = [0] * len(names[0])
+    for needed in sorted(([*map(cell_len, it)] for it in names), key=sum):
+        if _span(wider := [*map(max, widths, needed)]) <= room:
+            widths = wider
+    return widths
+
+
+def _lines(page: Page, row: Row, name_widths: Sequence[int], widths: Mapping[str, int]) -> list[Text]:
+    padded = (it + " " * (width - cell_len(it)) for it, width in zip(row.names, name_widths, strict=True))
+    names, room = GAP.join(padded), _span(name_widths)
+    lines = [Text(names, row.style)]
+    if cell_len(names) > room and page.wraps:
+        lines = page.prose(GAP.join(row.names), row.style)
+        lines += [Text(row.indent[:room].ljust(room), row.style)] if row.cells else []
+    for heading, width in widths.items() if row.cells else ():
+        text = row.cells.get(heading, "")
+        lines[-1].append(GAP + (text.rjust(width) if heading else text), row.styles.get(heading))
+    for line in lines:
+        line.rstrip()
+    return lines + [line for it in row.remarks if it for line in page.prose(it, "dim", row.indent, "")]
+
+
+def joined(lines: Sequence[Text]) -> Text:
+    return Text("\n", no_wrap=True, overflow="ellipsis").join(lines)

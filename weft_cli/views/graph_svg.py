@@ -1,0 +1,128 @@
+"""Draws the answer of `/v1/mesh/picture` as an SVG file. A state is a word, a line style and a colour."""
+
+from typing import Any
+from xml.etree.ElementTree import Element, SubElement, indent, tostring
+
+from weft.kernel.escape import printable
+
+from .figures import bad_rate, rate, share
+
+NAME_CHARS_MAX = 20  # that fit into a box
+LABELS_MAX = 40  # with more edges, only the sick ones get a label
+LABEL_WIDTH, LABEL_HEIGHT = 96, 34  # the room that the layout gives
+CHAR_WIDTH = 7.3  # of the monospace font
+_PLAIN = ("#57606a", "none")
+_STYLES = {  # colour and dashes
+    "down": ("#b3261e", "none"),
+    "denied": ("#7b2cbf", "2 4"),
+    "failing": ("#b3261e", "8 4"),
+    "refused": ("#0b57d0", "8 3 2 3"),
+    "degraded": ("#8a5a00", "14 4"),
+}
+
+
+def svg(picture: dict[str, Any]) -> str:
+    width, height = picture["Width"], picture["Height"]
+    root = Element("svg", xmlns="http://www.w3.org/2000/svg", viewBox=f"0 0 {width} {height}")
+    _add(root, "title", f"Calls from {picture['Since']} to {picture['Until']}")
+    _add(root, "rect", width=width, height=height, fill="white")
+    for colour in sorted({it for it, _ in (_PLAIN, *_STYLES.values())}):
+        size = {"markerUnits": "userSpaceOnUse", "markerWidth": 10, "markerHeight": 10}
+        arrow = _add(root, "marker", "", **size, id=f"arrow-{colour[1:]}", refX=9, refY=5, orient="auto")
+        _add(arrow, "path", d="M0 0L10 5L0 10Z", fill=colour)
+    canvas = _add(root, "g", font_family="monospace", font_size=12, text_anchor="middle")
+    edges = picture["Edges"]
+    plain = [it for it in edges if len(edges) > LABELS_MAX and it["State"] not in _STYLES]
+    for edge in reversed(edges):  # the worst on top
+        _edge(canvas, edge, is_faint=edge in plain)
+    for edge in _with_room([it for it in edges if it not in plain]):
+        _label(canvas, edge)
+    for box in picture["Boxes"]:
+        _box(canvas, box)
+    indent(root)
+    return tostring(root).decode()
+
+
+def _with_room(edges: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    """The edges whose label would not cover that of an earlier edge. In a small mesh, these are all."""
+    found: list[dict[str, Any]] = []
+    for edge in edges:
+        x, y = edge["LabelX"], edge["LabelY"]
+        if all(abs(it["LabelX"] - x) >= LABEL_WIDTH or abs(it["LabelY"] - y) >= LABEL_HEIGHT for it in found):
+            found.append(edge)
+    return found
+
+
+def _edge(canvas: Element, edge: dict[str, Any], *, is_faint: bool) -> None:
+    colour, dashes = _STYLES.get(edge["State"], _PLAIN)
+    line = _add(
+        canvas,
+        "path",
+        d=edge["Path"],
+        fill="none",
+        stroke=colour,
+        stroke_width=2 if edge["State"] in _STYLES else 1.2,
+        stroke_dasharray=dashes,
+        opacity=0.35 if is_faint else 1,
+        marker_end=f"url(#arrow-{colour[1:]})",
+    )
+    _add(line, "title", edge["Why"])
+
+
+def _label(canvas: Element, edge: dict[str, Any]) -> None:
+    (colour, _), lines = _STYLES.get(edge["State"], _PLAIN), (edge["State"], _figure(edge))
+    width = min(LABEL_WIDTH, round(max(map(len, lines)) * CHAR_WIDTH) + 8)
+    group = _add(canvas, "g", transform=f"translate({edge['LabelX']} {edge['LabelY']})", fill=colour)
+    group.set("class", "label")
+    _add(group, "title", edge["Why"])
+    size = {"x": -width / 2, "y": -LABEL_HEIGHT / 2, "width": width, "height": LABEL_HEIGHT}
+    _add(group, "rect", "", **size, rx=6, fill="white", stroke=colour, stroke_width=0.5)
+    for text, y in zip(lines, (-3, 12), strict=True):
+        _add(group, "text", text, y=y)
+
+
+def _figure(edge: dict[str, Any]) -> str:
+    lost = bad_rate(edge)
+    if lost and edge["State"] in ("failing", "degraded"):
+        return share(lost)
+    if not edge["Requests"] and edge.get("Open"):
+        return f"{edge['Open']} open"
+    return rate(edge["RequestsPerSecond"])
+
+
+def _box(canvas: Element, box: dict[str, Any]) -> None:
+    (colour, dashes), name, width = _STYLES.get(box["State"], _PLAIN), box["Name"], box["Width"]
+    group = _add(canvas, "g", transform=f"translate({box['X']} {box['Y']})")
+    group.set("class", "box")
+    _add(group, "title", f"{name}: {box['Why']}")
+    _add(
+        group,
+        "rect",
+        width=width,
+        height=box["Height"],
+        rx=6,
+        fill="white",
+        stroke=colour,
+        stroke_width=3 if box.get("Origin") else 1,
+        stroke_dasharray="none" if box.get("Origin") else dashes,
+    )
+    short = name if len(name) <= NAME_CHARS_MAX else f"{name[: NAME_CHARS_MAX - 1]}…"
+    _add(group, "text", short, x=width // 2, y=19, font_weight="bold")
+    summary = _summary(box)
+    size = min(12, round(12 * (width - 8) / (len(summary) * CHAR_WIDTH), 1))
+    _add(group, "text", summary, x=width // 2, y=35, fill=colour, font_size=size)
+
+
+def _summary(box: dict[str, Any]) -> str:
+    if box.get("Origin"):
+        return "failures begin here"
+    if not box["Instances"] or box["Kind"] == "folded":
+        return str(box["State"])
+    healthy = box["Passing"] - len(box.get("SickInstances", ()))
+    return f"{box['State']}, {healthy}/{box['Instances']} healthy"
+
+
+def _add(parent: Element, tag: str, text: str = "", **attributes: object) -> Element:
+    made = SubElement(parent, tag, {name.replace("_", "-"): str(it) for name, it in attributes.items()})
+    made.text = printable(text)
+    return made

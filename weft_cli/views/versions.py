@@ -1,0 +1,28 @@
+"""Tells which processes run an older version of Weft than the others."""
+
+import math
+import re
+from collections.abc import Sequence
+
+from weft import __version__
+
+from .output import say
+
+NAMES_MAX = 10  # in one line; the table has all
+_VERSION = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})(?:\.dev(\d{1,20}))?")
+
+
+def rank(version: str) -> tuple[float, ...]:
+    """The order of PEP 440 for the forms that Weft's builds have. Other text ranks lowest."""
+    match = _VERSION.match(version)
+    return tuple(math.inf if it is None else int(it) for it in match.groups()) if match else ()
+
+
+def tell_behind(versions: Sequence[tuple[str, str]]) -> None:
+    """Takes names with their versions. This program counts too, as it is new before any process restarts."""
+    newest = max([__version__, *(version for _, version in versions)], key=rank)
+    behind = [name for name, version in versions if rank(version) < rank(newest)]
+    if behind:
+        names = ", ".join(behind[:NAMES_MAX])
+        more = f" and {len(behind) - NAMES_MAX} more" if len(behind) > NAMES_MAX else ""
+        say(f"{names}{more} {'is' if len(behind) == 1 else 'are'} behind version {newest}.", err=True)
