@@ -21,8 +21,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from registry.api.handling import Answer, answer
-from registry.api.views import health_entry
+from registry.api.http.handling import Answer, answer
+from registry.api.http.views import health_entry
 from registry.catalog.command import REQUEST_ID_BYTES, Stamp
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import ID_META, LEVEL_META, SERVER_SERVICE

@@ -22,8 +22,8 @@ from typing import Any
 
 import grpc
 
-from registry.ads.contract import ADS, DELTA, ENVOY_VERSIONS, TOKEN_KEY
 from registry.xds import names
+from registry.xds.contract import ADS, DELTA, ENVOY_VERSIONS, TOKEN_KEY
 from weft.kernel.aio import first_of
 from weft.kernel.files import write_private
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster

@@ -70,7 +70,7 @@ def door(request: pytest.FixtureRequest) -> Iterator[None]:
         return
     with (
         patch("tests.support.registry.THROUGH_AGENT", True),
-        patch("registry.operator.agents.TICK_S", 0.02),
+        patch("registry.cluster.agents.TICK_S", 0.02),
         patch("registry.agent_sync.callers.FRESH_S", 0.0),  # tests end a token, and use it at once
     ):
         yield

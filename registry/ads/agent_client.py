@@ -13,8 +13,8 @@ from weft.pb.vendor.envoy.v3.core_pb2 import Node
 from weft.pb.vendor.envoy.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
 from weft.pb.vendor.envoy.v3.tls_pb2 import Secret
 
+from ..xds.contract import ADS, CERTIFICATE_WRITER, OWN_ROOTS_SECRET, PROXY_KEY, STATE_OF_THE_WORLD, TOKEN_KEY
 from ..xds.names import LEAF_SECRET, SECRET
-from .contract import ADS, CERTIFICATE_WRITER, OWN_ROOTS_SECRET, PROXY_KEY, STATE_OF_THE_WORLD, TOKEN_KEY
 
 _OPTIONS = (
     ("grpc.max_receive_message_length", CONFIG_MESSAGE_BYTES_MAX),

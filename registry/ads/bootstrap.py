@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
+from ..xds.contract import TOKEN_KEY
 from ..xds.names import CERTIFICATE_PROVIDER, ENVOY_RUNTIME, SERVER_LISTENER_TEMPLATE
-from .contract import TOKEN_KEY
 
 Json = dict[str, Any]
 Address = tuple[str, int] | str  # an IP address with a port, or the path of a Unix socket

@@ -15,7 +15,7 @@ import structlog
 from weft.kernel.credential import Credential, load
 from weft.kernel.errors import ConfigError, EnvironmentProblem
 
-from ..api.handling import Minter
+from ..api.http.handling import Minter
 
 log = structlog.get_logger(__name__)
 

@@ -23,9 +23,9 @@ from weft.kernel.aio import first_of
 from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable
 from weft.kernel.files import write_private
 
+from ..xds.contract import ADS, SERVER_OPTIONS, STATE_OF_THE_WORLD
 from .agent_client import AgentClient, Certificates, StreamRefused, send
 from .bootstrap import CERTIFICATES, CHAIN_FILE, KEY_FILE, ROOTS_FILE, SOCKET, grpc_bootstrap
-from .contract import ADS, SERVER_OPTIONS, STATE_OF_THE_WORLD
 
 log = structlog.get_logger(__name__)
 

@@ -12,9 +12,9 @@ import structlog
 from weft.kernel.errors import ConfigError, EnvironmentProblem, PortTaken
 from weft.kernel.files import read_bounded, write_private
 
-from ..api.handling import Parts
+from ..api.http.handling import Parts
 from ..host import LOOPBACK, join, port_free
-from .contract import (
+from ..xds.contract import (
     ADS,
     DEFAULT_PORT,
     DELTA,

@@ -8,8 +8,8 @@ from weft.pb.vendor.envoy.v3 import tls_pb2 as pb
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.core_pb2 import DataSource
 
+from ..xds.contract import OWN_ROOTS_SECRET
 from ..xds.names import LEAF_SECRET, ROOTS_SECRET, roots_secret
-from .contract import OWN_ROOTS_SECRET
 
 
 def secrets_of(

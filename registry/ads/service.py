@@ -17,8 +17,8 @@ from weft.pb.vendor.envoy.v3.load_stats_pb2 import LoadStatsRequest, LoadStatsRe
 
 from ..acl.access import Access
 from ..acl.caller import Caller, PermissionDenied
-from ..api.current_caller import caller_by
-from ..api.handling import Parts
+from ..api.http.current_caller import caller_by
+from ..api.http.handling import Parts
 from ..catalog.tables.services import CONNECT_PROXY, SERVICES
 from ..errors import Conflict, NotFound
 from ..identity.errors import TokenUnknown
@@ -26,10 +26,10 @@ from ..identity.management import token_of
 from ..limits.rate import RateLimit
 from ..rpc.respond import status_of
 from ..rpc.session import ProtocolViolation
+from ..xds.contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
 from ..xds.names import APP_CLUSTERS
 from . import wire
 from .allowance import Allowance
-from .contract import DENIAL_REMEDY, PROXY_KEY, TOKEN_KEY
 from .credentials import CredentialStore
 from .feed import Feed
 from .stream import Stream, rechecks

@@ -12,11 +12,11 @@ from weft.kernel.errors import Unavailable
 
 from ..xds import fallback
 from ..xds.compile import Compiled, compile_xds
+from ..xds.contract import REFUSAL_REMEDY
 from ..xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
 from ..xds.planes import Plane
 from . import wire
 from .allowance import Allowance
-from .contract import REFUSAL_REMEDY
 from .feed import Client, Config, Feed
 from .protocol import Discovery
 from .secrets import stamped

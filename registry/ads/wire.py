@@ -7,8 +7,8 @@ from google.protobuf.any_pb2 import Any as Packed
 from weft.pb.vendor.envoy.v3 import discovery_pb2 as pb
 from weft.pb.vendor.envoy.v3.core_pb2 import Node
 
+from ..xds.contract import CERTIFICATE_WRITER, UnsupportedClient, check_envoy
 from ..xds.planes import Plane, plane_of
-from .contract import CERTIFICATE_WRITER, UnsupportedClient, check_envoy
 from .protocol import Request, Response, version_of
 
 VERSION_CHARS_MAX = 64  # of a client's software, which the servers are told

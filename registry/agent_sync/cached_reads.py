@@ -14,7 +14,7 @@ from multidict import CIMultiDict
 
 from weft.kernel.errors import WeftError
 
-from ..api.query import Consistency, Query
+from ..api.http.query import Consistency, Query
 from ..errors import NoServers, OutcomeUnknown
 from .cache import ENTRY_BYTES_MAX, Cache, CachedResponse, Key, is_discovery, is_for_everybody, key_of
 from .callers import RemoteCallers

@@ -10,8 +10,8 @@ from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
 from ..catalog.feature_level import SERVER_SERVICE
+from ..cluster.servers import HTTPS_META
 from ..host import join
-from ..operator.servers import HTTPS_META
 from .server_client import ServerClient
 
 log = structlog.get_logger(__name__)

@@ -6,10 +6,10 @@ A server that does not know EVERY_NODE leaves out the events that are not for it
 from collections.abc import Sequence
 from urllib.parse import urlencode
 
-from ..api.event import EVERY_NODE, index_of
-from ..api.handling import Call
-from ..api.respond import TEXT_TYPE, Reply
-from ..api.views import Json
+from ..api.http.handling import Call
+from ..api.http.respond import TEXT_TYPE, Reply
+from ..api.http.views import Json
+from ..api.kv.event import EVERY_NODE, index_of
 from ..catalog.tables.events import EVENTS_MAX, Event, is_for
 from ..identity.management import token_of
 from .server_client import CALL_S, ServerClient

@@ -7,7 +7,7 @@ import orjson
 from msgspec import Struct
 from multidict import CIMultiDict, MultiMapping
 
-from ..api.to_leader import RENEWAL
+from ..api.http.to_leader import RENEWAL
 from ..errors import OutcomeUnknown
 
 CALL_S = 10.0  # an answer that waits for nothing; longer means that the server is gone

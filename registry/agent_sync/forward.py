@@ -16,16 +16,16 @@ from weft.kernel import linux
 from weft.kernel.errors import UsageError
 
 from ..api.acl.context import DEFAULT_TOKEN_HEADER
-from ..api.body import read_body
-from ..api.errors import BodyTooLarge, NotFound, ValueTooLarge
+from ..api.http.body import read_body
+from ..api.http.errors import BodyTooLarge, NotFound, ValueTooLarge
+from ..api.http.origin import PASSED_ON_FOR, passed_on
+from ..api.http.query import Query
+from ..api.http.route import Requires
 from ..api.link_frames import PART_BYTES
-from ..api.origin import PASSED_ON_FOR, passed_on
-from ..api.query import Query
-from ..api.route import Requires
 from ..api.routes import ROUTES, WITHOUT_V1, RouteTable
+from ..cluster.forward import FORWARDED
 from ..errors import OutcomeUnknown
 from ..identity.management import token_of
-from ..operator.forward import FORWARDED
 from .cached_reads import CachedReads, wish_of
 from .exchange import CALL_S, OpenResponse, Rest, ServerRequest
 from .headers import end_to_end

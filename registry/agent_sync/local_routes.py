@@ -3,11 +3,11 @@
 from dataclasses import replace
 from functools import partial
 
-from ..api.agent_membership import JOIN_PATH, require_member
-from ..api.handling import Call
-from ..api.permission import SIEVED
-from ..api.respond import Reply
-from ..api.route import Route, ask
+from ..api.agent.membership import JOIN_PATH, require_member
+from ..api.http.handling import Call
+from ..api.http.permission import SIEVED
+from ..api.http.respond import Reply
+from ..api.http.route import Route, ask
 from ..api.routes import ROUTES
 from .errors import ServerRefused
 from .events import PATH as EVENTS_PATH

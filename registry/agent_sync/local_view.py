@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ..api.views import check, health_service, node
+from ..api.http.views import check, health_service, node
 from ..catalog.state import State
 from ..catalog.tables.checks import CHECKS
 from ..catalog.tables.nodes import Node

@@ -10,7 +10,7 @@ from urllib.parse import quote, unquote_plus
 
 import orjson
 
-from ..api.handling import AGENT_NODE
+from ..api.http.handling import AGENT_NODE
 from ..catalog.tables.checks import NODE_ALIVE_ID
 from ..local_services.errors import Undecodable
 from ..local_services.fields import canonical, decode_object

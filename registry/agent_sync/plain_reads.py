@@ -15,7 +15,7 @@ from aiohttp import web
 from aiohttp.http import HttpVersion11, RawRequestMessage
 from multidict import CIMultiDict
 
-from ..api.origin import is_plain
+from ..api.http.origin import is_plain
 from ..api.repeated_reads import REQUEST_BYTES_MAX, REQUESTS_MAX, Done, http_response
 from ..identity.errors import TokenUnknown
 from ..identity.management import token_of

@@ -25,7 +25,7 @@ from weft.kernel.tls import trust_file
 
 from ..agent_join.lookup import Door
 from ..api import link_frames
-from ..api.respond import TEXT_TYPE
+from ..api.http.respond import TEXT_TYPE
 from ..errors import NoServers, OutcomeUnknown
 from ..host import join
 from .cluster_guard import CheckedConnector, ClusterGuard

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import WeftError
 
-from ..api.blocking import JITTER_SHARE
-from ..api.query import WAIT_MAX_S
+from ..api.http.blocking import JITTER_SHARE
+from ..api.http.query import WAIT_MAX_S
 from .exchange import CALL_S, OpenResponse, ServerRequest
 
 SHARED_BYTES_MAX = 4 * 1024 * 1024  # each client of a larger answer reads its own, at its own pace

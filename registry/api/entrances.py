@@ -16,11 +16,11 @@ from ..host import LOOPBACK
 from ..identity.errors import TokenUnknown
 from ..identity.management import token_of
 from ..ui.settings import UiSettings
-from . import origin
-from .current_caller import caller_by
-from .errors import Forbidden
-from .handling import Parts
-from .loopback_guard import check_page, split_port
+from .http import origin
+from .http.current_caller import caller_by
+from .http.errors import Forbidden
+from .http.handling import Parts
+from .http.loopback_guard import check_page, split_port
 from .ui.gate import copied_headers
 
 

@@ -26,13 +26,13 @@ from ..identity.errors import TokenUnknown
 from ..limits.refusals import Limit
 from ..limits.source import source_of
 from . import link_frames as frames
-from .errors import BadRequest
-from .handling import Parts
+from .http.errors import BadRequest
+from .http.handling import Parts
+from .http.origin import is_from_here
+from .http.reads import Turn
+from .http.respond import Reply, compressed, headers_of, refuse
 from .link_frames import PART_BYTES, WINDOW_BYTES, Answer, Ask, Cancel, Credit, Outbox, Part, encode
-from .origin import is_from_here
-from .reads import Turn
 from .repeated_reads import Replied
-from .respond import Reply, compressed, headers_of, refuse
 
 log = structlog.get_logger(__name__)
 

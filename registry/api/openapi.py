@@ -10,12 +10,12 @@ from functools import cache
 from weft import __version__
 from weft.kernel.tap_query import FIELDS as TAP_FIELDS
 
-from .catalog_imports import takes_peer
-from .handling import Call, CallHandler
-from .permission import GuardKind
-from .respond import Reply
-from .route import Requires, Route
-from .views import Json
+from .catalog.imports import takes_peer
+from .http.handling import Call, CallHandler
+from .http.permission import GuardKind
+from .http.respond import Reply
+from .http.route import Requires, Route
+from .http.views import Json
 
 PATH = "/v1/openapi.json"
 _STATUSES = {

@@ -4,7 +4,7 @@ import posixpath
 
 from yarl import URL
 
-from .respond import Reply
+from .http.respond import Reply
 from .routes import ROUTES, RouteTable
 
 _TABLE = RouteTable(ROUTES)

@@ -15,11 +15,11 @@ from aiohttp.http import SERVER_SOFTWARE, HttpVersion11, RawRequestMessage
 
 from weft.kernel.aio import Tasks
 
-from . import blocking
-from .handling import Parts
-from .query import Consistency
-from .reads import ParsedRead, Reads, Turn
-from .respond import Reply, compressed, headers_of, refuse
+from .http import blocking
+from .http.handling import Parts
+from .http.query import Consistency
+from .http.reads import ParsedRead, Reads, Turn
+from .http.respond import Reply, compressed, headers_of, refuse
 
 REQUESTS_MAX = 4096  # then all are forgotten
 REQUEST_BYTES_MAX = 1024  # of the target and the headers

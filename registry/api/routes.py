@@ -7,37 +7,14 @@ ids may hold them.
 from collections.abc import Mapping
 
 from ..filter import rows
-from . import (
-    agent,
-    agent_routes,
-    autopilot,
-    ca_configuration,
-    catalog,
-    catalog_write,
-    config,
-    connect_ca,
-    coordinate,
-    discovery_chain,
-    dns,
-    enrolment,
-    event,
-    health,
-    intentions,
-    kv,
-    mesh_routes,
-    openapi,
-    operator,
-    peering,
-    prepared_query,
-    rejoining,
-    session,
-    snapshot,
-    status,
-    txn,
-)
+from . import openapi
 from .acl import routes as acl
-from .errors import NotFound, ValueTooLarge, WrongMethod
-from .permission import (
+from .agent import dns, local
+from .agent import routes as agent_routes
+from .catalog import coordinate, health, listings, prepared_query, write
+from .connect import ca_configuration, certificates, config, discovery_chain, intentions, peering
+from .http.errors import NotFound, ValueTooLarge, WrongMethod
+from .http.permission import (
     AGENT_READ,
     EVENT_WRITE,
     INSIDE,
@@ -48,16 +25,19 @@ from .permission import (
     SERVICE_WRITE,
     SIEVED,
 )
-from .route import Outage, Requires, Route
-from .route import ask as _ask
-from .route import at_leader as _at_leader
-from .route import by as _by
-from .route import diagnostic as _diagnostic
-from .route import heartbeat as _heartbeat
-from .route import kept as _kept
-from .route import read as _read
-from .route import secret as _secret
-from .route import write as _write
+from .http.route import Outage, Requires, Route
+from .http.route import ask as _ask
+from .http.route import at_leader as _at_leader
+from .http.route import by as _by
+from .http.route import diagnostic as _diagnostic
+from .http.route import heartbeat as _heartbeat
+from .http.route import kept as _kept
+from .http.route import read as _read
+from .http.route import secret as _secret
+from .http.route import write as _write
+from .kv import event, keys, session, txn
+from .mesh import routes as mesh_routes
+from .operator import autopilot, enrolment, rejoining, servers, snapshot, status
 from .ui import routes as ui
 
 WITHOUT_V1 = "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"
@@ -74,34 +54,34 @@ ROUTES: tuple[Route, ...] = (
     *peering.ROUTES,
     *snapshot.ROUTES,
     *ui.ROUTES,
-    _diagnostic(_by(rows.CHECK, _ask("/v1/agent/checks", agent.checks, SIEVED))),
-    _write("PUT", "/v1/agent/check/deregister/:id", agent.deregister_check, INSIDE),
-    _heartbeat(_write("PUT", "/v1/agent/check/fail/:id", agent.mark("fail"), INSIDE)),
-    _heartbeat(_write("PUT", "/v1/agent/check/pass/:id", agent.mark("pass"), INSIDE)),
-    _write("PUT", "/v1/agent/check/register", agent.register_check, INSIDE),
-    _heartbeat(_write("PUT", "/v1/agent/check/update/:id", agent.update_check, INSIDE)),
-    _heartbeat(_write("PUT", "/v1/agent/check/warn/:id", agent.mark("warn"), INSIDE)),
-    _secret(_at_leader(_ask("/v1/agent/connect/ca/leaf/:service", connect_ca.leaf, SERVICE_WRITE))),
-    _read("/v1/agent/connect/ca/roots", connect_ca.roots, OPEN),
-    _diagnostic(_by(rows.MEMBER, _ask("/v1/agent/members", operator.members, SIEVED))),
-    _diagnostic(_ask("/v1/agent/self", agent.self_, AGENT_READ)),
-    _write("PUT", "/v1/agent/service/deregister/:id", agent.deregister_service, INSIDE),
-    _write("PUT", "/v1/agent/service/register", agent.register_service, INSIDE),
-    _diagnostic(_by(rows.SERVICE, _ask("/v1/agent/services", agent.services, SIEVED))),
-    _kept(_by(rows.CATALOG_SERVICE, _read("/v1/catalog/connect/:service", catalog.connect, SIEVED))),
-    _write("PUT", "/v1/catalog/deregister", catalog_write.deregister, INSIDE),
-    _write("PUT", "/v1/catalog/register", catalog_write.register, INSIDE),
-    _ask("/v1/catalog/datacenters", catalog.datacenters, OPEN),
-    _kept(_by(rows.SERVICE, _read("/v1/catalog/node/:node", catalog.node_services, SIEVED))),
-    _kept(_by(rows.NODE, _read("/v1/catalog/nodes", catalog.nodes, SIEVED))),
-    _kept(_by(rows.CATALOG_SERVICE, _read("/v1/catalog/service/:service", catalog.service, SIEVED))),
-    _kept(_by(rows.CATALOG_SERVICE, _read("/v1/catalog/services", catalog.services, SIEVED))),
+    _diagnostic(_by(rows.CHECK, _ask("/v1/agent/checks", local.checks, SIEVED))),
+    _write("PUT", "/v1/agent/check/deregister/:id", local.deregister_check, INSIDE),
+    _heartbeat(_write("PUT", "/v1/agent/check/fail/:id", local.mark("fail"), INSIDE)),
+    _heartbeat(_write("PUT", "/v1/agent/check/pass/:id", local.mark("pass"), INSIDE)),
+    _write("PUT", "/v1/agent/check/register", local.register_check, INSIDE),
+    _heartbeat(_write("PUT", "/v1/agent/check/update/:id", local.update_check, INSIDE)),
+    _heartbeat(_write("PUT", "/v1/agent/check/warn/:id", local.mark("warn"), INSIDE)),
+    _secret(_at_leader(_ask("/v1/agent/connect/ca/leaf/:service", certificates.leaf, SERVICE_WRITE))),
+    _read("/v1/agent/connect/ca/roots", certificates.roots, OPEN),
+    _diagnostic(_by(rows.MEMBER, _ask("/v1/agent/members", servers.members, SIEVED))),
+    _diagnostic(_ask("/v1/agent/self", local.self_, AGENT_READ)),
+    _write("PUT", "/v1/agent/service/deregister/:id", local.deregister_service, INSIDE),
+    _write("PUT", "/v1/agent/service/register", local.register_service, INSIDE),
+    _diagnostic(_by(rows.SERVICE, _ask("/v1/agent/services", local.services, SIEVED))),
+    _kept(_by(rows.CATALOG_SERVICE, _read("/v1/catalog/connect/:service", listings.connect, SIEVED))),
+    _write("PUT", "/v1/catalog/deregister", write.deregister, INSIDE),
+    _write("PUT", "/v1/catalog/register", write.register, INSIDE),
+    _ask("/v1/catalog/datacenters", listings.datacenters, OPEN),
+    _kept(_by(rows.SERVICE, _read("/v1/catalog/node/:node", listings.node_services, SIEVED))),
+    _kept(_by(rows.NODE, _read("/v1/catalog/nodes", listings.nodes, SIEVED))),
+    _kept(_by(rows.CATALOG_SERVICE, _read("/v1/catalog/service/:service", listings.service, SIEVED))),
+    _kept(_by(rows.CATALOG_SERVICE, _read("/v1/catalog/services", listings.services, SIEVED))),
     _write("PUT", "/v1/config", config.put, INSIDE),
     _by(rows.CONFIG_ENTRY, _read("/v1/config/:kind", config.get, SIEVED)),
     _write("DELETE", "/v1/config/:kind", config.delete, INSIDE),
     _read("/v1/connect/ca/configuration", ca_configuration.show, OPERATOR_READ),
     _write("PUT", "/v1/connect/ca/configuration", ca_configuration.change, OPERATOR_WRITE),
-    _read("/v1/connect/ca/roots", connect_ca.roots, OPEN),
+    _read("/v1/connect/ca/roots", certificates.roots, OPEN),
     _kept(_by(rows.INTENTION, _read("/v1/connect/intentions", intentions.list_all, SIEVED))),
     _read("/v1/connect/intentions/check", intentions.check, INSIDE),
     _read("/v1/connect/intentions/exact", intentions.get_exact, INSIDE),
@@ -122,18 +102,18 @@ ROUTES: tuple[Route, ...] = (
     _kept(_by(rows.HEALTH_ENTRY, _read("/v1/health/service/:service", health.service, SIEVED))),
     _kept(_by(rows.CHECK, _read("/v1/health/state/:state", health.state_checks, SIEVED))),
     Route("GET", "/v1/internal/dns", dns.answer, Requires.NOTHING, SIEVED, Outage.UNGATED),
-    _read("/v1/kv/:key", kv.get, INSIDE),
-    Route("PUT", "/v1/kv/:key", kv.put, Requires.BODY, INSIDE, too_large=ValueTooLarge),
-    _write("DELETE", "/v1/kv/:key", kv.delete, INSIDE),
+    _read("/v1/kv/:key", keys.get, INSIDE),
+    Route("PUT", "/v1/kv/:key", keys.put, Requires.BODY, INSIDE, too_large=ValueTooLarge),
+    _write("DELETE", "/v1/kv/:key", keys.delete, INSIDE),
     _ask(openapi.PATH, openapi.serve(lambda: ROUTES), OPEN),
     _ask("/v1/operator/autopilot/configuration", autopilot.show, OPERATOR_READ),
     _write("PUT", "/v1/operator/autopilot/configuration", autopilot.change, OPERATOR_WRITE),
     _at_leader(_ask("/v1/operator/autopilot/health", autopilot.health, OPERATOR_READ)),
     _at_leader(_ask("/v1/operator/autopilot/state", autopilot.state, OPERATOR_READ)),
-    _at_leader(_ask("/v1/operator/raft/configuration", operator.configuration, OPERATOR_READ)),
-    _write("DELETE", "/v1/operator/raft/peer", operator.remove_peer, OPERATOR_WRITE),
-    _write("POST", "/v1/operator/raft/transfer-leader", operator.transfer_leader, OPERATOR_WRITE),
-    _write("PUT", "/v1/operator/raft/transfer-leader", operator.transfer_leader, OPERATOR_WRITE),
+    _at_leader(_ask("/v1/operator/raft/configuration", servers.configuration, OPERATOR_READ)),
+    _write("DELETE", "/v1/operator/raft/peer", servers.remove_peer, OPERATOR_WRITE),
+    _write("POST", "/v1/operator/raft/transfer-leader", servers.transfer_leader, OPERATOR_WRITE),
+    _write("PUT", "/v1/operator/raft/transfer-leader", servers.transfer_leader, OPERATOR_WRITE),
     _read("/v1/query", prepared_query.list_all, SIEVED),
     _write("POST", "/v1/query", prepared_query.create, INSIDE),
     _write("DELETE", "/v1/query/:id", prepared_query.delete, INSIDE),

@@ -19,7 +19,6 @@ from weft.kernel.regex import READ_BYTES_MAX, pattern_budget
 
 from ..acl.caller import Caller, PermissionDenied, ReadFilter
 from ..audit.errors import AuditUnavailable
-from ..audit.trail import following
 from ..errors import NoServers, NotReady
 from ..filter.expression import Row, filter_of
 from ..identity.errors import TokenUnknown
@@ -29,24 +28,26 @@ from ..limits.refusals import Limit
 from ..limits.requests import Kind
 from ..limits.settings import HEAD_TIMEOUT_S
 from ..limits.source import source_of
+from ..replica.trail import following
 from ..ui.settings import DEFAULT_UI, UiSettings
-from . import blocking, link_frames, origin, reads
-from .audit import AuditContext
-from .body import blocks_of, read_body
-from .catalog_imports import ImportReads, takes_peer
-from .catching_up import catch_up
+from . import link_frames
+from .catalog.imports import ImportReads, takes_peer
 from .connection import Connections, Shortcut
-from .errors import BadRequest, BodyTooLarge, Forbidden
-from .handling import Call, CallHandler, Parts, keeps_all
+from .http import blocking, origin, reads
+from .http.audit import AuditContext
+from .http.body import blocks_of, read_body
+from .http.catching_up import catch_up
+from .http.errors import BadRequest, BodyTooLarge, Forbidden
+from .http.handling import Call, CallHandler, Parts, keeps_all
+from .http.query import Query
+from .http.reads import ParsedRead, Reads, query_meta, sifted
+from .http.respond import Reply, compressed, headers_of, refuse
+from .http.route import Requires, Route
+from .http.to_leader import ask_leader, is_for_leader
 from .link import Links
-from .query import Query
-from .reads import ParsedRead, Reads, query_meta, sifted
 from .redirects import redirect
 from .repeated_reads import RepeatedReads, Replied
-from .respond import Reply, compressed, headers_of, refuse
-from .route import Requires, Route
 from .routes import ROUTES, RouteTable
-from .to_leader import ask_leader, is_for_leader
 from .ui.gate import BrowserGate
 
 log = structlog.get_logger(__name__)

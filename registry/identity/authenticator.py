@@ -10,8 +10,6 @@ from ca.sealing import NONCE_BYTES, Keyring, OperatorKey
 from ..acl.authorizer import Authorizer
 from ..acl.browser_sessions import BrowserSession, SessionBox, halves_of
 from ..acl.caller import EVERYBODY, Caller
-from ..acl.login import read_config, read_rule
-from ..acl.resolve import TokenResolver
 from ..acl.rules import parse_rules
 from ..acl.secrets import SecretBox
 from ..acl.templates import BUILT_IN, GLOBAL_MANAGEMENT_ID
@@ -22,7 +20,9 @@ from ..catalog.tables.acl_roles import Grants
 from ..catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, Token, get_token
 from ..catalog.tables.ui_sessions import SignOut, is_signed_out
 from .errors import TokenUnknown
+from .login_rules import read_config, read_rule
 from .management import ManagementToken, accessor_of
+from .resolve import TokenResolver
 
 _MANAGEMENT_HOLDER = "Initial Management Token"
 _MANAGEMENT = Authorizer([parse_rules(BUILT_IN[0].rules)], default_allow=False)

@@ -12,9 +12,9 @@ from ..acl.secrets import SecretBox, derive
 from ..catalog.cross_table.peerings import ADDRESSES_MAX
 from ..catalog.state import Cluster
 from ..catalog.tables.peer_links import PeerLink
+from ..cluster.servers import grpc_addresses
 from ..errors import NotReady
 from ..identity.server_tls import ServerTls
-from ..operator.servers import grpc_addresses
 from ..replica.port import Log
 from ..replica.writer import Entropy, Writer
 from .errors import PeeringRefused

@@ -54,12 +54,13 @@ from ..agent_sync.server_client import ServerClient, Trust
 from ..agent_sync.server_list import ServerList
 from ..agent_sync.store import Store
 from ..agent_sync.tokens import TokenStore
-from ..api import origin
-from ..api.errors import Forbidden
-from ..api.handling import Parts
+from ..api.http import origin
+from ..api.http.errors import Forbidden
+from ..api.http.handling import Parts
 from ..api.server import Api
 from ..catalog.command import REQUEST_ID_BYTES, Stamp
 from ..catalog.tables.nodes import Node
+from ..cluster.servers import NODE_VERSION_META
 from ..dns.recursor import Recursors
 from ..dns.server import DnsServer
 from ..dns.settings import DnsSettings
@@ -73,8 +74,7 @@ from ..local_services.registrations import LocalServices
 from ..local_services.runner import CheckRunner, Elsewhere
 from ..local_services.scripts import ScriptPolicy
 from ..local_services.service_definition import NodeRef as DefinedAt
-from ..operator.scrape_targets import agent_meta
-from ..operator.servers import NODE_VERSION_META
+from ..observe.scrape_targets import agent_meta
 from ..replica.writer import Writer
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import agent_report

@@ -10,7 +10,7 @@ from typing import Any
 from ..agent_join.member import Member
 from ..agent_join.standing import Standing, State
 from ..agent_sync.server_client import ServerClient
-from ..api.views import rfc3339
+from ..api.http.views import rfc3339
 from ..catalog.tables.nodes import Node
 
 PATH = "/v1/agent/membership"

@@ -7,6 +7,9 @@ from dataclasses import dataclass
 from ca.sealing import Keyring
 from weft.kernel.clock import Clock
 
+from ..cluster.agents import AgentLiveness as Lives
+from ..cluster.agents import Leader
+from ..cluster.cluster_info import ClusterInfo
 from ..identity.agent_proof import AgentProof
 from ..identity.authenticator import Authenticator
 from ..identity.enroller import Enroller
@@ -15,9 +18,6 @@ from ..identity.seats import Seats
 from ..identity.server_tls import ServerTls, listener_credentials
 from ..liveness.leases import LeaseTable
 from ..liveness.limits import AgentTimeouts
-from ..operator.agents import AgentLiveness as Lives
-from ..operator.agents import Leader
-from ..operator.cluster_info import ClusterInfo
 from ..replica.etcd.engine import EtcdLog
 from ..replica.replica import Replica
 from ..replica.writer import Writer

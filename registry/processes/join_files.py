@@ -26,12 +26,12 @@ from ..catalog.tables.acl_roles import Grants
 from ..catalog.tables.acl_tokens import TOKENS, Token
 from ..catalog.tables.cluster_secrets import AGENTS_TOKEN, SECRETS_LEVEL
 from ..catalog.tables.join_tokens import JOIN_TOKENS, JoinToken, delete_join_token
+from ..cluster.servers import registered
 from ..identity import join_codes
 from ..identity.authenticator import Authenticator
 from ..identity.errors import TokenUnknown
 from ..identity.held_secrets import HeldSecrets
 from ..identity.join_text import JoinText, pins_of
-from ..operator.servers import registered
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .cluster_init import OwnKeys

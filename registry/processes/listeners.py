@@ -14,7 +14,7 @@ from weft.kernel.errors import ConfigError, PortTaken
 
 from ..api.connection import Connections
 from ..api.entrances import Entrances
-from ..api.handling import Parts
+from ..api.http.handling import Parts
 from ..api.server import BACKLOG, SHUTDOWN_S, Api
 from ..host import LOOPBACK, join
 from ..ui.settings import UiSettings

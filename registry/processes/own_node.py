@@ -11,8 +11,8 @@ from ..catalog.feature_level import ID_META, SERVER_SERVICE
 from ..catalog.state import Cluster, State
 from ..catalog.tables.cluster import init_cluster
 from ..catalog.tables.nodes import NODES, Node
+from ..cluster.renaming import nodes_of
 from ..host import LOOPBACK, machine_name
-from ..operator.renaming import nodes_of
 from ..replica.etcd.engine import EtcdLog
 from ..replica.replica import Replica
 from ..replica.writer import Writer

@@ -10,10 +10,10 @@ import structlog
 from weft.kernel.errors import Unavailable
 
 from ..catalog.tables.authority import WATCH_AUTHORITY, read_authority
+from ..cluster.bootstrap import Bootstrap
+from ..cluster.second_cluster import SecondClusterGuard
 from ..errors import Conflict
 from ..identity.signing_key import SigningKey
-from ..operator.bootstrap import Bootstrap
-from ..operator.second_cluster import SecondClusterGuard
 from ..replica.port import Log
 from ..replica.replica import Replica
 from ..replica.writer import Writer

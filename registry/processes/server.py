@@ -20,11 +20,20 @@ from weft.kernel.peers import server_name
 
 from ..acl.caller import EVERYBODY, Caller
 from ..ads.listener import XdsListener
-from ..api.handling import Parts, ServerParts
+from ..api.http.handling import Parts, ServerParts
 from ..api.server import Api
 from ..audit.log import Audit, open_audit
+from ..backup.restore import Restorer
+from ..backup.snapshot_saver import saver
 from ..catalog.state import State
 from ..catalog.tables.nodes import Node
+from ..cluster.agents import ReportsToLeader
+from ..cluster.forward import LeaderClient
+from ..cluster.self_registration import SelfRegistration
+from ..cluster.servers import GRPC_META, grpc_addresses, others
+from ..cluster.session_timers import SessionTimers
+from ..cluster.timekeeper import Timekeeper
+from ..cluster.token_resealer import TokenResealer
 from ..dns.recursor import Recursors
 from ..dns.resolver import DnsResolver
 from ..dns.server import DnsServer
@@ -52,21 +61,11 @@ from ..local_services.runner import CheckRunner
 from ..measurements.reporter import is_in_mesh
 from ..mesh.compile import ProxyCompiler
 from ..mesh.compile import Settings as CompileSettings
-from ..operator.agents import ReportsToLeader
-from ..operator.aggregator import Aggregator
-from ..operator.canaries import Canaries
-from ..operator.experiments import Experiments
-from ..operator.forward import LeaderClient
-from ..operator.leader_loop import LeaderLoop, begin_addressing
-from ..operator.proxies import Proxies
-from ..operator.restore import Restorer
-from ..operator.self_registration import SelfRegistration
-from ..operator.servers import GRPC_META, grpc_addresses, others
-from ..operator.session_timers import SessionTimers
-from ..operator.snapshot_saver import saver
-from ..operator.taps import TapHub
-from ..operator.timekeeper import Timekeeper
-from ..operator.token_resealer import TokenResealer
+from ..observe.aggregator import Aggregator
+from ..observe.canaries import Canaries
+from ..observe.experiments import Experiments
+from ..observe.proxies import Proxies
+from ..observe.taps import TapHub
 from ..peering.links import PeerLinks
 from ..peering.parts import PeeringParts
 from ..replica.etcd.engine import EtcdLog
@@ -83,6 +82,7 @@ from ..rpc.servers import Servers
 from ..ui.prometheus import Prometheus
 from .agents_port import AgentsPort, AgentsPortParts
 from .data_keys import Keys, keys_of, server_tls_of
+from .leader_loop import LeaderLoop, begin_addressing
 from .listeners import Listeners
 from .log_engine import open_log
 from .own_node import check_datacenter, ensure_cluster, node_name, node_of

@@ -14,14 +14,14 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, Wef
 from ..catalog.tables.acl_tokens import get_token
 from ..catalog.tables.authority import WATCH_AUTHORITY, read_authority
 from ..catalog.tables.cluster_secrets import SECRETS, WATCH_SECRETS
+from ..cluster.operator_token import OperatorToken
+from ..cluster.secrets_keeper import SecretsKeeper
+from ..cluster.servers import SECRETS_META, TOKEN_META, Members, registered
 from ..errors import Conflict
 from ..host import join
 from ..identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets, Rotating
 from ..identity.held_secrets import HeldSecrets
 from ..identity.signing_key import SigningKey
-from ..operator.operator_token import OperatorToken
-from ..operator.secrets_keeper import SecretsKeeper
-from ..operator.servers import SECRETS_META, TOKEN_META, Members, registered
 from ..replica.port import Log
 from ..replica.writer import Writer
 from .access import authenticator_of

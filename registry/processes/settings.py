@@ -6,6 +6,7 @@ from datetime import timedelta
 from pathlib import Path
 
 from ..audit.settings import AuditSettings
+from ..backup.snapshot_saver import Schedule
 from ..dns.settings import DnsSettings
 from ..host import LOOPBACK
 from ..identity.management import ManagementToken
@@ -14,7 +15,6 @@ from ..limits.settings import LimitSettings
 from ..liveness.limits import PATIENCE_DEFAULT, AgentTimeouts
 from ..local_services.definitions import NO_DEFINITIONS, DefinitionPaths
 from ..local_services.scripts import ScriptPolicy
-from ..operator.snapshot_saver import Schedule
 from ..ui.settings import DEFAULT_UI, UiSettings
 from .cluster_init import OwnKeys
 

@@ -5,12 +5,12 @@ from collections.abc import Callable
 from weft.kernel.clock import Clock
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ..audit.trail import TRAIL
 from ..catalog.command import REQUEST_ID_BYTES, Builder, Stamp
 from ..catalog.settling import log_time_after
 from ..catalog.state import State
 from ..catalog.tables.log_time import LOG_TIME, LogTime
 from .port import Log, Result
+from .trail import TRAIL
 
 Entropy = Callable[[int], bytes]  # as os.urandom
 

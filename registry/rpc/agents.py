@@ -15,13 +15,13 @@ from ..catalog import limits, rules
 from ..catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
 from ..catalog.tables.members import SEAT_CHARS_MAX
 from ..catalog.tables.nodes import Node, validate_node
+from ..cluster.cluster_info import ClusterInfo, certificate
 from ..identity.agent_proof import ENDED, AgentProof
 from ..identity.enroller import Enroller
 from ..identity.errors import Unauthenticated
 from ..identity.seats import Candidate, Seats
 from ..liveness.leases import Lease as Held
 from ..liveness.leases import LeaseTable
-from ..operator.cluster_info import ClusterInfo, certificate
 from ..replica.port import Log
 from .errors import LeaseEnded, Superseded
 from .respond import abort

@@ -15,11 +15,11 @@ from weft.kernel.errors import ConfigError
 from ..audit.errors import AuditUnavailable
 from ..audit.event import Event, Outcome
 from ..audit.log import Audit
-from ..audit.trail import Trail, following
 from ..limits.errors import LimitError
 from ..limits.guard import Limits
 from ..limits.requests import Kind
 from ..limits.source import host_of, source_of
+from ..replica.trail import Trail, following
 from .permission import RULES, Rule
 from .respond import abort
 

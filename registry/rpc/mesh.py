@@ -21,16 +21,16 @@ from weft.pb.mesh.v1 import mesh_pb2_grpc
 from ..catalog.state import State, WatchKey
 from ..catalog.tables.credentials import CredentialRecord, watch_credential
 from ..catalog.tables.services import MESH_GATEWAY, get_instance, watch_instance
+from ..cluster.forward import LeaderClient
 from ..errors import NotReady
 from ..identity.admission import Admission
 from ..identity.credentials import REFUSED, authenticate, still_valid
 from ..identity.errors import Unauthenticated
 from ..identity.issuer import Issuer, identity_of
 from ..mesh.compile import ALL_FEATURES, Features
-from ..operator.aggregator import Aggregator
-from ..operator.forward import LeaderClient
-from ..operator.proxies import Proxies, ProxyStatus
-from ..operator.taps import TapHub
+from ..observe.aggregator import Aggregator
+from ..observe.proxies import Proxies, ProxyStatus
+from ..observe.taps import TapHub
 from ..replica.port import Log
 from .drains import Drains
 from .observe import ObserveStream, service_of

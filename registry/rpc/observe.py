@@ -22,8 +22,8 @@ from ..identity.errors import Unauthenticated
 from ..measurements.gauges import Sample, sample_of
 from ..measurements.pace import period_s
 from ..measurements.reporter import Report, Reporter, Rules
-from ..operator.scrapes import StreamScraper
-from ..operator.taps import TapHub
+from ..observe.scrapes import StreamScraper
+from ..observe.taps import TapHub
 from ..replica.port import Log
 
 MEASUREMENTS_EVERY_S = 0.1

@@ -12,9 +12,9 @@ from weft.kernel.peers import server_name
 from weft.pb.peering.v1 import peering_pb2 as pb
 from weft.pb.peering.v1 import peering_pb2_grpc
 
+from ..cluster.servers import GRPC_META, find
 from ..errors import NotReady
 from ..identity.errors import Unauthenticated
-from ..operator.servers import GRPC_META, find
 from ..peering.admission import authenticate
 from ..peering.errors import LinkBroken
 from ..peering.joining import redeem

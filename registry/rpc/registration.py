@@ -9,8 +9,7 @@ from weft.pb.registration.v1 import registration_pb2 as pb
 from weft.pb.registration.v1 import registration_pb2_grpc
 
 from ..acl.caller import Caller
-from ..api.origin import is_from_here
-from ..audit.trail import TRAIL
+from ..api.http.origin import is_from_here
 from ..identity.authenticator import Authenticator, caller_of
 from ..identity.credentials import Credentials
 from ..identity.management import METADATA_KEY
@@ -19,6 +18,7 @@ from ..local_services.permission import may_change_service
 from ..local_services.registrations import LocalServices
 from ..local_services.runner import CheckRunner
 from ..replica.port import Log
+from ..replica.trail import TRAIL
 from .interceptor import address_of
 from .respond import abort
 

@@ -13,7 +13,7 @@ from ..errors import Conflict, CredentialRefused, DiskFull, NotFound
 from ..identity.errors import SignTooOften, TokenUnknown, Unauthenticated
 from ..limits.errors import LimitError
 from ..local_services.errors import NoPortLeft, UnknownCheck, UnknownService
-from ..operator.taps import TooManyTaps
+from ..observe.taps import TooManyTaps
 from .errors import Superseded
 from .session import TooManyStreams
 

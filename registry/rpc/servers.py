@@ -10,12 +10,12 @@ from weft.kernel.tap_query import parse_tap
 from weft.pb.server.v1 import server_pb2 as pb
 from weft.pb.server.v1 import server_pb2_grpc
 
+from ..cluster.agents import AgentLiveness
 from ..identity.errors import Unauthenticated
 from ..identity.server_proof import METADATA_KEY, ServerProof
-from ..operator.agents import AgentLiveness
-from ..operator.aggregator import Aggregator
-from ..operator.proxies import Proxies, proxies_response
-from ..operator.taps import TapHub, response
+from ..observe.aggregator import Aggregator
+from ..observe.proxies import Proxies, proxies_response
+from ..observe.taps import TapHub, response
 from .respond import abort
 
 TAP_WAIT_S = 1.0  # between two messages at most, which say that the server lives

@@ -2,8 +2,9 @@
 
 import pytest
 
-from registry.api import tap
-from registry.operator import agents, canaries
+from registry.api.mesh import tap
+from registry.cluster import agents
+from registry.observe import canaries
 
 
 @pytest.fixture

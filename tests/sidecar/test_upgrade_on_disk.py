@@ -37,7 +37,7 @@ def installed(tmp_path: Path) -> Path:
 
 def upgrade(installed: Path) -> None:
     for root in ROOTS:
-        shutil.rmtree(installed / root)
+        shutil.rmtree(installed / root, ignore_errors=True)  # the release has no weft_cli
         (installed / root).symlink_to(PROJECT / root)
 
 

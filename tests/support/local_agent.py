@@ -11,7 +11,7 @@ from registry.agent_sync.server_client import Trust
 from registry.catalog.tables.checks import CHECKS, NODE_ALIVE_ID, PASSING
 from registry.catalog.tables.members import MEMBERS
 from registry.catalog.tables.nodes import watch_node
-from registry.operator import agents
+from registry.cluster import agents
 from registry.processes.agent import AgentProcess, AgentSettings
 from registry.processes.server import Registry
 

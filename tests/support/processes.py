@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from examples.demo.mesh import ADMIN_PORT
 from examples.demo.processes import Child, Processes
-from registry.ads.contract import DEFAULT_PORT
+from registry.xds.contract import DEFAULT_PORT
 from weft.kernel.limits import SIDECAR_PORTS
 
 __all__ = ["Child", "Processes", "free_port", "sidecar_port_flag", "wait_for_port"]

@@ -13,12 +13,12 @@ import aiohttp
 import grpc
 
 from registry.audit.settings import AuditSettings
+from registry.backup.snapshot_saver import Schedule
 from registry.dns.settings import DnsSettings
 from registry.limits.settings import LimitSettings
 from registry.liveness.limits import PATIENCE_DEFAULT, AgentTimeouts
 from registry.local_services.definitions import NO_DEFINITIONS, DefinitionPaths
 from registry.local_services.scripts import ScriptPolicy
-from registry.operator.snapshot_saver import Schedule
 from registry.processes.agent import AgentProcess
 from registry.processes.server import Registry
 from registry.processes.settings import AclSettings, ServerSettings

@@ -7,9 +7,9 @@ of notes below. A tidy test runs the same code and compares.
 from pathlib import Path
 from typing import NamedTuple
 
-from registry.api import enrolment, rejoining
-from registry.api.errors import NotFound, WrongMethod
-from registry.api.route import Route
+from registry.api.http.errors import NotFound, WrongMethod
+from registry.api.http.route import Route
+from registry.api.operator import enrolment, rejoining
 from registry.api.routes import ROUTES, RouteTable
 from tests.interop.consul_differential.known import REASONS as DIFFERENCES
 

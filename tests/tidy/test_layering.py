@@ -11,13 +11,13 @@ MAY_IMPORT = {"weft": (), "ca": ("weft",), "registry": ("weft", "ca"), "sidecar"
 COMPOSITION = "weft.cli"
 """Reaches every root, but only inside functions, so that `weft --help` stays quick."""
 
-EXPLAIN, DECISIONS = "registry.api.mesh_explain", "sidecar.policy"
+EXPLAIN, DECISIONS = "registry.api.mesh.explain", "sidecar.policy"
 """The one exception: to explain a request, the server runs the sidecar's decisions. It loads them late."""
 
 SANS_IO = (
     "registry.acl",
     "registry.ads.bootstrap",
-    "registry.ads.contract",
+    "registry.xds.contract",
     "registry.ads.protocol",
     "registry.ads.secrets",
     "registry.ads.wire",

@@ -15,8 +15,8 @@ from ..views.output import say, show_result, takes_format
 from . import snapshot
 
 if TYPE_CHECKING:
-    from registry.operator.backup import Saved
-    from registry.operator.backup_files import BackupFiles, BackupKeys
+    from registry.backup.files import BackupFiles, BackupKeys
+    from registry.backup.verification import Saved
 
 KEYS_PATH, NOTE_PATH = "/v1/operator/keys", "/v1/operator/backup"
 VERIFY = "verify"
@@ -52,7 +52,7 @@ def command(
     `weft backup verify DIR` opens a backup offline. It checks the sums, loads the whole state, and decrypts
     the CA's key and every token.
     """
-    from registry.operator.backup_files import BackupFiles
+    from registry.backup.files import BackupFiles
 
     *verb, directory = words
     if verb not in ([], [VERIFY]) or words == (VERIFY,) or not directory:
@@ -76,8 +76,8 @@ def command(
 
 def _verify(files: "BackupFiles") -> "Saved":
     """Raises EnvironmentProblem."""
-    from registry.operator.backup import load, unopened
-    from registry.operator.backup_files import BackupKeys
+    from registry.backup.files import BackupKeys
+    from registry.backup.verification import load, unopened
 
     try:
         with files.snapshot.open("rb") as file:
@@ -101,8 +101,8 @@ def _verify(files: "BackupFiles") -> "Saved":
 
 
 def _write(api: ApiClient, files: "BackupFiles") -> "Saved":
-    from registry.operator.backup import unopened
-    from registry.operator.backup_files import KEYS_FILE
+    from registry.backup.files import KEYS_FILE
+    from registry.backup.verification import unopened
 
     with files.locked():
         archive, saved, keys, is_stale = _fetch(api)
@@ -127,8 +127,8 @@ def _write(api: ApiClient, files: "BackupFiles") -> "Saved":
 def _fetch(api: ApiClient) -> "tuple[bytes, Saved, BackupKeys, bool]":
     """A snapshot, its content, keys that open it, and whether it is stale."""
     from ca.errors import KeyUnusable
-    from registry.operator.backup import load, unopened
-    from registry.operator.backup_files import BackupKeys
+    from registry.backup.files import BackupKeys
+    from registry.backup.verification import load, unopened
 
     query: dict[str, str] = {}
     for left in reversed(range(ATTEMPTS)):

@@ -211,7 +211,7 @@ def _version_of(program: str) -> str:
 
 
 def _check_version(version: str) -> None:
-    from registry.ads.contract import ENVOY_VERSIONS, check_envoy, is_untested
+    from registry.xds.contract import ENVOY_VERSIONS, check_envoy, is_untested
 
     check_envoy(version)
     if is_untested(version):

@@ -69,7 +69,7 @@ def _version(row: dict[str, Any]) -> str:
 
 
 def _tell_problems(row: dict[str, Any]) -> None:
-    from registry.ads.contract import REFUSAL_REMEDY
+    from registry.xds.contract import REFUSAL_REMEDY
 
     if _is_xds(row) and row["Refused"]:
         say(f"{row['Instance']} has refused a resource: {REFUSAL_REMEDY}")

@@ -38,7 +38,7 @@ def recover(data_dir: Path, yes: bool) -> None:
     """
     import os
 
-    from registry.operator import recovery
+    from registry.backup import recovery
 
     found = recovery.recover(data_dir, os.urandom) if yes else recovery.standing(data_dir)
     members = ", ".join(f"{it.id} ({it.address})" for it in found.members)

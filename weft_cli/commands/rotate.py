@@ -87,7 +87,7 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
 
 def _resumed(api: ApiClient, pending: Path) -> Any:
     """Finishes an interrupted rotation. None where the token of `pending` has been revoked since."""
-    from registry.operator.secrets_keeper import WAS_REVOKED
+    from registry.cluster.secrets_keeper import WAS_REVOKED
 
     try:
         return _rotate_to(api, read_token(pending))

@@ -37,7 +37,7 @@ def command() -> None:
 @takes_format
 def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
     """Write a snapshot to FILE. The file appears only when it is complete and verified."""
-    from registry.operator.archive import read_archive
+    from registry.backup.archive import read_archive
 
     with written_whole(file) as out:
         try:
@@ -108,8 +108,8 @@ def is_stale(api: ApiClient) -> bool:
 @takes_format
 def inspect(form: str, file: Path) -> None:
     """Verify FILE and summarise its content."""
+    from registry.backup.archive import read_archive
     from registry.catalog.snapshot import count_rows
-    from registry.operator.archive import read_archive
 
     with _opened(file) as content, read_archive(content) as found:
         meta, kinds = found.meta, count_rows(found.records())

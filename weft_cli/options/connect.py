@@ -61,7 +61,7 @@ class Sidecar(NamedTuple):
 
 def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar:
     """Raises ConfigError, ApiError, Unavailable. The token must have the right that the xDS stream needs."""
-    from registry.ads.contract import DENIAL_REMEDY
+    from registry.xds.contract import DENIAL_REMEDY
 
     try:
         row = api.get(f"/v1/agent/service/{proxy_id or _sidecar_of(api, service_id)}", xds="")

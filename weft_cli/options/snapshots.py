@@ -9,7 +9,7 @@ import click
 from .common import seconds_between
 
 if TYPE_CHECKING:
-    from registry.operator.snapshot_saver import Schedule
+    from registry.backup.snapshot_saver import Schedule
 
 F = TypeVar("F", bound=Callable[..., Any])
 S_MIN, S_MAX = 60.0, 366 * 24 * 3600.0
@@ -48,7 +48,7 @@ def snapshot_options(function: F) -> F:
 
 def schedule(given: Mapping[str, Any]) -> "Schedule | None":
     """What the options say; None without a directory."""
-    from registry.operator.snapshot_saver import Schedule
+    from registry.backup.snapshot_saver import Schedule
 
     if given["snapshot_dir"] is None:
         return None

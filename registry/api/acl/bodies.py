@@ -8,7 +8,6 @@ from datetime import datetime
 import orjson
 
 from ...acl.limits import CONFIG_BYTES_MAX
-from ...acl.login import as_stored
 from ...acl.rules import spelled_out
 from ...acl.secrets import SealedSecret
 from ...catalog.state import State
@@ -25,9 +24,10 @@ from ...catalog.tables.acl_roles import (
     role_named,
 )
 from ...catalog.tables.acl_tokens import Token
+from ...identity.login_rules import as_stored
 from ...local_services.errors import Undecodable
 from ...local_services.fields import Fields
-from ..errors import BadRequest
+from ..http.errors import BadRequest
 
 NewId = Callable[[], str]
 _ECHOED = ("Hash", "CreateIndex", "ModifyIndex", "CreateTime", "Namespace", "Partition", "Legacy")

@@ -3,8 +3,8 @@
 from ...catalog.state import State
 from ...identity.authenticator import Authenticator
 from ...identity.management import token_of
-from ..errors import AclDisabled, NotFound
-from ..handling import Call
+from ..http.errors import AclDisabled, NotFound
+from ..http.handling import Call
 from .bodies import new_id
 
 DEFAULT_TOKEN_HEADER = "X-Weft-Default-Token"

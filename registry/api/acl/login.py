@@ -4,19 +4,19 @@ from dataclasses import replace
 
 from ca.sealing import NONCE_BYTES
 
-from ...acl import login as logging_in
 from ...acl.access import Access
-from ...acl.login import Bearer, JwtConfig, LoginRefused, NotSigned
 from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS
 from ...catalog.tables.acl_binding_rules import BINDING_RULES
 from ...catalog.tables.acl_tokens import Token, get_token
+from ...identity import login_rules as logging_in
 from ...identity.errors import TokenUnknown
+from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
 from ...local_services.fields import Fields, decode_object, read_whole
-from ..errors import Forbidden
-from ..handling import Call
-from ..respond import Reply
+from ..http.errors import Forbidden
+from ..http.handling import Call
+from ..http.respond import Reply
 from . import views
 from .context import enabled, fresh_id, missing, newest, own_secret
 

@@ -7,9 +7,9 @@ from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS, AuthMethod
 from ...catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
 from ...local_services.fields import decode_object, read_whole
-from ..errors import BadRequest, NotFound
-from ..handling import Call
-from ..respond import Reply
+from ..http.errors import BadRequest, NotFound
+from ..http.handling import Call
+from ..http.respond import Reply
 from . import bodies, views
 from .context import enabled, fresh_id, missing, newest
 

@@ -6,10 +6,10 @@ from ...catalog.acl_rules import Mode
 from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_policies import Policy, all_policies, get_policy, policy_named
 from ...local_services.fields import decode_object, read_whole
-from ..errors import BadRequest, NotFound
-from ..handling import Call
-from ..query import checked_id
-from ..respond import Reply
+from ..http.errors import BadRequest, NotFound
+from ..http.handling import Call
+from ..http.query import checked_id
+from ..http.respond import Reply
 from . import bodies, views
 from .context import enabled, fresh_id, missing, newest
 

@@ -1,7 +1,7 @@
 """The routes of `/v1/acl/*`."""
 
-from ..permission import ACL_READ, ACL_WRITE, INSIDE, OPEN
-from ..route import Route, ask, at_leader, diagnostic, write
+from ..http.permission import ACL_READ, ACL_WRITE, INSIDE, OPEN
+from ..http.route import Route, ask, at_leader, diagnostic, write
 from . import login, methods, policies, roles, templates, tokens
 from .waiting import watched
 

@@ -3,10 +3,10 @@
 from ...acl.access import LABELLED, PLAIN, Access
 from ...acl.templates import TEMPLATES, Template
 from ...local_services.fields import Fields, decode_json, decode_object, read_whole
-from ..errors import BadRequest, NotFound
-from ..handling import Call
-from ..respond import Reply
-from ..views import Json
+from ..http.errors import BadRequest, NotFound
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
 from . import views
 from .context import enabled
 

@@ -21,14 +21,14 @@ from ...catalog.tables.acl_tokens import (
     get_token,
 )
 from ...catalog.tables.holders import count_unlinked, held_by, revoke_by_token
+from ...cluster.servers import TOKEN_META, registered
 from ...identity.authenticator import Authenticator
 from ...identity.errors import TokenUnknown
 from ...local_services.fields import Fields, decode_object, read_whole
-from ...operator.servers import TOKEN_META, registered
-from ..errors import BadRequest, Forbidden, NotFound
-from ..handling import Call
-from ..respond import Reply
-from ..views import Json
+from ..http.errors import BadRequest, Forbidden, NotFound
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
 from . import bodies, views
 from .context import enabled, fresh_id, missing, newest, own_secret
 

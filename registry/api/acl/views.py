@@ -16,7 +16,7 @@ from ...catalog.tables.acl_binding_rules import BindingRule
 from ...catalog.tables.acl_policies import Policy, get_policy
 from ...catalog.tables.acl_roles import Grants, Role, get_role
 from ...catalog.tables.acl_tokens import Token
-from ..views import Json, rfc3339
+from ..http.views import Json, rfc3339
 
 
 def token(row: Token, state: State, secret: str) -> Json:

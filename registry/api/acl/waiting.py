@@ -4,13 +4,13 @@ from dataclasses import replace
 from functools import wraps
 
 from ...catalog.acl_rules import WATCH_ACL
-from ..blocking import JITTER_SHARE, parked
-from ..current_caller import caller_now
-from ..errors import NotFound
-from ..handling import Call, CallHandler
-from ..permission import Guard
-from ..respond import Reply, refuse
-from ..route import Route, ask
+from ..http.blocking import JITTER_SHARE, parked
+from ..http.current_caller import caller_now
+from ..http.errors import NotFound
+from ..http.handling import Call, CallHandler
+from ..http.permission import Guard
+from ..http.respond import Reply, refuse
+from ..http.route import Route, ask
 
 
 def watched(path: str, handler: CallHandler, guard: Guard) -> Route:

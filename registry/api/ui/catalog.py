@@ -13,9 +13,10 @@ from ...catalog.tables.checks import CHECKS, CRITICAL, PASSING, WARNING, Check, 
 from ...catalog.tables.nodes import NODES, WATCH_NODES, Node, watch_node
 from ...catalog.tables.services import CONNECT_PROXY, GATEWAY_KINDS, SERVICES, TERMINATING_GATEWAY, read_node
 from ...catalog.tables.virtual_addresses import virtual_address
-from .. import gateways, read_rights, views
-from ..handling import Answer, ReadRequest, answer, keeps_all
-from ..views import Json
+from ..connect import gateways
+from ..http import read_rights, views
+from ..http.handling import Answer, ReadRequest, answer, keeps_all
+from ..http.views import Json
 
 
 class _Readable(NamedTuple):

@@ -3,7 +3,7 @@
 from aiohttp import web
 
 from ...ui import files
-from ..errors import NotFound, WrongMethod
+from ..http.errors import NotFound, WrongMethod
 
 CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self'; "

@@ -13,11 +13,11 @@ from ...catalog.tables.acl_tokens import ANONYMOUS_SECRET
 from ...identity.errors import TokenUnknown
 from ...identity.management import token_of
 from ...ui.settings import UiSettings
-from ..current_caller import caller_by
-from ..errors import Forbidden, NotFound, SessionEnded
-from ..handling import Parts
-from ..loopback_guard import check_caller, check_host, check_page
-from ..origin import PASSED_ON_FOR, is_plain
+from ..http.current_caller import caller_by
+from ..http.errors import Forbidden, NotFound, SessionEnded
+from ..http.handling import Parts
+from ..http.loopback_guard import check_caller, check_host, check_page
+from ..http.origin import PASSED_ON_FOR, is_plain
 from . import files, sessions
 
 SESSION_HEADER = "X-Weft-Session"

@@ -4,9 +4,9 @@ from ...acl.access import Access
 from ...catalog.tables.intentions import Intention
 from ...intentions.groups import WATCH_GROUPS, by_member
 from ...intentions.match import list_all
-from .. import read_rights
-from ..handling import Answer, ReadRequest, answer
-from ..views import Json, intention
+from ..http import read_rights
+from ..http.handling import Answer, ReadRequest, answer
+from ..http.views import Json, intention
 
 _FIELDS = (
     *("SourceName", "SourcePeer", "SourceSamenessGroup", "DestinationName"),

@@ -1,9 +1,9 @@
 """`/v1/internal/ui/metrics-proxy/*`: PromQL queries, for tools that reach Weft but not Prometheus."""
 
 from ...acl.access import Access
-from ..errors import Forbidden, NotFound
-from ..handling import Call
-from ..respond import JSON_TYPE, Reply
+from ..http.errors import Forbidden, NotFound
+from ..http.handling import Call
+from ..http.respond import JSON_TYPE, Reply
 
 _PATHS = ("api/v1/query", "api/v1/query_range")
 _PARAMETERS = ("query", "time", "start", "end", "step", "timeout", "limit", "lookback_delta", "stats")

@@ -1,9 +1,9 @@
 """The routes for the web UI, and those that tools know from Consul's UI."""
 
 from ...filter import rows
-from .. import config
-from ..permission import INSIDE, OPEN, OPERATOR_READ, SIEVED
-from ..route import Route, ask, by, diagnostic, kept, read, write
+from ..connect import config
+from ..http.permission import INSIDE, OPEN, OPERATOR_READ, SIEVED
+from ..http.route import Route, ask, by, diagnostic, kept, read, write
 from . import catalog, intentions, metrics, sessions
 
 ROUTES: tuple[Route, ...] = (

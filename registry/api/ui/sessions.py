@@ -3,7 +3,6 @@
 import hashlib
 
 from ...acl.browser_sessions import LIFETIME_S, BrowserSession, halves_of
-from ...audit.trail import TRAIL
 from ...catalog.cross_table.acl import delete_acl
 from ...catalog.feature_level import all_servers_know
 from ...catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
@@ -11,13 +10,14 @@ from ...catalog.tables.ui_sessions import SIGN_OUT_LEVEL, SignOut, end_ui_sessio
 from ...identity.errors import TokenUnknown
 from ...identity.management import token_of
 from ...local_services.fields import Fields, decode_object, read_whole
+from ...replica.trail import TRAIL
 from ..acl.context import enabled, newest
 from ..acl.login import token_for_bearer
-from ..current_caller import caller_by
-from ..errors import BadRequest, Forbidden
-from ..handling import Call
-from ..respond import Reply
-from ..views import rfc3339
+from ..http.current_caller import caller_by
+from ..http.errors import BadRequest, Forbidden
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import rfc3339
 
 PATH = "/v1/ui-session"
 COOKIE_PREFIX = "weft-session-"

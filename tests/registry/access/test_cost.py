@@ -14,7 +14,7 @@ import orjson
 import pytest
 from google.protobuf.descriptor import FieldDescriptor
 
-from registry.api.body import BODY_BYTES_MAX
+from registry.api.http.body import BODY_BYTES_MAX
 from registry.api.server import HEADER_BYTES_MAX
 from registry.local_services.fields import VALUES_MAX
 from registry.rpc.server import REQUEST_BYTES_MAX

@@ -10,10 +10,10 @@ from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.tables.checks import CHECKS
 from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import SERVICES
+from registry.cluster.renaming import nodes_of
+from registry.cluster.servers import grpc_addresses
 from registry.identity.management import ManagementToken
-from registry.operator.leader_loop import LeaderLoop
-from registry.operator.renaming import nodes_of
-from registry.operator.servers import grpc_addresses
+from registry.processes.leader_loop import LeaderLoop
 from registry.processes.settings import AclSettings
 from tests.support.catalog import check, node, service
 from tests.support.enrolment import join_text, joined

@@ -26,7 +26,7 @@ from registry.catalog.tree import Tree
 from registry.identity.management import ManagementToken
 from registry.liveness.limits import AgentTimeouts
 from registry.measurements.tally import Edge, Tally
-from registry.operator import leader_loop
+from registry.processes import leader_loop
 from registry.processes.settings import AclSettings
 from tests.registry.access.rights import Rules, everything, may, node_identity, owner_of, service_identity
 from tests.support.enrolment import join_text, joined

@@ -1,4 +1,4 @@
-"""registry.acl.login: which bearers are believed, and what they get."""
+"""registry.identity.login_rules: which bearers are believed, and what they get."""
 
 import json
 from typing import Any
@@ -9,13 +9,13 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from registry.acl.key_set import read_key_set
-from registry.acl.login import Bearer, LoginRefused, as_stored, bind, prove, read_config, read_rule
 from registry.catalog.state import State
 from registry.catalog.tables.acl_auth_methods import AuthMethod
 from registry.catalog.tables.acl_binding_rules import BindingRule
 from registry.catalog.tables.acl_policies import Policy
 from registry.catalog.tables.acl_roles import Grants, NodeIdentity, Role, ServiceIdentity, TemplatedPolicy
 from registry.errors import InvalidCommand
+from registry.identity.login_rules import Bearer, LoginRefused, as_stored, bind, prove, read_config, read_rule
 from tests.support.acl import with_rows
 
 RSA, OTHER = (rsa.generate_private_key(65537, 2048) for _ in range(2))

@@ -1,10 +1,9 @@
-"""registry.acl.resolve: from a token to what it may do, and how long an answer serves."""
+"""registry.identity.resolve: from a token to what it may do, and how long an answer serves."""
 
 import pytest
 
 from ca.sealing import OperatorKey
 from registry.acl.access import Access
-from registry.acl.resolve import ResolvedToken, TokenResolver
 from registry.acl.secrets import SecretBox
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID
 from registry.catalog.state import State
@@ -18,6 +17,7 @@ from registry.catalog.tables.acl_roles import (
     TemplatedPolicy,
 )
 from registry.catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token
+from registry.identity.resolve import ResolvedToken, TokenResolver
 from tests.support.acl import with_rows, without_row
 
 BOX = SecretBox((OperatorKey(b"k" * 32),), "cluster")

@@ -8,8 +8,9 @@ import grpc
 import pytest
 from structlog.testing import capture_logs
 
-from registry.ads import allowance, contract, protocol, service, stream
-from registry.ads.contract import ADS, DELTA, LOAD_STATS, LRS, TOKEN_KEY
+from registry.ads import allowance, protocol, service, stream
+from registry.xds import contract
+from registry.xds.contract import ADS, DELTA, LOAD_STATS, LRS, TOKEN_KEY
 from registry.xds.names import CLUSTER, LISTENER, ROUTE, SECRET
 from tests.registry.ads.test_service import WEB, connected, ending, next_leaf
 from tests.support.guarded import MANAGEMENT

@@ -8,9 +8,9 @@ from cryptography import x509
 
 from ca.bundle import chain_to_pem
 from registry.ads import service, stream
-from registry.ads.contract import ADS, PROXY_KEY, STATE_OF_THE_WORLD, TOKEN_KEY
 from registry.ads.credentials import FOLDER, CredentialStore
 from registry.ads.secrets import secrets_of
+from registry.xds.contract import ADS, PROXY_KEY, STATE_OF_THE_WORLD, TOKEN_KEY
 from registry.xds.names import LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
 from tests.support.guarded import MANAGEMENT
 from tests.support.pki import Domain

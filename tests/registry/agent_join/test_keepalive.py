@@ -19,7 +19,7 @@ from registry.agent_join.keepalive import KeepAlive
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.checks import CHECKS
 from registry.liveness.limits import AgentTimeouts
-from registry.operator import leader_loop
+from registry.processes import leader_loop
 from tests.support.catalog import node, service
 from tests.support.enrolment import agents, channel, hello, joined
 from tests.support.late_port import late_port

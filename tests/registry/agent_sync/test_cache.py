@@ -7,8 +7,8 @@ from multidict import CIMultiDict, MultiDict
 
 from registry.agent_sync.cache import ENTRY_BYTES_MAX, Cache, CachedResponse, Key, is_discovery, key_of
 from registry.agent_sync.cached_reads import FRESH_S, STALE_MAX_S, CacheControl, wish_of
-from registry.api.errors import BadRequest
-from registry.api.query import Query
+from registry.api.http.errors import BadRequest
+from registry.api.http.query import Query
 
 HEALTH = "/v1/health/service/web"
 

@@ -11,7 +11,7 @@ from registry.agent_sync.cache import Cache
 from registry.agent_sync.cached_reads import CachedReads, wish_of
 from registry.agent_sync.callers import NEVER, CachedToken
 from registry.agent_sync.exchange import OpenResponse, ServerRequest
-from registry.api.query import Query
+from registry.api.http.query import Query
 from registry.errors import NoServers
 from registry.identity.errors import TokenUnknown
 

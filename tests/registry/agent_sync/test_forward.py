@@ -8,8 +8,8 @@ from registry.agent_sync.forward import _headers, patience_s, target
 from registry.agent_sync.headers import end_to_end
 from registry.agent_sync.server_client import CALL_S
 from registry.agent_sync.shared_watches import PARKED_MARGIN_S
-from registry.api.errors import NotFound
-from registry.api.query import Query
+from registry.api.http.errors import NotFound
+from registry.api.http.query import Query
 
 
 def test_headers_of_one_connection_stay_behind() -> None:

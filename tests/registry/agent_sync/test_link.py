@@ -532,7 +532,7 @@ async def test_a_carried_request_for_another_machine_is_no_local_caller(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     seen = []
-    monkeypatch.setattr("registry.api.origin.is_from_here", lambda *who: seen.append(who) or False)
+    monkeypatch.setattr("registry.api.http.origin.is_from_here", lambda *who: seen.append(who) or False)
     async with running_registry() as server, opened(server) as socket:
         await socket.receive()
         await told(socket, frames.Ask(1, "PUT", "/v1/kv/a", [("X-Forwarded-For", "192.0.2.1")], b""))

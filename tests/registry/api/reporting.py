@@ -11,7 +11,7 @@ from registry.errors import NotReady
 from registry.measurements.gauges import sample_of
 from registry.measurements.reporter import Reporter
 from registry.measurements.tally import Edge
-from registry.operator.aggregator import Aggregator
+from registry.observe.aggregator import Aggregator
 from tests.registry.measurements.test_figures import tally
 from weft.kernel.histogram import BOUNDS_S, FINE_BOUNDS_S
 from weft.kernel.outcomes import CANCELLED, GIVEN_UP_S, NO_GRPC_STATUS

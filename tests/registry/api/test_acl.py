@@ -61,7 +61,7 @@ async def test_the_operators_token_is_known_before_the_leader_has_written_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """An agent that starts together with the servers asks what its token may do."""
-    monkeypatch.setattr("registry.operator.operator_token.OperatorToken.write", AsyncMock())
+    monkeypatch.setattr("registry.cluster.operator_token.OperatorToken.write", AsyncMock())
     management = ManagementToken("0e8a1e0b-7a4f-4c3b-9d6e-1f2a3b4c5d6e")
     headers = {"X_Consul_Token": management.secret}
     async with running_registry(acl=AclSettings(management=management)) as client:

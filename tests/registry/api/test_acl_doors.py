@@ -15,7 +15,7 @@ import pytest
 from ca.sealing import NONCE_BYTES
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID
 from registry.agent_sync.server_client import Trust
-from registry.api.permission import ACL_READ, ACL_WRITE, KEYRING_WRITE, OPERATOR_READ, OPERATOR_WRITE
+from registry.api.http.permission import ACL_READ, ACL_WRITE, KEYRING_WRITE, OPERATOR_READ, OPERATOR_WRITE
 from registry.api.routes import ROUTES
 from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.cross_table.registrations import register
@@ -24,9 +24,9 @@ from registry.catalog.tables.acl_roles import Grants
 from registry.catalog.tables.acl_tokens import TOKENS, Token
 from registry.catalog.tables.nodes import Node
 from registry.catalog.tables.services import Service
+from registry.cluster.servers import TOKEN_META
 from registry.identity.bootstrap_reset import FILE
 from registry.identity.management import ManagementToken
-from registry.operator.servers import TOKEN_META
 from registry.processes.agent import AgentProcess, AgentSettings
 from registry.processes.settings import AclSettings
 from tests.support.registry import Client, registration, running_registry, until
@@ -82,7 +82,7 @@ async def test_a_configured_token_uses_the_bootstrap_up(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Also before the leader has written its row, and through an agent."""
-    monkeypatch.setattr("registry.operator.operator_token.OperatorToken.write", AsyncMock())
+    monkeypatch.setattr("registry.cluster.operator_token.OperatorToken.write", AsyncMock())
     async with running_registry(acl=AclSettings(management=MANAGEMENT)) as client:
         assert given_row(client) is None
         assert await ask(client, "PUT", BOOTSTRAP) == (403, USED_UP.format(0))
@@ -104,7 +104,7 @@ async def test_a_leader_without_the_token_hears_of_a_server_that_has_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The other server has told the catalog of itself, and has yet to write the row."""
-    monkeypatch.setattr("registry.operator.leader_loop.LOOK_S", 3600.0)
+    monkeypatch.setattr("registry.processes.leader_loop.LOOK_S", 3600.0)
     async with running_registry(acl=AclSettings()) as client:
         node, meta = Node("s2", HERE, "dc1"), {ID_META: "s2", TOKEN_META: "code"}
         server = Service("s2", "consul", "consul", "dc1", meta=meta)

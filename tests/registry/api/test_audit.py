@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from registry.api.route import Requires
+from registry.api.http.route import Requires
 from registry.api.routes import ROUTES
 from registry.audit.log import AuditLog
 from registry.audit.settings import AuditSettings

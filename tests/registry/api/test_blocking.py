@@ -5,9 +5,9 @@ import time
 
 import pytest
 
-from registry.api import blocking
-from registry.api.handling import Answer
-from registry.api.query import Consistency
+from registry.api.http import blocking
+from registry.api.http.handling import Answer
+from registry.api.http.query import Consistency
 from registry.catalog.state import State
 from registry.replica.port import Status
 from tests.support.registry import Client, running_registry, until

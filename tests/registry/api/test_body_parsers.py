@@ -17,9 +17,12 @@ from multidict import MultiDict
 
 import registry.api
 import registry.local_services
-from registry.api import catalog_bodies, coordinate, intentions, prepared_query, session, txn
 from registry.api.acl import bodies, login
-from registry.api.query import Query
+from registry.api.catalog import bodies as catalog_bodies
+from registry.api.catalog import coordinate, prepared_query
+from registry.api.connect import intentions
+from registry.api.http.query import Query
+from registry.api.kv import session, txn
 from registry.catalog.state import State
 from registry.local_services.check_definition import read_check
 from registry.local_services.fields import Fields, decode_object, read_whole

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from registry.api.catalog_imports import AGE_HEADER
+from registry.api.catalog.imports import AGE_HEADER
 from registry.catalog.tables.peer_health import health_of
 from registry.measurements.tally import Edge, Tally
 from tests.support.guarded import MANAGEMENT, guarded_registry

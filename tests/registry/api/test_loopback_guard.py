@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.api.errors import Forbidden
-from registry.api.loopback_guard import check_caller, names_loopback
+from registry.api.http.errors import Forbidden
+from registry.api.http.loopback_guard import check_caller, names_loopback
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1:8500", "localhost", "LOCALHOST:1", "[::1]:8500", "127.0.0.53"])

@@ -5,7 +5,8 @@ from functools import partial
 
 import pytest
 
-from registry.api import mesh_history, mesh_service, service_states
+from registry.api.mesh import history, service_states
+from registry.api.mesh import service as mesh_service
 from registry.measurements import flows, wire
 from registry.measurements.errors import InvalidMeasurement
 from registry.processes.settings import AclSettings
@@ -263,7 +264,7 @@ async def test_the_history_has_zeroes_for_idle_steps_and_no_points_for_unobserve
     assert first["P99Ms"] == pytest.approx(500, rel=0.05) and second["Requests"] == 0
     assert [unix(it["Time"]) - start for it in points] == [0, 10, 120, 130, 140, 150, 160, 170]
     assert (await mesh.get("history"))["Points"][0]["Requests"] == 15
-    monkeypatch.setattr(mesh_history, "FLOWS_MAX", 1)
+    monkeypatch.setattr(history, "FLOWS_MAX", 1)
     found = await mesh.get("history?service=orders")
     assert (found["StepSeconds"], [it["Requests"] for it in found["Points"]]) == (60, [10])
 

@@ -1,6 +1,6 @@
 """Requests that the OpenAPI document allows, made up by schemathesis: nothing breaks the registry.
 
-5xx only where Consul answers so (docs of `registry/api/errors.py`), told by the text.
+5xx only where Consul answers so (docs of `registry/api/http/errors.py`), told by the text.
 """
 
 import asyncio

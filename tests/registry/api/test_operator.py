@@ -9,7 +9,7 @@ import consul
 import pytest
 
 from ca import operator_key
-from registry.operator.archive import read_archive
+from registry.backup.archive import read_archive
 from tests.support.registry import Client, running_registry, until
 
 AUTOPILOT = "/v1/operator/autopilot/configuration"

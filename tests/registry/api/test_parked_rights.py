@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from registry.acl.caller import EVERYBODY, Caller
-from registry.api.respond import Reply
+from registry.api.http.respond import Reply
 from registry.api.server import FILE_BLOCK_BYTES, _while_admitted
 from registry.identity.errors import TokenUnknown
 from registry.identity.service_leaves import CachedLeaf, ServiceLeaves

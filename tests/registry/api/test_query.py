@@ -3,8 +3,8 @@
 import pytest
 from multidict import MultiDict
 
-from registry.api.errors import BadRequest, NoSuchDatacenter
-from registry.api.query import WAIT_DEFAULT_S, WAIT_MAX_S, Consistency, Query
+from registry.api.http.errors import BadRequest, NoSuchDatacenter
+from registry.api.http.query import WAIT_DEFAULT_S, WAIT_MAX_S, Consistency, Query
 
 
 def query(*pairs: tuple[str, str]) -> Query:

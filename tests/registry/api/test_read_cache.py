@@ -8,10 +8,10 @@ import pytest
 from multidict import MultiDict
 
 from registry.acl.authorizer import ALLOW_ALL, DENY_ALL
-from registry.api import read_cache
-from registry.api.handling import Answer
-from registry.api.query import Query
-from registry.api.read_cache import Key, ReadCache, key_of
+from registry.api.http import read_cache
+from registry.api.http.handling import Answer
+from registry.api.http.query import Query
+from registry.api.http.read_cache import Key, ReadCache, key_of
 from registry.api.routes import ROUTES
 from registry.catalog.health import read_service_nodes
 from registry.catalog.state import State

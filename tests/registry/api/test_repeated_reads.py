@@ -5,7 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from registry.api import blocking, repeated_reads
+from registry.api import repeated_reads
+from registry.api.http import blocking
 from registry.api.server import Api
 from registry.errors import NotReady
 from tests.support.guarded import MANAGEMENT, guarded_registry

@@ -13,8 +13,8 @@ import pytest
 from dns.message import from_wire, make_query
 from google.protobuf.json_format import ParseDict
 
-from registry.api import mesh_explain
-from registry.api.tap_rights import readable
+from registry.api.mesh import explain
+from registry.api.mesh.tap_rights import readable
 from registry.catalog.tables.experiments import WATCH_EXPERIMENTS
 from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings
@@ -395,6 +395,6 @@ async def test_an_explanation_omits_what_the_token_may_not_read(admin: Person, p
 
 @pytest.mark.parametrize("limit", ["PROXIES_MAX", "CONFIG_BYTES_MAX"])
 async def test_no_token_gets_an_explanation_past_the_limits(admin, monkeypatch, limit) -> None:
-    monkeypatch.setattr(mesh_explain, limit, 1)
+    monkeypatch.setattr(explain, limit, 1)
     status, _, text = await admin.call("POST", "/v1/mesh/explain", {"Source": "web", "Destination": "orders"})
     assert status == 400 and "run `weft explain`" in text

@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from registry.api.errors import NotFound, WrongMethod
-from registry.api.permission import GuardKind
-from registry.api.route import Requires
+from registry.api.http.errors import NotFound, WrongMethod
+from registry.api.http.permission import GuardKind
+from registry.api.http.route import Requires
 from registry.api.routes import ROUTES, RouteTable
 from tests.support.registry import Client
 

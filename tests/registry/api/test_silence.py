@@ -5,7 +5,7 @@ from functools import partial
 import pytest
 
 from registry.measurements import gauges
-from registry.operator import aggregator
+from registry.observe import aggregator
 from tests.registry.api.reporting import Mesh, by, follower_of, measured, pick, to, told, trouble
 from tests.registry.rpc.test_mesh import WEB
 from tests.registry.rpc.test_observe import begun

@@ -9,7 +9,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from registry.operator.taps import QUEUE_MAX, READERS_MAX, Reader
+from registry.observe.taps import QUEUE_MAX, READERS_MAX, Reader
 from registry.processes.settings import AclSettings
 from tests.registry.api.test_acl import bootstrap, make
 from tests.registry.rpc.test_mesh import ORDERS

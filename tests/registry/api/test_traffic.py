@@ -6,11 +6,11 @@ from xml.etree import ElementTree
 
 import pytest
 
-from registry.api import traffic_view
+from registry.api.mesh import traffic_view
 from registry.measurements import evidence, pace, window
 from registry.measurements.tally import Edge
-from registry.operator import traffic
-from registry.operator.experiments import Experiments
+from registry.observe import traffic
+from registry.observe.experiments import Experiments
 from registry.processes.settings import AclSettings
 from tests.registry.api.reporting import Mesh, follower_of
 from tests.registry.api.test_acl import bootstrap, make

@@ -8,7 +8,7 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.inverted import KINDS, changed
 from registry.config_entries.kinds import encoded, entry_of
 from registry.config_entries.schema import show
-from registry.operator.upgrade import tell_of_changed_rules
+from registry.processes.upgrade import tell_of_changed_rules
 from tests.support.catalog import World, stamp
 
 OTHER = {"Name": "x-team", "Exact": "blue", "Invert": True}

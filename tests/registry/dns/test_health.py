@@ -10,9 +10,9 @@ from multidict import MultiDict
 from registry.acl.authorizer import Authorizer
 from registry.acl.caller import Caller, ReadFilter
 from registry.acl.rules import parse_rules
-from registry.api import health
-from registry.api.handling import Answer, ReadRequest
-from registry.api.query import Query
+from registry.api.catalog import health
+from registry.api.http.handling import Answer, ReadRequest
+from registry.api.http.query import Query
 from registry.catalog.cross_table.registrations import deregister_services, register
 from registry.catalog.tables.services import SERVICES
 from registry.dns.answer import AnswerOptions

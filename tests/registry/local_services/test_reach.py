@@ -15,7 +15,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from registry.acl.caller import EVERYBODY
-from registry.api.origin import is_from_here, passed_on
+from registry.api.http.origin import is_from_here, passed_on
 from registry.catalog.cross_table import registrations
 from registry.catalog.state import State
 from registry.catalog.tables.checks import CHECKS, CRITICAL, PASSING, REACH_LEVEL, Check, CheckDefinition

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from registry.acl.caller import ReadFilter
-from registry.api.mesh_rights import readable
+from registry.api.mesh.rights import readable
 from registry.catalog.apply import dry_run
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables.peer_trust import PEER_TRUST, PeerTrust

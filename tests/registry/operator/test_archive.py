@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.operator.archive import META, STATE, SUMS, Meta, StateWriter, read_archive
-from registry.operator.errors import ArchiveInvalid
+from registry.backup.archive import META, STATE, SUMS, Meta, StateWriter, read_archive
+from registry.cluster.errors import ArchiveInvalid
 
 RECORDS = [b"head", b"", b"row" * 1000]
 META_OF_RECORDS = Meta(7, 2, "c", "dc1", "c.consul", 1000, "0", 3, 11 + 3 * 4 + 4 + 3000)

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from registry.catalog.tables.autopilot import AutopilotConfig
-from registry.operator.autopilot import DEAD_AFTER_S, removable, report
-from registry.operator.servers import Server
+from registry.cluster.autopilot import DEAD_AFTER_S, removable, report
+from registry.cluster.servers import Server
 from registry.replica.membership import MemberStatus
 
 RULES = AutopilotConfig()

@@ -7,11 +7,11 @@ from dataclasses import dataclass, field
 import pytest
 
 from registry.catalog.state import Cluster, State
+from registry.cluster import bootstrap, second_cluster
+from registry.cluster.bootstrap import Bootstrap
+from registry.cluster.errors import CannotForm, Removed, SecondCluster
+from registry.cluster.second_cluster import SecondClusterGuard
 from registry.errors import NotReady
-from registry.operator import bootstrap, second_cluster
-from registry.operator.bootstrap import Bootstrap
-from registry.operator.errors import CannotForm, Removed, SecondCluster
-from registry.operator.second_cluster import SecondClusterGuard
 from registry.raft.config import Member
 from registry.replica.port import Status
 from registry.replica.server_file import cluster_id_of

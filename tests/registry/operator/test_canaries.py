@@ -16,7 +16,7 @@ from registry.measurements.gauges import Sample
 from registry.measurements.reporter import Report
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import of_server, report
-from registry.operator import canaries as operator
+from registry.observe import canaries as operator
 from tests.registry.api.reporting import Mesh, follower_of
 from tests.registry.api.test_canary import CANARY, V2, V2_ITSELF, bad, prepared, write
 from tests.support.clocks import DAY_S, moved_system_clock

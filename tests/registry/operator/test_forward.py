@@ -9,7 +9,7 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from registry.operator.forward import LeaderClient
+from registry.cluster.forward import LeaderClient
 from weft.pb.server.v1.server_pb2 import ReportAgentsRequest
 
 FILTERED = {"X-Consul-Results-Filtered-By-ACLs": "true"}
@@ -41,7 +41,7 @@ async def test_a_report_without_an_answer_makes_the_next_one_connect_anew(monkey
     monkeypatch.setattr(
         LeaderClient, "_address", lambda *_: f"127.0.0.1:{silent.sockets[0].getsockname()[1]}"
     )
-    monkeypatch.setattr("registry.operator.forward.REPORT_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("registry.cluster.forward.REPORT_TIMEOUT_S", 0.1)
     to_leader = LeaderClient(None, lambda: SimpleNamespace(roots_pem=None), "server.dc1")
     try:
         async with asyncio.timeout(10):  # gRPC itself gives up on a handshake after 20 s

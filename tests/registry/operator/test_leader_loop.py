@@ -3,7 +3,7 @@
 from unittest.mock import AsyncMock, patch
 
 from registry.catalog.tables.virtual_addresses import ADDRESS_HEAD
-from registry.operator import leader_loop
+from registry.processes import leader_loop
 from tests.support.registry import running_registry
 from tests.support.waiting import until
 

@@ -14,12 +14,12 @@ from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import ID_META
 from registry.catalog.tables.acl_roles import Grants
 from registry.catalog.tables.acl_tokens import ACL_HEAD, Token
+from registry.cluster.operator_token import OperatorToken
+from registry.cluster.servers import TOKEN_META
 from registry.identity.authenticator import Authenticator
 from registry.identity.errors import TokenUnknown
 from registry.identity.held_secrets import HeldSecrets
 from registry.identity.management import ManagementToken
-from registry.operator.operator_token import OperatorToken
-from registry.operator.servers import TOKEN_META
 from registry.replica.membership import MemberStatus
 from registry.replica.port import Result
 from registry.replica.writer import Writer

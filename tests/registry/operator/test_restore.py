@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from ca import operator_key
+from registry.backup.restore_checks import MADE_BY_INIT, sealed_part, unopened_tokens
 from registry.catalog import snapshot
 from registry.catalog.tables.acl_tokens import bootstrap_acl
 from registry.catalog.tables.services import SERVICES
+from registry.cluster.servers import find
 from registry.identity.server_proof import ServerProof
 from registry.local_services.definitions import DefinitionPaths
-from registry.operator.restore_checks import MADE_BY_INIT, sealed_part, unopened_tokens
-from registry.operator.servers import find
 from tests.support.acl import acl_bootstrap
 from tests.support.catalog import World, stamp
 from tests.support.guarded import MANAGEMENT, Guarded, guarded_registry

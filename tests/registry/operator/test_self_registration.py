@@ -6,7 +6,7 @@ from registry.catalog.feature_level import SERVER_SERVICE
 from registry.catalog.tables.checks import CHECKS, NODE_ALIVE_ID, CheckDefinition
 from registry.catalog.tables.nodes import NODES, Node
 from registry.catalog.tables.services import SERVICES, SERVICES_BY_NAME
-from registry.operator.self_registration import SelfRegistration
+from registry.cluster.self_registration import SelfRegistration
 from registry.replica.replica import Replica
 from registry.replica.writer import Writer
 from tests.support.catalog import check, node, service

@@ -6,8 +6,8 @@ import pytest
 
 from registry.catalog.state import State
 from registry.catalog.tables.sessions import Session, create_session, end_session
+from registry.cluster.session_timers import SessionTimers
 from registry.errors import NotReady
-from registry.operator.session_timers import SessionTimers
 from registry.replica.port import Status
 from tests.support.acl import acl_id
 from tests.support.catalog import World, stamp

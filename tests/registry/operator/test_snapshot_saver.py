@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from registry.operator import snapshot_saver
-from registry.operator.archive import read_archive
-from registry.operator.snapshot_saver import Schedule, SnapshotSaver
+from registry.backup import snapshot_saver
+from registry.backup.archive import read_archive
+from registry.backup.snapshot_saver import Schedule, SnapshotSaver
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.errors import EnvironmentProblem

@@ -8,14 +8,15 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from ca.rotation import Phase
+from registry.backup.snapshot_saver import archived
 from registry.catalog.tables.authority import read_authority
 from registry.catalog.tables.experiments import EXPERIMENTS
 from registry.catalog.tables.log_time import LOG_TIME
 from registry.catalog.tables.revocations import REVOCATIONS
 from registry.catalog.tables.roots import ROOTS, active_root
-from registry.operator import leader_loop, timekeeper
-from registry.operator.snapshot_saver import archived
-from registry.operator.timekeeper import Timekeeper
+from registry.cluster import timekeeper
+from registry.cluster.timekeeper import Timekeeper
+from registry.processes import leader_loop
 from registry.replica.writer import Writer
 from tests.support.clocks import DAY_S, HOUR_S, MovedClock, moved_system_clock
 from tests.support.registry import Client, running_registry, until

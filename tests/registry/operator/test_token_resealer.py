@@ -22,8 +22,8 @@ OLD, NEW = b"o" * 32, b"n" * 32
 
 
 async def test_tokens_work_after_the_old_key_is_gone(tmp_path, monkeypatch):
-    monkeypatch.setattr("registry.operator.leader_loop.LOOK_S", 0.05)
-    monkeypatch.setattr("registry.operator.token_resealer.BATCH_TOKENS_MAX", 1)
+    monkeypatch.setattr("registry.processes.leader_loop.LOOK_S", 0.05)
+    monkeypatch.setattr("registry.cluster.token_resealer.BATCH_TOKENS_MAX", 1)
 
     def server(*keys):
         monkeypatch.setenv("WEFT_CA_KEY", b"\n".join(map(base64.b64encode, keys)).decode())

@@ -3,7 +3,7 @@
 import pytest
 
 from registry.catalog.tables.peer_links import PeerLink
-from registry.operator.forward import _within_timeout
+from registry.cluster.forward import _within_timeout
 from registry.peering import limits
 from registry.peering.admission import check_count, digest
 from registry.peering.errors import DiallerIsCopy, InviterIsCopy

@@ -5,9 +5,9 @@ import gzip
 
 import pytest
 
-from registry.operator.proxies import ConnectedProxy, ProxyStatus
-from registry.operator.scrape_targets import agent_meta, target_groups
-from registry.operator.scrapes import SCRAPES_MAX
+from registry.observe.proxies import ConnectedProxy, ProxyStatus
+from registry.observe.scrape_targets import agent_meta, target_groups
+from registry.observe.scrapes import SCRAPES_MAX
 from tests.registry.rpc.test_mesh import ORDERS, WEB
 from tests.registry.rpc.test_observe import begun
 from weft.pb.mesh.v1.observe_pb2 import Observation, Scraped
@@ -35,7 +35,7 @@ async def stream(client):
     ids=["gzip", "plain", "unpacks-too-large", "too-large", "damaged"],
 )
 async def test_the_page_is_passed_on(client, stream, monkeypatch, sent, encoding, status, said):
-    monkeypatch.setattr("registry.api.scrape.PAGE_BYTES_MAX", len(PAGE) + 1)
+    monkeypatch.setattr("registry.api.agent.scrape.PAGE_BYTES_MAX", len(PAGE) + 1)
     asking = asyncio.create_task(client.call("GET", PATH, Accept_Encoding=encoding))
     number = (await stream.read()).scrape.id
     await stream.write(Observation(scraped=Scraped(id=number + 1, gzip=b"nobody asked")))
@@ -46,7 +46,7 @@ async def test_the_page_is_passed_on(client, stream, monkeypatch, sent, encoding
 
 async def test_scrapes_of_a_silent_sidecar_are_bounded_in_time_and_number(client, stream, monkeypatch):
     with monkeypatch.context() as patch:
-        patch.setattr("registry.api.scrape.SCRAPE_TIMEOUT_S", 0.01)
+        patch.setattr("registry.api.agent.scrape.SCRAPE_TIMEOUT_S", 0.01)
         assert b"does not answer within" in (await client.call("GET", PATH))[2]
         await stream.read()
     waiting = [asyncio.create_task(client.call("GET", PATH)) for _ in range(SCRAPES_MAX)]

@@ -12,7 +12,7 @@ import uvloop
 from prometheus_client import parser as text_parser
 from prometheus_client.openmetrics import parser as openmetrics_parser
 
-from registry.operator.scrapes import scrape_locally
+from registry.observe.scrapes import scrape_locally
 from sidecar.admin.agent_socket import serve_agent
 from sidecar.admin.pages import Pages
 from sidecar.admin.server import Admin, Page

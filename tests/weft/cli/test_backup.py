@@ -14,12 +14,12 @@ import pytest
 from ca import operator_key
 from ca.sealing import Keyring
 from registry.acl.secrets import SecretBox
+from registry.backup.files import BackupFiles, BackupKeys
 from registry.catalog.acl_rules import Mode
 from registry.catalog.command import Stamp
 from registry.catalog.cross_table.acl import set_acl
 from registry.catalog.tables.acl_tokens import Token
 from registry.identity.cluster_secrets import ClusterSecrets
-from registry.operator.backup_files import BackupFiles, BackupKeys
 from tests.support.guarded import MANAGEMENT, Guarded, guarded_registry
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft_cli.commands import backup, snapshot

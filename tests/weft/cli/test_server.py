@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from registry.operator.snapshot_saver import Schedule
+from registry.backup.snapshot_saver import Schedule
 from weft_cli.commands import server
 from weft_cli.options import snapshots
 from weft_cli.program import run

@@ -4,10 +4,10 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from registry.acl.login import as_stored
 from registry.acl.rules import spelled_out
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID
 from registry.catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
+from registry.identity.login_rules import as_stored
 
 from .. import external
 from ..admission import normal

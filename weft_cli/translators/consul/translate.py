@@ -10,13 +10,13 @@ from datetime import datetime, timedelta
 import orjson
 
 from registry.acl.limits import TOKEN_TTL_MS_MAX, TOKEN_TTL_MS_MIN
-from registry.acl.login import read_config
 from registry.acl.rules import parse_rules
 from registry.acl.secrets import HIDDEN
 from registry.catalog.feature_level import SERVER_SERVICE
 from registry.catalog.tables.acl_auth_methods import AuthMethod, validate_auth_method
 from registry.catalog.tables.kv import KV_VALUE_BYTES_MAX, validate_key
 from registry.config_entries.kinds import KINDS
+from registry.identity.login_rules import read_config
 from weft.kernel.durations import parse_duration_s
 from weft.kernel.errors import UsageError, WeftError
 

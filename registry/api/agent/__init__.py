@@ -1,0 +1,1 @@
+"""`/v1/agent/*`: this process and its services."""

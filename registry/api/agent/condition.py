@@ -1,0 +1,45 @@
+"""`/v1/agent/condition`: what `weft doctor` compares between the servers. An agent forwards it."""
+
+from weft.kernel.disk import space_at
+
+from ...catalog.tables.acl_tokens import TOKENS
+from ...catalog.tables.cluster_secrets import SECRETS
+from ...cluster.servers import HTTPS_META, registered
+from ...replica.replica import Replica
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import rfc3339
+
+
+async def condition(call: Call) -> Reply:
+    """Returns this server's cluster, log and disk, and where the servers are. It needs no leader."""
+    log, server = call.parts.log, call.parts.server
+    state, status = log.view(), log.status()
+    space = space_at(server.data_dir) if server.data_dir else None
+    members = {it.id for it in server.members.members()} if server.members else None
+    named = state.cluster.id if state.cluster else ""
+    management = server.authenticator.management if server.authenticator else None
+    token = state[TOKENS].get((management.accessor_id,)) if management else None
+    servers = [
+        {"Node": it.node.name, "Address": it.address(HTTPS_META), "Alive": it.alive}
+        for it in registered(state)
+        if it.address(HTTPS_META) and (members is None or it.server_id in members)
+    ]
+    return call.json(
+        {
+            "ClusterID": log.cluster_id if isinstance(log, Replica) else named,
+            "Datacenter": call.parts.datacenter,
+            "Engine": "etcd" if members is None else "raft",
+            "HasOwnKeys": bool(server.data_dir and (server.data_dir / "keys/servers.join").exists()),
+            "Term": status.term,
+            "LastIndex": status.last_index,
+            "LogTime": rfc3339(state.time_ms),
+            "SecretsIndex": state[SECRETS].modify_index,
+            "ManagementTokenIndex": token.indexes.create if token else 0,
+            "Disk": {"Path": str(server.data_dir), "Free": space.free, "Total": space.total}
+            if space
+            else None,
+            "Servers": servers,
+            "ServerCAPEM": server.tls.root_pem,
+        }
+    )

@@ -1,0 +1,36 @@
+"""`/v1/internal/dns`: one DNS query in bytes, as agents pass it on (in the shape of RFC 8484, 4.1: `?dns=`).
+
+The token of the request says what may be told, as in the rest of the API; `?transport=udp` bounds the answer
+as a datagram. `?agent-node=` names the node that asks. Recursors are the agent's own matter.
+"""
+
+import base64
+import binascii
+
+from ...dns.limits import QUESTION_BYTES_MAX
+from ...dns.message import Transport
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+
+MESSAGE_TYPE = "application/dns-message"  # RFC 8484, 6
+
+
+async def answer(call: Call) -> Reply:
+    """Answers a DNS query in wire format. An invalid query gets 400."""
+    wire = _decoded(call.query.text("dns"))
+    transport = Transport.UDP if call.query.text("transport") == "udp" else Transport.TCP
+    found = call.parts.server.dns.take(wire, transport, call.caller, call.node)
+    if not isinstance(found, bytes):
+        raise BadRequest("Invalid dns: not a query")
+    return Reply(200, found, MESSAGE_TYPE)
+
+
+def _decoded(text: str) -> bytes:
+    """Base64url without padding, as RFC 8484 has it. Raises BadRequest."""
+    if not text or len(text) > QUESTION_BYTES_MAX * 2:
+        raise BadRequest("Invalid dns: give one query, in base64url")
+    try:
+        return base64.b64decode(text + "=" * (-len(text) % 4), altchars="-_", validate=True)
+    except (binascii.Error, ValueError):
+        raise BadRequest("Invalid dns: give one query, in base64url") from None

@@ -1,0 +1,125 @@
+"""`/v1/agent/metrics`: the metrics of this server or agent, under Consul's names where Consul has them."""
+
+import time
+from collections import Counter
+from collections.abc import Iterator
+
+from cryptography import x509
+
+from weft import __version__
+from weft.kernel.exposition import Family, Format, single, write
+from weft.kernel.process_metrics import process_families
+
+from ...acl.access import Access
+from ...catalog.state import State
+from ...catalog.tables.checks import CHECKS, STATUSES
+from ...catalog.tables.config_entries import CONFIG_ENTRIES
+from ...catalog.tables.intentions import INTENTIONS
+from ...catalog.tables.kv import KV
+from ...catalog.tables.nodes import NODES
+from ...catalog.tables.peer_health import import_age_ms
+from ...catalog.tables.peerings import established
+from ...catalog.tables.roots import active_root
+from ...catalog.tables.services import SERVICES
+from ...observe.proxies import REFUSED
+from ...replica.port import Status
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+
+
+async def metrics(call: Call) -> Reply:
+    """Returns this server's log and catalog gauges under Consul's names, and counts of limits reached."""
+    if call.query.text("format") != "prometheus":
+        return call.json(metrics_document(call))
+    own = (it._replace(name=it.name.replace(".", "_")) for it in (*_gauges(call), _exceeded(call)))
+    build = Family("weft_build_info", "info", "This program.", ("version",), [((__version__,), 1)])
+    return Reply(200, "".join(write((*own, build, *process_families()))).encode(), Format.TEXT.value)
+
+
+def metrics_document(call: Call) -> Json:
+    """In Consul's JSON."""
+    moment = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime(call.parts.clock.wall()))
+    gauges = [
+        {"Name": it.name, "Value": value, "Labels": dict(zip(it.labels, labels, strict=True))}
+        for it in _gauges(call)
+        for labels, value in it.rows
+    ]
+    exceeded = _exceeded(call)
+    counters = [
+        {"Name": exceeded.name, "Count": count, "Sum": count, "Labels": {"limit_type": limit}}
+        for (limit,), count in exceeded.rows
+        if count
+    ]
+    return {"Timestamp": moment, "Gauges": gauges, "Points": [], "Counters": counters, "Samples": []}
+
+
+def _exceeded(call: Call) -> Family:
+    """Includes limits that were never met, because a rate needs a zero to begin with."""
+    rows = [((limit.value,), count) for limit, count in call.parts.limits.counts().items()]
+    return Family(
+        "consul.rpc.rate_limit.exceeded", "counter", "Times that a limit was met.", ("limit_type",), rows
+    )
+
+
+def _gauges(call: Call) -> Iterator[Family]:
+    state = call.parts.log.view()
+    if call.parts.is_server:
+        yield from _raft(call.parts.log.status())
+        yield from _tables(state)
+        yield from _mesh(call, state)
+    else:
+        yield from _agent(state)
+
+
+def _gauge(name: str, text: str, value: float) -> Family:
+    return single(name, "gauge", text, value)
+
+
+def _agent(state: State) -> Iterator[Family]:
+    yield _gauge("weft.agent.services", "Services of this node.", len(state[SERVICES]))
+    yield _gauge("weft.agent.checks", "Checks of this node.", len(state[CHECKS]))
+    statuses = Counter(check.status for check in state[CHECKS].values())
+    for status in sorted(STATUSES):
+        yield _gauge(f"weft.agent.checks.{status}", "Checks with this status.", statuses[status])
+
+
+def _raft(status: Status) -> Iterator[Family]:
+    yield _gauge("consul.raft.applied_index", "Last applied entry.", status.applied_index)
+    yield _gauge("consul.raft.commit_index", "Last committed entry.", status.commit_index)
+    yield _gauge("consul.raft.last_index", "Last entry of the log.", status.last_index)
+    contact_ms = round(status.last_contact_s * 1000, 3)
+    yield _gauge("consul.raft.leader.lastContact", "Milliseconds since the leader was heard.", contact_ms)
+    yield _gauge("consul.raft.peers", "Members of the cluster.", len(status.peers))
+    yield _gauge("consul.raft.term", "Current term.", status.term)
+    yield _gauge("consul.server.isLeader", "1 on the leader.", int(status.is_leader))
+
+
+def _tables(state: State) -> Iterator[Family]:
+    yield _gauge("consul.state.config_entries", "Config entries.", len(state[CONFIG_ENTRIES]))
+    yield _gauge("consul.state.intentions", "Intentions.", len(state[INTENTIONS]))
+    yield _gauge("consul.state.kv_entries", "Keys.", len(state[KV]))
+    yield _gauge("consul.state.nodes", "Nodes.", len(state[NODES]))
+    yield _gauge("consul.state.service_instances", "Service instances.", len(state[SERVICES]))
+
+
+def _mesh(call: Call, state: State) -> Iterator[Family]:
+    server = call.parts.server
+    here = server.proxies.here
+    yield _gauge("weft.mesh.proxies", "Proxies connected to this server.", len(here))
+    refused = sum(proxy.state == REFUSED for proxy in here)
+    yield _gauge("weft.mesh.proxies.refused", "Connected proxies that reject their configuration.", refused)
+    if saver := server.saver:
+        yield _gauge("weft.snapshot.last_success_timestamp_seconds", "Newest snapshot, or 0.", saver.saved_at)
+    ends = x509.load_pem_x509_certificate(server.tls.pair()[1]).not_valid_after_utc.timestamp()
+    yield _gauge("weft.server.certificate_expiry_timestamp_seconds", "End of its TLS certificate.", ends)
+    if root := active_root(state):
+        yield _gauge(
+            "weft.ca.root_expiry_timestamp_seconds", "End of the active root.", root.not_after_ms / 1000
+        )
+    if call.caller.may.allows("peering", "", Access.READ):
+        now_ms = call.parts.writer.now_ms()
+        ages = [((it.name,), import_age_ms(state, it.name, now_ms) / 1000) for it in established(state)]
+        yield Family(
+            "weft.peering.import_age_seconds", "gauge", "0 while imports are current.", ("peer",), ages
+        )

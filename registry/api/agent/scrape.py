@@ -1,0 +1,76 @@
+"""What a central Prometheus asks for: the list of targets, and the metrics of each sidecar.
+
+A sidecar's labels name its callers and upstreams, so both routes need `service:read` on every service.
+"""
+
+import asyncio
+import zlib
+
+from weft.kernel.exposition import Format, negotiate
+from weft.kernel.scraping import PAGE_BYTES_MAX, SCRAPE_TIMEOUT_S
+
+from ...acl.access import Access
+from ...catalog.tables.services import Service, get_instance
+from ...observe.scrape_targets import credential_keys, target_groups
+from ...observe.scrapes import ScrapeFailed, scrape_locally
+from ..http.errors import BadRequest, NotFound
+from ..http.handling import Call
+from ..http.respond import Reply
+
+
+async def targets(call: Call) -> Reply:
+    """Lists servers, agents, sidecars and gateways for Prometheus's `http_sd_configs`.
+
+    With `via=server`, every target has the address of a server.
+    """
+    _authorize(call)
+    via = call.query.text("via") or "agent"
+    if via not in ("agent", "server"):
+        raise BadRequest("Invalid via: give agent or server")
+    connected, _ = await call.parts.server.proxies.everywhere()
+    state, host = call.parts.log.view(), call.headers.get("Host", "")
+    return call.json(list(target_groups(state, connected, host, use_agents=via == "agent")))
+
+
+async def sidecar(call: Call) -> Reply:
+    """Returns the metrics of the sidecar of `instance`, which runs on this machine or uses this server."""
+    _authorize(call)
+    key, form = call.query.text("instance"), negotiate(call.headers.get("Accept", ""))
+    if (row := get_instance(call.parts.log.view(), key)) is None:
+        raise NotFound("Unknown instance: give ?instance=DATACENTER/NODE/ID, as weft proxies lists it")
+    try:
+        async with asyncio.timeout(SCRAPE_TIMEOUT_S):
+            page = await _scrape(call, row, form)
+        if "gzip" in call.headers.get("Accept-Encoding", "").lower():
+            return Reply(200, page, form.value, {"Content-Encoding": "gzip"})
+        return Reply(200, await asyncio.to_thread(_unpacked, page), form.value)
+    except ScrapeFailed as error:
+        why = str(error)
+    except TimeoutError:
+        why = f"it does not answer within {SCRAPE_TIMEOUT_S:g} s"
+    return Reply(503, f"The sidecar {key} gives no metrics: {why}; see weft proxies".encode())
+
+
+def _authorize(call: Call) -> None:
+    call.caller.require_all("service", "", Access.READ)
+    call.caller.require_all("node", "", Access.READ)
+
+
+async def _scrape(call: Call, row: Service, form: Format) -> bytes:
+    for key in dict.fromkeys(credential_keys(row)):
+        if call.parts.is_server and (stream := call.parts.server.tap_hub.stream_of(key)):
+            return await stream.scraper.scrape(form)
+        if row.node == call.parts.agent.node.name and (page := await scrape_locally(key, form)):
+            return page
+    raise ScrapeFailed("it is not connected here")
+
+
+def _unpacked(page: bytes) -> bytes:
+    unpacker = zlib.decompressobj(16 + zlib.MAX_WBITS)
+    try:
+        text = unpacker.decompress(page, PAGE_BYTES_MAX)
+    except zlib.error:
+        raise ScrapeFailed("its page is damaged") from None
+    if not unpacker.eof:
+        raise ScrapeFailed("its page is too large or cut off")
+    return text

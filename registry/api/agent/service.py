@@ -1,0 +1,56 @@
+"""`/v1/agent/service/:id`: one service of this node, and waiting until it is another (`?hash=`).
+
+Nothing but the definition counts, so checks wake no waiting client.
+"""
+
+import hashlib
+
+import orjson
+
+from ...acl.access import Access
+from ...acl.caller import Caller
+from ...catalog.tables.nodes import watch_node
+from ...local_services.errors import UnknownService
+from ..http.blocking import JITTER_SHARE, parked
+from ..http.errors import NotFound
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json, agent_service
+
+
+async def service(call: Call) -> Reply:
+    """Returns a local service. With `?hash=`, blocks until the service's hash differs.
+
+    The query watches only this node. It resolves the token again for each read (trap 26). `?xds` adds
+    the xDS port, and needs service:write on the service behind the proxy.
+    """
+    name, known = call.needed("Missing service ID"), call.query.text("hash")
+    parts = call.parts
+    wait_s = call.query.wait_s() * (1 + parts.draw() / JITTER_SHARE)
+    deadline, caller = parts.clock.monotonic() + wait_s, call.caller
+    while True:
+        index = parts.log.view().index
+        shown = _look(call, caller, name)
+        left_s = deadline - parts.clock.monotonic()
+        if shown["ContentHash"] != known or left_s <= 0:
+            return call.json(shown, {"X-Consul-ContentHash": shown["ContentHash"]})
+        caller = await parked(call, (watch_node(parts.agent.node.name),), index, left_s)
+
+
+def _look(call: Call, caller: Caller, name: str) -> Json:
+    """Raises NotFound, PermissionDenied."""
+    try:
+        row = call.parts.agent.service(name)
+    except UnknownService:
+        raise NotFound(f"unknown service ID: {name}") from None
+    caller.require_found("service", row.name, Access.READ)
+    shown = agent_service(row)
+    if call.query.flag("xds"):  # a service's token cannot read the port in agent/self
+        caller.require("service", row.connects_to or row.name, Access.WRITE)
+        shown["xDS"] = {"Node": row.node, "Port": call.parts.xds_port()}
+    return shown | {"ContentHash": content_hash(shown)}
+
+
+def content_hash(shown: Json) -> str:
+    """16 hexadecimal digits of what a client sees."""
+    return hashlib.sha256(orjson.dumps(shown, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]

@@ -1,0 +1,51 @@
+"""`PUT /v1/agent/token/:type`: the tokens that this agent itself uses."""
+
+from ...acl.access import Access
+from ...acl.secrets import refuse_stand_in
+from ...errors import NoServers, NotReady
+from ...identity.agent_tokens import KINDS
+from ...identity.errors import TokenUnknown
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..http.current_caller import caller_by
+from ..http.errors import AclDisabled, NotFound
+from ..http.handling import Call
+from ..http.respond import Reply
+
+
+async def put(call: Call) -> Reply:
+    """Sets one of this agent's tokens. The response is empty.
+
+    Raises AclDisabled, NotFound, PermissionDenied, InvalidCommand.
+    """
+    if call.parts.callers is None:
+        raise AclDisabled
+    _check_rule(call)
+    secret = read_whole(decode_object(call.body), "", _read)
+    refuse_stand_in("Token", secret)
+    if KINDS.get(call.name) == "default" and secret:
+        await _check_default(call, secret)
+    if not await call.parts.tokens.set(call.name, secret):
+        raise NotFound(f'Token "{call.name[:100]}" is unknown')
+    return Reply()
+
+
+def _check_rule(call: Call) -> None:
+    """A rule must allow it: who is restricted by the default token could take it away, if the default policy
+    "allow" were enough. Raises PermissionDenied."""
+    if not call.caller.may.grants("agent", call.parts.agent.node.name, Access.WRITE):
+        call.caller.require("acl", "", Access.WRITE)
+
+
+async def _check_default(call: Call, secret: str) -> None:
+    """The default token speaks for all who come without one, over the network too. One that may write the
+    access control list is set only by who may do so himself, and not by mistake. Raises PermissionDenied."""
+    try:
+        meant = await caller_by(call.parts, secret)
+    except (TokenUnknown, NoServers, NotReady):
+        return  # allows nothing now; Consul takes it too
+    if meant.may.allows("acl", "", Access.WRITE):
+        call.caller.require("acl", "", Access.WRITE)
+
+
+def _read(fields: Fields) -> str:
+    return fields.text("Token")

@@ -1,0 +1,1 @@
+"""Nodes, services and their health."""

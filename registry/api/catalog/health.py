@@ -1,0 +1,90 @@
+"""`/v1/health/*`: instances with their checks."""
+
+from collections.abc import Iterable
+from dataclasses import replace
+from functools import partial
+
+from ...catalog import any_case
+from ...catalog.health import ServiceEntry, read_connect_nodes, read_service_nodes
+from ...catalog.state import Read
+from ...catalog.tables.checks import PASSING, Check, read_checks_in, read_node_checks, read_service_checks
+from ...catalog.tables.nodes import NODES, WATCH_NODES, Node
+from ..http import read_rights
+from ..http.handling import Answer, ReadRequest, answer
+from ..http.query import Query
+from ..http.views import catalog_check, health_entry
+from .near import in_order
+
+
+def service(reading: ReadRequest) -> Answer:
+    return entries(reading, instances(reading))
+
+
+def instances(reading: ReadRequest) -> Read[tuple[ServiceEntry, ...]]:
+    return any_case.of_service(
+        reading.state, reading.needed("Missing service name"), partial(read_service_nodes, reading.state)
+    )
+
+
+def connect(reading: ReadRequest) -> Answer:
+    return entries(reading, mesh_endpoints(reading))
+
+
+def mesh_endpoints(reading: ReadRequest) -> Read[tuple[ServiceEntry, ...]]:
+    """What stands in the mesh for a service. It takes a right to read that service, whatever the names of
+    its proxies are; without it there is nothing (Consul's rule)."""
+    name = reading.needed("Missing service name")
+    found = read_connect_nodes(reading.state, name)
+    return found if read_rights.service_name(reading.caller.may, name) else replace(found, rows=())
+
+
+def entries(reading: ReadRequest, found: Read[tuple[ServiceEntry, ...]]) -> Answer:
+    passing, peer = reading.query.boolean("passing"), reading.query.peer()
+    chosen = selected(reading.read_filter.keep(found.rows, read_rights.entry), reading.query)
+    found, rows = in_order(reading, found, chosen, lambda row: row.node.name)
+    shown = (health_entry(row, reading.state, peer) for row in rows if not passing or row.status == PASSING)
+    return answer(found, [row for row in shown if reading.keeps(row)])
+
+
+def selected(rows: Iterable[ServiceEntry], query: Query) -> list[ServiceEntry]:
+    """Rows that have every `?tag=` and every `?node-meta=`."""
+    tags = {tag.lower() for tag in query.all("tag")}
+    meta = query.node_meta()
+    return [
+        row for row in rows if tags <= {tag.lower() for tag in row.service.tags} and has_meta(row.node, meta)
+    ]
+
+
+def has_meta(node: Node, wanted: dict[str, str]) -> bool:
+    """Whether a node has all these key-value pairs."""
+    return all(node.meta.get(key) == value for key, value in wanted.items())
+
+
+def service_checks(reading: ReadRequest) -> Answer:
+    found = any_case.of_service(
+        reading.state, reading.needed("Missing service name"), partial(read_service_checks, reading.state)
+    )
+    return _checks(reading, found)
+
+
+def node_checks(reading: ReadRequest) -> Answer:
+    found = any_case.of_node(
+        reading.state, reading.needed("Missing node name"), partial(read_node_checks, reading.state)
+    )
+    return _checks(reading, found)
+
+
+def state_checks(reading: ReadRequest) -> Answer:
+    """Lists the checks in a state. No check is in the state `unknown`, or in any other that Weft lacks."""
+    return _checks(reading, read_checks_in(reading.state, reading.needed("Missing check state")))
+
+
+def _checks(reading: ReadRequest, found: Read[tuple[Check, ...]]) -> Answer:
+    state, readable = reading.state, reading.read_filter.keep(found.rows, read_rights.check)
+    if meta := reading.query.node_meta():
+        readable = [row for row in readable if (on := state[NODES].get((row.node,))) and has_meta(on, meta)]
+        found = Read(found.rows, max(found.index, state.index_of(WATCH_NODES)), (*found.keys, WATCH_NODES))
+    found, rows = in_order(reading, found, readable, lambda row: row.node)
+    peer = reading.query.peer()
+    shown = (catalog_check(row, state, peer) for row in rows)
+    return answer(found, [row for row in shown if reading.keeps(row)])

@@ -1,0 +1,124 @@
+"""`?peer=` on catalog and health reads: the usual handlers, run on what that peer exports to us."""
+
+import asyncio
+from dataclasses import replace
+from enum import Enum, auto
+from functools import partial
+from typing import cast
+
+from ...acl.caller import EVERYBODY, Caller, ReadFilter
+from ...acl.imports import may_read_imported
+from ...catalog.imported import PeerCatalog, PeerCatalogs, entries_of, peer_state
+from ...catalog.state import State
+from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_imported, watch_imports
+from ...catalog.tables.peer_health import import_age_ms
+from ...catalog.tables.peerings import established_peer
+from ..http.handling import Answer, Parts, ReadHandler, ReadRequest, answer, keeps_all
+from ..http.route import Route
+from . import health, listings
+
+AGE_HEADER = "X-Weft-Peer-Age"
+"""Milliseconds since the peer last confirmed what we hold of it; 0 while the stream is live."""
+
+ENTRIES_PER_STEP = 64
+"""Decoded between two turns of the event loop: a few milliseconds."""
+
+
+class _Scope(Enum):
+    """How much of a peer's catalog a read needs."""
+
+    SERVICE = auto()
+    NODE = auto()
+    NAMES = auto()
+    NODES = auto()
+    ALL = auto()
+
+
+_SCOPES: dict[object, _Scope] = {
+    listings.service: _Scope.SERVICE,
+    listings.connect: _Scope.SERVICE,
+    listings.node_services: _Scope.NODE,
+    listings.node_service_list: _Scope.NODE,
+    listings.services: _Scope.NAMES,
+    listings.nodes: _Scope.NODES,
+    health.service: _Scope.SERVICE,
+    health.connect: _Scope.SERVICE,
+    health.service_checks: _Scope.SERVICE,
+    health.node_checks: _Scope.NODE,
+    health.state_checks: _Scope.ALL,
+}
+
+
+def takes_peer(route: Route) -> bool:
+    return route.handler in _SCOPES
+
+
+class ImportReads:
+    """Of one server."""
+
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+        self._catalogs = PeerCatalogs()
+
+    async def route(self, route: Route, peer: str, caller: Caller) -> Route:
+        """The route as it reads the peer's rows.
+
+        To decode 10,000 instances at once would stop the leader's heartbeats, so wide reads do it in steps.
+        """
+        scope = _SCOPES[route.handler]
+        if scope is not _Scope.SERVICE and any(
+            may_read_imported(caller.may, it) for it in ("service", "node")
+        ):
+            count = 0
+            for found in self._catalogs.of(self._parts.log.view(), peer).imports.values():
+                count += found.decode()
+                if count >= ENTRIES_PER_STEP:
+                    count = 0
+                    await asyncio.sleep(0)
+        return replace(route, handler=partial(self._read, cast(ReadHandler, route.handler), scope, peer))
+
+    def with_age(self, found: Answer, peer: str, caller: Caller) -> Answer:
+        """Apart from the handler, because answers are cached and the age moves on."""
+        state = self._parts.log.view()
+        if not may_read_imported(caller.may, "service") or not established_peer(state, peer):
+            return found
+        return replace(
+            found, headers={AGE_HEADER: str(import_age_ms(state, peer, self._parts.writer.now_ms()))}
+        )
+
+    def _read(self, handler: ReadHandler, scope: _Scope, peer: str, reading: ReadRequest) -> Answer:
+        state, name, key = reading.state, reading.name, watch_imports(peer)
+        only_names = scope is _Scope.NAMES and reading.keeps is keeps_all and not reading.query.node_meta()
+        needs = ("service",) if only_names else ("node",) if scope is _Scope.NODES else ("service", "node")
+        if not may_read_imported(reading.caller.may, *needs):
+            reading.read_filter.left_out = True
+            view = State()
+        elif only_names:
+            return answer(state.read(None, key), _tags(self._catalogs.of(state, peer)))
+        elif scope is _Scope.SERVICE and (row := state[IMPORTED_SERVICES].get((peer, name))):
+            view, key = peer_state(state, peer, entries_of(row)), watch_imported(peer, name)
+        else:
+            name, view = self._view(state, peer, scope, name)
+        inner = replace(reading, state=view, name=name, caller=EVERYBODY, read_filter=ReadFilter(EVERYBODY))
+        return answer(state.read(None, key), handler(inner).body)
+
+    def _view(self, state: State, peer: str, scope: _Scope, name: str) -> tuple[str, State]:
+        """The name as the peer spells it, and the rows that the read may meet."""
+        known = self._catalogs.of(state, peer)
+        if scope is _Scope.NODES:
+            return name, peer_state(state, peer, (), filter(None, map(known.node, known.nodes.exact)))
+        imports = list(known.imports.values())
+        if scope in (_Scope.SERVICE, _Scope.NODE):
+            name, imports = (known.services if scope is _Scope.SERVICE else known.nodes).find(name)
+        entries = (it for found in imports for it in found.entries)
+        if scope is _Scope.NODE:
+            entries = (it for it in entries if it.node.name == name)
+        return name, peer_state(state, peer, entries)
+
+
+def _tags(known: PeerCatalog) -> dict[str, list[str]]:
+    tags: dict[str, set[str]] = {}
+    for found in known.imports.values():
+        for name, more in found.tags.items():
+            tags.setdefault(name, set()).update(more)
+    return {name: sorted(tags[name]) for name in sorted(tags)}

@@ -1,0 +1,34 @@
+"""What it takes to change the catalog itself, and not by way of the agent (Consul's rules)."""
+
+from ...acl.access import Access
+from ...acl.caller import Caller
+from ...catalog.rows import same_content
+from ...catalog.state import State
+from ...catalog.tables.checks import CHECKS
+from ...catalog.tables.nodes import NODES, Node
+from ...catalog.tables.services import SERVICES
+from ...local_services.entrance import is_of_server
+from ...local_services.permission import may_change_service, may_write_check
+
+
+def write_node(caller: Caller, state: State, row: Node) -> None:
+    """A node that says what it said needs no permission: services are registered with their node."""
+    if not same_content(row, state[NODES].get((row.name,))):
+        caller.require("node", row.name, Access.WRITE)
+
+
+def delete(caller: Caller, state: State, node: str, service_id: str, check_id: str) -> None:
+    """The most specific of the three; what is not there is its node's matter. Whoever may write the node may
+    take anything off it: its agent has no right to services that it must take away (Consul's rule).
+
+    An operator may delete the rows of a server that is gone. A server that runs writes them again."""
+    if is_of_server(state, node, "" if check_id else service_id, check_id):
+        caller.require("operator", "", Access.WRITE)
+    if caller.may.allows("node", node, Access.WRITE):
+        return
+    if check := state[CHECKS].get((node, check_id)) if check_id else None:
+        may_write_check(caller, check)
+    elif service := state[SERVICES].get((node, service_id)) if not check_id else None:
+        may_change_service(caller, service)
+    else:
+        caller.require("node", node, Access.WRITE)

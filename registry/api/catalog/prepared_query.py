@@ -1,0 +1,286 @@
+"""`/v1/query*`: prepared queries, and their execution."""
+
+import orjson
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...acl.caller import Caller, ReadFilter
+from ...acl.imports import may_read_imported
+from ...acl.secrets import HIDDEN
+from ...catalog import distance, query_rows
+from ...catalog.imported import fail_over, peer_state
+from ...catalog.tables.prepared_queries import (
+    QUERIES,
+    WATCH_QUERIES,
+    PreparedQuery,
+    Rendered,
+    delete_query,
+    find_query,
+    query_named,
+    set_query,
+)
+from ...errors import Conflict
+from ...local_services.fields import Fields, decode_object
+from ..acl.context import fresh_id
+from ..http import read_rights
+from ..http.errors import BadRequest, Forbidden, NameTaken
+from ..http.handling import Answer, Call, ReadRequest
+from ..http.respond import Reply
+from ..http.views import Json, health_entry
+
+NOT_FOUND = "Query not found"
+TEMPLATE_TYPE = "name_prefix_match"
+_EXECUTE, _EXPLAIN = "/execute", "/explain"
+
+
+# Reading
+
+
+def list_all(reading: ReadRequest) -> Answer:
+    found = reading.state.read(tuple(reading.state[QUERIES].values()), WATCH_QUERIES)
+    return Answer(
+        [shown(row) for row in reading.read_filter.keep(found.rows, _listed)], found.index, found.keys
+    )
+
+
+def _listed(may: Authorizer, row: PreparedQuery) -> bool:
+    """Queries without a name are known by id only, except to who may do everything."""
+    if row.is_named:
+        return may.allows("query", row.name, Access.READ)
+    return may.allows("acl", "", Access.WRITE)
+
+
+def get(reading: ReadRequest) -> Answer:
+    """Returns a prepared query. Append `/execute` or `/explain` to its id or name to run or explain it."""
+    name = reading.name
+    if name.endswith(_EXECUTE):
+        return _executed(reading, name.removesuffix(_EXECUTE))
+    if name.endswith(_EXPLAIN):
+        return _explained(reading, name.removesuffix(_EXPLAIN))
+    row = reading.state[QUERIES].get((reading.needed("Missing query ID"),))
+    found = reading.state.read(row, WATCH_QUERIES)
+    if row is None:
+        return Answer(None, found.index, found.keys, missing=NOT_FOUND)
+    _require_found(reading.caller, row, Access.READ)
+    return Answer([shown(row)], found.index, found.keys)
+
+
+def shown(row: PreparedQuery) -> Json:
+    document = orjson.loads(row.definition)
+    template = {"Type": TEMPLATE_TYPE if row.template else "", "Regexp": row.regexp}
+    return {
+        "ID": row.id,
+        "Name": row.name,
+        "Session": row.session,
+        "Token": HIDDEN if row.owner else "",
+        "Template": template | {"RemoveEmptyTags": bool(document.get("RemoveEmptyTags"))},
+        "Service": _with_nulls(document["Service"]),
+        "DNS": document["DNS"],
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+# Writing
+
+
+async def create(call: Call) -> Reply:
+    row = _row(call, fresh_id(call), None)
+    _require(call.caller, row, Access.WRITE)
+    await _propose(call, row, update=False)
+    return call.json({"ID": row.id})
+
+
+async def update(call: Call) -> Reply:
+    query_id = call.needed("Missing query ID")
+    old = call.parts.log.view()[QUERIES].get((query_id,))
+    if old is not None:
+        _require_found(call.caller, old, Access.WRITE)
+    row = _row(call, query_id, old)
+    _require(call.caller, row, Access.WRITE)
+    await _propose(call, row, update=True)
+    return Reply()
+
+
+async def delete(call: Call) -> Reply:
+    query_id = call.needed("Missing query ID")
+    old = call.parts.log.view()[QUERIES].get((query_id,))
+    if old is not None:
+        _require_found(call.caller, old, Access.WRITE)
+        await call.parts.writer.propose(lambda stamp: delete_query(stamp, query_id))
+    return Reply()
+
+
+async def _propose(call: Call, row: PreparedQuery, *, update: bool) -> None:
+    other = query_named(call.parts.log.view(), row.name, template=row.template) if row.is_named else None
+    if other and other.id != row.id:
+        raise NameTaken(f"name {row.name[:128]!r} aliases an existing query name")
+    try:
+        await call.parts.writer.propose(lambda stamp: set_query(stamp, row, update=update))
+    except Conflict as conflict:
+        raise NameTaken(str(conflict)) from None
+
+
+def _require(caller: Caller, row: PreparedQuery, access: Access) -> None:
+    """Whoever knows the id of a query without a name may do with it what they like (Consul's rule)."""
+    if row.is_named:
+        caller.require("query", row.name, access)
+
+
+def _require_found(caller: Caller, row: PreparedQuery, access: Access) -> None:
+    """The same of a query that was asked for by its id."""
+    if row.is_named:
+        caller.require_found("query", row.name, access)
+
+
+def _row(call: Call, query_id: str, old: PreparedQuery | None) -> PreparedQuery:
+    """Raises Undecodable, BadRequest, TokenUnknown."""
+    fields = Fields(decode_object(call.body))
+    for name in ("ID", "CreateIndex", "ModifyIndex"):
+        fields.raw(name)
+    name, session, secret = fields.text("Name"), fields.text("Session"), fields.text("Token")
+    is_template, regexp, remove = fields.child("Template", _template) or (False, "", False)
+    service = fields.child("Service", _service)
+    if service is None:
+        raise BadRequest("Must provide a Service name to query")
+    ttl = fields.child("DNS", lambda it: it.text("TTL")) or ""
+    fields.done()
+    document = {"DNS": {"TTL": ttl}, "RemoveEmptyTags": remove, "Service": service}
+    return PreparedQuery(
+        query_id,
+        name,
+        session,
+        _owner(call, secret, old.owner if old else ""),
+        is_template,
+        regexp,
+        orjson.dumps(document, option=orjson.OPT_SORT_KEYS),
+    )
+
+
+def _owner(call: Call, secret: str, before: str) -> str:
+    """The token is kept by its accessor id: its secret would lie in the log (trap 28).
+
+    Whoever changes a query keeps the token that it has only if it is theirs, or they may do everything.
+    """
+    authenticator = call.parts.server.authenticator
+    if not secret or authenticator is None:
+        return ""
+    if secret == HIDDEN:
+        if before and before != call.caller.accessor_id:
+            call.caller.require("acl", "", Access.WRITE)
+        return before
+    return authenticator.caller(call.parts.log.view(), secret).accessor_id
+
+
+def _template(fields: Fields) -> tuple[bool, str, bool]:
+    kind = fields.text("Type")
+    if kind not in ("", TEMPLATE_TYPE):
+        raise BadRequest(f'Template.Type {kind[:40]!r}: use "{TEMPLATE_TYPE}"')
+    return bool(kind), fields.text("Regexp"), fields.boolean("RemoveEmptyTags")
+
+
+def _service(fields: Fields) -> Json:
+    for unsupported in ("SamenessGroup", "Peer", "Namespace", "Partition"):
+        if fields.text(unsupported) not in ("", "default"):
+            raise BadRequest(f"Service.{unsupported}: leave it out")
+    return {
+        "Service": fields.text("Service"),
+        "Failover": fields.child("Failover", _failover) or {"NearestN": 0, "Datacenters": [], "Targets": []},
+        "OnlyPassing": fields.boolean("OnlyPassing"),
+        "IgnoreCheckIDs": list(fields.texts("IgnoreCheckIDs")),
+        "Near": fields.text("Near"),
+        "Tags": list(fields.texts("Tags")),
+        "NodeMeta": fields.text_mapping("NodeMeta"),
+        "ServiceMeta": fields.text_mapping("ServiceMeta"),
+        "Connect": fields.boolean("Connect"),
+    }
+
+
+def _with_nulls(service: Json) -> Json:
+    """Consul has null for the lists and maps that a query leaves out."""
+    nested = {key: _with_nulls(it) if key == "Failover" else it for key, it in service.items()}
+    return {key: None if it in ([], {}) else it for key, it in nested.items()}
+
+
+def _failover(fields: Fields) -> Json:
+    """Raises BadRequest, in Consul's words where it has any."""
+    nearest, datacenters = fields.integer("NearestN"), list(fields.texts("Datacenters"))
+    targets = list(fields.children("Targets", _target))
+    if nearest < 0:
+        raise BadRequest(f"Bad NearestN '{nearest}', must be >= 0")
+    if targets and (nearest or datacenters):
+        raise BadRequest("Targets cannot be populated with NearestN or Datacenters")
+    return {"NearestN": nearest, "Datacenters": datacenters, "Targets": targets}
+
+
+def _target(fields: Fields) -> Json:
+    peer, datacenter = fields.text("Peer"), fields.text("Datacenter")
+    if bool(peer) == bool(datacenter):
+        raise BadRequest(f"{fields.path('Peer')}: a target has either Peer or Datacenter")
+    return {"Peer": peer, "Datacenter": datacenter}
+
+
+# Execution
+
+
+def _explained(reading: ReadRequest, name: str) -> Answer:
+    found = _found(reading, name)
+    if isinstance(found, Answer):
+        return found
+    _require_found(reading.caller, found.query, Access.READ)
+    explained = shown(found.query) | {
+        "Service": _with_nulls(found.document["Service"]),
+        "DNS": found.document["DNS"],
+    }
+    return Answer({"Query": explained}, reading.state.index_of(WATCH_QUERIES), ())
+
+
+def _found(reading: ReadRequest, name: str) -> Rendered | Answer:
+    if not name:
+        raise BadRequest("Missing query ID")
+    found = find_query(reading.state, name)
+    return found or Answer(None, reading.state.index_of(WATCH_QUERIES), (), missing=NOT_FOUND)
+
+
+def _executed(reading: ReadRequest, name: str) -> Answer:
+    """Healthy instances in random order, or the nearest first."""
+    found = _found(reading, name)
+    if isinstance(found, Answer):
+        return found
+    wish: Json = found.document["Service"]
+    wish["Connect"] = wish["Connect"] or reading.query.boolean("connect")
+    reader = _reader(reading, found.query)
+    read_filter = reading.read_filter if reader is reading.caller else ReadFilter(reader)
+    rows = read_filter.keep(query_rows.instances(reading.state, wish), read_rights.entry)
+    state, peer, datacenter = reading.state, "", reading.parts.datacenter
+    failovers = 0 if rows else query_rows.failovers(wish, datacenter)
+    if not rows and may_read_imported(reader.may, "service", "node"):
+        ended = fail_over(state, wish, datacenter)
+        rows, peer, failovers = list(ended.entries), ended.peer, ended.tried
+        state = peer_state(state, peer, rows)
+    kept = sorted(rows, key=lambda _: reading.parts.draw())
+    near = reading.query.text("near") or wish["Near"]
+    node = reading.node if near == "_agent" else near
+    if node and read_rights.node_name(reader.may, node):  # the order tells where the node is
+        kept = distance.nearest_first(state, kept, node, reading.parts.draw)
+    limit = reading.query.unsigned("limit") or len(kept)
+    body = {
+        "Service": wish["Service"],
+        "Nodes": [health_entry(row, state, peer) for row in kept[:limit]],
+        "DNS": found.document["DNS"],
+        **({"Datacenter": "", "PeerName": peer} if peer else {"Datacenter": datacenter}),
+        "Failovers": failovers,
+    }
+    return Answer(body, reading.state.index_of(WATCH_QUERIES), ())
+
+
+def _reader(reading: ReadRequest, query: PreparedQuery) -> Caller:
+    """Whose rights count: those of the token that the query was given, or the caller's. A token that has gone
+    may nothing."""
+    authenticator = reading.parts.server.authenticator
+    if not query.owner or authenticator is None:
+        return reading.caller
+    owner = authenticator.by_accessor(reading.state, query.owner)
+    if owner is None:
+        raise Forbidden("ACL not found")
+    return owner

@@ -1,0 +1,106 @@
+"""`/v1/catalog/register` and `/v1/catalog/deregister`: the catalog itself, by those who are no agent."""
+
+from contextlib import suppress
+from dataclasses import replace
+
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ...catalog.command import Stamp
+from ...catalog.cross_table import registrations
+from ...catalog.cross_table.registrations import deregister_check, deregister_node, deregister_services
+from ...catalog.feature_level import is_server_node
+from ...catalog.limits import CHECKS_PER_COMMAND_MAX
+from ...catalog.state import State
+from ...catalog.tables.checks import Check
+from ...catalog.tables.nodes import NODES, Node
+from ...catalog.tables.services import Service
+from ...errors import NotFound as RowNotFound
+from ...local_services.entrance import check_node, check_rows
+from ...local_services.fields import Fields, decode_object, read_whole
+from ...local_services.registrar import Registrar
+from ...local_services.rights import may_register
+from ...local_services.service_definition import NodeRef
+from ..http.errors import BadRequest, NoSuchDatacenter
+from ..http.handling import Call
+from ..http.respond import JSON_TYPE, Reply
+from . import bodies, permission
+
+Registration = tuple[Node, list[Service], list[Check], bool]
+
+
+async def register(call: Call) -> Reply:
+    """Registers a node, a service and checks atomically.
+
+    The response is `true`. With `?credential` it holds the instance's credential, which cannot be read again.
+    Agents request the credential for their clients.
+    """
+    datacenter = call.parts.datacenter
+    body = decode_object(call.body)
+    row, services, checks, skip = read_whole(body, "", lambda fields: _registration(fields, datacenter))
+    if not row.name:
+        raise BadRequest("Must provide node")
+    wants_credential = call.query.flag("credential")
+    if wants_credential and not services:
+        raise BadRequest("Missing service: a credential is of one instance")
+    state = call.parts.log.view()
+    row = _completed(row, state, skip=skip)
+    permission.write_node(call.caller, state, row)
+    may_register(call.caller, state, services, checks)
+    if (services or checks) and is_server_node(state, row.name):
+        row = state[NODES].get((row.name,)) or row  # clients repeat the node in their own words
+    check_node(state, row)
+    check_rows(state, row.address, services, checks)
+    bound = Registrar(call.caller, call.is_from_here).bound(checks, services, state)
+    await call.parts.writer.propose(lambda stamp: registrations.register(stamp, row, services, bound))
+    if not wants_credential:
+        return call.json(True)
+    credential = await call.parts.credentials.mint(services[0].instance_key, call.caller.accessor_id)
+    return Reply(200, credential.to_json(), JSON_TYPE, {"Cache-Control": "no-store"})
+
+
+def _registration(fields: Fields, datacenter: str) -> Registration:
+    fields.raw("WriteRequest")
+    row = bodies.node(fields, datacenter, meta="NodeMeta")
+    home = NodeRef(row.name, datacenter)
+    service = fields.child("Service", lambda given: bodies.service(given, home))
+    single = fields.child("Check", lambda given: bodies.check(given, row.name))
+    checks = fields.children("Checks", lambda given: bodies.check(given, row.name), CHECKS_PER_COMMAND_MAX)
+    found = [*([single] if single else []), *checks]
+    return row, [service] if service else [], found, fields.boolean("SkipNodeUpdate")
+
+
+def _completed(row: Node, state: State, *, skip: bool) -> Node:
+    """With what is known of the node already."""
+    old = state[NODES].get((row.name,))
+    if skip and old:
+        return old
+    if not row.address and not skip:
+        raise BadRequest("Must provide address if SkipNodeUpdate is not set")
+    return replace(row, id=old.id) if old and not row.id else row
+
+
+async def deregister(call: Call) -> Reply:
+    """Deregisters a check, a service with its checks, or a whole node. Returns `true` even if unknown."""
+    datacenter = call.parts.datacenter
+    fields = Fields(decode_object(call.body))
+    node, service_id, check_id = (fields.text(name) for name in ("Node", "ServiceID", "CheckID"))
+    given = fields.text("Datacenter")
+    for name in ("Namespace", "Partition", "WriteRequest", "Address"):
+        fields.raw(name)
+    fields.done()
+    if given not in ("", datacenter):
+        raise NoSuchDatacenter
+    if not node:
+        raise BadRequest("Must provide node")
+    permission.delete(call.caller, call.parts.log.view(), node, service_id, check_id)
+
+    def build(stamp: Stamp) -> Command:
+        if check_id:
+            return deregister_check(stamp, node, check_id)
+        if service_id:
+            return deregister_services(stamp, node, [service_id])
+        return deregister_node(stamp, node)
+
+    with suppress(RowNotFound):
+        await call.parts.writer.propose(build)
+    return call.json(True)

@@ -1,0 +1,1 @@
+"""Consul's mesh API: config entries, intentions, certificates and peerings."""

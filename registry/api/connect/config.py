@@ -1,0 +1,200 @@
+"""`/v1/config*`: config entries."""
+
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ...acl.access import Access
+from ...catalog.apply import dry_run
+from ...catalog.command import Builder
+from ...catalog.cross_table.canaries import as_storable
+from ...catalog.cross_table.entries import delete_config_entry, set_config_entry
+from ...catalog.feature_level import SERVER_SERVICE
+from ...catalog.rows import Indexes
+from ...catalog.state import State
+from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
+from ...catalog.tables.intentions import SERVICE_INTENTIONS
+from ...config_entries.api_rules import for_clients, taken
+from ...config_entries.entry import Entry
+from ...config_entries.errors import UnreadableEntry
+from ...config_entries.kinds import KINDS, encoded, kind_of
+from ...config_entries.mesh_wide import ExportedServices
+from ...config_entries.routing import ServiceResolver
+from ...config_entries.schema import show
+from ...errors import Conflict
+from ...intentions.entry import IntentionsEntry, entries_of, entry_of
+from ...intentions.precedence import precedence
+from ...mesh import entrance
+from ...observe.traffic import sliced
+from ..http.errors import BadRequest, EntryUnreadable, NotFound
+from ..http.handling import Answer, Call, ReadRequest, answer
+from ..http.respond import Reply
+from ..http.views import Json, rfc3339
+from . import gateways
+from .config_permission import may, may_create, require, require_write
+
+KIND_OR_BOTH = "Must provide either a kind or both kind and name"
+
+
+async def put(call: Call) -> Reply:
+    """Writes a config entry. Returns `true`, or `false` if the `?cas=` index does not match."""
+    entry, build = await _write_of(call)
+    return call.json(await _propose(call, build, entry))
+
+
+async def validate(call: Call) -> Reply:
+    """Checks a config entry as a write would, also against the other entries. It stores nothing."""
+    entry, build = await _write_of(call)
+    await _tried(call, build, entry)
+    return call.json({"Kind": entry.kind, "Name": entry.name})
+
+
+async def _write_of(call: Call) -> tuple[Entry, Builder]:
+    try:
+        entry = taken(call.body, lambda kind, name: require(call.caller, kind, name, Access.WRITE))
+    except UnreadableEntry as error:
+        raise EntryUnreadable(str(error)) from None
+    require_write(call.caller, entry)
+    _check_redirect(entry, call.parts.datacenter)
+    _check_exports(entry)
+    entrance.check_parts(entry)
+    entrance.check_vouched(call.parts.log.view(), entry)
+    entry = as_storable(call.parts.log.view(), entry)
+    body, expected = encoded(gateways.for_log(call, entry)), call.query.unsigned("cas")
+    return entry, lambda stamp: set_config_entry(stamp, body, expected)
+
+
+def _check_redirect(entry: Entry, here: str) -> None:
+    """Only here: entries that are stored, and commands of the log, may have it. Raises BadRequest."""
+    to = entry.redirect if isinstance(entry, ServiceResolver) else None
+    if to and to.datacenter not in ("", here):
+        raise BadRequest(
+            f'service-resolver "{entry.name}": Redirect.Datacenter "{to.datacenter}" is another datacenter, '
+            f'and calls cannot go there: leave it out, or write "{here}"'
+        )
+
+
+def _check_exports(entry: Entry) -> None:
+    """Only here, as `_check_redirect`. Raises BadRequest."""
+    if isinstance(entry, ExportedServices) and any(it.name == SERVER_SERVICE for it in entry.services):
+        raise BadRequest(
+            f'exported-services: "{SERVER_SERVICE}" is the servers, which are never exported: leave it out'
+        )
+
+
+async def delete(call: Call) -> Reply:
+    """Deletes a config entry. Returns `{}`, or with `?cas=` whether the index matched."""
+    kind, name = _kind_and_name(call.name)
+    if not name:
+        raise NotFound(KIND_OR_BOTH)
+    require(call.caller, kind, name, Access.WRITE)
+    expected = call.query.unsigned("cas")
+    done = await _propose(call, lambda stamp: delete_config_entry(stamp, kind, name, expected))
+    return call.json({} if expected is None else done)
+
+
+async def _tried(call: Call, build: Builder, entry: Entry | None) -> Command:
+    """Most of what is impossible is refused here. What races into impossibility is refused when applied."""
+    command, before = call.parts.writer.stamped(build), call.parts.log.view()
+    after = dry_run(before, command)
+    if entry:
+        await sliced(entrance.check_routes(before, after, entry))
+    return command
+
+
+async def _propose(call: Call, build: Builder, entry: Entry | None = None) -> bool:
+    """False where `cas` lost."""
+    try:
+        await call.parts.writer.propose_stamped(await _tried(call, build, entry))
+    except Conflict:
+        return False
+    return True
+
+
+def get(reading: ReadRequest) -> Answer:
+    """Returns one config entry, or all entries of a kind."""
+    kind, name = _kind_and_name(reading.name)
+    if not kind:
+        return Answer(None, 1, (), missing=KIND_OR_BOTH)
+    return _one(reading, kind, name) if name else _all(reading, kind)
+
+
+def names(reading: ReadRequest) -> Answer:
+    """Lists the names of the config entries of every kind, and says which the token may write."""
+    found = {kind: _all(reading, kind) for kind in sorted(KINDS)}
+    rights = reading.caller.may
+    shown = [
+        {
+            "Kind": kind,
+            "OnlyName": KINDS[kind].ONLY_NAME,
+            "MayCreate": may_create(rights, kind),
+            "Entries": [
+                {"Name": row["Name"], "MayWrite": may(rights, kind, row["Name"], Access.WRITE)}
+                for row in it.body
+            ],
+        }
+        for kind, it in found.items()
+    ]
+    return answer(reading.state.read(None, *(key for it in found.values() for key in it.keys)), shown)
+
+
+def _one(reading: ReadRequest, kind: str, name: str) -> Answer:
+    require(reading.caller, kind, name, Access.READ)
+    if kind == SERVICE_INTENTIONS:
+        seen = entry_of(reading.state, name)
+        shown = _intentions(seen.rows) if seen.rows else None
+        return answer(seen, shown) if shown else _missing(seen.index, seen.keys, kind, name)
+    found = gateways.watching_status(reading.state, kind, read_config_entry(reading.state, kind, name))
+    row = found.rows
+    return answer(found, _entry(reading.state, row)) if row else _missing(found.index, found.keys, kind, name)
+
+
+def _missing(index: int, keys: tuple[tuple[str, ...], ...], kind: str, name: str) -> Answer:
+    return Answer(None, index, keys, missing=f'Config entry not found for "{kind}" / "{name}"')
+
+
+def _all(reading: ReadRequest, kind: str) -> Answer:
+    if kind == SERVICE_INTENTIONS:
+        seen = entries_of(reading.state)
+        all_seen = reading.read_filter.keep(
+            seen.rows, lambda it, row: may(it, kind, row.entry.name, Access.READ)
+        )
+        return answer(seen, [row for row in map(_intentions, all_seen) if reading.keeps(row)])
+    found = gateways.watching_status(reading.state, kind, read_config_entries(reading.state, kind))
+    rows = reading.read_filter.keep(found.rows, lambda it, row: may(it, kind, row.entry.name, Access.READ))
+    shown = (_entry(reading.state, row) for row in rows)
+    return answer(found, [row for row in shown if reading.keeps(row)])
+
+
+def _entry(state: State, row: ConfigEntry) -> Json:
+    return _shown(row.entry, row.indexes) | gateways.shown_fields(state, row.entry)
+
+
+def _shown(entry: Entry, indexes: Indexes) -> Json:
+    return {**for_clients(show(entry)), "CreateIndex": indexes.create, "ModifyIndex": indexes.modify}
+
+
+def _intentions(seen: IntentionsEntry) -> Json:
+    """With what the table of intentions knows of each source."""
+    shown = _shown(seen.entry, seen.indexes)
+    shown["Sources"] = [
+        {
+            **show(source),
+            "Precedence": precedence(row),
+            "Type": "consul",
+            "LegacyID": row.id,
+            "LegacyCreateTime": rfc3339(row.created_ms),
+            "LegacyUpdateTime": rfc3339(row.updated_ms),
+        }
+        for source, row in zip(seen.entry.sources, seen.rows, strict=True)
+    ]
+    return shown
+
+
+def _kind_and_name(path: str) -> tuple[str, str]:
+    """`kind`, or `kind/name`. Raises BadRequest for a kind that there is not."""
+    kind, _, name = path.partition("/")
+    if kind:
+        try:
+            kind_of(kind)
+        except UnreadableEntry as error:
+            raise BadRequest(str(error)) from None
+    return kind, name

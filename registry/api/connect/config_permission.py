@@ -1,0 +1,75 @@
+"""What it takes to read or write a config entry (Consul's rules, and for kinds of our own what is alike)."""
+
+from collections.abc import Iterator
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...acl.caller import Caller
+from ...catalog.tables.intentions import SERVICE_INTENTIONS
+from ...config_entries.canary import ServiceCanary
+from ...config_entries.entry import Entry
+from ...config_entries.routing import ServiceResolver, ServiceRouter, ServiceSplitter
+from ...config_entries.service_defaults import ProxyDefaults
+
+
+def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
+    """Entries of a service go by the service, intentions by theirs, those of the whole mesh by `mesh`."""
+    if kind == SERVICE_INTENTIONS:
+        return authorizer.allows_intention(name, access)
+    return _serves_a_proxy(authorizer, kind, access) or authorizer.allows(*_resource(kind, name), access)
+
+
+def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
+    """Whoever may run a sidecar may read its defaults: a service's token builds Envoy's bootstrap."""
+    return (
+        kind == ProxyDefaults.KIND
+        and access is Access.READ
+        and authorizer.allows_any("service", Access.WRITE)
+    )
+
+
+def may_create(authorizer: Authorizer, kind: str) -> bool:
+    """Whether the UI offers a new entry of this kind, before its name is known."""
+    if kind == SERVICE_INTENTIONS:
+        return authorizer.allows_any_intention(Access.WRITE)
+    if _resource(kind, "")[0] == "service":
+        return authorizer.allows_any("service", Access.WRITE)
+    return may(authorizer, kind, "", Access.WRITE)
+
+
+def require(caller: Caller, kind: str, name: str, access: Access) -> None:
+    """Raises PermissionDenied."""
+    if kind == SERVICE_INTENTIONS:
+        caller.require_intention(name, access)
+    elif not _serves_a_proxy(caller.may, kind, access):
+        caller.require(*_resource(kind, name), access)
+
+
+def require_write(caller: Caller, entry: Entry) -> None:
+    """Whoever sends calls of their own service to another one must be able to read that. Raises
+    PermissionDenied."""
+    require(caller, entry.kind, entry.name, Access.WRITE)
+    for service in sorted({*_sent_to(entry)} - {"", entry.name}):
+        caller.require("service", service, Access.READ)
+
+
+def _sent_to(entry: Entry) -> Iterator[str]:
+    """Services that get calls by this entry, or whose figures it depends on; "" is its own."""
+    match entry:
+        case ServiceRouter():
+            for to in (route.destination for route in entry.routes if route.destination):
+                yield to.service
+                yield from (mirror.service for mirror in to.mirrors)
+        case ServiceCanary():
+            yield from (it.service for it in entry.conditions)
+        case ServiceSplitter():
+            yield from (split.service for split in entry.splits)
+        case ServiceResolver():
+            if entry.redirect:
+                yield entry.redirect.service
+            for failover in entry.failover.values():
+                yield from (service for service, *_ in failover.legs("", ""))
+
+
+def _resource(kind: str, name: str) -> tuple[str, str]:
+    return ("service", name) if kind.startswith("service-") else ("mesh", "")

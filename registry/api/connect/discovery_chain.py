@@ -1,0 +1,53 @@
+"""`/v1/discovery-chain/:service`: what becomes of calls to a service, compiled."""
+
+from dataclasses import dataclass
+from functools import partial
+
+from ...catalog.tables.config_entries import get_config, watch_config_entry
+from ...config_entries.service_defaults import PROTOCOLS
+from ...discovery_chain.compile import compile_chain
+from ...discovery_chain.json_view import shape
+from ...intentions.groups import WATCH_GROUPS
+from ...local_services.fields import Fields, decode_object, read_whole
+from ...mesh.exports import sameness_groups
+from ..http.errors import BadRequest, NoSuchDatacenter
+from ..http.handling import Answer, ReadRequest, answer
+
+
+@dataclass(frozen=True, slots=True)
+class Overrides:
+    """What a caller's upstream says instead of the entries."""
+
+    protocol: str = ""
+    connect_timeout_s: float = 0.0
+
+
+def get(reading: ReadRequest) -> Answer:
+    """Returns a service's discovery chain. A blocking query watches only the entries in that chain."""
+    service, state = reading.needed("Missing chain name"), reading.state
+    datacenter = reading.query.text("compile-dc") or reading.parts.datacenter
+    if datacenter != reading.parts.datacenter:
+        raise NoSuchDatacenter
+    overrides = read_whole(decode_object(reading.body), "", _read) if reading.body else Overrides()
+    chain = compile_chain(
+        service,
+        datacenter,
+        partial(get_config, state),
+        protocol=overrides.protocol,
+        groups=sameness_groups(state),
+    )
+    keys = [watch_config_entry(*key) for key in sorted(chain.reads)]
+    trust_domain = state.cluster.trust_domain if state.cluster else ""
+    timeout_ms = round(overrides.connect_timeout_s * 1000)
+    shown = shape(chain, trust_domain, connect_timeout_ms=timeout_ms)
+    return answer(state.read(None, WATCH_GROUPS, *keys), {"Chain": shown})
+
+
+def _read(fields: Fields) -> Overrides:
+    fields.mapping("OverrideMeshGateway")  # each proxy's own settings choose its gateways
+    found = Overrides(fields.text("OverrideProtocol").lower(), fields.duration_s("OverrideConnectTimeout"))
+    if found.protocol not in ("", *PROTOCOLS):
+        raise BadRequest(f"OverrideProtocol {found.protocol[:50]!r}: use {', '.join(PROTOCOLS)}")
+    if not 0 <= found.connect_timeout_s <= 60:
+        raise BadRequest("OverrideConnectTimeout: use 0s to 1m")
+    return found

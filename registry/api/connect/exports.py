@@ -1,0 +1,33 @@
+"""`/v1/exported-services` and `/v1/imported-services`: what crosses to and from peers."""
+
+from ...catalog.feature_level import SERVER_SERVICE
+from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_imports
+from ...catalog.tables.peerings import PEERINGS, WATCH_PEERINGS
+from ...mesh.exports import ANY, consumers, export_keys, exported_names
+from ..http import read_rights
+from ..http.handling import Answer, ReadRequest, answer
+
+
+def exported(reading: ReadRequest) -> Answer:
+    """Lists exported services with their peers. `*` stands for every service that the token may read."""
+    said, keys = consumers(reading.state), set(export_keys())
+    peers = {name: set(found) for name, found in said.items() if name not in (ANY, SERVER_SERVICE)}
+    for peer in said.get(ANY, ()):
+        names = exported_names(reading.state, peer)
+        keys.update(names.keys)
+        for name in reading.read_filter.keep(names.rows, read_rights.service_name):
+            peers.setdefault(name, set()).add(peer)
+    shown = [
+        {"Service": each, "Consumers": {"Peers": sorted(found), "Partitions": []}}
+        for each, found in sorted(peers.items())
+    ]
+    return answer(reading.state.read(None, *keys), shown)
+
+
+def imported(reading: ReadRequest) -> Answer:
+    """Lists the services that peers export to this cluster."""
+    state = reading.state
+    found = state.read(None, WATCH_PEERINGS, *(watch_imports(it.name) for it in state[PEERINGS].values()))
+    shown = [{"Service": row.name, "SourcePeer": row.peer} for row in state[IMPORTED_SERVICES].values()]
+    # The Go client decodes this object only if it names a partition.
+    return answer(found, {"Partition": "default", "ImportedServices": shown})

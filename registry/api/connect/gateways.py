@@ -1,0 +1,96 @@
+"""Gateways in the HTTP API: which lead to which services, and what is special about their config entries."""
+
+from dataclasses import replace
+from typing import TypeVar
+
+from weft.kernel.peers import qualified, split_qualified
+
+from ...acl.secrets import HIDDEN
+from ...catalog.state import Read, State
+from ...catalog.tables.services import API_GATEWAY, INGRESS_GATEWAY, TERMINATING_GATEWAY
+from ...config_entries.entry import Entry
+from ...config_entries.ingress_gateways import InlineCertificate
+from ...config_entries.terminating_gateway import LinkedService
+from ...mesh.gateways.ingress_bindings import Exposed, Route, check_capacity, exposed, read_ingress_nodes
+from ...mesh.gateways.ingress_status import conditions, status_keys
+from ...mesh.gateways.links import linked_to
+from ..catalog import health
+from ..http import read_rights
+from ..http.handling import Answer, Call, ReadRequest, answer
+from ..http.views import Json
+
+T = TypeVar("T")
+
+
+def ingress(reading: ReadRequest) -> Answer:
+    """Lists the ingress gateways of a service."""
+    name = reading.needed("Missing service name")
+    found = read_ingress_nodes(reading.state, name)
+    may_read = read_rights.mesh_name(reading.caller.may, name)
+    return health.entries(reading, found if may_read else replace(found, rows=()))
+
+
+def services(reading: ReadRequest) -> Answer:
+    """Lists the services behind a gateway."""
+    name, state = reading.needed("Missing gateway name"), reading.state
+    linked = linked_to(state, name)
+    rows, keys = [_linked(name, service, it) for service, it in linked.rows.items()], linked.keys
+    for kind in (INGRESS_GATEWAY, API_GATEWAY):
+        found = exposed(state, kind, name)
+        keys += found.keys
+        rows += (_exposed(kind, name, it) for it in found.rows)
+    readable = reading.read_filter.keep(
+        rows,
+        lambda may, row: read_rights.service_name(may, name) and read_rights.mesh_name(may, _service_of(row)),
+    )
+    return answer(state.read(None, *keys), readable)
+
+
+def _service_of(row: Json) -> str:
+    return qualified(row["Service"]["Name"], row.get("Peer", ""))
+
+
+def _linked(gateway: str, service: str, it: LinkedService) -> Json:
+    files = {"CAFile": it.ca_file, "CertFile": it.cert_file, "KeyFile": it.key_file}
+    return _row(
+        TERMINATING_GATEWAY, gateway, service, {**files, "SNI": it.sni, "FromWildcard": it.name == "*"}
+    )
+
+
+def _exposed(kind: str, gateway: str, it: Exposed) -> Json:
+    service, peer = split_qualified(it.service)
+    optional = {"Hosts": list(it.hosts), "FromWildcard": it.from_wildcard, "Peer": peer}
+    return _row(kind, gateway, service, {"Port": it.port, "Protocol": it.protocol, **optional})
+
+
+def _row(kind: str, gateway: str, service: str, optional: Json) -> Json:
+    return {
+        "Gateway": {"Name": gateway},
+        "Service": {"Name": service},
+        "GatewayKind": kind,
+        **{key: value for key, value in optional.items() if value},
+    }
+
+
+def for_log(call: Call, entry: Entry) -> Entry:
+    """A client's entry as it is proposed. Raises InvalidEntry."""
+    if not isinstance(entry, InlineCertificate | Route):
+        return entry
+    state = call.parts.log.view()
+    if isinstance(entry, InlineCertificate):
+        return call.parts.server.certificate_keys.sealed(state, entry)
+    check_capacity(state, entry)
+    return entry
+
+
+def shown_fields(state: State, entry: Entry) -> Json:
+    """The fields that a read shows in place of the stored ones, or beside them."""
+    if isinstance(entry, InlineCertificate):
+        return {"PrivateKey": HIDDEN}
+    found = list(conditions(state, entry))
+    return {"Status": {"Conditions": found}} if found else {}
+
+
+def watching_status(state: State, kind: str, found: Read[T]) -> Read[T]:
+    """A blocking query wakes when a status changes, too."""
+    return state.read(found.rows, *found.keys, *status_keys(kind))

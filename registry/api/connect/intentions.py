@@ -1,0 +1,192 @@
+"""`/v1/connect/intentions*`: who may call whom."""
+
+import uuid
+from dataclasses import replace
+
+from weft.kernel.peers import source_of, split_qualified, split_source
+from weft.kernel.regex import pattern_budget
+
+from ...acl.access import Access
+from ...catalog.tables.intentions import Intention, delete_intention, read_intention, set_intention
+from ...config_entries.checks import group_name
+from ...config_entries.peer_name import PEER_NAME, PEER_NAME_HINT
+from ...config_entries.service_intentions import encoded_permissions, permissions_of
+from ...intentions import match as matching
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..http import read_rights
+from ..http.errors import BadRequest, MissingParameter
+from ..http.handling import Answer, Call, ReadRequest, answer
+from ..http.query import Query
+from ..http.respond import Reply
+from ..http.views import intention
+
+NOT_FOUND = "Intention not found"
+# What reads answer, a client may send back: the query string and the registry decide these.
+_ECHOED = (
+    "ID",
+    "SourceNS",
+    "SourceName",
+    "SourcePartition",
+    "SourceType",
+    "DestinationNS",
+    "DestinationName",
+    "DestinationPartition",
+    "Precedence",
+    "CreatedAt",
+    "UpdatedAt",
+    "Hash",
+    "CreateIndex",
+    "ModifyIndex",
+    "LegacyID",
+    "DefaultAddr",  # clients older than Consul 1.9 send these two
+    "DefaultPort",
+)
+
+
+def list_all(reading: ReadRequest) -> Answer:
+    found = matching.list_all(reading.state)
+    rows = reading.read_filter.keep(found.rows, read_rights.intention)
+    return answer(found, [row for row in map(intention, rows) if reading.keeps(row)])
+
+
+def get_exact(reading: ReadRequest) -> Answer:
+    source, destination = _pair(reading.query)
+    reading.caller.require_intention(destination, Access.READ)
+    found = read_intention(reading.state, source, destination)
+    if found.rows is None:
+        return Answer(None, found.index, found.keys, missing=NOT_FOUND)
+    return answer(found, intention(found.rows))
+
+
+async def put_exact(call: Call) -> Reply:
+    """Creates or replaces one intention. The query string names the pair, the body the action."""
+    source, destination = _pair(call.query)
+    call.caller.require_intention(destination, Access.WRITE)
+    row = read_whole(decode_object(call.body), "", lambda fields: read_body(fields, source, destination))
+    entropy = call.parts.entropy(16)
+    fresh = replace(row, id=str(uuid.UUID(bytes=entropy, version=4)))
+    await call.parts.writer.propose(lambda stamp: set_intention(stamp, fresh))
+    return call.json(True)
+
+
+async def delete_exact(call: Call) -> Reply:
+    """Deletes an intention by source and destination. A missing intention is not an error, as in Consul."""
+    source, destination = _pair(call.query)
+    call.caller.require_intention(destination, Access.WRITE)
+    await call.parts.writer.propose(lambda stamp: delete_intention(stamp, source, destination))
+    return call.json(True)
+
+
+def check(reading: ReadRequest) -> Answer:
+    """Checks whether intentions allow a call."""
+    source, destination = _pair(reading.query)
+    reading.caller.require("service", destination, Access.READ)
+    if split_source(source)[2]:
+        raise BadRequest(f"Invalid source {source[:100]!r}: a group's members may differ; check one of them")
+    if reading.query.text("source-type") not in ("", "consul"):
+        raise BadRequest('Invalid source-type: use "consul"')
+    allow = reading.parts.default_allow
+    found = matching.check(reading.state, source, destination, default_allow=allow)
+    return answer(found, {"Allowed": found.rows.allowed})
+
+
+def match(reading: ReadRequest) -> Answer:
+    """Lists the intentions that match each `?name=`, as source or as destination."""
+    by, names = reading.query.text("by"), reading.query.all("name")
+    if not by:
+        raise MissingParameter("by")
+    if not names:
+        raise MissingParameter("name")
+    looks = {"source": matching.match_source, "destination": matching.match_destination}
+    if by not in looks:
+        raise BadRequest("'by' parameter must be one of 'source' or 'destination'")
+    found, shown = {}, {}
+    for name in names:
+        key = source_key(name) if by == "source" else service_name(name)
+        found[name] = looks[by](reading.state, key)
+        rows = list(found[name].rows)
+        if by == "source" and split_qualified(key)[1]:
+            rows = list(reading.read_filter.keep(rows, read_rights.intention))
+        else:
+            reading.caller.require_intention(key, Access.READ)
+        shown[name] = list(map(intention, rows))
+    return Answer(
+        shown,
+        max(each.index for each in found.values()),
+        tuple({key for each in found.values() for key in each.keys}),
+    )
+
+
+def _pair(query: Query) -> tuple[str, str]:
+    for name in ("source", "destination"):
+        if not query.text(name):
+            raise MissingParameter(name)
+    source, destination = source_key(query.text("source")), service_name(query.text("destination"))
+    if peer := split_qualified(destination)[1]:
+        raise BadRequest(
+            f"Invalid destination {destination[:100]!r}: its intentions are in {peer[:64]!r}; ask there"
+        )
+    return source, destination
+
+
+def source_key(text: str) -> str:
+    """As `service_name`, but also `web@east`, `web@group:shops`, or Consul's `peer:east/web`.
+
+    Raises BadRequest.
+    """
+    if text.startswith("peer:"):
+        peer, _, name = text.removeprefix("peer:").partition("/")
+        return _abroad(text, name, peer)
+    return _abroad(text, *split_source(text)) if "@" in text else service_name(text)
+
+
+def _abroad(text: str, name: str, peer: str, group: str = "") -> str:
+    if group:
+        group_name(group, "SourceSamenessGroup")
+    elif peer == "group:":
+        raise BadRequest(f"{text[:100]!r} names no sameness group: write SERVICE@group:GROUP")
+    elif not PEER_NAME.fullmatch(peer):
+        raise BadRequest(f"Invalid peer in {text[:100]!r}: {PEER_NAME_HINT}")
+    return source_of(service_name(name), peer, group)
+
+
+def service_name(text: str) -> str:
+    """`name`, or `default/name`, or `default/default/name`; also `*/*`. Raises BadRequest for others."""
+    *tenancy, name = text.split("/")
+    ours = ("default", "", "*") if name == "*" else ("default", "")
+    if not name or len(tenancy) > 2 or any(part not in ours for part in tenancy):
+        raise BadRequest(f"Invalid service {text[:100]!r}: write its name, or default/<name>")
+    return name
+
+
+def read_body(fields: Fields, source: str, destination: str) -> Intention:
+    for name in _ECHOED:
+        fields.raw(name)
+    # To ignore one of these would allow our own service of that name.
+    peer, group = fields.text("SourcePeer"), fields.text("SourceSamenessGroup")
+    if peer and group:
+        raise BadRequest("SourceSamenessGroup must be omitted if SourcePeer is specified")
+    if peer or group:
+        name, *named = split_source(source)
+        if any(named) and named != [peer, group]:
+            field = "SourcePeer" if peer else "SourceSamenessGroup"
+            raise BadRequest(
+                f"{field} {(peer or group)[:64]!r} contradicts the source {source[:100]!r}: "
+                "name one peer or group"
+            )
+        source = _abroad(source_of(name, peer, group), name, peer, group)
+    with pattern_budget():
+        permissions = permissions_of(fields.raw("Permissions") or [])
+    action = fields.text("Action")
+    if permissions and action:
+        raise BadRequest("Action must be omitted if Permissions are specified")
+    if not permissions and action not in ("allow", "deny"):
+        raise BadRequest('Action must be set to "allow" or "deny"')
+    return Intention(
+        source,
+        destination,
+        action == "allow",
+        description=fields.text("Description"),
+        meta=fields.text_mapping("Meta"),
+        permissions_json=encoded_permissions(permissions),
+    )

@@ -1,0 +1,107 @@
+"""`POST /v1/connect/intentions` and `/v1/connect/intentions/:id`: old forms that tools still use."""
+
+import uuid
+from dataclasses import replace
+
+from ...acl.access import Access
+from ...acl.caller import Caller
+from ...catalog.state import State
+from ...catalog.tables.intentions import (
+    INTENTIONS,
+    Intention,
+    delete_intention,
+    read_intention,
+    set_intention,
+)
+from ...intentions import match as matching
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..http.errors import BadRequest, NotFound
+from ..http.handling import Answer, Call, ReadRequest, answer
+from ..http.query import checked_id
+from ..http.respond import Reply
+from ..http.views import intention
+from .intentions import NOT_FOUND, read_body, service_name
+
+
+def get(reading: ReadRequest) -> Answer:
+    """Returns one intention, or 404."""
+    found = matching.list_all(reading.state)
+    row = _find(reading.state, reading.name)
+    if row is None:
+        return Answer(None, found.index, found.keys, missing=NOT_FOUND)
+    _require(reading.caller, row, Access.READ)
+    return answer(found, intention(row))
+
+
+async def create(call: Call) -> Reply:
+    """Creates the intention in the body and returns its `{"ID"}`. It never replaces an existing one."""
+    body = decode_object(call.body)
+    source, destination = (_name(Fields(body), side) for side in ("Source", "Destination"))
+    if not source or not destination:
+        raise BadRequest("SourceName and DestinationName must be set")
+    call.caller.require_intention(destination, Access.WRITE)
+    source, _, row = read_whole(body, "", _whole)
+    if read_intention(call.parts.log.view(), source, destination).rows:
+        raise BadRequest(f"duplicate intention found: {source} => {destination}")
+    fresh = replace(row, id=str(uuid.UUID(bytes=call.parts.entropy(16), version=4)))
+    await call.parts.writer.propose(lambda stamp: set_intention(stamp, fresh))
+    return call.json({"ID": fresh.id})
+
+
+async def change(call: Call) -> Reply:
+    """Updates an intention. Its source and destination cannot change.
+
+    Raises NotFound, BadRequest.
+    """
+    old = await _old(call)
+    source, destination, row = read_whole(decode_object(call.body), "", _whole)
+    if (source or old.source, destination or old.destination) != (old.source, old.destination):
+        raise BadRequest("Cannot modify SourceName or DestinationName: delete this one, make another")
+    kept = replace(row, source=old.source, destination=old.destination, id=old.id)
+    await call.parts.writer.propose(lambda stamp: set_intention(stamp, kept))
+    return call.json({"ID": old.id})
+
+
+async def delete(call: Call) -> Reply:
+    """Deletes an intention by its id.
+
+    Raises NotFound.
+    """
+    old = await _old(call)
+    source, destination = old.source, old.destination
+    await call.parts.writer.propose(lambda stamp: delete_intention(stamp, source, destination))
+    return call.json(True)
+
+
+async def _old(call: Call) -> Intention:
+    row = _find(call.parts.log.view(), call.name)
+    if row is None:
+        raise NotFound(NOT_FOUND)
+    _require(call.caller, row, Access.WRITE)
+    return row
+
+
+def _require(caller: Caller, row: Intention, access: Access) -> None:
+    """Raises PermissionDenied, which names the service only to who may read its intentions: it was not named
+    by who asks."""
+    if caller.may.allows_intention(row.destination, Access.READ):
+        caller.require_intention(row.destination, access)
+    else:
+        raise caller.denied(f"intention:{access.word}")
+
+
+def _find(state: State, intention_id: str) -> Intention | None:
+    """Raises BadRequest for what is no id."""
+    intention_id = checked_id(intention_id, "intention")
+    return next((row for row in state[INTENTIONS].values() if row.id == intention_id), None)
+
+
+def _whole(fields: Fields) -> tuple[str, str, Intention]:
+    source, destination = (_name(fields, side) for side in ("Source", "Destination"))
+    row = read_body(fields, source, destination)
+    return row.source, destination, row
+
+
+def _name(fields: Fields, side: str) -> str:
+    name = fields.text(f"{side}Name")
+    return service_name("/".join((fields.text(f"{side}NS"), name))) if name else ""

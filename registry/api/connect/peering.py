@@ -1,0 +1,233 @@
+"""`/v1/peering/*` and `/v1/peerings`: Consul's calls, and under `Link` what ACTIVE does not say."""
+
+from typing import NamedTuple
+
+import structlog
+
+from weft.kernel.peers import qualified
+from weft.pb.catalog.v1.peering_pb2 import DeletePeering
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...catalog.cross_table.peerings import peering_command
+from ...catalog.state import State, WatchKey
+from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_imports
+from ...catalog.tables.peer_gateways import PEER_GATEWAYS
+from ...catalog.tables.peer_health import WATCH_PEER_HEALTH, health_of
+from ...catalog.tables.peer_links import PEER_LINKS, WATCH_PEER_LINKS, PeerLink
+from ...catalog.tables.peerings import PEERINGS, Peering
+from ...catalog.tables.revocations import REVOCATIONS
+from ...catalog.tables.roots import active_root
+from ...local_services.fields import Fields, decode_object, read_whole
+from ...mesh.exports import exported_names, left_out
+from ...peering import joining, limits
+from ...peering.admission import clock_problem
+from ...peering.links import Contact
+from ...peering.parts import PeeringParts
+from ...peering.session import Session
+from ...peering.status import export_warnings, gateway_warnings, mismatches, state_of
+from ...peering.token import parse_token
+from ..http import read_rights
+from ..http.errors import BadRequest
+from ..http.handling import Answer, Call, Parts, ReadRequest, answer
+from ..http.permission import Guard, GuardKind
+from ..http.respond import Reply
+from ..http.route import Route, at_leader, read, write
+from ..http.views import Json, rfc3339
+
+log = structlog.get_logger(__name__)
+
+PEERING_READ = Guard(GuardKind.BEFORE, "peering", Access.READ)
+PEERING_WRITE = Guard(GuardKind.BEFORE, "peering", Access.WRITE)
+_KEYS = (WATCH_PEER_LINKS, WATCH_PEER_HEALTH)
+_NO_NAME = "Must specify a name to fetch."
+
+
+class _Request(NamedTuple):
+    name: str
+    meta: dict[str, str]
+    addresses: tuple[str, ...]
+    token: str
+    ttl_s: float
+
+
+def _request(fields: Fields) -> _Request:
+    if fields.text("Partition") not in ("", "default"):
+        raise BadRequest("Partition: Weft has no partitions; leave it out")
+    fields.text("Datacenter")  # older Go clients send it
+    token = fields.raw("PeeringToken")  # may be longer than other texts
+    return _Request(
+        fields.text("PeerName"),
+        fields.text_mapping("Meta"),
+        fields.texts("ServerExternalAddresses"),
+        token if isinstance(token, str) else "",
+        fields.duration_s("ExpirationTTL", limits.TOKEN_TTL_S_DEFAULT),
+    )
+
+
+def _enabled(parts: Parts) -> PeeringParts:
+    found = parts.server.peer_links.parts
+    found.check_enabled()
+    return found
+
+
+async def generate_token(call: Call) -> Reply:
+    """Creates a peering token, which works once. It voids an unused older token of that peer."""
+    parts, asked = _enabled(call.parts), read_whole(decode_object(call.body), "", _request)
+    if not asked.name:
+        raise BadRequest("PeerName is required in the payload when generating a new peering token.")
+    token = await joining.invite(parts, asked.name, asked.meta, asked.addresses, asked.ttl_s)
+    body = {"PeeringToken": token.encode(), **_warn(call, asked.name)}
+    return call.json(body, {"Cache-Control": "no-store"})
+
+
+async def establish(call: Call) -> Reply:
+    """Redeems a peering token at the cluster that made it. `?dry-run` only checks this side, and warns."""
+    parts, asked = _enabled(call.parts), read_whole(decode_object(call.body), "", _request)
+    for field, value in (("PeerName", asked.name), ("PeeringToken", asked.token)):
+        if not value:
+            raise BadRequest(f"{field} is required in the payload when establishing a peering.")
+    token = parse_token(asked.token)
+    command = joining.prepare(parts, asked.name, asked.meta, asked.addresses, token)
+    warned = _warn(call, asked.name)
+    if not call.query.boolean("dry-run"):
+        await joining.establish(parts, command, token)
+    return call.json(warned)
+
+
+def _warn(call: Call, peer: str) -> Json:
+    state = call.parts.log.view()
+    for line in export_warnings(state, peer):
+        log.warning("a new peering has exports already", peer=peer, detail=line)
+    shown = export_warnings(state, peer, with_names=_reads_all(call.caller.may, ""))
+    shown += gateway_warnings(state)
+    return {"Warnings": shown} if shown else {}
+
+
+async def delete(call: Call) -> Reply:
+    """Deletes a peering with its imports and roots. The peer then shows TERMINATED."""
+    command = DeletePeering(name=call.needed(_NO_NAME))
+    await _enabled(call.parts).writer.propose(peering_command(delete_peering=command))
+    return Reply()
+
+
+def get(reading: ReadRequest) -> Answer:
+    """Returns one peering. The leader answers, because it holds the stream."""
+    _enabled(reading.parts)
+    link, keys = reading.state[PEER_LINKS].get((reading.needed(_NO_NAME),)), list(_KEYS)
+    if link is None:
+        index = reading.state.read(None, *keys).index
+        return Answer(None, index, _KEYS, missing=f'Peering not found for "{reading.name[:64]}"')
+    body = _peering(reading, link, keys)
+    return answer(reading.state.read(None, *keys), body)
+
+
+def list_all(reading: ReadRequest) -> Answer:
+    """Lists the peerings by name."""
+    _enabled(reading.parts)
+    keys = list(_KEYS)
+    body = [_peering(reading, link, keys) for link in reading.state[PEER_LINKS].values()]
+    return answer(reading.state.read(None, *keys), body)
+
+
+def _peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) -> Json:
+    """Adds the watch keys of its lists of services to `keys`."""
+    state, keep, name = reading.state, reading.read_filter.keep, link.name
+    row = state[PEERINGS].get((name,)) or Peering(name)
+    contact = reading.parts.server.peer_links.contact(link)
+    session, exported = contact.session, exported_names(state, name)
+    imported = [it.name for it in state[IMPORTED_SERVICES].prefix((name,))]
+    keys += (*exported.keys, watch_imports(name))
+    closed, unexported = mismatches(state, name, exported.rows)
+    return {
+        "ID": link.id,
+        "Name": name,
+        "Meta": dict(link.meta) or None,
+        "State": state_of(state, link),
+        "PeerID": link.peer_id,
+        "PeerCAPems": [link.server_roots_pem] if link.dials else [],
+        "PeerServerName": link.server_name,
+        "PeerServerAddresses": link.all_addresses if link.dials else [],
+        "StreamStatus": {
+            "ImportedServices": keep(
+                imported, lambda may, it: read_rights.mesh_name(may, qualified(it, name))
+            ),
+            "ExportedServices": keep(exported.rows if row.trust_domain else (), read_rights.service_name),
+            "LastHeartbeat": _time(session.heartbeat_ms if session else 0),
+            "LastReceive": _time(session.received_ms if session else 0),
+            "LastSend": _time(session.sent_ms if session else 0),
+        },
+        "Remote": {"Partition": "", "Datacenter": row.datacenter, "TrustDomain": row.trust_domain},
+        "Link": {
+            **_link(reading, link, contact),
+            "ExportedNotAllowed": keep(closed, _reads_intentions),
+            "AllowedNotExported": keep(unexported, _reads_intentions),
+            "Warnings": _warnings(state, link, contact.open_session)
+            + keep(_service_warnings(state, name, contact.open_session), _reads_all),
+        },
+        "CreateIndex": link.indexes.create,
+        "ModifyIndex": link.indexes.modify,
+    }
+
+
+def _link(reading: ReadRequest, link: PeerLink, contact: Contact) -> Json:
+    state, clock, session = reading.state, reading.parts.clock, contact.open_session
+    health, root = health_of(state, link.name), active_root(state)
+    changed, gateways = state.moved.get(watch_imports(link.name)), state[PEER_GATEWAYS].get((link.name,))
+    age_s = _age_s(clock.wall(), health.fresh_ms)
+    return {
+        "Dials": link.dials,
+        "Connected": session is not None,
+        "Address": session.wire.address if session else "",
+        "Connections": link.connections,
+        "AgeSeconds": age_s if contact.fresh_at is None else round(clock.monotonic() - contact.fresh_at, 3),
+        "LastChangeAgeSeconds": _age_s(clock.wall(), changed.time_ms if changed else 0),
+        "ChangesWaiting": session.freshness.waiting if session else None,
+        "ChangesUnacknowledged": session.unacknowledged if session else None,
+        "RoundTripMs": round(session.freshness.round_trip_ms, 1) if session else None,
+        "LastError": (contact.error if link.may_connect else "") or health.error,
+        "HasActiveRoot": root is not None and root.id == link.acknowledged_root,
+        "Gateways": sum(it.healthy for it in gateways.decode().gateways) if gateways else 0,
+        "TokenExpirationTime": _time(link.token_expires_ms if link.token_digest else 0),
+    }
+
+
+def _warnings(state: State, link: PeerLink, session: Session | None) -> list[str]:
+    lines = [clock_problem(session.clock_difference_ms) if session else "", *gateway_warnings(state)]
+    if link.may_connect and len(state[REVOCATIONS]) > limits.REVOCATIONS_MAX:
+        lines.append(f"the peer hears only of {limits.REVOCATIONS_MAX} revoked leaves; shorten LeafCertTTL")
+    return list(filter(None, lines))
+
+
+def _service_warnings(state: State, peer: str, session: Session | None) -> list[str]:
+    lines = []
+    if session and session.outbox:
+        lines += [f"import {name} is refused: {why}" for name, why in session.inbox.refused.items()]
+        lines += [f"the peer refuses export {name}: {why}" for name, why in session.outbox.refused.items()]
+    return [*lines, *left_out(state, peer)][: limits.REFUSALS_KEPT_MAX]
+
+
+def _reads_all(may: Authorizer, _line: str) -> bool:
+    """A warning may name any service or node."""
+    return may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ)
+
+
+def _reads_intentions(may: Authorizer, name: str) -> bool:
+    return may.allows_intention(name, Access.READ)
+
+
+def _time(unix_ms: int) -> str | None:
+    return rfc3339(unix_ms) if unix_ms else None
+
+
+def _age_s(now_s: float, unix_ms: int) -> float | None:
+    return round(max(0.0, now_s - unix_ms / 1000), 3) if unix_ms else None
+
+
+ROUTES: tuple[Route, ...] = (
+    write("POST", "/v1/peering/token", generate_token, PEERING_WRITE),
+    write("POST", "/v1/peering/establish", establish, PEERING_WRITE),
+    at_leader(read("/v1/peering/:name", get, PEERING_READ)),
+    write("DELETE", "/v1/peering/:name", delete, PEERING_WRITE),
+    at_leader(read("/v1/peerings", list_all, PEERING_READ)),
+)

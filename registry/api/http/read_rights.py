@@ -1,0 +1,59 @@
+"""What it takes to be shown a row of a list (Consul's rules): what `Sieve.keep` asks."""
+
+from weft.kernel.peers import split_qualified
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...acl.imports import may_read_imported
+from ...catalog.health import ServiceEntry
+from ...catalog.tables.checks import Check
+from ...catalog.tables.intentions import Intention
+from ...catalog.tables.nodes import Node
+from ...catalog.tables.services import Service, split_instance_key
+
+
+def node_name(may: Authorizer, name: str) -> bool:
+    return may.allows("node", name, Access.READ)
+
+
+def service_name(may: Authorizer, name: str) -> bool:
+    return may.allows("service", name, Access.READ)
+
+
+def mesh_name(may: Authorizer, name: str) -> bool:
+    """`orders` or `orders@west`. Not for names of the catalog, which may hold an `@` of their own."""
+    return may_read_imported(may, "service") if split_qualified(name)[1] else service_name(may, name)
+
+
+def imported_entry(may: Authorizer, _row: ServiceEntry) -> bool:
+    return may_read_imported(may, "service", "node")
+
+
+def node(may: Authorizer, row: Node) -> bool:
+    return node_name(may, row.name)
+
+
+def service(may: Authorizer, row: Service) -> bool:
+    return service_name(may, row.name)
+
+
+def entry(may: Authorizer, row: ServiceEntry) -> bool:
+    """An instance is shown with its node, so both must be readable."""
+    return node_name(may, row.node.name) and service_name(may, row.service.name)
+
+
+def instance_key(may: Authorizer, key: str) -> bool:
+    """The key of an instance names its node."""
+    cluster, name, _ = split_instance_key(key)
+    return may_read_imported(may, "node") if split_qualified(cluster)[1] else node_name(may, name)
+
+
+def check(may: Authorizer, row: Check) -> bool:
+    """A check of a service goes by the service, one of a node by the node; health says both."""
+    return node_name(may, row.node) and (not row.service_id or service_name(may, row.service_name))
+
+
+def intention(may: Authorizer, row: Intention) -> bool:
+    """Shown to who may read either end. A right to our `web` says nothing about a peer's or a group's."""
+    ends = (row.destination,) if row.source_peer or row.source_group else (row.destination, row.source)
+    return any(may.allows_intention(name, Access.READ) for name in ends)

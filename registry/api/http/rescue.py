@@ -1,0 +1,104 @@
+"""Reads that a backup consists of. A server answers them even while its disk is full.
+
+Such a server hears nothing from the leader, so its state may be old. It asks the other servers, and passes
+on the newest answer. Its own state serves when no other server has a newer one.
+"""
+
+import asyncio
+import io
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from functools import wraps
+from typing import cast
+
+import aiohttp
+
+from weft.kernel.bodies import BodyTooLarge, read_whole
+
+from ...backup.archive import ARCHIVE_BYTES_MAX
+from ...cluster.forward import FORWARDED
+from ...cluster.servers import HTTPS_META, others
+from ...errors import NotReady
+from ...identity.errors import CutOff
+from ...identity.management import token_of
+from .catching_up import is_disk_full, is_operator
+from .errors import Forbidden
+from .handling import Call, CallHandler
+from .respond import Reply
+from .route import Route, secret
+
+INDEX, CONSISTENCY = "X-Consul-Index", "X-Consul-Effective-Consistency"
+CURRENT, STALE = "leader", "stale"
+ASK_S = 6.0  # a server without a leader takes 3 s to find that out, and an agent waits for 10
+
+Rank = tuple[bool, int]
+"""Whether an answer is current, and the index of its state."""
+
+
+def rescue(route: Route) -> Route:
+    """The route of a read that hands out secrets, and whose handler reads this server's state."""
+    handler = cast(CallHandler, route.handler)
+
+    @wraps(handler)
+    async def handle(call: Call) -> Reply:
+        is_full = not call.is_current and is_disk_full(call.parts)
+        is_current = call.is_current or (_is_alone(call) if is_full else await _caught_up(call))
+        if is_full and not is_current:
+            token = token_of(call.query.text("token"), call.headers) or call.parts.tokens.of("default")
+            if reply := await _from_others(call, route.path, token):
+                return reply
+            if not is_operator(call.parts.server, token):  # another token may have been deleted since
+                raise CutOff
+        index = call.parts.log.view().index
+        reply = await handler(call)
+        said = {INDEX: str(index), CONSISTENCY: CURRENT if is_current else STALE}
+        return replace(reply, headers={**said, **reply.headers})
+
+    return replace(secret(route), handler=handle, rescues=True)
+
+
+def _is_alone(call: Call) -> bool:
+    """Nobody can write without the only voter."""
+    status = call.parts.log.status()
+    return status.is_disk_full and len(status.peers) == 1 and status.applied_index == status.last_index
+
+
+async def _caught_up(call: Call) -> bool:
+    """Raises NotReady without a leader, unless the client says ?stale."""
+    if call.query.flag("stale"):
+        return False
+    await call.parts.log.read_index()
+    return True
+
+
+async def _from_others(call: Call, path: str, token: str) -> Reply | None:
+    """None where this server's state is as new as any. Raises Forbidden, NotReady."""
+    client, log = call.parts.server.to_leader, call.parts.log
+    if client is None or FORWARDED in call.headers:
+        return None
+    async with AsyncExitStack() as stack:
+
+        async def ask(address: str) -> aiohttp.ClientResponse | None:
+            try:
+                async with asyncio.timeout(ASK_S):
+                    return await stack.enter_async_context(client.get(address, f"{path}?stale", token))
+            except (aiohttp.ClientError, OSError):
+                return None
+
+        addresses = (row.address(HTTPS_META) for row in others(log.view(), log.status().server_id))
+        answers = [it for it in await asyncio.gather(*map(ask, filter(None, addresses))) if it]
+        best = max((it for it in answers if it.status == 200), key=_rank, default=None)
+        if not (best and _rank(best)[0]) and any(it.status == 403 for it in answers):
+            raise Forbidden("Permission denied: the other servers refuse this token")
+        if best is None or _rank(best) < (False, log.view().index):
+            return None
+        try:
+            body = await read_whole(best.content, ARCHIVE_BYTES_MAX)
+        except (aiohttp.ClientError, BodyTooLarge, OSError) as error:
+            raise NotReady(f"another server's answer broke off ({error}); retry") from error
+        headers = {it: best.headers[it] for it in (INDEX, CONSISTENCY, "Cache-Control") if it in best.headers}
+        return Reply(200, b"", best.content_type, headers, file=io.BytesIO(body))
+
+
+def _rank(answer: aiohttp.ClientResponse) -> Rank:
+    return answer.headers.get(CONSISTENCY) == CURRENT, int(answer.headers.get(INDEX, "0"))

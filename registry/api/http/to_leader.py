@@ -1,0 +1,64 @@
+"""Requests that only the leader can answer. Another server sends them on."""
+
+import asyncio
+from contextlib import suppress
+
+from aiohttp import web
+from multidict import CIMultiDict
+
+from weft.kernel.aio import first_of
+
+from ...cluster.forward import FORWARDED
+from ...errors import NotReady
+from .handling import Parts
+from .query import Query
+from .respond import Reply
+from .route import Route
+
+RENEWAL = "/v1/session/renew/"  # it only restarts a timer, so it may be repeated
+HOLD_S = 4.0  # a renewal waits for two elections at most
+LOOK_EVERY_S = 0.1
+
+
+def is_for_leader(parts: Parts, route: Route, query: Query) -> bool:
+    leader = parts.server.to_leader if route.at_leader else None
+    return leader is not None and leader.is_elsewhere and not query.flag("stale")
+
+
+async def ask_leader(parts: Parts, request: web.BaseRequest, secret: str, body: bytes) -> Reply | None:
+    """None if this server leads by now. Raises NotReady, also when the sender was wrong about who leads."""
+    if FORWARDED in request.headers:
+        raise NotReady("the leader has changed; retry later")
+    if not request.path.startswith(RENEWAL):
+        return await _ask(parts, request, secret, body)
+    told: Reply | None = None
+
+    async def attempt() -> None:
+        nonlocal told
+        with suppress(NotReady):
+            found = await _ask(parts, request, secret, body)
+            told = None if found.body.startswith(b"No cluster leader") else found
+        if told is None:
+            await asyncio.sleep(LOOK_EVERY_S)
+
+    async def until_replaced(leader_id: str) -> None:
+        while parts.log.status().leader_id in (leader_id, ""):  # noqa: ASYNC110 - the log has no such event
+            await asyncio.sleep(LOOK_EVERY_S)
+
+    # A session must outlive a leader that hangs or dies, so its renewal goes to the successor.
+    until = parts.clock.monotonic() + HOLD_S
+    while told is None and not (status := parts.log.status()).is_leader:
+        if parts.clock.monotonic() > until:
+            raise NotReady("there is no leader now; retry later")
+        await first_of(attempt(), until_replaced(status.leader_id))
+    return told
+
+
+async def _ask(parts: Parts, request: web.BaseRequest, secret: str, body: bytes) -> Reply:
+    leader = parts.server.to_leader
+    assert leader is not None  # for the type checker
+    sent = CIMultiDict(request.headers)
+    sent["X-Consul-Token"] = secret  # this agent's own where the client has none
+    found = await leader.http(request.method, request.raw_path, sent, body)
+    headers = dict(found.headers)
+    return Reply(found.status, found.body, headers.pop("Content-Type", ""), headers)

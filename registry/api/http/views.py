@@ -1,0 +1,278 @@
+"""Catalog rows as Consul's JSON. Keys, their order and where null stands are Consul's."""
+
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Any
+
+import orjson
+
+from weft.kernel.durations import format_duration
+
+from ...catalog.feature_level import SERVER_SERVICE
+from ...catalog.health import ServiceEntry
+from ...catalog.state import State
+from ...catalog.tables.checks import Check, CheckDefinition
+from ...catalog.tables.intentions import Intention
+from ...catalog.tables.nodes import Node
+from ...catalog.tables.services import SERVICES, Proxy, Service, Upstream
+from ...catalog.tables.virtual_addresses import VIRTUAL_TAG, virtual_address
+from ...config_entries.schema import show
+from ...intentions.precedence import precedence
+
+Json = dict[str, Any]
+
+
+def _peer_name(peer: str) -> Json:
+    return {"PeerName": peer} if peer else {}
+
+
+def node(row: Node, peer: str = "") -> Json:
+    return {
+        "ID": row.id,
+        "Node": row.name,
+        "Address": row.address,
+        "Datacenter": row.datacenter,
+        **_peer_name(peer),
+        "TaggedAddresses": dict(row.tagged_addresses),
+        "Meta": dict(row.meta),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+def _weights(row: Service) -> Json:
+    return {"Passing": row.weight_passing, "Warning": row.weight_warning}
+
+
+def _tagged(row: Service, virtual: str = "") -> Json:
+    """`virtual` is the virtual address of the service that a mesh endpoint stands for."""
+    shown = {tag: {"Address": at.address, "Port": at.port} for tag, at in row.tagged_addresses.items()}
+    return shown | {VIRTUAL_TAG: {"Address": virtual, "Port": row.port}} if virtual else shown
+
+
+def _connect(row: Service) -> Json:
+    return {"Native": True} if row.connect_native else {}
+
+
+def _opaque(raw: bytes) -> Any:
+    return orjson.loads(raw) if raw else {}
+
+
+def health_service(row: Service, virtual: str = "", peer: str = "") -> Json:
+    """As `Service` in health/service."""
+    return {
+        **_head(row, virtual),
+        "Weights": _weights(row),
+        "EnableTagOverride": row.enable_tag_override,
+        "Proxy": proxy(row.proxy),
+        "Connect": _connect(row),
+        "PeerName": peer,
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+def agent_service(row: Service) -> Json:
+    """As in agent/services."""
+    shown = {
+        **_head(row),
+        "Weights": _weights(row),
+        "EnableTagOverride": row.enable_tag_override,
+        "Datacenter": row.datacenter,
+    }
+    if row.proxy is not None:
+        shown["Proxy"] = proxy(row.proxy)
+    if row.connect_native:
+        shown["Connect"] = _connect(row)
+    return shown
+
+
+def _head(row: Service, virtual: str = "") -> Json:
+    head: Json = {"Kind": row.kind} if row.kind else {}
+    head |= {"ID": row.id, "Service": row.name, "Tags": list(row.tags), "Address": row.address}
+    if tagged := _tagged(row, virtual):
+        head["TaggedAddresses"] = tagged
+    head |= {"Meta": dict(row.meta), "Port": row.port}
+    if row.socket_path:
+        head["SocketPath"] = row.socket_path
+    if row.locality_json:
+        head["Locality"] = _opaque(row.locality_json)
+    return head
+
+
+def catalog_service(entry: ServiceEntry, virtual: str = "", peer: str = "") -> Json:
+    """As in catalog/service; `ID` is the node's."""
+    on, row = entry.node, entry.service
+    return {
+        "ID": on.id,
+        "Node": on.name,
+        "Address": on.address,
+        "Datacenter": on.datacenter,
+        "TaggedAddresses": dict(on.tagged_addresses),
+        "NodeMeta": dict(on.meta),
+        "ServiceKind": row.kind,
+        "ServiceID": row.id,
+        "ServiceName": row.name,
+        "ServiceTags": list(row.tags),
+        "ServiceAddress": row.address,
+        "ServiceTaggedAddresses": _tagged(row, virtual),
+        "ServiceWeights": _weights(row),
+        "ServiceMeta": dict(row.meta),
+        "ServicePort": row.port,
+        "ServiceSocketPath": row.socket_path,
+        "ServiceEnableTagOverride": row.enable_tag_override,
+        "ServiceProxy": proxy(row.proxy),
+        "ServiceConnect": _connect(row),
+        "ServiceLocality": _opaque(row.locality_json) if row.locality_json else None,
+        **_peer_name(peer),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+def health_entry(entry: ServiceEntry, state: State, peer: str = "") -> Json:
+    """As in health/service."""
+    return {
+        "Node": node(entry.node, peer),
+        "Service": health_service(entry.service, virtual_address(state, entry.service.connects_to), peer),
+        "Checks": [catalog_check(row, state, peer) for row in entry.checks],
+    }
+
+
+def proxy(row: Proxy | None) -> Json:
+    """The Proxy object, with what was only kept to be echoed."""
+    shown: Json = {"Mode": "", "MeshGateway": {}, "Expose": {}}
+    if row is None:
+        return shown
+    named = {
+        "DestinationServiceName": row.destination_service,
+        "DestinationServiceID": row.destination_service_id,
+        "LocalServiceAddress": row.local_address,
+        "LocalServicePort": row.local_port,
+        "LocalServiceSocketPath": row.local_socket_path,
+        "Mode": row.mode,
+        "Config": _opaque(row.config_json),
+        "Upstreams": [upstream(each) for each in row.upstreams],
+    }
+    kept = {key: value for key, value in named.items() if value}
+    return shown | kept | _opaque(row.rest_json)  # type: ignore[no-any-return]
+
+
+def upstream(row: Upstream) -> Json:
+    named = {
+        "DestinationType": "service",
+        "DestinationName": row.destination_name,
+        "DestinationPeer": row.destination_peer,
+        "Datacenter": row.datacenter,
+        "LocalBindAddress": row.local_bind_address,
+        "LocalBindPort": row.local_bind_port,
+        "LocalBindSocketPath": row.local_bind_socket_path,
+        "LocalBindSocketMode": row.local_bind_socket_mode,
+        "Config": _opaque(row.config_json),
+    }
+    kept = {key: value for key, value in named.items() if value}
+    return kept | {"MeshGateway": {}} | _opaque(row.rest_json)  # type: ignore[no-any-return]
+
+
+def check(row: Check) -> Json:
+    return {
+        "Node": row.node,
+        "CheckID": row.id,
+        "Name": row.name,
+        "Status": row.status,
+        "Notes": row.notes,
+        "Output": row.output,
+        "ServiceID": row.service_id,
+        "ServiceName": row.service_name,
+        "ServiceTags": list(row.service_tags),
+        "Type": row.type,
+        "Interval": _duration(row.definition.interval_ms),
+        "Timeout": _duration(row.definition.timeout_ms),
+        "ExposedPort": row.exposed_port,
+        "Definition": {},
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+def catalog_check(row: Check, state: State, peer: str = "") -> Json:
+    """With the definition that was registered for a monitor to run. Checks that a node runs itself show none,
+    as their headers may be secret: agents keep theirs, and those of servers are in the catalog."""
+    shown, it = check(row), row.definition
+    if peer:
+        return shown | _peer_name(peer)
+    has_target = it.http or it.tcp or it.udp or it.grpc or it.h2ping or it.os_service or it.ttl_ms
+    if has_target and not (row.type and (row.node, SERVER_SERVICE) in state[SERVICES]):
+        shown["Definition"] = _definition(it)
+        shown["Type"] = row.type or _type(it)
+    return shown
+
+
+def _type(it: CheckDefinition) -> str:
+    """Consul tells it from the definition where the registration does not say."""
+    kinds = {"http": it.http, "tcp": it.tcp, "udp": it.udp, "grpc": it.grpc, "h2ping": it.h2ping}
+    return next((name for name, target in kinds.items() if target), "os_service" if it.os_service else "ttl")
+
+
+def _definition(it: CheckDefinition) -> Json:
+    named = {
+        "HTTP": it.http,
+        "Header": _opaque(it.header_json),
+        "Method": it.method,
+        "Body": it.body,
+        "DisableRedirects": it.disable_redirects,
+        "TLSServerName": it.tls_server_name,
+        "TLSSkipVerify": it.tls_skip_verify,
+        "TCP": it.tcp,
+        "TCPUseTLS": it.tcp_use_tls,
+        "UDP": it.udp,
+        "GRPC": it.grpc,
+        "GRPCUseTLS": it.grpc_use_tls,
+        "H2PING": it.h2ping,
+        "OSService": it.os_service,
+        "TTL": it.ttl_ms * 10**6,
+        "Interval": _duration(it.interval_ms),
+        "Timeout": _duration(it.timeout_ms),
+        "DeregisterCriticalServiceAfter": _duration(it.deregister_critical_after_ms),
+    }
+    return {key: value for key, value in named.items() if value}
+
+
+def _duration(ms: int) -> str:
+    return format_duration(ms / 1000) if ms else ""
+
+
+def intention(row: Intention) -> Json:
+    permissions = {"Permissions": [show(it) for it in row.permissions]} if row.permissions_json else {}
+    return {
+        **permissions,
+        "ID": row.id,
+        "Description": row.description,
+        "SourceNS": "default",
+        "SourceName": row.source_name,
+        **({"SourcePeer": row.source_peer} if row.source_peer else {}),
+        **({"SourceSamenessGroup": row.source_group} if row.source_group else {}),
+        "SourcePartition": "default",
+        "DestinationNS": "default",
+        "DestinationName": row.destination,
+        "DestinationPartition": "default",
+        "SourceType": "consul",
+        "Action": row.action,
+        "Meta": _sorted(row.meta) or None,
+        "Precedence": precedence(row),
+        "CreatedAt": rfc3339(row.created_ms),
+        "UpdatedAt": rfc3339(row.updated_ms),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+def _sorted(pairs: Mapping[str, str]) -> dict[str, str]:
+    return dict(sorted(pairs.items()))
+
+
+def rfc3339(unix_ms: int) -> str:
+    """`2026-03-01T10:00:00Z`, with milliseconds where there are any."""
+    moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
+    precision = "milliseconds" if unix_ms % 1000 else "seconds"
+    return moment.isoformat(timespec=precision).replace("+00:00", "Z")

@@ -1,0 +1,1 @@
+"""Keys, sessions, transactions and events."""

@@ -1,0 +1,74 @@
+"""`/v1/event/*`: user events, which whoever lists them on a node that they are for is told of."""
+
+import base64
+import uuid
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...catalog.tables.events import EVENTS, WATCH_EVENTS, Event, fire_event, is_for
+from ...catalog.tables.services import SERVICES
+from ..acl.context import fresh_id
+from ..http.errors import BadRequest
+from ..http.handling import Answer, Call, ReadRequest
+from ..http.respond import Reply
+from ..http.views import Json
+
+VERSION = 1
+EVERY_NODE = "every-node"
+"""The flag by which an agent asks for all events, to apply their filters itself."""
+REMOTE_EXEC = "_rexec"  # the event of `consul exec`, which exits 0 when no agent answers
+_HALF = 2**64 - 1
+
+
+async def fire(call: Call) -> Reply:
+    query = call.query
+    if call.name == REMOTE_EXEC:
+        raise BadRequest("remote execution is not supported: Weft's agents run no commands; use SSH")
+    row = Event(
+        0,
+        fresh_id(call),
+        call.needed("Missing name"),
+        call.body,
+        query.text("node"),
+        query.text("service"),
+        query.text("tag"),
+    )
+    result = await call.parts.writer.propose(lambda stamp: fire_event(stamp, row))
+    return call.json(_shown(row, result.index))
+
+
+def list_all(reading: ReadRequest) -> Answer:
+    """Lists the events for this node, oldest first. With `?every-node`, lists those for other nodes too."""
+    state, agent = reading.state, reading.parts.agent.node.name
+    services = tuple(state[SERVICES].prefix((agent,)))
+    name, is_for_all = reading.query.text("name"), reading.query.flag(EVERY_NODE)
+    rows = [
+        row
+        for row in reading.read_filter.keep(state[EVENTS].values(), readable)
+        if (not name or row.name == name) and (is_for_all or is_for(row, agent, services))
+    ]
+    index = index_of(rows[-1].id) if rows else 1
+    return Answer([_shown(row, row.ltime) for row in rows], index, (WATCH_EVENTS,), exact=True)
+
+
+def readable(may: Authorizer, row: Event) -> bool:
+    return may.allows("event", row.name, Access.READ)
+
+
+def index_of(event_id: str) -> int:
+    """Of the last event: no order, only a difference (as in Consul)."""
+    number = uuid.UUID(event_id).int
+    return (number >> 64) ^ (number & _HALF) or 1
+
+
+def _shown(row: Event, ltime: int) -> Json:
+    return {
+        "ID": row.id,
+        "Name": row.name,
+        "Payload": base64.b64encode(row.payload).decode() if row.payload else None,
+        "NodeFilter": row.node_filter,
+        "ServiceFilter": row.service_filter,
+        "TagFilter": row.tag_filter,
+        "Version": VERSION,
+        "LTime": ltime,
+    }

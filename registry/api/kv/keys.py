@@ -1,0 +1,187 @@
+"""`/v1/kv/:key`: keys and values."""
+
+import base64
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.catalog.v1.kv_pb2 import KvOp
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...acl.caller import Caller, PermissionDenied
+from ...catalog.command import Builder, Stamp
+from ...catalog.cross_table.txn import READS
+from ...catalog.state import Read
+from ...catalog.tables.kv import (
+    KeyValue,
+    delete_kv,
+    delete_kv_tree,
+    lock_kv,
+    read_key,
+    read_keys_under,
+    set_kv,
+    unlock_kv,
+    validate_key,
+)
+from ...errors import InvalidSession
+from ..http.errors import BadRequest
+from ..http.handling import Answer, Call, ReadRequest, answer
+from ..http.query import Query
+from ..http.respond import Reply
+from ..http.views import Json
+
+MISSING_NAME = "Missing key name"
+MISSING_SESSION = "missing session"
+_SLASHES = re.compile(r"/(\.?/)+")
+RAW_TYPE = "text/plain"
+RAW_HEADERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
+"""A value is anybody's bytes: a browser that is led here must not run them."""
+
+
+def permit(caller: Caller, verb: int, key: str, *, key_list_policy: bool) -> None:
+    """What an operation takes, here and in transactions. Of many keys those are shown that may be read; with
+    the policy it takes the right to list them as well. Raises PermissionDenied."""
+    if verb == KvOp.DELETE_TREE:
+        caller.require_all("key", key, Access.WRITE)
+    elif verb != KvOp.GET_TREE:
+        caller.require("key", key, Access.READ if verb in READS else Access.WRITE)
+    elif key_list_policy:
+        caller.require("key", key, Access.LIST)
+
+
+def get(reading: ReadRequest) -> Answer:
+    """Returns one key, all keys with that prefix (`?recurse`), or only their names (`?keys`)."""
+    found = _get(reading)
+    if found.missing is not None and (clean := _SLASHES.sub("/", reading.name)) != reading.name:
+        with suppress(PermissionDenied):
+            other = _get(replace(reading, name=clean))  # Consul redirects `a//b` to `a/b`
+            return other if other.missing is None else replace(found, keys=(*found.keys, *other.keys))
+    return found
+
+
+def _get(reading: ReadRequest) -> Answer:
+    query = reading.query
+    if query.flag("keys"):
+        return _names(reading)
+    if query.flag("recurse"):
+        found, rows = _under(reading)
+        return answer(found, list(map(shown, rows))) if rows else _absent(found)
+    key = _key(reading.name)
+    _permit(reading, KvOp.GET, key)
+    one = read_key(reading.state, key)
+    if one.rows is None:
+        return _absent(one)
+    if query.flag("raw"):
+        return Answer(one.rows.value, one.index, one.keys, RAW_TYPE, headers=RAW_HEADERS)
+    return answer(one, [shown(one.rows)])
+
+
+def _names(reading: ReadRequest) -> Answer:
+    """None at all is an empty list at the root, and 404 elsewhere (as in Consul)."""
+    found, rows = _under(reading)
+    prefix = _key(reading.name, is_prefix=True)
+    if not rows and prefix:
+        return _absent(found)
+    separator = reading.query.text("separator") or reading.query.text("seperator")
+    return answer(found, list(_cut((row.key for row in rows), prefix, separator)))
+
+
+def _cut(keys: Iterable[str], prefix: str, separator: str) -> Iterator[str]:
+    """Names up to the first separator behind the prefix, each once; keys come in order."""
+    last = None
+    for key in keys:
+        if separator and (at := key.find(separator, len(prefix))) >= 0:
+            key = key[: at + len(separator)]
+        if key != last:
+            yield key
+        last = key
+
+
+def _under(reading: ReadRequest) -> tuple[Read[tuple[KeyValue, ...]], list[KeyValue]]:
+    """What there is under the prefix, and what of it the caller may read."""
+    prefix = _key(reading.name, is_prefix=True)
+    _permit(reading, KvOp.GET_TREE, prefix)
+    found = read_keys_under(reading.state, prefix)
+    return found, reading.read_filter.keep(found.rows, readable)
+
+
+def readable(may: Authorizer, row: KeyValue) -> bool:
+    return may.allows("key", row.key, Access.READ)
+
+
+def _absent(found: Read[Any]) -> Answer:
+    return Answer(None, found.index, found.keys, missing="")
+
+
+def shown(row: KeyValue, *, with_value: bool = True) -> Json:
+    """As Consul shows it: an empty value is null, no session is left out."""
+    value = base64.b64encode(row.value).decode() if row.value and with_value else None
+    return {
+        "LockIndex": row.lock_index,
+        "Key": row.key,
+        "Flags": row.flags,
+        "Value": value,
+        **({"Session": row.session} if row.session else {}),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+async def put(call: Call) -> Reply:
+    """Writes a key. Returns `true`, or `false` if `?cas=`, `?acquire=` or `?release=` fails."""
+    _refuse_conflicts(call.query, "cas", "acquire", "release")
+    key, value = _key(call.name), call.body
+    _permit(call, KvOp.SET, key)
+    flags, expected = call.query.unsigned("flags") or 0, call.query.unsigned("cas")
+    acquire, release = call.query.text("acquire"), call.query.text("release")
+    if (call.query.flag("acquire") or call.query.flag("release")) and not (acquire or release):
+        raise InvalidSession(MISSING_SESSION)
+
+    def build(stamp: Stamp) -> Command:
+        if acquire:
+            return lock_kv(stamp, key, acquire, value, flags)
+        if release:
+            return unlock_kv(stamp, key, release, value, flags)
+        return set_kv(stamp, key, value, flags, expected_index=expected)
+
+    return await _proposed(call, build)
+
+
+async def delete(call: Call) -> Reply:
+    """Deletes a key. Returns `true` even for a missing key, and `false` if `?cas=` fails."""
+    _refuse_conflicts(call.query, "recurse", "cas")
+    expected = call.query.unsigned("cas")
+    if call.query.flag("recurse"):
+        prefix = _key(call.name, is_prefix=True)
+        _permit(call, KvOp.DELETE_TREE, prefix)
+        return await _proposed(call, lambda stamp: delete_kv_tree(stamp, prefix))
+    key = _key(call.name)
+    _permit(call, KvOp.DELETE, key)
+    return await _proposed(call, lambda stamp: delete_kv(stamp, key, expected_index=expected))
+
+
+async def _proposed(call: Call, build: Builder) -> Reply:
+    result = await call.parts.writer.propose(build)
+    return call.json(result.value == "true")
+
+
+def _permit(asked: Call | ReadRequest, verb: int, key: str) -> None:
+    permit(asked.caller, verb, key, key_list_policy=asked.parts.key_list_policy)
+
+
+def _key(name: str, *, is_prefix: bool = False) -> str:
+    """Raises BadRequest, InvalidCommand."""
+    key = name.lstrip("/")
+    if not key and not is_prefix:
+        raise BadRequest(MISSING_NAME)
+    validate_key(key, is_prefix=is_prefix)
+    return key
+
+
+def _refuse_conflicts(query: Query, *names: str) -> None:
+    if sum(query.flag(name) for name in names) > 1:
+        raise BadRequest(f"Conflicting flags: {query.encoded()}\n")

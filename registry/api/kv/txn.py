@@ -1,0 +1,295 @@
+"""`/v1/txn`: operations on keys and on the catalog, all of them or none."""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, NoReturn
+
+import orjson
+
+from weft.kernel.errors import ConfigError
+from weft.kernel.text import decode_base64
+from weft.pb.catalog.v1 import kv_pb2
+from weft.pb.catalog.v1 import txn_pb2 as pb
+
+from ...acl.access import Access
+from ...catalog.cross_table import txn
+from ...catalog.cross_table.txn import TXN_OPS_MAX
+from ...catalog.cross_table.txn import txn as txn_command
+from ...catalog.draft import Draft
+from ...catalog.rows import Indexes
+from ...catalog.schema import begin
+from ...catalog.state import State
+from ...catalog.tables.checks import CHECKS, check_from_pb, check_to_pb
+from ...catalog.tables.kv import KV_VALUE_BYTES_MAX, KeyValue
+from ...catalog.tables.nodes import NODES, node_from_pb, node_to_pb
+from ...catalog.tables.services import SERVICES, service_from_pb, service_to_pb
+from ...errors import NotReady, TransactionRefused
+from ...local_services.entrance import check_node, check_rows
+from ...local_services.errors import InvalidDefinition, Undecodable
+from ...local_services.fields import Fields, decode_json, read_whole
+from ...local_services.registrar import Registrar
+from ...local_services.rights import may_register
+from ...local_services.service_definition import NodeRef
+from ..catalog import bodies, permission
+from ..http import read_rights, views
+from ..http.blocking import gate
+from ..http.errors import BadRequest, TooMuch
+from ..http.handling import Call
+from ..http.respond import JSON_TYPE, Reply
+from ..http.views import Json
+from . import keys
+
+_Verb = kv_pb2.KvOp
+_KV_VERBS = {name.lower().replace("_", "-"): number for name, number in _Verb.Verb.items() if number}
+_ROW_VERBS = {
+    name.removeprefix("ROW_VERB_").lower().replace("_", "-"): number
+    for name, number in pb.RowVerb.items()
+    if number
+}
+
+
+async def put(call: Call) -> Reply:
+    """Runs a transaction. A read-only transaction uses the requested consistency and writes nothing."""
+    transaction = _parsed(call.body, call.parts.datacenter)
+    if all(map(txn.is_read, transaction.ops)):
+        return await _read(call, transaction)
+    if not call.is_current:
+        raise NotReady("there is no leader now; retry later")
+    state = call.parts.log.view()
+    _permit_all(call, state, transaction)
+    if failures := _without_session(transaction):
+        return _refused(failures)
+    try:
+        result = await call.parts.writer.propose(lambda stamp: txn_command(stamp, transaction))
+    except TransactionRefused as refusal:
+        return _refused(txn.failures_of(refusal))
+    return call.json(_answer(call, txn.results_of(result.value)))
+
+
+def _without_session(transaction: pb.Txn) -> txn.Failures:
+    """The log would let nobody unlock a key that nobody holds, and so write it."""
+    locks = (_Verb.LOCK, _Verb.UNLOCK)
+    ops = enumerate(transaction.ops)
+    return [(number, keys.MISSING_SESSION) for number, op in ops if op.kv.verb in locks and not op.kv.session]
+
+
+async def _read(call: Call, transaction: pb.Txn) -> Reply:
+    query, log = call.query, call.parts.log
+    sure = await gate(log, query.consistency(call.headers), query.max_stale_s())
+    state, status = log.view(), log.status()
+    _permit_all(call, state, transaction)
+    results, failures = _run(begin(state, state.index, state.time_ms), transaction)
+    headers = {
+        "X-Consul-KnownLeader": "true" if status.leader else "false",
+        "X-Consul-LastContact": str(int(status.last_contact_s * 1000)),
+        "X-Consul-Effective-Consistency": sure.value,
+    }
+    if failures:
+        return replace(_refused(failures), headers=headers)
+    return call.json(_answer(call, results), headers)
+
+
+def _run(draft: Draft, transaction: pb.Txn) -> tuple[list[pb.TxnResult], txn.Failures]:
+    """At once, on a draft that goes nowhere."""
+    steps = txn.run_ops(draft, transaction)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            found: tuple[list[pb.TxnResult], txn.Failures] = end.value
+            return found
+
+
+def _refused(failures: txn.Failures) -> Reply:
+    errors = [{"OpIndex": number, "What": what} for number, what in failures]
+    return Reply(409, orjson.dumps({"Results": None, "Errors": errors}), JSON_TYPE)
+
+
+def _answer(call: Call, results: list[pb.TxnResult]) -> Json:
+    """What the caller may not read is left out, as in lists."""
+    shown = (_shown(call, result) for result in results)
+    return {"Results": [each for each in shown if each is not None], "Errors": None}
+
+
+def _shown(call: Call, result: pb.TxnResult) -> Json | None:
+    match result.WhichOneof("row"):
+        case "kv":
+            row = _key_value(result.kv)
+            return {"KV": keys.shown(row)} if call.read_filter.keep([row], keys.readable) else None
+        case "node":
+            node = node_from_pb(result.node)
+            return {"Node": views.node(node)} if call.read_filter.keep([node], read_rights.node) else None
+        case "service":
+            service = service_from_pb(result.service)
+            return (
+                {"Service": views.health_service(service)}
+                if call.read_filter.keep([service], read_rights.service)
+                else None
+            )
+        case _:
+            check = check_from_pb(result.check)
+            shown = views.catalog_check(check, call.parts.log.view())
+            return {"Check": shown} if call.read_filter.keep([check], read_rights.check) else None
+
+
+def _key_value(row: kv_pb2.KeyValue) -> KeyValue:
+    indexes = Indexes(row.indexes.create, row.indexes.modify)
+    return KeyValue(row.key, row.value, row.flags, row.session, row.lock_index, indexes)
+
+
+# Permission
+
+
+def _permit_all(call: Call, state: State, transaction: pb.Txn) -> None:
+    """Each operation by the rows that it will meet, which those before it may have written. Checks are bound
+    to what their registrar may. Raises PermissionDenied."""
+    draft = begin(state, state.index, state.time_ms)
+    who = Registrar(call.caller, call.is_from_here)
+    for op in transaction.ops:
+        _permit(call, draft.state, op)
+        if op.HasField("kv") or txn.is_read(op):
+            continue
+        if op.HasField("check"):
+            (check,) = who.bound([check_from_pb(op.check)], (), draft.state)
+            op.check.CopyFrom(check_to_pb(check))
+        _run(draft, pb.Txn(ops=[op]))
+
+
+def _permit(call: Call, state: State, op: pb.TxnOp) -> None:
+    caller = call.caller
+    if op.HasField("kv"):
+        keys.permit(caller, op.kv.verb, op.kv.key, key_list_policy=call.parts.key_list_policy)
+    elif op.verb == pb.ROW_VERB_GET:
+        _permit_read(call, state, op)
+    elif op.verb in (pb.ROW_VERB_DELETE, pb.ROW_VERB_DELETE_CAS):
+        permission.delete(caller, state, *_named(op))
+    elif op.HasField("node"):
+        caller.require("node", op.node.name, Access.WRITE)
+        check_node(state, node_from_pb(op.node))
+    else:
+        services = [service_from_pb(op.service)] if op.HasField("service") else []
+        checks = [] if services else [check_from_pb(op.check)]
+        may_register(caller, state, services, checks)
+        node = state[NODES].get((_named(op)[0],))
+        check_rows(state, node.address if node else "", services, checks)
+
+
+def _permit_read(call: Call, state: State, op: pb.TxnOp) -> None:
+    node, service_id, check_id = _named(op)
+    service = state[SERVICES].get((node, service_id)) if service_id else None
+    check = state[CHECKS].get((node, check_id)) if check_id else None
+    name = service.name if service else check.service_name if check else ""
+    if name:
+        call.caller.require_found("service", name, Access.READ)
+    else:
+        call.caller.require("node", node, Access.READ)
+
+
+def _named(op: pb.TxnOp) -> tuple[str, str, str]:
+    """Node, service id and check id."""
+    if op.HasField("node"):
+        return op.node.name, "", ""
+    if op.HasField("service"):
+        return op.service.node, op.service.id, ""
+    return op.check.node, "", op.check.id
+
+
+# The body
+
+
+def _parsed(body: bytes, datacenter: str) -> pb.Txn:
+    """Raises BadRequest, TooMuch."""
+    try:
+        items = decode_json(body)
+        if not isinstance(items, list):
+            raise Undecodable("the body must be a list of operations")
+        if len(items) > TXN_OPS_MAX:
+            raise TooMuch(f"Transaction contains too many operations ({len(items)} > {TXN_OPS_MAX})")
+        ops = [
+            read_whole(item, f"[{number}]", lambda fields: _op(fields, datacenter))
+            for number, item in enumerate(items)
+        ]
+    except (ConfigError, Undecodable, InvalidDefinition) as error:
+        raise BadRequest(f"Failed to parse body: {error}") from None
+    return pb.Txn(ops=ops)
+
+
+def _op(fields: Fields, datacenter: str) -> pb.TxnOp:
+    given = [name for name in ("KV", "Node", "Service", "Check") if fields.has(name)]
+    if len(given) != 1:
+        raise Undecodable(f"{fields.path('KV')}: give one of KV, Node, Service and Check")
+    readers = {
+        "KV": _key,
+        "Node": lambda it: _node(it, datacenter),
+        "Service": lambda it: _service(it, datacenter),
+        "Check": _check,
+    }
+    op = fields.child(given[0], readers[given[0]])
+    assert op is not None  # `has` said so
+    return op
+
+
+def _key(fields: Fields) -> pb.TxnOp:
+    for echoed in ("Namespace", "Partition", "LockIndex", "CreateIndex", "ModifyIndex"):
+        fields.raw(echoed)
+    key, value = fields.text("Key"), _value(fields)
+    if len(value) > KV_VALUE_BYTES_MAX:
+        raise TooMuch(f'Value for key "{key[:256]}" is too large ({len(value)} > {KV_VALUE_BYTES_MAX} bytes)')
+    op = _Verb(
+        verb=_verb(fields, _KV_VERBS, "KV"),
+        key=key,
+        value=value,
+        flags=_unsigned(fields, "Flags"),
+        index=_unsigned(fields, "Index"),
+        session=fields.text("Session"),
+    )
+    return pb.TxnOp(kv=op)
+
+
+def _value(fields: Fields) -> bytes:
+    raw = fields.raw("Value")
+    if not isinstance(raw, str | None):
+        raise Undecodable(f"{fields.path('Value')} must be base64")
+    return decode_base64(raw or "", fields.path("Value"))
+
+
+def _unsigned(fields: Fields, name: str) -> int:
+    value = fields.raw(name)
+    if value is None:
+        return 0
+    if not isinstance(value, int) or isinstance(value, bool) or not 0 <= value < 2**64:
+        raise Undecodable(f"{fields.path(name)} must be a number of 64 bits")
+    return value
+
+
+def _verb(fields: Fields, verbs: Mapping[str, Any], kind: str) -> Any:
+    """The number of a verb, of whichever of the two enumerations."""
+    text = fields.text("Verb")
+    if text not in verbs:
+        raise Undecodable(f"{fields.path('Verb')}: unknown {kind} verb {text[:40]!r}; use {', '.join(verbs)}")
+    return verbs[text]
+
+
+def _node(fields: Fields, datacenter: str) -> pb.TxnOp:
+    verb = _verb(fields, _ROW_VERBS, "Node")
+    found = fields.child("Node", lambda it: (_unsigned(it, "ModifyIndex"), bodies.node(it, datacenter)))
+    index, row = found or _nothing(fields, "Node")
+    return pb.TxnOp(node=node_to_pb(row), verb=verb, index=index)
+
+
+def _service(fields: Fields, datacenter: str) -> pb.TxnOp:
+    verb, home = _verb(fields, _ROW_VERBS, "Service"), NodeRef(fields.text("Node"), datacenter)
+    found = fields.child("Service", lambda it: (_unsigned(it, "ModifyIndex"), bodies.service(it, home)))
+    index, row = found or _nothing(fields, "Service")
+    return pb.TxnOp(service=service_to_pb(row), verb=verb, index=index)
+
+
+def _check(fields: Fields) -> pb.TxnOp:
+    verb = _verb(fields, _ROW_VERBS, "Check")
+    found = fields.child("Check", lambda it: (_unsigned(it, "ModifyIndex"), bodies.check(it, "")))
+    index, row = found or _nothing(fields, "Check")
+    return pb.TxnOp(check=check_to_pb(row), verb=verb, index=index)
+
+
+def _nothing(fields: Fields, name: str) -> NoReturn:
+    raise Undecodable(f"{fields.path(name)} is missing")

@@ -1,0 +1,1 @@
+"""`/v1/mesh/*`: the endpoints that Weft adds to those of Consul."""

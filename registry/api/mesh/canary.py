@@ -1,0 +1,143 @@
+"""`/v1/mesh/canaries` and `/v1/mesh/canary/…`: canaries as they stand, and an operator's word about one.
+
+One begins with its config entry: `PUT /v1/config` of the kind service-canary.
+"""
+
+from collections.abc import Callable
+
+from ...acl.access import Access
+from ...canary import move as moves
+from ...canary.move import Move
+from ...catalog.apply import dry_run
+from ...catalog.cross_table.canaries import SPLITTER, routing_of
+from ...catalog.cross_table.entry_rules import modify_index
+from ...catalog.state import State
+from ...catalog.tables.config_entries import ConfigEntry, read_config_entries, read_config_entry
+from ...config_entries.canary import ABORTED, ENDED, PROMOTED, ROLLED_BACK, ServiceCanary
+from ...config_entries.schema import show
+from ...errors import Conflict
+from ...local_services.fields import Fields, decode_object, read_whole
+from ...measurements.evidence import Calls
+from ...measurements.monitored import versions_of
+from ...observe.canaries import Canaries, command_of, has_instances
+from ..connect.config_permission import may
+from ..http.errors import NotFound
+from ..http.handling import Call, CallHandler
+from ..http.respond import Reply
+from ..http.views import Json
+
+REASON_CHARS_MAX = 256
+Decide = Callable[[State, ServiceCanary, str, int], Move]
+
+
+async def list_all(call: Call) -> Reply:
+    """Lists canary entries. `Live` holds the measurements of a canary in progress."""
+    state, only = call.parts.log.view(), call.query.text("service")
+    rows = call.read_filter.keep(
+        read_config_entries(state, ServiceCanary.KIND).rows,
+        lambda it, row: may(it, ServiceCanary.KIND, row.name, Access.READ),
+    )
+    canaries = call.parts.server.canaries
+    return call.json([_shown(state, row, canaries) for row in rows if only in ("", row.name)])
+
+
+def _shown(state: State, row: ConfigEntry, canaries: Canaries) -> Json:
+    canary = row.entry
+    assert isinstance(canary, ServiceCanary)
+    shown = {**show(canary), "CreateIndex": row.indexes.create, "ModifyIndex": row.indexes.modify}
+    shown["Weight"] = canary.state.history[-1].weight if canary.state.history else 0
+    return shown | {"Live": _live(state, canary, canaries)} if canary.is_active else shown
+
+
+def _live(state: State, canary: ServiceCanary, canaries: Canaries) -> Json:
+    """Of the step under way. `Old` is left out where the old version is another service."""
+    seen = canaries.seen(state, canary)
+    step = seen.step
+    return {
+        **_figures(step.new),
+        "Waiting": step.waiting,
+        **({"Old": _figures(step.old)} if versions_of(state, canary)[1].service == canary.name else {}),
+        "WatchedSeconds": round(step.watched_s, 1),
+        "Next": canaries.decision(state, canary, seen).reason,
+    }
+
+
+def _figures(calls: Calls) -> Json:
+    return {
+        "Requests": calls.confirmed,
+        "Errors": calls.failures.sure,
+        "ErrorRate": round(calls.failures.sure / (calls.confirmed or 1), 6),
+        "P99Ms": round(calls.told.quantiles_s(0.99)[0] * 1000, 3),
+    }
+
+
+def _decided(decide: Decide, done: str) -> CallHandler:
+    async def handler(call: Call) -> Reply:
+        service, (reason, _) = call.needed("Missing service name"), _asked(call)
+        row, canary = _canary(call.parts.log.view(), service)
+        move = decide(call.parts.log.view(), canary, reason or done, call.parts.writer.now_ms())
+        return await _moved(call, row, canary, move)
+
+    handler.__doc__ = f"Marks a service's canary as {done}, and returns its entry."
+    return handler
+
+
+async def rollback(call: Call) -> Reply:
+    """Returns all calls to the old version, also after a promotion. Returns the canary's entry.
+
+    After a promotion, the old version needs a healthy instance, unless the body has `"Force": true`.
+    """
+    service, (reason, is_forced) = call.needed("Missing service name"), _asked(call)
+    state = call.parts.log.view()
+    row, canary = _canary(state, service)
+    if canary.state.phase in (ROLLED_BACK, ABORTED):
+        return call.json(show(canary))
+    if canary.state.phase == ENDED or modify_index(state, SPLITTER, service) != canary.state.splitter_index:
+        raise Conflict(
+            f"somebody else changed the service-splitter of {service!r}: write the one that you want"
+        )
+    if canary.state.phase == PROMOTED:
+        new, old = versions_of(state, canary)
+        if old.target == new.target:
+            raise Conflict(
+                f"the original splitter leads to the DefaultSubset, which is {canary.subset!r} now"
+            )
+        if not (is_forced or has_instances(state, old)):
+            raise Conflict(
+                f"the old version of {service!r} has no healthy instance: start one, or use --force"
+            )
+    reason, now_ms = reason or "rolled back by an operator", call.parts.writer.now_ms()
+    return await _moved(
+        call, row, canary, moves.rolled_back(canary, reason, now_ms, *routing_of(state, service))
+    )
+
+
+async def _moved(call: Call, row: ConfigEntry, canary: ServiceCanary, move: Move) -> Reply:
+    command = call.parts.writer.stamped(lambda stamp: command_of(stamp, row, canary, move))
+    dry_run(call.parts.log.view(), command)
+    await call.parts.writer.propose_stamped(command)
+    return call.json(show(move.canary))
+
+
+def _canary(state: State, service: str) -> tuple[ConfigEntry, ServiceCanary]:
+    row = read_config_entry(state, ServiceCanary.KIND, service).rows
+    if row is None or not isinstance(row.entry, ServiceCanary):
+        raise NotFound(f'Config entry not found for "{ServiceCanary.KIND}" / "{service[:128]}"')
+    return row, row.entry
+
+
+def _asked(call: Call) -> tuple[str, bool]:
+    return read_whole(decode_object(call.body), "", _read) if call.body else ("", False)
+
+
+def _read(fields: Fields) -> tuple[str, bool]:
+    return fields.text("Reason")[:REASON_CHARS_MAX], fields.boolean("Force")
+
+
+abort = _decided(lambda _, it, reason, now_ms: moves.aborted(it, reason, now_ms), "aborted by an operator")
+pause = _decided(lambda _, it, reason, now_ms: moves.paused(it, reason, now_ms), "paused by an operator")
+resume = _decided(lambda _, it, reason, now_ms: moves.resumed(it, reason, now_ms), "resumed by an operator")
+promote = _decided(
+    lambda state, it, reason, now_ms: moves.promoted(it, reason, now_ms, *routing_of(state, it.name)),
+    "promoted by an operator",
+)

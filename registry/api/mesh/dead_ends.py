@@ -1,0 +1,50 @@
+"""`/v1/mesh/dead-ends`: the targets of routes at which calls cannot arrive."""
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...measurements.flows import Steps
+from ...mesh.dead_ends import NO_INTENTION, DeadEnd, RouteCheck
+from ...observe.traffic import sliced
+from ..http import read_rights
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+
+
+async def list_all(call: Call) -> Reply:
+    """Lists the targets of routes that have no instance, or that no intention lets their callers call.
+
+    `kind` and `name` ask about the routes of one config entry.
+    """
+    if not call.caller.may.allows_any("service", Access.READ):
+        raise call.caller.denied("service:read")
+    kind, name = call.query.text("kind"), call.query.text("name")
+    if bool(kind) != bool(name):
+        raise BadRequest("give both kind and name, or neither")
+    return call.json(await sliced(_rows(call, kind, name)))
+
+
+def _rows(call: Call, kind: str, name: str) -> Steps[list[Json]]:
+    routes, keep = RouteCheck(call.parts.log.view(), call.parts.default_allow), call.read_filter.keep
+    rows: list[Json] = []
+    for service in keep(routes.services(kind, name), read_rights.mesh_name):
+        rows += (
+            {
+                "Service": it.service,
+                "Target": it.target,
+                "Subset": it.subset,
+                "Problem": it.problem,
+                "Callers": keep(it.callers, read_rights.mesh_name),
+                "FailsCalls": it.fails_calls,
+            }
+            for it in keep(routes.dead_ends(service), _is_readable)
+        )
+        yield
+    return rows
+
+
+def _is_readable(may: Authorizer, it: DeadEnd) -> bool:
+    return read_rights.mesh_name(may, it.target) and (
+        it.problem != NO_INTENTION or may.allows_intention(it.target, Access.READ)
+    )

@@ -1,0 +1,69 @@
+"""`POST /v1/mesh/explain`: `weft explain` for browsers, which cannot run the sidecar's code."""
+
+from functools import cache
+
+from weft.kernel.errors import UsageError
+from weft.kernel.peers import split_qualified
+
+from ...acl.caller import PermissionDenied
+from ...catalog.state import WatchKey
+from ...errors import NotFound
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..http.errors import BadRequest
+from ..http.handling import Answer, ReadRequest, answer
+from .view import described, readable_view
+
+# The work runs on the server's event loop. `weft explain` runs on the user's machine and has no such limits.
+BODY_BYTES_MAX = 16 * 1024
+PROXIES_MAX = 8
+CONFIG_BYTES_MAX = 256 * 1024  # of all proxies together
+_TOO_LARGE = "this is too large for the server to explain; run `weft explain`"
+
+
+def explain(reading: ReadRequest) -> Answer:
+    """Explains a request: `{"Source", "Destination", "Method", "Path", "Headers", "Host", "Port"}`.
+
+    It changes nothing.
+    The response is that of `weft explain --format json`. `Steps` adds its tree as `[text, steps]` pairs.
+    The token needs the rights of `/v1/mesh/proxy/:service`. Headers may hold secrets, so the method is POST.
+    """
+    from sidecar.policy.explain_request import Explainer, ProxyView, Request, Unexplained
+    from sidecar.policy.explain_tree import steps
+
+    if len(reading.body) > BODY_BYTES_MAX:
+        raise BadRequest(_TOO_LARGE)
+    source, destination, asked = read_whole(decode_object(reading.body), "", _read)
+    first = destination if split_qualified(source)[1] else source
+    sizes: list[int] = []
+    keys: set[WatchKey] = set()
+
+    @cache
+    def view(service: str, instance: str, without: str) -> ProxyView:
+        try:
+            found = readable_view(reading, service, instance, without)
+        except (NotFound, PermissionDenied) as error:
+            if service == first:
+                raise
+            raise Unexplained(str(error)) from None
+        sizes.append(sum(it.ByteSize() for it in found.resources.values()))
+        if len(sizes) > PROXIES_MAX or sum(sizes) > CONFIG_BYTES_MAX:
+            raise BadRequest(_TOO_LARGE)
+        keys.update(found.keys)
+        return ProxyView(described(reading, service, found), found.resources.values())
+
+    view(first, "", "")  # fails with its own status, 403 or 404
+    explainer = Explainer(view, is_old=lambda _: False, now_unix_s=reading.parts.writer.now_ms() / 1000)
+    try:
+        document = explainer.explain(source, destination, Request(*asked))
+    except UsageError as error:
+        raise BadRequest(str(error)) from None
+    return answer(reading.state.read(None, *sorted(keys)), document | {"Steps": steps(document)})
+
+
+def _read(fields: Fields) -> tuple[str, str, tuple[str, str, list[tuple[str, str]], str, int]]:
+    source, destination = fields.text("Source"), fields.text("Destination")
+    if not source or not destination:
+        raise BadRequest("Source and Destination: give both")
+    headers = list(fields.text_mapping("Headers").items())
+    method, path = fields.text("Method") or "GET", fields.text("Path") or "/"
+    return source, destination, (method, path, headers, fields.text("Host"), fields.integer("Port"))

@@ -1,0 +1,58 @@
+"""`/v1/mesh/history`: requests, failures and latency over the last hour, step by step."""
+
+from functools import cache, partial
+
+from ...acl.access import Access
+from ...measurements.flows import Figures, LeftOut, Traffic
+from ...measurements.history import HOUR_S, MINUTE_STEPS, STEP_S, Block, chunks_to
+from ..http import read_rights
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+from .traffic_view import QUANTILES_NOTE, covered, require_readable, start_note, time_of
+
+FLOWS_MAX = 400_000  # to unpack for one series, in about half a second; beyond, its steps are minutes
+
+
+async def history(call: Call) -> Reply:
+    """Returns the calls to one service, or all calls that the token may read, for each step of the hour."""
+    service, may = call.query.text("service"), call.caller.may
+    if service:
+        require_readable(call, service)
+    elif not may.allows_any("service", Access.READ):
+        raise call.caller.denied("service:read")
+    aggregator = call.parts.server.aggregator
+    now, store = aggregator.now(), aggregator.store
+    blocks, step_s = list(store.history.steps), STEP_S
+    since_s, until_s = (blocks[0].since_s, blocks[-1].until_s) if blocks else (now, now)
+    span = Traffic(since_s, until_s, until_s - since_s, LeftOut.of(it.left_out for it in blocks))
+    reads_all = may.allows_all("service", Access.READ)
+    if reads_all and not service:
+        totals = [it.total for it in blocks]
+    else:
+        if sum(chunk.size for it in blocks for chunk in chunks_to(it, service)) > FLOWS_MAX:
+            blocks, step_s = store.history.minutes(), STEP_S * MINUTE_STEPS
+        totals = await store.series(
+            (service, may), blocks, service, cache(partial(read_rights.mesh_name, may))
+        )
+    notes = (
+        start_note(call) if now - aggregator.hears_since_s < HOUR_S else "",
+        "" if reads_all else "This counts only the services that the token may read.",
+        QUANTILES_NOTE,
+    )
+    points = [_point(call, *it) for it in zip(blocks, totals, strict=True)]
+    return call.json({**covered(call, span, *notes), "StepSeconds": step_s, "Points": points})
+
+
+def _point(call: Call, block: Block, figures: Figures) -> Json:
+    return {
+        "Time": time_of(call, block.since_s),
+        "Requests": figures.requests,
+        "Errors": figures.errors,
+        "GivenUp": figures.given_up,
+        "Refused": figures.refused,
+        "Open": figures.open,
+        "Waiting": figures.waiting,
+        "P50Ms": figures.p50_us / 1000,
+        "P99Ms": figures.p99_us / 1000,
+    }

@@ -1,0 +1,70 @@
+"""`/v1/mesh/intention-preview`: what a change to an intention would have done in the last hour."""
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...measurements.history import HOUR_S, STEP_S
+from ...measurements.preview import ACTIONS, Change, Effect, effects, summary
+from ...observe.traffic import sliced
+from ..http import read_rights
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+from .traffic_view import covered, start_note
+
+EDGES_MAX = 100
+BLIND_NOTES = (
+    "Only Weft's sidecars report: calls that pass none are missing, as from Envoy or a proxyless application "
+    "to another.",
+    "Sidecars and servers of an older version may report no open connections.",
+    "Calls from a peer count as the called sidecar reports them. A peer's intentions decide calls to it.",
+)
+
+
+async def preview(call: Call) -> Reply:
+    """Counts the requests of the last hour that a changed intention would have decided otherwise.
+
+    Also counts the open connections that it would cut.
+    """
+    change = Change(*map(call.query.text, Change._fields))
+    call.caller.require_intention(change.destination, Access.READ)
+    if not (change.source and change.destination and change.action in ACTIONS):
+        raise BadRequest(f"give source, destination and action; the actions are {', '.join(ACTIONS)}")
+    aggregator = call.parts.server.aggregator
+    now = aggregator.now()
+    totals, span = await aggregator.store.totals(now)
+    state, open_calls = call.parts.log.view(), aggregator.store.open_calls()
+    everything = await sliced(effects(state, change, totals, open_calls, call.parts.default_allow))
+    found = call.read_filter.keep(everything, _is_readable)
+    note = ""
+    if span.span_s < HOUR_S - STEP_S:
+        is_cut = span.since_s > aggregator.hears_since_s
+        note = f"The history holds only {span.span_s / 60:.0f} minutes." if is_cut else start_note(call)
+    coverage = covered(call, span, note)
+    if not call.caller.may.allows_all("service", Access.READ):
+        coverage["Notes"].append("This counts only the services that the token may read.")
+    coverage["Notes"] += BLIND_NOTES
+    sums = {"WouldDeny": "deny", "WouldAllow": "allow", "Undecided": "permissions"}
+    return call.json(
+        {
+            **coverage,
+            "Summary": summary(found),
+            **{key: sum(it.requests for it in found if it.action == action) for key, action in sums.items()},
+            "WouldCut": sum(it.open for it in found),
+            "Pairs": len(found),
+            "Edges": [
+                {
+                    "Source": it.source,
+                    "Destination": it.destination,
+                    "Requests": it.requests,
+                    "Open": it.open,
+                    "Effect": it.action,
+                }
+                for it in found[:EDGES_MAX]
+            ],
+        }
+    )
+
+
+def _is_readable(may: Authorizer, effect: Effect) -> bool:
+    sees_calls = read_rights.mesh_name(may, effect.source) and read_rights.mesh_name(may, effect.destination)
+    return sees_calls and may.allows_intention(effect.destination, Access.READ)

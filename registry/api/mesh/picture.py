@@ -1,0 +1,146 @@
+"""`/v1/mesh/picture`: the service graph, folded and laid out, for the UI and `weft graph --format svg`."""
+
+import zlib
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+from ...acl.access import Access
+from ...measurements.flows import Flow, Pair, Steps
+from ...measurements.verdict import Health
+from ...ui.picture.fold import FOLDED, Box, fold
+from ...ui.picture.layers import BOX_HEIGHT, BOX_WIDTH, Curve, Point
+from ...ui.picture.layout import is_small, lay_out
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+from .service_states import ServiceState, failures, judged
+from .traffic_view import TrafficView, answer_once
+
+MEMBERS_MAX = 20  # names of a folded box
+WIDTH_DIGITS_MAX = 5
+
+
+async def picture(call: Call) -> Reply:
+    """Returns the service graph as at most 80 placed boxes, sick and denied services first."""
+    return await answer_once(call, _document)
+
+
+def _document(view: TrafficView) -> Steps[Json]:
+    flows = {(it.source, it.destination): it for it in view.flows()}
+    busy = {name for pair in flows for name in pair}
+    known = busy | set(view.readable(view.in_mesh()))
+    wanted = _wanted(view, known)
+    if wanted is None:
+        names = known if view.call.query.flag("idle") else busy
+    else:
+        flows = {pair: it for pair, it in flows.items() if not wanted.isdisjoint(pair)}
+        names = wanted.union(*flows)
+    services, calls = yield from judged(view, names if view.is_known else (), flows.values())
+    boxes, edges = fold({name: it.health for name, it in services.items()}, calls, wanted or ())
+    yield
+    columns = frozenset((key, it.column) for key, it in boxes.items())
+    layout = lay_out(columns, frozenset(edges), _width(view.call.query.text("width")))
+    yield
+    return {
+        **view.coverage(),
+        "Width": layout.width,
+        "Height": layout.height,
+        "Direction": layout.direction,
+        "Small": is_small(len(boxes), len(edges)),
+        "Layout": f"{zlib.crc32(repr(layout.corners).encode()):08x}",
+        "Totals": {
+            "Services": len(services),
+            "Edges": len(flows),
+            "Folded": len(services.keys() - boxes.keys()),
+            "Idle": len(known - busy),
+            "EdgesNotDrawn": len(flows) - sum(map(len, edges.values())),
+            "States": {it.word: count for it, count in sorted(Counter(calls.values()).items())},
+        },
+        "Empty": "" if boxes else _why_empty(view, known, wanted),
+        "Boxes": [_box(view, key, boxes[key], at, services, wanted) for key, at in layout.corners.items()],
+        "Edges": [
+            _edge(view, ends, layout.curves[ends], [flows[it] for it in pairs], calls[pairs[0]])
+            for ends, pairs in edges.items()
+        ],
+    }
+
+
+def _width(text: str) -> int | None:
+    if text and not (text.isdecimal() and len(text) <= WIDTH_DIGITS_MAX):
+        raise BadRequest(f"width {text[:40]!r}: write a number of pixels")
+    return int(text) if text else None
+
+
+def _wanted(view: TrafficView, known: set[str]) -> set[str] | None:
+    """The services that the query asks for; None where it asks for all."""
+    focus, search = view.call.query.text("focus"), view.call.query.text("search").strip().casefold()
+    if not (focus or search):
+        return None
+    return {name for name in known if name == focus or (search and search in name.casefold())}
+
+
+def _why_empty(view: TrafficView, known: set[str], wanted: set[str] | None) -> str:
+    if not view.is_known:
+        return "no-history"
+    if wanted is not None:
+        return "no-match"
+    if known:
+        return "no-calls"
+    return "no-services" if view.call.caller.may.allows_all("service", Access.READ) else "no-rights"
+
+
+def _box(
+    view: TrafficView,
+    key: str,
+    box: Box,
+    corner: Point,
+    services: Mapping[str, ServiceState],
+    wanted: set[str] | None,
+) -> Json:
+    members, is_folded = [services[name] for name in box.members], key.startswith(FOLDED)
+    requests = sum(flow.figures.requests for it in members for flow in it.inbound)
+    return {
+        "ID": key,
+        "Name": f"{len(members)} more" if is_folded else key,
+        "Kind": "folded" if is_folded else "service",
+        "X": corner[0],
+        "Y": corner[1],
+        "Width": BOX_WIDTH,
+        "Height": BOX_HEIGHT,
+        "Column": box.column,
+        "State": members[0].health.word,
+        "Why": _why(view, members),
+        **failures(view, members),
+        "Instances": sum(it.instances for it in members),
+        "Passing": sum(it.passing for it in members),
+        "RequestsPerSecond": round(requests / view.traffic.span_s, 3),
+        "Match": wanted is not None and not wanted.isdisjoint(box.members),
+        "Count": len(members),
+        "Members": box.members[:MEMBERS_MAX] if is_folded else [],
+    }
+
+
+def _why(view: TrafficView, members: Sequence[ServiceState]) -> str:
+    if len(members) > 1:
+        return ", ".join(
+            f"{count} {word}" for word, count in Counter(it.health.word for it in members).items()
+        )
+    return members[0].why(view)
+
+
+def _edge(view: TrafficView, ends: Pair, curve: Curve, flows: Sequence[Flow], health: Health) -> Json:
+    worst = flows[0]
+    verdict = view.verdict(worst, health)
+    if ends != (worst.source, worst.destination):
+        verdict["Why"] = f"{worst.source} to {worst.destination}: {verdict['Why']}"
+    return {
+        "Source": ends[0],
+        "Destination": ends[1],
+        "Path": curve.path,
+        "LabelX": curve.label[0],
+        "LabelY": curve.label[1],
+        "Count": len(flows),
+        **view.rates(view.traffic.total(flows)),
+        **verdict,
+    }

@@ -1,0 +1,91 @@
+"""`/v1/mesh/proxies`: the sidecars that are connected, and whether each has taken what it was sent."""
+
+from weft.pb.mesh.v1.mesh_pb2 import DataPlane
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...acl.secrets import HIDDEN
+from ...catalog.state import State
+from ...catalog.tables.leaves import LEAVES
+from ...catalog.tables.services import CONNECT_PROXY, SERVICES, SERVICES_BY_KIND
+from ...mesh.endpoints import application_of
+from ...observe.proxies import ConnectedProxy, ProxyStatus
+from ..http import read_rights
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json, rfc3339
+
+ABSENT = "absent"
+
+
+async def list_all(call: Call) -> Reply:
+    """Lists the sidecars whose service and node the token may read, by instance.
+
+    `Silent` names the servers that did not answer. A gateway also has `Kind`.
+    """
+    if not call.caller.may.allows_any("service", Access.READ):
+        raise call.caller.denied("service:read")
+    service, state = call.query.text("service"), call.query.text("state")
+    found, silent = await call.parts.server.proxies.everywhere()
+    rows = [_shown(it) for it in found]
+    if not silent:  # else the missing ones may be there
+        rows += _absent(call.parts.log.view(), {it.proxy.instance_key for it in found})
+    readable = call.read_filter.keep(rows, _is_readable)
+    shown = [row for row in readable if service in ("", row["Service"]) and state in ("", row["State"])]
+    shown.sort(key=lambda row: (row["Instance"], row["Server"]))
+    may = call.caller.may
+    kinds = {it.instance_key: {"Kind": it.kind} for it in call.parts.log.view()[SERVICES_BY_KIND].values()}
+    told = [row | {"Server": _server(may, row["Server"])} | kinds.get(row["Instance"], {}) for row in shown]
+    for row in told:
+        row["CertificateExpires"] = _certificate_expiry(call.parts.log.view(), row["Instance"])
+        if not may.allows_intention(row["Service"], Access.READ):  # gaps name intentions
+            row["Gaps"] = []
+    return call.json({"Proxies": told, "Silent": [_server(may, name) for name in silent]})
+
+
+def _certificate_expiry(state: State, key: str) -> str:
+    """When the newest leaf that the CA signed for the instance expires; "" without one."""
+    newest = max(state[LEAVES].prefix((key,)), key=lambda it: it.index, default=None)
+    return rfc3339(newest.not_after_ms) if newest else ""
+
+
+def _is_readable(may: Authorizer, row: Json) -> bool:
+    return read_rights.service_name(may, row["Service"]) and read_rights.instance_key(may, row["Instance"])
+
+
+def _server(may: Authorizer, name: str) -> str:
+    """A server goes by the name of its node; "" is none."""
+    return name if not name or read_rights.node_name(may, name) else HIDDEN
+
+
+def _absent(state: State, known: set[str]) -> list[Json]:
+    """Sidecars that are registered, and that no server hears."""
+    found = []
+    for row in state[SERVICES].values():
+        if row.kind != CONNECT_PROXY or row.proxy is None:
+            continue
+        key = (application_of(state, row) or row).instance_key
+        if known.isdisjoint((key, row.instance_key)):
+            status = ProxyStatus(key, row.proxy.destination_service, "", 0)
+            found.append(_shown(ConnectedProxy("", status)) | {"State": ABSENT, "Since": "", "DataPlane": ""})
+    return found
+
+
+def _shown(found: ConnectedProxy) -> Json:
+    proxy = found.proxy
+    plane = proxy.data_plane or DataPlane(name="weft")
+    return {
+        "Instance": proxy.instance_key,
+        "Service": proxy.service,
+        "Server": found.server,
+        "Version": proxy.sidecar_version,
+        "DataPlane": plane.name,
+        "DataPlaneVersion": plane.version,
+        "Gaps": list(plane.gaps),
+        "Features": sorted(proxy.features),
+        "State": proxy.state,
+        "Index": proxy.index,
+        "SentIndex": proxy.sent_index,
+        "Refused": proxy.reason,
+        "Since": rfc3339(proxy.since_ms),
+    }

@@ -1,0 +1,122 @@
+"""`/v1/mesh/service/:service`: the calls to one service, by instance, route and gRPC method."""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from ...catalog.tables.checks import CRITICAL, PASSING
+from ...measurements.flows import NO_FIGURES, Figures, Flow, Reports, Steps, figures_of, methods_of, routes_to
+from ...measurements.graph import arrives_at
+from ...measurements.verdict import Health, health_of, sickness, why
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+from .service_states import ServiceState, failures, is_readable, judged, place_of
+from .traffic_view import TrafficView, answer_once, require_readable
+
+ROWS_MAX = {"Instances": 1000, "Routes": 100, "Methods": 100}
+NO_ROUTES_NOTE = "The history holds no routes and no methods. A window of up to 60s that ends now has them."
+
+
+class _Row(NamedTuple):
+    health: Health
+    figures: Figures
+    fields: Json
+
+
+async def service(call: Call) -> Reply:
+    """Returns the calls to a service, by instance, route and gRPC method, worst first."""
+    if not call.name:
+        raise BadRequest("Missing service name")
+    require_readable(call, call.name)
+    return await answer_once(call, _document)
+
+
+def _document(view: TrafficView) -> Steps[Json]:
+    name, reports, coverage = view.call.name, view.traffic.reports, view.coverage()
+    states, _ = yield from judged(view, (name,), view.flows(name))
+    state = states[name]
+    lists = {"Instances": list(_instances(view, name, state)), "Routes": [], "Methods": []}
+    if reports is not None:
+        lists["Routes"] = yield from _routes(view, name, reports)
+        lists["Methods"] = yield from _methods(name, reports)
+    elif view.is_known:
+        coverage["Notes"].append(NO_ROUTES_NOTE)
+    for key, rows in lists.items():
+        if len(rows) > ROWS_MAX[key]:
+            coverage["Notes"].append(
+                f"This lists the worst {ROWS_MAX[key]:,} of {len(rows):,} {key.lower()}."
+            )
+    return {
+        **coverage,
+        "Name": name,
+        "State": state.health.word,
+        "Why": state.why(view),
+        **failures(view, (state,)),
+        **view.rates(view.traffic.total(state.inbound)),
+        **{key: _worst_first(view, rows, ROWS_MAX[key]) for key, rows in lists.items()},
+    }
+
+
+def _worst_first(view: TrafficView, rows: list[_Row], rows_max: int) -> list[Json]:
+    def rank(row: _Row) -> tuple[Health, float, int]:
+        return row.health, -row.figures.bad / (row.figures.requests or 1), -row.figures.requests
+
+    worst = sorted(rows, key=rank)[:rows_max]
+    return [{**it.fields, "State": it.health.word, **view.rates(it.figures)} for it in worst]
+
+
+def _instances(view: TrafficView, name: str, state: ServiceState) -> Iterator[_Row]:
+    """Those of the catalog, and those that have left it since their calls."""
+    measured = (it for it in view.traffic.instances if it.destination == name)
+    flows = {place_of(it): it for it in view.call.read_filter.keep(measured, is_readable)}
+    statuses = {(it.node.name, it.service.id): it.status for it in state.entries}
+    for place in sorted(flows.keys() | statuses.keys()):
+        flow, status = flows.get(place) or Flow("", name, NO_FIGURES), statuses.get(place, "")
+        callers = view.traffic.ejected.get(flow[:2], 0)
+        health, reason = _verdict(flow.figures, status if view.is_live else "", callers)
+        fields = {
+            "Node": place[0],
+            "ID": place[1],
+            "Status": status,
+            "Why": reason,
+            "FailingSince": view.time(flow.onset_s) if callers or sickness(flow.figures) else None,
+            "EjectedBy": callers,
+        }
+        yield _Row(health, flow.figures, fields)
+
+
+def _verdict(figures: Figures, status: str, ejected_by: int) -> tuple[Health, str]:
+    """Denials say nothing about an instance."""
+    health = health_of(figures, is_allowed=True)
+    reasons = ["no calls" if health is Health.IDLE else why(figures, health)]
+    if ejected_by:
+        health = min(health, Health.DEGRADED)
+        reasons.append(f"ejected by {ejected_by:,} caller{'s' * (ejected_by != 1)}")
+    if status not in ("", PASSING):
+        health = min(health, Health.DOWN if status == CRITICAL else Health.DEGRADED)
+        reasons.append(f"its checks are {status}")
+    return health, "; ".join(reasons)
+
+
+def _routes(view: TrafficView, name: str, reports: Reports) -> Steps[list[_Row]]:
+    tallies, rows = (yield from routes_to(reports, name)), []
+    for edge in view.call.read_filter.keep(
+        sorted(tallies), lambda _, it: view.may_read(it.source) and view.may_read(arrives_at(it))
+    ):
+        if (figures := figures_of(tallies[edge])) != NO_FIGURES:
+            flow = Flow(edge.source, name, figures, ((arrives_at(edge), figures.requests, 0),))
+            health = view.judge.health(flow)
+            fields = {"Source": edge.source, "Route": edge.route, "Target": edge.target}
+            rows.append(_Row(health, figures, fields | {"Why": view.verdict(flow, health)["Why"]}))
+        yield
+    return rows
+
+
+def _methods(name: str, reports: Reports) -> Steps[list[_Row]]:
+    tallies, rows = (yield from methods_of(reports, name)), []
+    for part in sorted(tallies):
+        if (figures := figures_of(tallies[part])) != NO_FIGURES:
+            rows.append(_Row(health_of(figures), figures, {"Method": part.name}))
+        yield
+    return rows

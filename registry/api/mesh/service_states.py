@@ -1,0 +1,110 @@
+"""The state of each service: the worst of its checks and of the calls to it."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+
+from weft.kernel.peers import split_qualified
+
+from ...acl.authorizer import Authorizer
+from ...acl.imports import may_read_imported
+from ...catalog.health import ServiceEntry
+from ...catalog.tables.checks import PASSING
+from ...catalog.tables.services import split_instance_key
+from ...measurements.flows import Flow, Pair, Steps
+from ...measurements.verdict import Health, sickness, was_denied
+from ..http import read_rights
+from ..http.views import Json
+from .traffic_view import TrafficView
+
+SICK_INSTANCES_MAX = 20  # of one service
+
+
+@dataclass(slots=True)
+class ServiceState:
+    """`troubled` are the instances whose calls fail or that callers keep out, as far as they are readable."""
+
+    entries: Sequence[ServiceEntry]
+    passing: int
+    health: Health = Health.IDLE
+    inbound: list[Flow] = field(default_factory=list)
+    worst: Flow | None = None  # the calls that make it sick
+    troubled: list[Flow] = field(default_factory=list)
+
+    @property
+    def instances(self) -> int:
+        return len(self.entries)
+
+    def why(self, view: TrafficView) -> str:
+        if self.worst is not None:
+            return f"from {self.worst.source}: {view.verdict(self.worst, self.health)['Why']}"
+        if self.health is Health.OK and (denied := [it for it in self.inbound if was_denied(it.figures)]):
+            return f"from {denied[0].source}: {view.verdict(denied[0], self.health)['Why']}"
+        if not self.instances:
+            return "no instance is known"
+        return f"{self.passing} of {self.instances} instances pass their checks"
+
+
+def failures(view: TrafficView, services: Sequence[ServiceState]) -> Json:
+    """Where and since when the calls to these services fail."""
+    sick = [flow for it in services if it.health < Health.OK for flow in it.inbound if sickness(flow.figures)]
+    worst = min((sickness(it.figures) or Health.OK for it in sick), default=None)
+    onsets = (it.onset_s for it in sick if it.onset_s is not None and sickness(it.figures) is worst)
+    instances = sorted(it for service in services for it in _passing_but_sick(service))
+    return {
+        "Origin": any(it.destination in view.origins for it in sick),
+        "FailingSince": view.time(min(onsets, default=None)),
+        "Ejected": sum(flow[:2] in view.traffic.ejected for it in services for flow in it.troubled),
+        "SickInstances": [
+            {"Node": node, "ID": service_id, "State": health.word}
+            for health, node, service_id in instances[:SICK_INSTANCES_MAX]
+        ],
+    }
+
+
+def _passing_but_sick(service: ServiceState) -> list[tuple[Health, str, str]]:
+    if not service.troubled:
+        return []
+    passing = {(it.node.name, it.service.id) for it in service.entries if it.status == PASSING}
+    places = ((place_of(it), sickness(it.figures) or Health.DEGRADED) for it in service.troubled)
+    return [(health, *place) for place, health in places if place in passing]
+
+
+def place_of(instance: Flow) -> Pair:
+    """The node and the service id."""
+    return split_instance_key(instance.source)[1:]
+
+
+def is_readable(may: Authorizer, instance: Flow) -> bool:
+    """Of an instance whose service is readable."""
+    if split_qualified(instance.destination)[1]:
+        return may_read_imported(may, "node")
+    return read_rights.node_name(may, place_of(instance)[0])
+
+
+def judged(
+    view: TrafficView, names: Iterable[str], flows: Iterable[Flow]
+) -> Steps[tuple[dict[str, ServiceState], dict[Pair, Health]]]:
+    """The states of these services, and of the flows to them."""
+    services, calls = {}, {}
+    for name in names:
+        entries = view.instances(name)
+        service = services[name] = ServiceState(entries, sum(it.status == PASSING for it in entries))
+        if view.is_live and service.passing < service.instances:  # the history holds no checks
+            service.health = Health.DEGRADED if service.passing else Health.DOWN
+        yield
+    for flow in flows:
+        if (caller := services.get(flow.source)) and caller.health is Health.IDLE:
+            caller.health = Health.OK
+        if called := services.get(flow.destination):
+            health = calls[flow.source, flow.destination] = view.judge.health(flow)
+            called.inbound.append(flow)
+            if health < called.health:
+                called.health, called.worst = health, flow if health < Health.OK else None
+            yield
+    ejected = view.traffic.ejected
+    troubled = (it for it in view.traffic.instances if sickness(it.figures) or it[:2] in ejected)
+    for instance in view.call.read_filter.keep(
+        (it for it in troubled if it.destination in services), is_readable
+    ):
+        services[instance.destination].troubled.append(instance)
+    return services, calls

@@ -1,0 +1,110 @@
+"""`/v1/mesh/tap/:service`: live requests, as the sidecars of a service see them. Weft's own, not Consul's."""
+
+from collections.abc import AsyncIterator
+from urllib.parse import urlencode
+
+import orjson
+
+from weft.kernel.aio import Tasks
+from weft.kernel.tap_query import FIELDS, TapQuery, parse_tap
+
+from ...acl.access import Access
+from ...acl.caller import Caller
+from ...observe.taps import Batch, TapHub
+from ..http import read_rights
+from ..http.current_caller import may_still
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+from .tap_rights import readable
+
+LIMIT_MAX = 100_000
+WAIT_S = 1.0  # how late a withdrawn token, and the end, are noticed
+COUNTED_S = 5.0  # how long sidecars are not counted for servers that have yet to answer
+IDLE_S = 10.0  # an empty line at the latest: proxies and clients see that it lives
+CONTENT_TYPE = "application/x-ndjson"
+
+
+async def tap(call: Call) -> Reply:
+    """Streams the live requests of a service, one JSON object per line.
+
+    The filters are `status`, `method`, `path`, `source`, `destination`, `direction` (`inbound` by default)
+    and `failed`. The bounds are `rate`, `limit` and `seconds`.
+
+    Requests are private to the service's owner, so the token needs service:write on the service, or
+    operator:write. The stream names other services and nodes only if the token may read them.
+    """
+    service = call.needed("Missing service name")
+    _check(call.caller, service)
+    said = {name: call.query.text(name) for name in FIELDS if call.query.flag(name)}
+    query = urlencode({"direction": "inbound"} | said)
+    asked, limit = parse_tap(query), _limit(call.query.text("limit"))
+    for name in filter(None, (asked.filter.source, asked.filter.destination)):
+        if not read_rights.mesh_name(call.caller.may, name):  # else the filter would tell what is hidden
+            raise call.caller.denied("service:read", name)
+    tap_hub = call.parts.server.tap_hub
+    tap_hub.check()
+    return Reply(200, content_type=CONTENT_TYPE, stream=_told(call, tap_hub, service, query, asked, limit))
+
+
+def _check(caller: Caller, service: str) -> None:
+    """Raises PermissionDenied."""
+    if not _may(service, caller):
+        caller.require("service", service, Access.WRITE)
+
+
+def _limit(text: str) -> int:
+    if not text:
+        return LIMIT_MAX
+    if not (text.isascii() and text.isdigit() and 0 < int(text[:8]) <= LIMIT_MAX):
+        raise BadRequest(f"limit {text[:20]!r}: use 1 to {LIMIT_MAX}")
+    return int(text)
+
+
+async def _told(
+    call: Call, tap_hub: TapHub, service: str, query: str, asked: TapQuery, limit: int
+) -> AsyncIterator[bytes]:
+    """Until there were enough, the time is over, or the token is no longer good for it."""
+    clock = call.parts.clock.monotonic
+    ends, tasks, reader_may = clock() + asked.seconds, Tasks(), call.caller.may
+
+    def may(caller: Caller) -> bool:
+        nonlocal reader_may
+        reader_may = caller.may
+        return _may(service, caller)
+
+    try:
+        with tap_hub.here(service, query) as reader:
+            tap_hub.follow(reader, tasks)
+            sidecars, spoke_at = -1, clock()
+            counted_at = spoke_at + COUNTED_S
+            while limit > 0 and (clock() < ends or sidecars < 0):  # the shortest tap tells its count too
+                batch = await reader.next(min(WAIT_S, max(0.0, ends - clock())))
+                if not await may_still(call, may):  # now, and not when the wait began
+                    return
+                if reader.silent and not batch.requests and clock() < min(counted_at, ends):
+                    batch.sidecars = sidecars  # it may be none only because others have yet to answer
+                batch.requests = [readable(it, reader_may) for it in batch.requests]
+                told, limit = _lines(batch, sidecars, limit)
+                sidecars = batch.sidecars
+                if told or clock() - spoke_at > IDLE_S:
+                    spoke_at = clock()
+                    yield told or b"\n"
+    finally:
+        await tasks.close()
+
+
+def _lines(batch: Batch, sidecars: int, limit: int) -> tuple[bytes, int]:
+    """What is sent, and how many requests may follow. What is said about the tap itself is in `tap`."""
+    told: list[dict[str, dict[str, object]]] = [{"tap": {"note": note}} for note in batch.notes]
+    if batch.sidecars != sidecars:
+        told.append({"tap": {"sidecars": batch.sidecars}})
+    if batch.lost:
+        told.append({"tap": {"lost": batch.lost}})
+    lines = [*map(orjson.dumps, told), *batch.requests[:limit]]
+    return b"".join([line + b"\n" for line in lines]), limit - len(batch.requests[:limit])
+
+
+def _may(service: str, caller: Caller) -> bool:
+    allows = caller.may.allows
+    return allows("operator", "", Access.WRITE) or allows("service", service, Access.WRITE)

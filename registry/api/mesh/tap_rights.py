@@ -1,0 +1,31 @@
+"""What a token may know of a tapped request: all but the names of services and nodes that it may not read."""
+
+import orjson
+
+from ...acl.access import Access
+from ...acl.authorizer import Authorizer
+from ...acl.secrets import HIDDEN
+from ...measurements.graph import service_and_subset
+from ..http import read_rights
+
+_SIDES = {"source": ("peer",), "destination": ("authority", "route")}
+"""The ends of a call, and what else tells who they are."""
+
+
+def readable(request: bytes, may: Authorizer) -> bytes:
+    """`request` is a JSON object, as sidecars tell it."""
+    if may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ):
+        return request
+    told = orjson.loads(request)
+    hidden = [name for side in _SIDES if not _may_read(may, told.get(side)) for name in (side, *_SIDES[side])]
+    if not _may_read(may, service_and_subset(str(told.get("target", "")))[0]):
+        hidden += ["target", "instance"]
+    hidden += [
+        it for it in ("instance", "sidecar") if not read_rights.instance_key(may, str(told.get(it, "")))
+    ]
+    return orjson.dumps(told | {name: HIDDEN for name in hidden if told.get(name)})
+
+
+def _may_read(may: Authorizer, service: object) -> bool:
+    """A caller that is not known has no name to hide."""
+    return not service or read_rights.mesh_name(may, str(service))

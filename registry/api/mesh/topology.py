@@ -1,0 +1,115 @@
+"""`/v1/internal/ui/service-topology/:service`: what a service calls and who calls it, as it is registered."""
+
+from collections.abc import Iterator
+from functools import partial
+
+from weft.kernel.peers import split_qualified
+
+from ...catalog.health import ServiceEntry, read_service_nodes
+from ...catalog.imported import read_imported
+from ...catalog.state import State, WatchKey
+from ...catalog.tables.checks import WATCH_CHECKS
+from ...catalog.tables.config_entries import get_config
+from ...catalog.tables.imported_services import watch_imported
+from ...catalog.tables.intentions import WATCH_INTENTIONS
+from ...catalog.tables.services import (
+    CONNECT_PROXY,
+    SERVICES,
+    SERVICES_BY_CONNECT,
+    WATCH_SERVICES,
+    sidecars_of,
+    watch_connect,
+)
+from ...discovery_chain.compile import declared_protocol
+from ...intentions.groups import WATCH_GROUPS
+from ...intentions.match import check
+from ..http import read_rights
+from ..http.errors import BadRequest
+from ..http.handling import Answer, ReadRequest, answer
+from ..http.views import Json
+from ..ui.catalog import summary
+
+REGISTRATION = "proxy-registration"  # Consul's word for what an upstream of a proxy says
+
+
+def get(reading: ReadRequest) -> Answer:
+    """Lists a service's upstreams and downstreams with their health and intention decisions."""
+    service, state = reading.needed("Missing service name"), reading.state
+    if not reading.query.flag("kind"):
+        raise BadRequest("Missing service kind")
+    called = reading.read_filter.keep(_upstreams(state, service), read_rights.mesh_name)
+    callers = reading.read_filter.keep(_downstreams(state, service), read_rights.service_name)
+    shown: Json = {
+        "Protocol": declared_protocol(service, partial(get_config, state)),
+        "TransparentProxy": _is_transparent(state, service),
+        "Upstreams": [_summary(reading, name, service, name) for name in called],
+        "Downstreams": [_summary(reading, name, name, service) for name in callers],
+    }
+    shown["FilteredByACLs"] = reading.read_filter.left_out  # once all that is shown was looked at
+    keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS, WATCH_GROUPS)
+    imports = (watch_imported(peer, name) for name, peer in map(split_qualified, called) if peer)
+    return answer(state.read(None, *keys, *imports, *_proxies(state)), shown)
+
+
+def _proxies(state: State) -> Iterator[WatchKey]:
+    """Of every service that has some: any of them may come to call this one."""
+    names = dict.fromkeys(row.connects_to for row in state[SERVICES].values() if row.proxy)
+    return map(watch_connect, names)
+
+
+def _is_transparent(state: State, service: str) -> bool:
+    """As in Consul: every proxy of the service is."""
+    return {row.is_transparent for row in state[SERVICES_BY_CONNECT].prefix((service,))} == {True}
+
+
+def _upstreams(state: State, service: str) -> list[str]:
+    rows = state[SERVICES_BY_CONNECT].prefix((service,))
+    return sorted({it.destination for row in rows if row.proxy for it in row.proxy.upstreams})
+
+
+def _downstreams(state: State, service: str) -> list[str]:
+    proxies = (row.proxy for row in state[SERVICES].values() if row.kind == CONNECT_PROXY and row.proxy)
+    return sorted(
+        {
+            proxy.destination_service
+            for proxy in proxies
+            if any(it.destination == service for it in proxy.upstreams)
+        }
+    )
+
+
+def _summary(reading: ReadRequest, name: str, source: str, destination: str) -> Json:
+    state, keep = reading.state, reading.read_filter.keep
+    name, peer = split_qualified(name)
+    if peer:
+        entries = keep(read_imported(state, peer, name).rows, read_rights.imported_entry)
+        endpoints = keep(read_imported(state, peer, name, in_mesh=True).rows, read_rights.imported_entry)
+        has_proxy = any(it.service.proxy for it in endpoints)
+    else:
+        entries = keep(read_service_nodes(state, name).rows, read_rights.entry)
+        has_proxy = _has_proxy(state, entries)
+    return {
+        **summary(name, reading.parts.datacenter, entries, (it for entry in entries for it in entry.checks)),
+        "TransparentProxy": not peer and _is_transparent(state, name),
+        "ConnectedWithProxy": has_proxy,
+        "Source": REGISTRATION,
+        # Only the peer knows its intentions.
+        **({"PeerName": peer} if peer else {"Intention": _intention(reading, source, destination)}),
+    }
+
+
+def _has_proxy(state: State, entries: list[ServiceEntry]) -> bool:
+    return any(True for entry in entries for _ in sidecars_of(state, entry.service))
+
+
+def _intention(reading: ReadRequest, source: str, destination: str) -> Json:
+    default = reading.parts.default_allow
+    decision = check(reading.state, source, destination, default_allow=default).rows
+    row = decision.intention
+    return {
+        "DefaultAllow": default,
+        "Allowed": decision.allowed,
+        "HasPermissions": bool(row and row.permissions_json),
+        "ExternalSource": row.meta.get("external-source", "") if row else "",
+        "HasExact": bool(row and row.names(source, destination)),
+    }

@@ -1,0 +1,287 @@
+"""What the endpoints of the figures share: the requested span, a token's view of it, and kept answers."""
+
+import math
+from collections.abc import Callable, Iterable
+from functools import cache, cached_property, partial
+from operator import is_
+from typing import NamedTuple
+
+from weft.kernel.durations import InvalidDuration, parse_duration_s
+from weft.kernel.peers import split_qualified
+
+from ...acl.access import Access
+from ...catalog.health import ServiceEntry
+from ...catalog.imported import read_qualified
+from ...catalog.state import State
+from ...catalog.tables.experiments import EXPERIMENTS
+from ...catalog.tables.services import SERVICES_BY_CONNECT
+from ...config_entries.errors import InvalidEntry
+from ...config_entries.inbound import unix_ms
+from ...intentions.match import deciding_tables
+from ...measurements.flows import Figures, Flow, LeftOut, Steps, Traffic
+from ...measurements.history import HOUR_S, STEP_S
+from ...measurements.origin import origins
+from ...measurements.pace import period_s
+from ...measurements.verdict import Health, Judge, Rule, why
+from ...observe.traffic import Reading, sliced
+from ..http import read_rights
+from ..http.compression import Encoded
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.read_cache import key_of
+from ..http.respond import JSON_TYPE, Reply, json_bytes
+from ..http.views import Json, rfc3339
+
+WINDOW_S = 30.0  # where the query says nothing
+ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # kept with one reading; then the oldest go
+_UNIX_DIGITS_MAX = 11
+QUANTILES_NOTE = (
+    "The history keeps no histograms: p99 is the highest p99 of any edge in any 10 s, "
+    "and p50 is the geometric mean of their medians, weighted by calls."
+)
+
+
+class TrafficView:
+    """Traffic as one token may see it. The window of `wanted_s` ends now if it `is_live`."""
+
+    def __init__(self, call: Call, traffic: Traffic | None, wanted_s: float, is_live: bool) -> None:
+        self.call = call
+        self.state = call.parts.log.view()
+        self._aggregator = call.parts.server.aggregator
+        self._wanted_s = wanted_s
+        self.is_live = is_live
+        self.is_known = traffic is not None
+        now = self._aggregator.now()
+        self.traffic = traffic or Traffic(now, now, STEP_S, LeftOut())
+        span_ms = _unix_ms(call, self.traffic.since_s), _unix_ms(call, self.traffic.until_s)
+        self.judge = Judge(self.state, self._aggregator.rules, None if is_live else span_ms)
+        self.may_read = cache(partial(read_rights.mesh_name, call.caller.may))
+
+    def flows(self, service: str = "") -> list[Flow]:
+        """All that are readable, or those from and to one service."""
+        may_read, flows = self.may_read, self.traffic.flows
+        return self.call.read_filter.keep(
+            [it for it in flows if service in it[:2]] if service else flows,
+            lambda _, it: may_read(it.source) and may_read(it.destination),
+        )
+
+    def readable(self, names: Iterable[str]) -> list[str]:
+        return self.call.read_filter.keep(sorted(names), lambda _, name: self.may_read(name))
+
+    def in_mesh(self) -> set[str]:
+        """The services that could have calls, readable or not."""
+        return {row.connects_to for row in self.state[SERVICES_BY_CONNECT].values()}
+
+    def instances(self, name: str) -> list[ServiceEntry]:
+        readable = read_rights.imported_entry if split_qualified(name)[1] else read_rights.entry
+        return self.call.read_filter.keep(read_qualified(self.state, name).rows, readable)
+
+    @cached_property
+    def origins(self) -> set[str]:
+        """By all flows. Otherwise the last readable service would get the blame for a hidden one."""
+        return origins(self.traffic.flows)
+
+    def time(self, at_s: float | None) -> str | None:
+        return None if at_s is None else time_of(self.call, at_s)
+
+    def rates(self, figures: Figures) -> Json:
+        requests = figures.requests
+        return {
+            "Requests": requests,
+            "RequestsPerSecond": round(requests / self.traffic.span_s, 3),
+            "Errors": figures.errors,
+            "ErrorRate": round(figures.errors / (requests or 1), 6),
+            "Refused": figures.refused,
+            "RefusedRate": round(figures.refused / (requests or 1), 6),
+            "Reasons": figures.reasons,
+            "P50Ms": figures.p50_us / 1000,
+            "P99Ms": figures.p99_us / 1000,
+            "GivenUp": figures.given_up,
+            "GivenUpRate": round(figures.given_up / (requests or 1), 6),
+            "Open": figures.open,
+            "Waiting": figures.waiting,
+            "RequestBytes": figures.request_bytes,
+            "ResponseBytes": figures.response_bytes,
+            "Retries": figures.retries,
+            "FailedMirrors": figures.failed_mirrors,
+            "Ejections": figures.ejections,
+        }
+
+    def verdict(self, flow: Flow, health: Health) -> Json:
+        rule = self.judge.rule(flow, health)
+        is_allowed = rule is not None and rule.action == "allow"
+        if rule is not None and not self._may_know(rule):
+            rule = None
+        details = [f"{it} is not in the mesh" for it in self.judge.dead_ends(flow) if self.may_read(it)]
+        target = flow.arrivals[0][0]
+        if health is Health.DENIED and target != flow.destination and self.may_read(target):
+            details.append(f"a route leads to {target}")
+        return {
+            "State": health.word,
+            "Why": "; ".join((why(flow.figures, health, rule, is_allowed=is_allowed), *details)),
+            "Rule": _rule(rule) if rule else None,
+        }
+
+    def _may_know(self, rule: Rule) -> bool:
+        """As `intentions/match`, which shows wildcards too, to who may read the service's intentions."""
+        may = self.call.caller.may
+        return self.may_read(rule.service) and (
+            not rule.action or may.allows_intention(rule.service, Access.READ)
+        )
+
+    def coverage(self) -> Json:
+        steps, call = self._aggregator.store.history.steps, self.call
+        is_summed = self.traffic.reports is None and self.traffic.span_s > STEP_S
+        return {
+            "Window": f"{self._wanted_s:g}s",
+            "HistorySince": time_of(call, steps[0].since_s) if steps else None,
+            "HistoryUntil": time_of(call, steps[-1].until_s) if steps else None,
+            "ReportSeconds": period_s(self.state),
+            **covered(call, self.traffic, self._span_note(), QUANTILES_NOTE if is_summed else ""),
+        }
+
+    def _span_note(self) -> str:
+        traffic, wanted_s = self.traffic, self._wanted_s
+        if not self.is_known:
+            return f"The history does not hold this time. {self._held()}"
+        if not self.is_live and wanted_s <= STEP_S:
+            return ""
+        start_s = self._aggregator.hears_since_s
+        if traffic.until_s - start_s < wanted_s and round(traffic.since_s - start_s, 3) < STEP_S:
+            return start_note(self.call)
+        if traffic.span_s >= wanted_s - (STEP_S if traffic.reports is None else 0):
+            return ""
+        if traffic.reports is None:
+            return f"The figures cover {traffic.span_s:.0f} s, because the history holds no more."
+        period = period_s(self.state)
+        is_full = wanted_s - traffic.span_s >= period or period == 1
+        cause = "the window is full" if is_full else f"sidecars report every {period} s"
+        return f"The figures cover {traffic.span_s:.0f} s, because {cause}."
+
+    def _held(self) -> str:
+        if steps := self._aggregator.store.history.steps:
+            return f"It holds {self.time(steps[0].since_s)} to {self.time(steps[-1].until_s)}."
+        return f"It is empty until {STEP_S} s after {self.time(self._aggregator.hears_since_s)}."
+
+
+def start_note(call: Call) -> str:
+    since = time_of(call, call.parts.server.aggregator.hears_since_s)
+    return f"The figures begin at {since}, when this server started or the leader changed."
+
+
+def covered(call: Call, traffic: Traffic, *own_notes: str) -> Json:
+    """What the figures cover and lack. Only who may read all services learns how many calls they lack."""
+    aggregator, (lost, not_allowed) = call.parts.server.aggregator, traffic.left_out
+    reads_all = call.caller.may.allows_all("service", Access.READ)
+    notes = [it for it in own_notes if it]
+    if not aggregator.leads:
+        notes.append("This server does not lead, so it knows only the calls of its own sidecars.")
+    if lost:
+        some = f"Up to {lost:,}" if reads_all else "Some"
+        notes.append(f"{some} calls are left out, because reports were lost or the window was full.")
+    if not_allowed and reads_all:
+        notes.append(
+            f"Up to {not_allowed:,} calls are left out: intentions deny them, but they ended otherwise."
+        )
+    return {
+        "Since": time_of(call, max(traffic.since_s, aggregator.hears_since_s)),
+        "Until": time_of(call, traffic.until_s),
+        "LeftOut": lost + not_allowed if reads_all else 0,
+        "Notes": notes,
+    }
+
+
+def _rule(rule: Rule) -> Json:
+    row = rule.intention
+    source, destination = (row.source, row.destination) if row else ("", "" if rule.action else rule.service)
+    return {
+        "Kind": rule.kind,
+        "Name": rule.name,
+        "Source": source,
+        "Destination": destination,
+        "Action": rule.action,
+    }
+
+
+def _offset_s(call: Call) -> float:
+    """From the time of the measurements to Unix time."""
+    return call.parts.clock.wall() - call.parts.clock.monotonic()
+
+
+def _unix_ms(call: Call, at_s: float) -> int:
+    return int((at_s + _offset_s(call)) * 1000)
+
+
+def time_of(call: Call, at_s: float) -> str:
+    return rfc3339(_unix_ms(call, at_s) // 1000 * 1000)
+
+
+def require_readable(call: Call, service: str) -> None:
+    """Raises PermissionDenied."""
+    if not read_rights.mesh_name(call.caller.may, service):
+        raise call.caller.denied("service:read", service)
+
+
+class _Kept(NamedTuple):
+    body: Encoded
+    is_filtered: bool
+    state: State
+
+
+async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]) -> Reply:
+    """Makes the document once for each reading, query and set of rights (traps 11 and 26)."""
+    if not call.caller.may.allows_any("service", Access.READ):
+        raise call.caller.denied("service:read")
+    reading, wanted_s, is_live = await _reading(call)
+    key, answers = key_of(document.__module__, call.name, call.query, call.caller.may), reading.answers
+    async with reading.answering:
+        kept: _Kept | None = answers.pop(key, None)
+        if kept is None or not _stands(kept, reading, call.parts.log.view()):
+            view = TrafficView(call, reading.traffic, wanted_s, is_live)
+            body = json_bytes(await sliced(document(view)), pretty=call.query.flag("pretty"))
+            kept = _Kept(Encoded(body), call.read_filter.left_out, view.state)
+        answers[key] = kept
+        while (
+            len(answers) > ANSWERS_MAX
+            or sum(len(it.body.plain) for it in answers.values()) > ANSWER_BYTES_MAX
+        ):
+            del answers[next(iter(answers))]
+    call.read_filter.left_out = kept.is_filtered
+    return Reply(200, kept.body.plain, JSON_TYPE, encoded=kept.body)
+
+
+def _stands(kept: _Kept, reading: Reading, state: State) -> bool:
+    """A changed rule shows at once. In a large mesh, instances wait for the next reading."""
+    if reading.cheap_at is not None:
+        return kept.state is state
+    has_same_rules = all(map(is_, deciding_tables(kept.state), deciding_tables(state)))
+    return has_same_rules and kept.state[EXPERIMENTS] is state[EXPERIMENTS]
+
+
+async def _reading(call: Call) -> tuple[Reading, float, bool]:
+    aggregator, at = call.parts.server.aggregator, call.query.text("at")
+    wanted_s = _window_s(call.query.text("window"), STEP_S if at else WINDOW_S)
+    if at:
+        now, wanted_s = aggregator.now(), math.ceil(wanted_s / STEP_S) * STEP_S
+        # Answers show whole seconds, so a step holds the second in which it begins.
+        return await aggregator.store.past(now, _unix_s(at) + 1 - _offset_s(call), wanted_s), wanted_s, False
+    return await aggregator.live(wanted_s, period_s(call.parts.log.view())), wanted_s, True
+
+
+def _window_s(text: str, default_s: float) -> float:
+    try:
+        found = parse_duration_s(text) if text else default_s
+    except InvalidDuration as error:
+        raise BadRequest(f"window: {error}") from None
+    if not 1 <= found <= HOUR_S:
+        raise BadRequest(f"window {text}: use 1s to 1h")
+    return found
+
+
+def _unix_s(text: str) -> int:
+    if text.isdecimal() and len(text) <= _UNIX_DIGITS_MAX:
+        return int(text)
+    try:
+        return unix_ms(text, "at") // 1000
+    except InvalidEntry:
+        raise BadRequest(f"at {text[:40]!r}: write 2026-03-01T10:00:00Z, or Unix seconds") from None

@@ -1,0 +1,120 @@
+"""`/v1/mesh/proxy/:service`: what the sidecar of a service is told, and why. Weft's own; Consul has none."""
+
+from collections.abc import Sequence
+
+from google.protobuf.json_format import MessageToDict
+
+from weft.pb.mesh.v1.mesh_pb2 import GatewayAddress
+
+from ...acl.access import Access
+from ...acl.caller import Caller
+from ...catalog.tables.peer_health import WATCH_PEER_HEALTH, import_age_ms
+from ...catalog.tables.services import watch_connect
+from ...errors import NotFound
+from ...mesh.compile import ALL_FEATURES, ProxyCompiler, Settings
+from ...mesh.crossings import Crossing, Export
+from ...mesh.endpoints import EndpointHealth
+from ...mesh.view import View, view
+from ..http import read_rights
+from ..http.handling import Answer, ReadRequest, answer
+from ..http.views import Json
+from .rights import readable
+
+
+def proxy(reading: ReadRequest) -> Answer:
+    """Returns a proxy's compiled configuration with the origin of each part.
+
+    The response omits parts that the token may not read. The token needs service:write, as for registering an
+    instance, or operator:read with service:read. `?without=peering` shows what an older sidecar gets.
+    """
+    service, state = reading.needed("Missing service name"), reading.state
+    try:
+        found = readable_view(reading, service, reading.query.text("instance"), reading.query.text("without"))
+    except NotFound as error:
+        nothing = state.read(None, watch_connect(service))
+        return Answer(None, nothing.index, nothing.keys, missing=str(error))
+    resources = [
+        MessageToDict(it, preserving_proto_field_name=True) for _, it in sorted(found.resources.items())
+    ]
+    keys = found.keys | {WATCH_PEER_HEALTH} if found.crossings else found.keys
+    return answer(
+        state.read(None, *sorted(keys)), described(reading, service, found) | {"Resources": resources}
+    )
+
+
+def readable_view(reading: ReadRequest, service: str, instance: str, without: str) -> View:
+    """The part of a proxy's configuration that the token may read. Raises PermissionDenied, NotFound."""
+    _check(reading.caller, service)
+    compiler = ProxyCompiler(Settings(reading.parts.default_allow))
+
+    def may_read(node: str) -> bool:
+        return bool(reading.read_filter.keep([node], read_rights.node_name))
+
+    found = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
+    _check(reading.caller, found.resources["proxy"].proxy.service)  # the gateway of a linked service
+    return readable(found, reading.read_filter)
+
+
+def described(reading: ReadRequest, service: str, found: View) -> Json:
+    """All of the response but its resources."""
+    return {
+        "Service": service,
+        "Instance": found.instance_key,
+        "Instances": list(found.others),
+        "Index": reading.state.index,
+        "DefaultAllow": reading.parts.default_allow,
+        "Origins": found.origins,
+        "Standings": {name: list(map(_standing, rows)) for name, rows in found.standings.items()},
+        "Crossings": {
+            name: [_crossing(reading, it) for it in rows] for name, rows in found.crossings.items()
+        },
+        "Exports": {it.peer: _export(it) for it in found.exports},
+        "FilteredByACLs": reading.read_filter.left_out,
+    }
+
+
+def _check(caller: Caller, service: str) -> None:
+    """Raises PermissionDenied."""
+    is_operator = caller.may.allows("operator", "", Access.READ)
+    caller.require("service", service, Access.READ if is_operator else Access.WRITE)
+    caller.require_intention(
+        service, Access.READ
+    )  # without them the view would say who is let in, and be wrong
+
+
+def _crossing(reading: ReadRequest, it: Crossing) -> Json:
+    return {
+        "Target": it.target,
+        "Service": it.service,
+        "Peer": it.peer,
+        "Trouble": it.trouble,
+        "AgeSeconds": import_age_ms(reading.state, it.peer, reading.parts.writer.now_ms()) / 1000,
+        "Mode": it.way.mode,
+        "TryDirect": it.way.try_direct,
+        "Gateways": _gateways(it.way.gateways),
+        "OnwardGateways": _gateways(it.way.onward),
+    }
+
+
+def _export(it: Export) -> Json:
+    return {
+        "Peer": it.peer,
+        "Exported": it.is_exported,
+        "Gateways": _gateways(it.gateways),
+        "Trouble": it.trouble,
+    }
+
+
+def _gateways(rows: Sequence[GatewayAddress]) -> list[Json]:
+    return [{"Address": it.address, "Port": it.port, "Healthy": it.healthy} for it in rows]
+
+
+def _standing(it: EndpointHealth) -> Json:
+    return {
+        "Instance": it.instance_key,
+        "ServiceID": it.service_id,
+        "Node": it.node,
+        "Address": it.address,
+        "Status": it.status,
+        "Out": it.out,
+    }

@@ -1,0 +1,1 @@
+"""Running the cluster: servers, agents, secrets and snapshots."""

@@ -1,0 +1,80 @@
+"""The servers' secrets: their rotation, their backup, and their way to a new server."""
+
+import structlog
+
+from ...acl.access import Access
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.permission import ACL_WRITE, OPEN, OPERATOR_READ
+from ..http.rescue import rescue
+from ..http.respond import JSON_TYPE, Reply
+from ..http.route import Route, ask, write
+
+log = structlog.get_logger(__name__)
+
+_UNCACHED = {"Cache-Control": "no-store"}
+
+
+def require_management(call: Call) -> None:
+    """Beside the route's acl:write: these secrets make their holder a server. Raises PermissionDenied."""
+    call.caller.require("operator", "", Access.WRITE)
+
+
+async def show(call: Call) -> Reply:
+    """Names the current operator key and management token, without their secrets."""
+    keeper = call.parts.server.secrets
+    held, token = keeper.held.rotating(), keeper.held.management()
+    return call.json(
+        {
+            "Generation": held.generation if held else 0,
+            "OperatorKey": keeper.held.keyring.keys[0].fingerprint,
+            "ManagementAccessorID": token.accessor_id if token else "",
+            "SealedByOlderKeys": keeper.sealed_by_older_keys(call.parts.log.view()),
+        }
+    )
+
+
+async def keys(call: Call) -> Reply:
+    """Returns the current `servers.join`. With own certificates, it lacks the key of the servers' root."""
+    require_management(call)
+    return Reply(200, call.parts.server.secrets.current().to_json(), JSON_TYPE, _UNCACHED)
+
+
+async def rotate_key(call: Call) -> Reply:
+    """Replaces the operator key on all servers. The leader then seals all secrets again."""
+    require_management(call)
+    await call.parts.server.secrets.rotate_key()
+    return await show(call)
+
+
+async def rotate_management_token(call: Call) -> Reply:
+    """Makes `Token` the management token of all servers, and revokes the one before."""
+    require_management(call)
+    token = read_whole(decode_object(call.body), "", lambda fields: fields.text("Token"))
+    await call.parts.server.secrets.rotate_token(token)
+    return await show(call)
+
+
+async def join(call: Call) -> Reply:
+    """Redeems a server's join token, which authenticates the call. Returns the current `servers.join`."""
+    token_id, token_secret, node, asker = read_whole(decode_object(call.body), "", _request)
+    shared = await call.parts.server.secrets.admit(token_id, token_secret, node, asker)
+    log.info("a new server gets the cluster's secrets", node=node, join_token=token_id)
+    return Reply(200, shared.to_json(), JSON_TYPE, _UNCACHED)
+
+
+def _request(fields: Fields) -> list[str]:
+    said = [fields.text(name) for name in ("ID", "Secret", "Node", "Asker")]
+    if not all(said):
+        raise BadRequest("Give ID, Secret, Node and Asker")
+    return said
+
+
+ROUTES: tuple[Route, ...] = (
+    write("PUT", "/v1/join/server", join, OPEN),
+    rescue(ask("/v1/operator/keys", keys, ACL_WRITE)),
+    write("POST", "/v1/operator/rotate-key", rotate_key, ACL_WRITE),
+    write("POST", "/v1/operator/rotate-management-token", rotate_management_token, ACL_WRITE),
+    ask("/v1/operator/secrets", show, OPERATOR_READ),
+)

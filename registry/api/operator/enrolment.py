@@ -1,0 +1,160 @@
+"""`/v1/join-token*` and `/v1/operator/agent*`: what agents join by, and those that have."""
+
+from typing import NamedTuple
+
+import structlog
+from google.protobuf import json_format
+
+from weft.pb.agent.v1.agent_pb2 import JoinRequest
+
+from ...catalog.state import State
+from ...catalog.tables.join_tokens import WATCH_JOIN_TOKENS, JoinToken, delete_join_token
+from ...catalog.tables.leaves import leaves_of
+from ...catalog.tables.members import MEMBERS, WATCH_MEMBERS, Member, agent_leaf_key, remove_agent
+from ...identity.join_codes import live_tokens
+from ...local_services.errors import Undecodable
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..http.errors import BadRequest, BodyTooLarge
+from ..http.handling import Answer, Call, ReadRequest
+from ..http.permission import ACL_READ, ACL_WRITE, INSIDE, OPEN, OPERATOR_READ, OPERATOR_WRITE
+from ..http.respond import JSON_TYPE, Reply
+from ..http.route import Route, read, write
+from ..http.views import Json, rfc3339
+from . import cluster_secrets
+
+log = structlog.get_logger(__name__)
+
+TTL_S_DEFAULT = 3600.0
+JOIN_BYTES_MAX = 16 * 1024  # a request with an RSA key of 8,192 bits takes 3 KiB
+
+
+async def create(call: Call) -> Reply:
+    """Creates a join token. Only this response contains its secret."""
+    wish = decode_object(call.body) if call.body.strip() else {}
+    wanted = read_whole(wish, "", _wish)
+    if wanted.is_for_server:
+        cluster_secrets.require_management(call)
+        row, line = await call.parts.server.secrets.make_token(round(wanted.ttl_s * 1000), wanted.description)
+        return call.json({"Token": str(line), **shown(row)})
+    row, text = await call.parts.server.enroller.make_token(
+        wanted.prefix or wanted.node,
+        round(wanted.ttl_s * 1000),
+        prefix=not wanted.node,
+        description=wanted.description,
+        reusable=wanted.reusable,
+    )
+    return call.json({"Token": str(text), **shown(row)})
+
+
+class _Wish(NamedTuple):
+    node: str
+    prefix: str
+    ttl_s: float
+    description: str
+    reusable: bool
+    is_for_server: bool
+
+
+def _wish(fields: Fields) -> _Wish:
+    """Raises BadRequest, Undecodable."""
+    node, prefix, reusable = fields.text("Node"), fields.text("NodePrefix"), fields.boolean("Reusable")
+    is_for_server = fields.boolean("Server")
+    if is_for_server and (node or prefix or reusable):
+        raise BadRequest("Server: the token admits one server; leave out Node, NodePrefix and Reusable")
+    if not is_for_server and bool(node) == bool(prefix) and not (reusable and not node):
+        raise BadRequest("Give one of Node and NodePrefix: who may join by the token")
+    ttl_s = fields.duration_s("ExpirationTTL") if fields.has("ExpirationTTL") else TTL_S_DEFAULT
+    return _Wish(node, prefix, ttl_s, fields.text("Description"), reusable, is_for_server)
+
+
+def list_tokens(reading: ReadRequest) -> Answer:
+    """Lists the join tokens that work, and the used ones until they expire, without their secrets."""
+    state, parts = reading.state, reading.parts
+    rows = live_tokens(state, parts.server.secrets.held.keyring, parts.writer.now_ms())
+    found = state.read(tuple(rows), WATCH_JOIN_TOKENS)
+    return Answer([shown(row) for row in found.rows], found.index, found.keys)
+
+
+async def delete(call: Call) -> Reply:
+    """Revokes a join token. Agents that used it stay members. Returns `true` even for an unknown id."""
+    token_id = call.needed("Missing join token ID")
+    await call.parts.writer.propose(lambda stamp: delete_join_token(stamp, token_id))
+    return call.json(True)
+
+
+def shown(row: JoinToken) -> Json:
+    return {
+        "ID": row.id,
+        "Node": "" if row.prefix else row.node,
+        "NodePrefix": row.node if row.prefix else "",
+        "Description": row.description,
+        "CreateTime": rfc3339(row.created_ms),
+        "ExpirationTime": rfc3339(row.expires_ms),
+        "RedeemedBy": row.redeemed_by,
+        "Reusable": row.reusable,
+        "Server": row.is_for_server,
+        "Valid": row.reusable or not row.redeemed_by,
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+def list_members(reading: ReadRequest) -> Answer:
+    """Lists the agents that have joined, by node."""
+    found = reading.state.read(tuple(reading.state[MEMBERS].values()), WATCH_MEMBERS)
+    return Answer([_member(reading.state, row) for row in found.rows], found.index, found.keys)
+
+
+def _member(state: State, row: Member) -> Json:
+    leaves = leaves_of(state, agent_leaf_key(row.node))
+    return {
+        "Node": row.node,
+        "JoinToken": row.join_token,
+        "AccessorID": row.accessor_id,
+        "Joined": rfc3339(row.joined_ms),
+        "SilentSince": rfc3339(row.silent_ms) if row.silent_ms else "",
+        "CertificateSerials": [f"{leaf.serial:x}" for leaf in leaves],
+        "CertificateEnds": rfc3339(max((leaf.not_after_ms for leaf in leaves), default=0)),
+        "CreateIndex": row.indexes.create,
+        "ModifyIndex": row.indexes.modify,
+    }
+
+
+async def remove_member(call: Call) -> Reply:
+    """Removes an agent with its certificates, token and node. Returns `true` even for an unknown node.
+
+    The caller needs `operator:write`, or the token that this agent got when it joined.
+    """
+    node = call.needed("Missing node name")
+    member = call.parts.log.view()[MEMBERS].get((node,))
+    if not (member and member.accessor_id and member.accessor_id == call.caller.accessor_id):
+        OPERATOR_WRITE.check(call.caller, node, node)
+    await call.parts.writer.propose(lambda stamp: remove_agent(stamp, node, call.parts.log.view()))
+    return call.json(True)
+
+
+async def join(call: Call) -> Reply:
+    """Redeems a join token, which authenticates the call. The body is weft.agent.v1.JoinRequest as JSON."""
+    if len(call.body) > JOIN_BYTES_MAX:
+        raise BodyTooLarge(JOIN_BYTES_MAX, len(call.body))
+    request = JoinRequest()
+    try:
+        json_format.Parse(call.body, request)
+    except (json_format.ParseError, UnicodeDecodeError) as error:
+        raise Undecodable(" ".join(str(error).split())[:200]) from None
+    server = call.parts.server
+    found = await server.enroller.join(request.token_id, request.secret, request.node, request.csr_der)
+    log.info("an agent joins", node=request.node, serial=f"{found.leaf.issued.serial:x}")
+    body = json_format.MessageToJson(server.cluster_info.joined(found), indent=None)
+    return Reply(200, body.encode(), JSON_TYPE)
+
+
+ROUTES: tuple[Route, ...] = (
+    *cluster_secrets.ROUTES,
+    write("PUT", "/v1/join", join, OPEN),
+    write("PUT", "/v1/join-token", create, ACL_WRITE),
+    write("DELETE", "/v1/join-token/:id", delete, ACL_WRITE),
+    read("/v1/join-tokens", list_tokens, ACL_READ),
+    read("/v1/operator/agents", list_members, OPERATOR_READ),
+    write("DELETE", "/v1/operator/agent/:node", remove_member, INSIDE),
+)

@@ -1,0 +1,56 @@
+"""`/v1/join/*`: what an agent asks when no server takes its lease."""
+
+import structlog
+from google.protobuf import json_format
+from google.protobuf.message import Message
+
+from weft.pb.agent.v1.agent_pb2 import ClusterResponse, RejoinRequest
+
+from ...local_services.errors import Undecodable
+from ..http.errors import BodyTooLarge
+from ..http.handling import Call
+from ..http.permission import OPEN
+from ..http.respond import JSON_TYPE, Reply
+from ..http.route import Route, ask, write
+
+log = structlog.get_logger(__name__)
+
+REQUEST_BYTES_MAX = 32 * 1024  # a CSR and a chain of two certificates take 3 KiB
+
+
+async def cluster(call: Call) -> Reply:
+    """Names this cluster and its servers, as weft.agent.v1.ClusterResponse. None of it is secret."""
+    info = call.parts.server.cluster_info
+    return _json(
+        ClusterResponse(
+            cluster=info.cluster(),
+            is_restored=bool(info.restored_index()),
+            now_unix_ms=int(call.parts.clock.wall() * 1000),
+            is_leaderless=not call.parts.log.status().leader,
+        )
+    )
+
+
+async def rejoin(call: Call) -> Reply:
+    """Gives an agent its name back. The body is weft.agent.v1.RejoinRequest, which authenticates the call."""
+    if len(call.body) > REQUEST_BYTES_MAX:
+        raise BodyTooLarge(REQUEST_BYTES_MAX, len(call.body))
+    try:
+        request = json_format.Parse(call.body, RejoinRequest(), ignore_unknown_fields=True)
+    except (json_format.ParseError, UnicodeDecodeError):
+        # The cause may quote a secret.
+        raise Undecodable("the body is no weft.agent.v1.RejoinRequest") from None
+    server = call.parts.server
+    found = await server.enroller.rejoin(request)
+    log.info("an agent joins again", node=request.join.node, serial=f"{found.leaf.issued.serial:x}")
+    return _json(server.cluster_info.joined(found))
+
+
+def _json(message: Message) -> Reply:
+    return Reply(200, json_format.MessageToJson(message, indent=None).encode(), JSON_TYPE)
+
+
+ROUTES: tuple[Route, ...] = (
+    write("PUT", "/v1/join/again", rejoin, OPEN),
+    ask("/v1/join/cluster", cluster, OPEN),
+)

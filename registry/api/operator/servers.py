@@ -1,0 +1,161 @@
+"""`/v1/operator/*` and `/v1/agent/members`: the servers of the cluster."""
+
+from dataclasses import replace
+
+from weft import __version__
+
+from ...catalog.state import State
+from ...catalog.tables.members import MEMBERS, Member
+from ...catalog.tables.nodes import NODES, Node
+from ...cluster.errors import EngineHasNoMembers
+from ...cluster.servers import NODE_VERSION_META, Members, Server, servers, servers_in_catalog
+from ...raft.errors import ChangeRefused
+from ..http import read_rights
+from ..http.errors import BadRequest, NoSuchPeer
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+
+ALIVE, FAILED = 1, 4  # Serf's numbers, which Consul's clients know
+UNHEALTHY_STATUS = 429  # as Consul answers, so that a load balancer needs no JSON
+RAFT_PROTOCOL = "3"  # what Consul's clients expect of current servers
+
+
+def known_members(call: Call) -> Members:
+    """Raises EngineHasNoMembers."""
+    found = call.parts.server.members
+    if found is None:
+        raise EngineHasNoMembers("the consensus engine has no Raft members of its own; use its own tools")
+    return found
+
+
+def known_servers(call: Call) -> tuple[Server, ...]:
+    found = servers(call.parts.log.view(), known_members(call).members())
+    if call.parts.server.to_leader:
+        return found
+    # The node of `weft dev` may have an id of its own, and clients expect the same on every route.
+    return tuple(replace(it, member=replace(it.member, id=call.parts.agent.node.id)) for it in found)
+
+
+def listed_servers(call: Call) -> tuple[Server, ...]:
+    """As `known_servers`, on either engine."""
+    if call.parts.server.members is None:
+        return servers_in_catalog(call.parts.log.view(), call.parts.log.status())
+    return known_servers(call)
+
+
+async def configuration(call: Call) -> Reply:
+    rows = [
+        {
+            "ID": server.member.id,
+            "Node": server.name,
+            "Address": server.member.address,
+            "Leader": server.member.leader,
+            "ProtocolVersion": RAFT_PROTOCOL,
+            "Voter": server.member.voter,
+            "LastIndex": server.member.match_index or 0,
+        }
+        for server in known_servers(call)
+    ]
+    return call.json({"Servers": rows, "Index": 0})  # as in Consul; the header has the log's
+
+
+async def remove_peer(call: Call) -> Reply:
+    server_id, address = call.query.text("id"), call.query.text("address")
+    if not server_id and not address:
+        raise BadRequest(
+            "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove"
+        )
+    if server_id and address:
+        raise BadRequest("Must specify only one of ?id or ?address")
+    members = known_members(call)
+    for member in members.members():
+        if server_id == member.id or address == member.address:
+            await members.remove(member.id)
+            return Reply()
+    raise NoSuchPeer("id" if server_id else "address", server_id or address)
+
+
+async def transfer_leader(call: Call) -> Reply:
+    members, wanted = known_members(call), call.query.text("id")
+    if wanted and wanted not in {member.id for member in members.members()}:
+        raise NoSuchPeer("id", wanted)
+    try:
+        await members.transfer(wanted)
+    except ChangeRefused:
+        # Whoever took over meanwhile is asked again, and cannot hand over to itself.
+        if not wanted or call.parts.log.status().leader_id != wanted:
+            raise
+    return call.json({"Success": True})
+
+
+async def members(call: Call) -> Reply:
+    """Lists the cluster's servers and agents. With `?wan`, lists only servers."""
+    rows = call.read_filter.keep(
+        listed_servers(call), lambda may, server: read_rights.node_name(may, server.name)
+    )
+    shown = [_server(call, server) for server in rows]
+    if call.query.flag("wan"):
+        shown = [row | {"Name": f"{row['Name']}.{call.parts.datacenter}"} for row in shown]
+    else:
+        state = call.parts.log.view()
+        joined = call.read_filter.keep(
+            state[MEMBERS].values(), lambda may, row: read_rights.node_name(may, row.node)
+        )
+        shown += [_agent(call, state, row) for row in joined]
+        asking = state[NODES].get((call.node,))  # an agent without a lease is no member, but lists itself
+        is_missing = asking and all(it["Name"] != asking.name for it in shown)
+        if asking and is_missing and read_rights.node_name(call.caller.may, asking.name):
+            shown.append(_client(asking.name, asking, call.parts.datacenter, ALIVE))
+    return call.json([row for row in shown if call.keeps(row)])
+
+
+def own_member(call: Call) -> Json:
+    """This process, as `members` lists it."""
+    parts, node = call.parts, call.parts.agent.node
+    for server in listed_servers(call) if parts.is_server else ():
+        if server.member.id == node.id:
+            return _server(call, server) | {"Name": node.name, "Status": ALIVE}
+    tags = {"role": "consul" if parts.is_server else "node", "dc": node.datacenter, "id": node.id, "vsn": "2"}
+    return _member(node.name, node.address, 0, tags | {"build": __version__}, ALIVE)
+
+
+def _agent(call: Call, state: State, row: Member) -> Json:
+    node = state[NODES].get((row.node,))
+    return _client(row.node, node, call.parts.datacenter, FAILED if row.silent_ms or node is None else ALIVE)
+
+
+def _client(name: str, node: Node | None, datacenter: str, status: int) -> Json:
+    tags = {"role": "node", "dc": datacenter, "id": node.id if node else "", "vsn": "2"}
+    if node and NODE_VERSION_META in node.meta:
+        tags["build"] = node.meta[NODE_VERSION_META]
+    return _member(name, node.address if node else "", 0, tags, status)
+
+
+def _server(call: Call, server: Server) -> Json:
+    host, _, port = server.member.address.rpartition(":")
+    tags = {
+        "role": "consul",
+        "dc": call.parts.datacenter,
+        "id": server.member.id,
+        "port": port,
+        "build": server.version,
+        "vsn": "2",
+        "raft_vsn": RAFT_PROTOCOL,
+    }
+    status = ALIVE if server.alive else FAILED
+    return _member(server.name, host.strip("[]"), int(port or 0), tags, status)
+
+
+def _member(name: str, address: str, port: int, tags: dict[str, str], status: int) -> Json:
+    protocol = dict.fromkeys(("ProtocolMin", "ProtocolMax", "ProtocolCur"), 2)
+    delegate = dict.fromkeys(("DelegateMin", "DelegateMax", "DelegateCur"), 2)
+    return {
+        "Name": name,
+        "Addr": address,
+        "Port": port,
+        "Tags": tags | {"segment": ""},  # Nomad warns of a member without one
+        "Status": status,
+        **protocol,
+        **delegate,
+    }

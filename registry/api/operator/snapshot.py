@@ -1,0 +1,90 @@
+"""`/v1/snapshot`: the whole state as one archive, and back. `/v1/operator/backup`: the last good backup."""
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator
+from typing import IO
+
+from ...backup.archive import ARCHIVE_BYTES_MAX, SPOOL_BYTES, read_archive
+from ...backup.snapshot_saver import archived, remember
+from ...catalog.tables.last_backup import LAST_BACKUP
+from ...local_services.fields import Fields, decode_object, read_whole
+from ..http.errors import BadRequest, BodyTooLarge
+from ..http.handling import Call
+from ..http.permission import ACL_WRITE, OPERATOR_READ
+from ..http.rescue import rescue
+from ..http.respond import Reply
+from ..http.route import Requires, Route, ask, write
+from ..http.views import rfc3339
+
+ARCHIVE_TYPE = "application/x-gzip"
+REVIVED_MAX = 10_000  # named in one answer, which then has about a megabyte
+
+
+async def save(call: Call) -> Reply:
+    """Returns a snapshot archive. With `?stale`, this server uses its own state."""
+    index, packed = await archived(call.parts.log, call.parts.writer.now_ms())
+    headers = {"X-Consul-Index": str(index), "Cache-Control": "no-store"}
+    return Reply(200, b"", ARCHIVE_TYPE, headers, file=packed)
+
+
+async def put(call: Call) -> Reply:
+    """Replaces the cluster's state with a snapshot archive, and responds when that is done.
+
+    `?replace-cluster` lets an archive of another cluster replace a cluster that is in use. With `?report`,
+    the answer names the revoked secrets that work again.
+    """
+    replace_cluster, report = call.query.boolean("replace-cluster"), call.query.boolean("report")
+    with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as body:
+        await _receive(call.upload, body)
+        archive = await asyncio.to_thread(read_archive, body)
+    with archive:
+        restorer, shared = call.parts.server.restorer, call.parts.server.secrets.current()
+        found = await restorer.restore(archive.records(), shared, replace_cluster=replace_cluster)
+    if not report:
+        return Reply()
+    named = [{"Kind": it.kind, "Name": it.name, "Description": it.description} for it in found or ()]
+    return call.json({"Known": found is not None, "Count": len(named), "Revived": named[:REVIVED_MAX]})
+
+
+async def last_backup(call: Call) -> Reply:
+    """Returns the time of the last good backup or scheduled snapshot."""
+    row = call.parts.log.view()[LAST_BACKUP]
+    kind = "scheduled" if row.scheduled else "backup"
+    time = rfc3339(row.time_ms) if row.time_ms else None
+    return call.json({"Time": time, "Index": row.index, "Kind": kind if time else "", "Node": row.node})
+
+
+async def note_backup(call: Call) -> Reply:
+    """Records that a backup of this cluster was written and verified just now."""
+    cluster_id, index = read_whole(decode_object(call.body), "", _backup)
+    cluster = call.parts.log.view().cluster
+    if cluster is None or cluster.id != cluster_id:
+        raise BadRequest("ClusterID: the backup is of another cluster")
+    if not 0 < index <= call.parts.log.view().index:
+        raise BadRequest("Index: this cluster has had no such state")
+    await remember(call.parts.log, call.parts.writer, index, scheduled=False)
+    return call.json(True)
+
+
+def _backup(fields: Fields) -> tuple[str, int]:
+    return fields.text("ClusterID"), fields.integer("Index")
+
+
+async def _receive(upload: AsyncIterator[bytes] | None, into: IO[bytes]) -> None:
+    size = 0
+    if upload is not None:
+        async for block in upload:
+            size += len(block)
+            if size > ARCHIVE_BYTES_MAX:
+                raise BodyTooLarge(ARCHIVE_BYTES_MAX, size)
+            into.write(block)
+    into.seek(0)
+
+
+ROUTES = (
+    rescue(ask("/v1/snapshot", save, ACL_WRITE)),
+    Route("PUT", "/v1/snapshot", put, Requires.UPLOAD, ACL_WRITE),
+    ask("/v1/operator/backup", last_backup, OPERATOR_READ),
+    write("PUT", "/v1/operator/backup", note_backup, ACL_WRITE),
+)

@@ -1,0 +1,47 @@
+"""`/v1/operator/usage` and `/v1/operator/keyring`."""
+
+from collections import Counter
+
+from ...catalog.feature_level import SERVER_SERVICE
+from ...catalog.state import State
+from ...catalog.tables.nodes import NODES
+from ...catalog.tables.services import SERVICES, read_service_names
+from ..http.blocking import gate
+from ..http.errors import BadRequest
+from ..http.handling import Call
+from ..http.respond import Reply
+from ..http.views import Json
+
+_MESH_KINDS = (
+    *("connect-native", "connect-proxy", "mesh-gateway"),
+    *("api-gateway", "ingress-gateway", "terminating-gateway"),
+)
+NO_KEYRING = (
+    "there is no gossip keyring: servers prove themselves by certificates; renew those instead (weft tls)"
+)
+
+
+async def usage(call: Call) -> Reply:
+    """Returns counts of nodes, services and instances per datacenter."""
+    await gate(call.parts.log, call.query.consistency(call.headers))  # for ?consistent
+    state = call.parts.log.view()
+    meta = {"Index": state.index, "KnownLeader": bool(call.parts.log.status().leader)}
+    return call.json({"Usage": {call.parts.datacenter: count(state)}, **meta})
+
+
+def count(state: State) -> Json:
+    """Names of services and instances; billable are those that belong to an application."""
+    kinds = Counter("connect-native" if row.connect_native else row.kind for row in state[SERVICES].values())
+    billable = sum(1 for row in state[SERVICES].values() if not row.kind and row.id != SERVER_SERVICE)
+    return {
+        "Nodes": len(state[NODES]),
+        "Services": len(read_service_names(state).rows),
+        "ServiceInstances": len(state[SERVICES]),
+        "ConnectServiceInstances": {kind: kinds[kind] for kind in _MESH_KINDS},
+        "BillableServiceInstances": billable,
+    }
+
+
+async def keyring(_call: Call) -> Reply:
+    """Answers 400 for every method, because Weft has no gossip keyring."""
+    raise BadRequest(NO_KEYRING)

@@ -1,0 +1,150 @@
+"""The two files of a backup. At every moment, the keys on disk open the snapshot on disk.
+
+<dir>/backup.snap    a snapshot (`archive`)
+<dir>/backup.keys    or a file elsewhere. With `--init`, it is a `servers.join`. With own certificates,
+                     it is a file for `--ca-key-file`.
+"""
+
+import fcntl
+import glob
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Self
+
+from ca import operator_key
+from ca.errors import KeyUnusable
+from ca.sealing import Keyring, OperatorKey
+from weft.kernel.errors import ConfigError, EnvironmentProblem
+from weft.kernel.files import read_bounded, write_private, written_whole
+from weft.kernel.text import decode
+
+from ..catalog.tables.cluster_secrets import SECRETS
+from ..cluster.errors import ArchiveInvalid
+from ..identity.cluster_secrets import ClusterSecrets
+from .archive import Meta, read_archive
+from .restore_checks import saved_secrets
+from .verification import Saved, open_authority
+
+SNAPSHOT_FILE, KEYS_FILE = "backup.snap", "backup.keys"
+_HEADER = "# Operator keys of a Weft backup, version 1. Give this file to --ca-key-file."
+
+
+@dataclass(frozen=True, slots=True)
+class BackupKeys:
+    """`shared` is None with own certificates, where a restore needs only the operator keys."""
+
+    keyring: Keyring
+    shared: ClusterSecrets | None = None
+
+    @classmethod
+    def parse(cls, data: bytes, where: str) -> Self:
+        """Of either format. Raises ConfigError, KeyUnusable."""
+        text = decode(data, where, is_secret=True)
+        if not text.lstrip().startswith("{"):
+            return cls(operator_key.parse(text, where))
+        shared = ClusterSecrets.parse(text, where)
+        return cls(shared.keyring, shared if shared.root_key_pem else None)
+
+    @classmethod
+    def read(cls, path: Path) -> Self:
+        """Any mode will do, because backup media do not keep modes. Raises as `parse`."""
+        return cls.parse(read_bounded(path, f"keys file {path}"), str(path))
+
+    def check(self, saved: Saved) -> None:
+        """Raises KeyUnusable unless servers with these keys can restore the snapshot, and then sign."""
+        if self.shared and self.shared.datacenter != saved.meta.datacenter:
+            raise KeyUnusable(
+                f"the keys are of {self.shared.datacenter}, the snapshot of {saved.meta.datacenter}"
+            )
+        open_authority(saved, self.keyring)
+        if self.shared and saved.state[SECRETS].sealed and not saved_secrets(saved.state, self.shared):
+            raise KeyUnusable("the keys hold another root than that of the snapshot's servers")
+
+    def lacks(self, other: "BackupKeys") -> list[OperatorKey]:
+        return [key for key in other.keyring.keys if key not in self.keyring.keys]
+
+    def to_bytes(self, *more: OperatorKey) -> bytes:
+        """`more` keys only open."""
+        if self.shared:
+            return replace(self.shared, rotating=self.shared.rotating.remembering(more)).to_json()
+        keys = (*self.keyring.keys, *more)[: operator_key.KEYS_MAX]
+        return "\n".join((_HEADER, *map(operator_key.encoded, keys), "")).encode()
+
+
+class BackupFiles:
+    """Where one backup lies."""
+
+    def __init__(self, directory: Path, keys_file: Path | None) -> None:
+        self.directory = directory
+        self.snapshot = directory / SNAPSHOT_FILE
+        self.keys = keys_file or directory / KEYS_FILE
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Makes the directory, and removes what killed backups left. Raises EnvironmentProblem."""
+        try:
+            for folder in (self.directory, self.keys.parent):
+                folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            handle = os.open(self.directory, os.O_RDONLY | os.O_DIRECTORY)
+        except OSError as error:
+            raise EnvironmentProblem(
+                f"cannot use {error.filename} ({error.strerror}); give a directory that this user may write"
+            ) from error
+        try:
+            try:
+                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise EnvironmentProblem(
+                    f"another `weft backup` is writing to {self.directory}; wait until it ends"
+                ) from None
+            except OSError:
+                pass  # NFS locks no directories
+            for file in (self.snapshot, self.keys):
+                for scratch in file.parent.glob(f".{glob.escape(file.name)}.{'?' * 8}"):
+                    with suppress(OSError):
+                        scratch.unlink()
+            yield
+        finally:
+            os.close(handle)
+
+    def previous(self) -> Meta | None:
+        """None where there is no whole snapshot. Raises EnvironmentProblem."""
+        try:
+            with self.snapshot.open("rb") as file, read_archive(file, in_memory=True) as found:
+                return found.meta
+        except (FileNotFoundError, ArchiveInvalid):
+            return None
+        except OSError as error:
+            raise EnvironmentProblem(f"{self.snapshot}: cannot be read ({error.strerror})") from error
+
+    def replace(self, archive: bytes, keys: BackupKeys) -> Path | None:
+        """Returns where the previous keys file is kept, if it held a key that the new one lacks.
+
+        Raises EnvironmentProblem, and ConfigError for a keys file that is some other file.
+        """
+        old, kept = self._previous_keys(), None
+        retired = keys.lacks(old) if old else []
+        with written_whole(self.snapshot) as file:
+            file.write(archive)
+            file.flush()  # a full disk shows before any file is replaced
+            if old and retired:  # copies of older snapshots need them
+                kept = self.keys.with_name(f"{self.keys.name}.{retired[0].fingerprint}")
+                write_private(kept, old.to_bytes())
+            write_private(self.keys, keys.to_bytes(*retired))
+        if retired:
+            write_private(self.keys, keys.to_bytes())
+        return kept
+
+    def _previous_keys(self) -> BackupKeys | None:
+        try:
+            return BackupKeys.read(self.keys)
+        except (ConfigError, KeyUnusable):
+            is_ours = self.keys == self.directory / KEYS_FILE
+            if is_ours or not self.keys.exists() or (self.keys.is_file() and not self.keys.stat().st_size):
+                return None
+            raise ConfigError(
+                f"--keys-file {self.keys}: exists and holds no keys of a backup; give a new file"
+            ) from None

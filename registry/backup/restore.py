@@ -1,0 +1,105 @@
+"""Sends a snapshot into the log, part by part. Nothing changes before the last part is applied."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+
+import structlog
+
+from ca.sealing import Keyring
+from weft.kernel.errors import WeftError
+
+from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.restore import RESTORE_ID_BYTES, digest_of, restore_part
+from ..catalog.tables.services import watch_service
+from ..cluster.servers import registered
+from ..identity.cluster_secrets import ClusterSecrets
+from ..replica.port import Log
+from ..replica.writer import Entropy, Writer
+from .restore_checks import check_cluster, check_key, keyring_after, sealed_part, unopened_tokens
+from .revived import Revived, revived
+
+log = structlog.get_logger(__name__)
+
+PART_BYTES = 256 * 1024  # of records in a command: far below what a command may have, and soon replicated
+KNOWN_S = 10.0  # a server that died meanwhile does not hold up the answer for longer
+
+
+class Restorer:
+    """`keyring` has the operator's keys that this server was given."""
+
+    def __init__(self, replica: Log, writer: Writer, keyring: Keyring, entropy: Entropy) -> None:
+        self._log = replica
+        self._writer = writer
+        self._keyring = keyring
+        self._entropy = entropy
+
+    async def restore(
+        self, records: Iterator[bytes], shared: ClusterSecrets, *, replace_cluster: bool
+    ) -> list[Revived] | None:
+        """Returns once the state is the snapshot's. `replace_cluster` lets a cluster in use become another.
+
+        `shared` is what this server's `servers.join` holds.
+        Returns the revoked secrets that work again, or None where this cluster cannot know them.
+        Raises OperatorKeyMissing, OtherCluster, ArchiveInvalid, and what Log.propose raises; Conflict when
+        another restore has begun meanwhile, InvalidCommand when the snapshot does not fit this cluster.
+        """
+        whole = await asyncio.to_thread(list, records)
+        found = await asyncio.to_thread(sealed_part, whole)
+        keyring = keyring_after(found, self._keyring, shared)
+        check_key(found, keyring)
+        await self._log.read_index()
+        if not replace_cluster:
+            check_cluster(found, self._log.view())
+        back = await asyncio.to_thread(revived, found, self._log.view(), self._writer.now_ms())
+        servers = self._running()
+        await self._send_all(whole)
+        await self._until_known(servers)
+        log.warning("the state was restored from a snapshot", records=len(whole))
+        kinds = Counter(it.kind for it in back or ())
+        log.warning("secrets that were revoked after the snapshot work again", known=dict(kinds))
+        for key, tokens in unopened_tokens(found, keyring).items():
+            log.warning("restored tokens need an operator key that is not given", key=key, tokens=tokens)
+        return back
+
+    def _running(self) -> set[str]:
+        """Ids of servers, as far as the catalog knows them."""
+        alive = {row.server_id for row in registered(self._log.view()) if row.alive}
+        return (alive | {self._log.status().leader_id}) - {""}
+
+    async def _until_known(self, servers: set[str]) -> None:
+        """Each writes its own entry anew. Until then nobody finds the leader, nor knows what all can do."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(KNOWN_S):
+                while servers - {row.server_id for row in registered(self._log.view())}:
+                    index = self._log.view().index
+                    await self._log.wait((watch_service(SERVER_SERVICE),), index, KNOWN_S)
+
+    async def _send_all(self, whole: list[bytes]) -> None:
+        digest = await asyncio.to_thread(digest_of, whole)
+        restore_id = self._entropy(RESTORE_ID_BYTES)
+        try:
+            parts = _parts(whole)
+            for number, part in enumerate(parts):
+                last = digest if number == len(parts) - 1 else b""
+                await self._send(restore_id, number, part, last)
+        except BaseException:
+            with suppress(WeftError):  # what was collected is dropped now, or by the next restore
+                await self._send(restore_id, 0, [], b"")
+            raise
+
+    async def _send(self, restore_id: bytes, number: int, part: list[bytes], digest: bytes) -> None:
+        await self._writer.propose(lambda stamp: restore_part(stamp, restore_id, number, part, digest))
+
+
+def _parts(records: list[bytes]) -> list[list[bytes]]:
+    parts: list[list[bytes]] = [[]]
+    size = 0
+    for record in records:
+        if parts[-1] and size + len(record) > PART_BYTES:
+            parts.append([])
+            size = 0
+        parts[-1].append(record)
+        size += len(record)
+    return parts

@@ -1,0 +1,119 @@
+"""Whether a snapshot may take the place of a cluster's state: asked before any of it is sent to the log."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from itertools import chain, islice
+
+from ca.errors import KeyUnusable
+from ca.sealing import Keyring
+
+from ..acl.templates import GLOBAL_MANAGEMENT_ID
+from ..catalog import snapshot
+from ..catalog.columns import read_run
+from ..catalog.feature_level import SERVER_SERVICE
+from ..catalog.schema import TABLES
+from ..catalog.state import State
+from ..catalog.table import Table
+from ..catalog.tables.acl_policies import POLICIES
+from ..catalog.tables.acl_roles import Grants
+from ..catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR, TOKENS, Token
+from ..catalog.tables.authority import read_authority
+from ..catalog.tables.checks import CHECKS
+from ..catalog.tables.coordinates import COORDINATES
+from ..catalog.tables.events import EVENTS
+from ..catalog.tables.join_tokens import JOIN_TOKENS
+from ..catalog.tables.kv import LOCK_DELAYS
+from ..catalog.tables.leaves import LEAVES
+from ..catalog.tables.nodes import NODES
+from ..catalog.tables.restore_parts import RESTORE_PARTS
+from ..catalog.tables.revocations import REVOCATIONS
+from ..catalog.tables.roots import ROOTS
+from ..catalog.tables.services import SERVICES, SERVICES_BY_NAME
+from ..catalog.tables.virtual_addresses import ADDRESSES, FREED_ADDRESSES
+from ..cluster.errors import ArchiveInvalid, OperatorKeyMissing, OtherCluster
+from ..errors import LogCorrupt
+from ..identity.cluster_secrets import ClusterSecrets, Rotating
+from ..identity.held_secrets import HeldSecrets
+
+MADE_BY_INIT = "made by weft server --init"
+"""The description of the tokens and the policy that a first server makes by itself."""
+
+_TABLES = frozenset(
+    ("authority", "root", "acl_token", "join_token", "member", "credential", "revocation", "cluster_secrets")
+)
+_ALSO_IN_UNUSED = (
+    *(NODES, SERVICES, CHECKS, COORDINATES, TOKENS, ROOTS, LEAVES, REVOCATIONS),
+    *(EVENTS, LOCK_DELAYS, ADDRESSES, FREED_ADDRESSES, RESTORE_PARTS),
+    *(POLICIES, JOIN_TOKENS),
+)
+"""Tables that servers fill by themselves, or that hold only traces of deleted rows."""
+_MANAGEMENT = Grants((GLOBAL_MANAGEMENT_ID,))
+
+
+def sealed_part(records: Sequence[bytes]) -> State:
+    """Of a snapshot: which cluster it is of, its CA and its secrets. Raises ArchiveInvalid."""
+    try:
+        rows = (record for record in islice(records, 1, None) if read_run(record).table in _TABLES)
+        return snapshot.decode(chain(records[:1], rows))
+    except LogCorrupt as error:
+        raise ArchiveInvalid(str(error)) from None
+
+
+def saved_secrets(found: State, shared: ClusterSecrets) -> Rotating | None:
+    """The servers' secrets in a snapshot. None where it has none, or another root has sealed them."""
+    without_history = replace(shared, rotating=replace(shared.rotating, generation=0))
+    held = HeldSecrets(lambda: found, shared.keyring, None, without_history).rotating()
+    return held if held and held.generation else None
+
+
+def keyring_after(found: State, keyring: Keyring, shared: ClusterSecrets) -> Keyring:
+    """The keys that the servers have once the snapshot is restored: it may be newer than their own."""
+    saved = saved_secrets(found, shared) if shared.root_key_pem else None
+    return Keyring(keyring.keys, (saved.key, *saved.retired)) if saved else keyring
+
+
+def check_key(found: State, keyring: Keyring) -> None:
+    """Raises OperatorKeyMissing where nothing here could open the CA's key of the snapshot."""
+    key, cluster = read_authority(found).rows.key, found.cluster
+    if key is None or cluster is None:
+        return
+    given = [it.fingerprint for it in keyring.keys]
+    if key.sealed_by not in given:
+        raise OperatorKeyMissing(key.sealed_by, given)
+    try:
+        keyring.open(key, cluster.id)
+    except KeyUnusable as error:
+        raise ArchiveInvalid(str(error)) from None
+
+
+def unopened_tokens(found: State, keyring: Keyring) -> dict[str, int]:
+    """Fingerprint of an operator's key that is not given -> the tokens that only this key opens."""
+    given = {"", *(it.fingerprint for it in keyring.keys)}
+    return dict(Counter(it for row in found[TOKENS].values() if (it := row.secret.sealed_by) not in given))
+
+
+def check_cluster(found: State, here: State) -> None:
+    """Raises OtherCluster where a cluster in use would become the one of the snapshot."""
+    theirs, ours = found.cluster, here.cluster
+    if theirs and ours and theirs.id != ours.id and is_in_use(here):
+        raise OtherCluster(ours.trust_domain, theirs.trust_domain)
+
+
+def is_in_use(state: State) -> bool:
+    """Whether there is anything beyond what servers write by themselves, and the tokens to run them with."""
+    written = (state[it] for it in TABLES if isinstance(it, Table) and it not in _ALSO_IN_UNUSED)
+    servers = {row.node for row in state[SERVICES_BY_NAME].prefix((SERVER_SERVICE,))}
+    return (
+        any(len(table) for table in written)
+        or any(row.name != SERVER_SERVICE for row in state[SERVICES].values())
+        or any(row.name not in servers for row in state[NODES].values())
+        or any(_is_granted(row) for row in state[TOKENS].values())
+        or any(row.description != MADE_BY_INIT for row in state[POLICIES].values())
+        or any(it.description != MADE_BY_INIT and not it.is_for_server for it in state[JOIN_TOKENS].values())
+    )
+
+
+def _is_granted(row: Token) -> bool:
+    is_built_in = row.accessor_id == ANONYMOUS_ACCESSOR or row.description == MADE_BY_INIT
+    return not is_built_in and row.grants != _MANAGEMENT

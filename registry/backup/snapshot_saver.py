@@ -1,0 +1,171 @@
+"""The whole state as an archive: when somebody asks for it, and on a schedule.
+
+On a schedule the leader saves. Each server looks after the files in its own directory.
+"""
+
+import asyncio
+import os
+import re
+import shutil
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import IO
+
+import structlog
+
+from weft import __version__
+from weft.kernel.aio import Tasks
+from weft.kernel.clock import Clock
+from weft.kernel.errors import EnvironmentProblem, WeftError
+from weft.kernel.files import written_whole
+
+from ..catalog import snapshot
+from ..catalog.feature_level import all_servers_know
+from ..catalog.tables.last_backup import BACKUP_LEVEL, note_backup
+from ..cluster.servers import find
+from ..errors import NotReady
+from ..replica.limits import SNAPSHOT_SLICE_S
+from ..replica.port import Log
+from ..replica.writer import Writer
+from .archive import Meta, StateWriter, read_archive
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 10.0
+_TIME = "%Y%m%dT%H%M%SZ"
+_OURS = re.compile(r"\.?weft-(\d{8}T\d{6}Z)\.snap(\.\w+)?")  # with the dot: half-written when a server died
+
+
+async def archived(replica: Log, now_ms: int) -> tuple[int, IO[bytes]]:
+    """What this server has: its index, and the archive, which the caller closes. Raises NotReady.
+
+    It is written in slices, from a view that cannot change: writes and elections go on.
+    """
+    state, term = replica.view(), replica.status().term
+    if state.cluster is None:
+        raise NotReady("the cluster has no name yet, so there is nothing to save")
+    clock = asyncio.get_running_loop().time
+    with closing(StateWriter()) as writer:
+        for part in snapshot.slices(snapshot.encode(state), clock, SNAPSHOT_SLICE_S):
+            await asyncio.to_thread(writer.write, part)
+        meta = Meta(
+            index=state.index,
+            term=term,
+            cluster_id=state.cluster.id,
+            datacenter=state.cluster.datacenter,
+            trust_domain=state.cluster.trust_domain,
+            created_ms=now_ms,
+            weft=__version__,
+            records=writer.records,
+            size=writer.size,
+        )
+        return state.index, await asyncio.to_thread(writer.pack, meta)
+
+
+async def remember(replica: Log, writer: Writer, index: int, *, scheduled: bool) -> None:
+    """Records a good backup of the state at `index`. Raises what Log.propose raises."""
+    own = find(replica.view(), replica.status().server_id)
+    node = own.node.name if own else ""
+    await writer.propose(lambda stamp: note_backup(stamp, index, node, scheduled=scheduled))
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """Where snapshots go, how often one is saved, and how long it is kept."""
+
+    directory: Path
+    interval_s: float
+    retain_s: float
+
+
+def saver(replica: Log, schedule: Schedule | None, clock: Clock, tasks: Tasks) -> "SnapshotSaver | None":
+    """Begins to save. None where nothing says so. Raises as Saver."""
+    if schedule is None:
+        return None
+    made = SnapshotSaver(replica, schedule, clock)
+    tasks.spawn(made.run(), "snapshots")
+    return made
+
+
+class SnapshotSaver:
+    """`saved_at` is when the newest whole snapshot of the directory was saved, Unix seconds; 0 without one.
+
+    Raises EnvironmentProblem where the directory cannot be made.
+    """
+
+    def __init__(self, replica: Log, schedule: Schedule, clock: Clock) -> None:
+        self.saved_at = 0.0
+        self._log = replica
+        self._schedule = schedule
+        self._clock = clock
+        self._began = (clock.wall(), clock.monotonic())
+        try:
+            schedule.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        except OSError as error:
+            raise EnvironmentProblem(
+                f"--snapshot-dir {schedule.directory}: cannot be made ({error.strerror}); check the path"
+            ) from error
+
+    async def run(self) -> None:
+        """For ever."""
+        told = ""
+        while True:
+            try:
+                await self.look()
+                told = ""
+            except WeftError as error:
+                if str(error) != told:
+                    log.warning("no snapshot is saved", reason=str(error))
+                    told = str(error)
+            await asyncio.sleep(LOOK_S)
+
+    async def look(self) -> None:
+        """Saves a snapshot if it is time, and removes old ones. Raises EnvironmentProblem, ArchiveInvalid,
+        and what Log.read_index raises."""
+        await asyncio.to_thread(self._tidy)
+        due = self._clock.wall() - self.saved_at >= self._schedule.interval_s
+        if due and self._log.status().is_leader and self._log.view().cluster:
+            await self._log.read_index()
+            index, packed = await archived(self._log, int(self._clock.wall() * 1000))
+            with packed:
+                path = await asyncio.to_thread(self._keep, packed)
+            log.info("a snapshot is saved", file=str(path), index=index)
+            await asyncio.to_thread(self._tidy)
+            if all_servers_know(self._log.view(), BACKUP_LEVEL):
+                try:
+                    await remember(
+                        self._log, Writer(self._log, self._clock, os.urandom), index, scheduled=True
+                    )
+                except WeftError as error:
+                    log.warning("the cluster has not recorded the snapshot's time", reason=str(error))
+
+    def _keep(self, packed: IO[bytes]) -> Path:
+        """It gets its name only when it reads well from the disk."""
+        name = datetime.fromtimestamp(self._clock.wall(), UTC).strftime(f"weft-{_TIME}.snap")
+        path = self._schedule.directory / name
+        with written_whole(path) as file:
+            shutil.copyfileobj(packed, file)
+            file.seek(0)
+            read_archive(file).close()
+        return path
+
+    def _tidy(self) -> None:
+        """Finds the newest snapshot, and removes what is too old but for that one."""
+        now, found = self._clock.wall(), dict[Path, float]()
+        try:
+            for path in self._schedule.directory.iterdir():
+                if match := _OURS.fullmatch(path.name):
+                    found[path] = datetime.strptime(match[1], _TIME).replace(tzinfo=UTC).timestamp()
+            whole = {path: at for path, at in found.items() if path.suffix == ".snap" and at <= now}
+            newest = max(whole, key=whole.__getitem__, default=None)
+            self.saved_at = whole[newest] if newest else 0.0
+            steady = self._began[0] + self._clock.monotonic() - self._began[1]  # a jump ahead ages no file
+            for path, at in found.items():
+                if path != newest and min(now, steady) - at > self._schedule.retain_s:
+                    path.unlink(missing_ok=True)
+        except OSError as error:
+            raise EnvironmentProblem(
+                f"--snapshot-dir {self._schedule.directory}: {error.strerror}; make it readable and writable"
+            ) from error

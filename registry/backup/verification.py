@@ -1,0 +1,85 @@
+"""Opens a backup as a restored cluster would: the whole state, and all that the operator key seals in it."""
+
+import os
+from dataclasses import dataclass, replace
+from typing import IO
+
+from ca.errors import KeyUnusable
+from ca.sealing import Keyring
+
+from ..acl.secrets import HIDDEN, SecretBox
+from ..catalog import snapshot
+from ..catalog.state import State
+from ..catalog.tables.acl_tokens import TOKENS
+from ..catalog.tables.authority import read_authority
+from ..catalog.tables.config_entries import read_config_entries
+from ..catalog.tables.peer_links import PEER_LINKS
+from ..cluster.errors import ArchiveInvalid
+from ..config_entries.errors import InvalidEntry
+from ..config_entries.ingress_gateways import InlineCertificate
+from ..errors import LogCorrupt
+from ..identity.certificate_keys import CertificateKeys
+from ..identity.errors import KeyMismatch
+from ..identity.signing_key import SigningKey
+from .archive import Meta, read_archive
+
+
+@dataclass(frozen=True, slots=True)
+class Saved:
+    """The content of a snapshot file."""
+
+    meta: Meta
+    state: State
+
+
+def load(file: IO[bytes]) -> Saved:
+    """Checks the sums and loads every row. Raises ArchiveInvalid."""
+    with read_archive(file, in_memory=True) as found:
+        try:
+            state = snapshot.decode(found.records())
+        except LogCorrupt as error:
+            raise ArchiveInvalid(str(error)) from None
+        if state.cluster is None or (state.cluster.id, state.index) != (
+            found.meta.cluster_id,
+            found.meta.index,
+        ):
+            raise ArchiveInvalid("its state is not the one that meta.json describes")
+        return Saved(found.meta, state)
+
+
+def open_authority(saved: Saved, keyring: Keyring) -> None:
+    """Raises KeyUnusable unless the keys open the CA's key, and that key belongs to the active root."""
+    sealed = read_authority(saved.state).rows.key
+    given = [it.fingerprint for it in keyring.keys]
+    if sealed and sealed.sealed_by not in given:
+        raise KeyUnusable(
+            f"the snapshot needs operator key {sealed.sealed_by}, and the keys are {', '.join(given)}"
+        )
+    try:
+        SigningKey(keyring).of(saved.state)
+    except KeyMismatch as error:
+        raise KeyUnusable(str(error)) from None
+
+
+def unopened(saved: Saved, keyring: Keyring) -> list[str]:
+    """Names the tokens, peerings and inline certificates whose secrets these keys do not open."""
+    state, box = saved.state, SecretBox(keyring.keys, saved.meta.cluster_id)
+    sealed = [(f"token {row.accessor_id}", row.secret, row.accessor_id) for row in state[TOKENS].values()]
+    sealed += [
+        (f"peering {it.name}", it.secret, f"peering/{it.peer_id}") for it in state[PEER_LINKS].values()
+    ]
+    closed = []
+    for name, secret, binding in sealed:
+        try:
+            if secret.sealed_by:
+                box.open(secret, binding)
+        except KeyUnusable:
+            closed.append(name)
+    certificates = CertificateKeys(keyring, os.urandom)
+    for row in read_config_entries(state, InlineCertificate.KIND).rows:
+        try:
+            if isinstance(row.entry, InlineCertificate):
+                certificates.sealed(state, replace(row.entry, private_key=HIDDEN))  # opens the stored key
+        except InvalidEntry:
+            closed.append(f"inline-certificate {row.name}")
+    return closed

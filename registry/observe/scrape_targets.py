@@ -1,0 +1,86 @@
+"""Where Prometheus finds the metrics of each process, as the target groups of its HTTP discovery."""
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from weft.kernel.scraping import METRICS
+
+from ..catalog.state import State
+from ..catalog.tables.nodes import NODES, Node
+from ..catalog.tables.services import CONNECT_PROXY, SERVICES, Service, instance_key
+from ..cluster.servers import HTTPS_META, registered
+from ..host import join
+from .proxies import ConnectedProxy
+
+AGENT_HTTPS_META = "weft-https-port"
+
+Group = dict[str, Any]
+
+
+def agent_meta(address: str, client_address: str, https_port: int) -> dict[str, str]:
+    """The node metadata by which an agent says that it serves HTTPS at the node's address."""
+    is_reachable = https_port and client_address in (address, "::" if ":" in address else "0.0.0.0")
+    return {AGENT_HTTPS_META: str(https_port)} if is_reachable else {}
+
+
+def target_groups(
+    state: State, connected: Iterable[ConnectedProxy], plain_host: str, *, use_agents: bool
+) -> Iterator[Group]:
+    """`plain_host` is the address of a server without HTTPS, which is `weft dev`."""
+    servers: dict[str, str] = {}
+    for row in sorted(registered(state), key=lambda it: not it.alive):
+        if row.server_id:
+            https = row.address(HTTPS_META)
+            servers[row.node.name] = f"https://{https}" if https else f"http://{plain_host}"
+            yield _process("weft-server", row.node, servers[row.node.name])
+    agents: dict[tuple[str, str], str] = {}  # by node and a service's address
+    for node in state[NODES].values() if use_agents else ():
+        if origin := _agent_origin(node):
+            agents[node.name, node.address] = agents[node.name, ""] = origin
+            yield _process("weft-agent", node, origin)
+    newest = {it.proxy.instance_key: it for it in sorted(connected, key=lambda it: it.proxy.since_ms)}
+    # An absent sidecar stays a target, so that `up` says 0.
+    any_server = next(iter(servers.values()), "")
+    for proxy in state[SERVICES].values():
+        if proxy.kind == CONNECT_PROXY or proxy.is_gateway:
+            keys = credential_keys(proxy)
+            found = next((newest[key] for key in keys if key in newest), None)
+            if found and METRICS not in found.proxy.features:
+                continue
+            server = servers.get(found.server, any_server) if found else any_server
+            if origin := agents.get((proxy.node, proxy.address), server):
+                yield _sidecar(proxy, keys[0], origin)
+
+
+def _agent_origin(node: Node) -> str:
+    port = node.meta.get(AGENT_HTTPS_META, "")
+    return f"https://{join(node.address, int(port))}" if port.isdecimal() else ""
+
+
+def credential_keys(row: Service) -> tuple[str, str]:
+    """A sidecar holds the credential of its application's instance, or of its own."""
+    beside = row.proxy.destination_service_id if row.proxy else ""
+    return instance_key(row.datacenter, row.node, beside or row.id), row.instance_key
+
+
+def _process(job: str, node: Node, origin: str) -> Group:
+    name = f"{node.datacenter}/{node.name}"
+    labels = {"job": job, "instance": name, "datacenter": node.datacenter, "node": node.name}
+    return _group(origin, "/v1/agent/metrics", labels | {"__param_format": "prometheus"})
+
+
+def _sidecar(row: Service, name: str, origin: str) -> Group:
+    labels = {
+        "job": "weft-gateway" if row.is_gateway else "weft-sidecar",
+        "instance": name,
+        "datacenter": row.datacenter,
+        "node": row.node,
+        "service": row.connects_to or row.name,
+        "__param_instance": row.instance_key,
+    }
+    return _group(origin, "/v1/agent/metrics/sidecar", labels)
+
+
+def _group(origin: str, path: str, labels: dict[str, str]) -> Group:
+    scheme, _, address = origin.partition("://")
+    return {"targets": [address], "labels": labels | {"__scheme__": scheme, "__metrics_path__": path}}

@@ -1,0 +1,149 @@
+"""What the leader does for the others: says who is dead, and removes who is dead for good.
+
+Every server runs this; whoever does not lead only writes the row of its own management token. Each step is a
+command or a change of the members, so a leader that is replaced in between leaves nothing half-done.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+
+import structlog
+
+from weft.kernel.errors import WeftError
+from weft.pb.catalog.v1.command_pb2 import Command
+
+from ..catalog.command import Stamp
+from ..catalog.cross_table.registrations import deregister_node, deregister_services
+from ..catalog.feature_level import ID_META, is_on_own_node, server_rows
+from ..catalog.tables.autopilot import AUTOPILOT
+from ..catalog.tables.checks import CRITICAL, NODE_ALIVE_ID, NODE_ALIVE_OUTPUT, PASSING, update_check
+from ..catalog.tables.sessions import end_session
+from ..catalog.tables.virtual_addresses import ADDRESS_HEAD, give_addresses, rest_freed
+from ..cluster.autopilot import FAILED_AFTER_S, removable
+from ..cluster.operator_token import OperatorToken
+from ..cluster.servers import Members, Server, servers
+from ..cluster.session_timers import SessionTimers
+from ..cluster.token_resealer import TokenResealer
+from ..errors import CommandRefused
+from ..observe.experiments import Experiments
+from ..replica.port import Log
+from ..replica.writer import Writer
+from .upgrade import tell_of_changed_rules
+
+log = structlog.get_logger(__name__)
+
+LOOK_S = 1.0
+SILENT_OUTPUT = "The leader does not hear this server"
+
+
+async def begin_addressing(writer: Writer) -> None:
+    """Turns on virtual addresses, and a pause for freed ones. The log refuses until all servers know them."""
+    state = writer.view()
+    with suppress(CommandRefused):
+        if state.cluster and not state.addressing:
+            await writer.propose(give_addresses)
+        if state.cluster and not state[ADDRESS_HEAD].rest:
+            await writer.propose(rest_freed)
+
+
+class LeaderLoop:
+    """`members` is None where the consensus engine keeps its own."""
+
+    def __init__(
+        self,
+        replica: Log,
+        writer: Writer,
+        members: Members | None,
+        session_timers: SessionTimers,
+        token: OperatorToken | None = None,
+        experiments: Experiments | None = None,
+        resealer: TokenResealer | None = None,
+    ) -> None:
+        self._log = replica
+        self._writer = writer
+        self._members = members
+        self._session_timers = session_timers
+        self._token = token
+        self._experiments = experiments
+        self._resealer = resealer
+
+    async def run(self) -> None:
+        """For ever."""
+        tell_of_changed_rules(self._log.view())
+        await self._write_token()
+        while True:
+            await asyncio.sleep(LOOK_S)
+            await self._write_token()
+            if not self._log.status().is_leader:
+                continue
+            try:
+                if self._token:
+                    await self._token.end_replaced()
+                await begin_addressing(self._writer)
+                await self._look_after_servers()
+                await self._end_sessions()
+                if self._experiments:
+                    await self._experiments.look()
+                if self._resealer:
+                    await self._resealer.look()
+            except WeftError as error:
+                log.warning("a duty of the leader is put off", reason=str(error))
+
+    async def _write_token(self) -> None:
+        """Also by those who do not lead: the leader may have another one in its file."""
+        try:
+            if self._token:
+                await self._token.write()
+        except WeftError as error:
+            log.debug("this server's management token is not a row yet", reason=str(error))
+
+    async def _end_sessions(self) -> None:
+        """Those that nobody has renewed in time."""
+        for row in self._session_timers.over(self._log.view()):
+            await self._refusable(partial(end_session, session_id=row.id, expected_index=row.indexes.create))
+
+    async def _look_after_servers(self) -> None:
+        if self._members is None:
+            return
+        found = servers(self._log.view(), self._members.members())
+        for server in found:
+            await self._tell(server)
+        for server_id in removable(found, self._log.view()[AUTOPILOT]):
+            log.warning("a dead server is removed", server=server_id)
+            await self._members.remove(server_id)
+        await self._forget_strangers()
+
+    async def _tell(self, server: Server) -> None:
+        """Writes down whether a server is heard; what runs on a dead one is not healthy either."""
+        contact = server.member.last_contact_s
+        if server.registered is None or contact is None:
+            return
+        silent = contact >= FAILED_AFTER_S
+        if silent == (not server.registered.alive):
+            return
+        node = server.registered.node.name
+        status, output = (CRITICAL, SILENT_OUTPUT) if silent else (PASSING, NODE_ALIVE_OUTPUT)
+        log.warning("a server is not heard" if silent else "a server is heard again", node=node)
+        await self._refusable(lambda stamp: update_check(stamp, node, NODE_ALIVE_ID, status, output))
+
+    async def _forget_strangers(self) -> None:
+        """Nodes of servers that are members no more: nobody keeps their checks any longer."""
+        assert self._members is not None  # for the type checker
+        ids = {member.id for member in self._members.members()}
+        state = self._log.view()
+        for row in server_rows(state):
+            if row.meta[ID_META] in ids:
+                continue
+            if is_on_own_node(state, row):
+                log.warning("the node of a removed server is dropped", node=row.node)
+                await self._refusable(partial(deregister_node, node=row.node))
+            else:
+                log.warning("the entry of an unknown server is dropped", node=row.node)
+                await self._refusable(partial(deregister_services, node=row.node, service_ids=[row.id]))
+
+    async def _refusable(self, build: Callable[[Stamp], Command]) -> None:
+        """A command about rows that may have gone meanwhile."""
+        with suppress(CommandRefused):
+            await self._writer.propose(build)
