@@ -1,5 +1,7 @@
 """Sans-IO. When an agent asks for its next certificate, and how long it waits after a failure."""
 
+from weft.kernel.backoff import doubled, jittered
+
 RENEW_FROM, RENEW_UNTIL = 0.3, 0.5
 """Shares of a certificate's life: each agent draws a moment between them, before half is over."""
 
@@ -38,22 +40,22 @@ def patience_s(not_after_s: float, now_s: float) -> float:
 
 def stay_s(draw: float) -> float:
     """How long to hold a lease at one server."""
-    return STAY_S * (0.5 + draw / 2)
+    return jittered(STAY_S, draw)
 
 
 def refused_s(draw: float) -> float:
     """Before a server is asked again that has said that this agent is no member."""
-    return REFUSED_S * (0.5 + draw / 2)
+    return jittered(REFUSED_S, draw)
 
 
 def recover_in_s(is_refused: bool, draw: float) -> float:
     """Until an agent without a lease asks again. A new join token ends the wait."""
-    return refused_s(draw) if is_refused else SEARCH_S * (0.5 + draw / 2)
+    return refused_s(draw) if is_refused else jittered(SEARCH_S, draw)
 
 
 def pause_s(failures: int, draw: float) -> float:
     """Before the next server is tried: nearly nothing at first, since silence counts against the node."""
-    return float(min(PAUSE_S_MAX, PAUSE_S_MIN * 2 ** min(failures, 10)) * draw)
+    return doubled(PAUSE_S_MIN, PAUSE_S_MAX, failures) * draw
 
 
 def root_pause_s(not_after_s: float, now_s: float, draw: float) -> float:

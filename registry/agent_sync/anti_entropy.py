@@ -14,6 +14,7 @@ from urllib.parse import quote
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.backoff import doubled, jittered
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 
@@ -48,9 +49,7 @@ class SyncIntervals:
         return self.interval_s * (1 + self.draw())
 
     def retry_in_s(self, failures: int) -> float:
-        """Half to all of a time that doubles, so that agents do not come back together."""
-        longest_s: float = min(RETRY_S * 2 ** min(failures - 1, 10), RETRY_MAX_S)
-        return longest_s * (1 + self.draw()) / 2
+        return jittered(doubled(RETRY_S, RETRY_MAX_S, failures - 1), self.draw())
 
 
 class Title(Enum):

@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.backoff import doubled, jittered
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.peering_pb2 import ForgetPeering, PeerHealth, PeerServers
 from weft.pb.peering.v1 import peering_pb2 as pb
@@ -143,8 +144,8 @@ class PeerLinks:
                 log.exception("dialling a peer failed")
                 self._note(contact, LinkBroken("dialling failed unexpectedly; see the leader's log"))
             has_lasted = self._now() - began > limits.REDIAL_S_MAX * 2
-            pause_s = limits.REDIAL_S_MIN if has_lasted else min(2 * pause_s, limits.REDIAL_S_MAX)
-            await asyncio.sleep(pause_s * (1 + self.parts.draw()) / 2)
+            pause_s = limits.REDIAL_S_MIN if has_lasted else doubled(pause_s, limits.REDIAL_S_MAX)
+            await asyncio.sleep(jittered(pause_s, self.parts.draw()))
 
     @asynccontextmanager
     async def _opened(self, link: PeerLink, contact: Contact) -> AsyncIterator[tuple[Wire, pb.Opened]]:

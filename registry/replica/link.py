@@ -12,6 +12,7 @@ from typing import NamedTuple
 import structlog
 
 from weft.kernel.aio import Tasks
+from weft.kernel.backoff import doubled, jittered
 from weft.kernel.errors import WeftError
 from weft.pb.raft.v1 import raft_pb2 as pb
 
@@ -160,5 +161,4 @@ class Link:
 
 def pause_s(failures: int, draw: float) -> float:
     """How long to wait before the next attempt: doubled with each failure, drawn from the upper half."""
-    most: float = min(limits.RECONNECT_MAX_S, limits.RECONNECT_MIN_S * 2 ** min(failures, 16))
-    return most * (0.5 + 0.5 * draw)
+    return jittered(doubled(limits.RECONNECT_MIN_S, limits.RECONNECT_MAX_S, failures), draw)

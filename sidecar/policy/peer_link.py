@@ -8,6 +8,8 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from enum import Enum, auto
 
+from weft.kernel.backoff import doubled
+
 from ..config.traffic import Address, Gateway
 
 SUSPECT_S = 10.0  # a gateway that failed is tried last for so long
@@ -90,7 +92,7 @@ class DirectPath:
         if self.proven or now < self.retry_at:
             return False
         self.retry_at = now + self.pause_s
-        self.pause_s = min(2 * self.pause_s, DIRECT_RETRY_S_MAX)
+        self.pause_s = doubled(self.pause_s, DIRECT_RETRY_S_MAX)
         return True
 
     def succeeded(self) -> None:

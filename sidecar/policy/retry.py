@@ -3,6 +3,8 @@
 import re
 from typing import Protocol
 
+from weft.kernel.backoff import doubled
+
 from ..config.traffic import RetryPolicy
 
 ATTEMPTS_MAX = 2
@@ -14,7 +16,7 @@ NO_POLICY = RetryPolicy(attempts_max=ATTEMPTS_MAX)
 
 def backoff_s(policy: RetryPolicy, retry: int, draw: float) -> float:
     """How long to wait before the `retry`-th retry (1, 2, ...): full jitter, `draw` in [0, 1)."""
-    return draw * min(policy.backoff_max_s, policy.backoff_base_s * 2.0 ** min(retry - 1, 32))
+    return draw * doubled(policy.backoff_base_s, policy.backoff_max_s, retry - 1)
 
 
 PUSHBACK = b"grpc-retry-pushback-ms"

@@ -1,5 +1,6 @@
 """Sans-IO. When to renew a certificate, and how long to wait after a failure."""
 
+from ..kernel.backoff import doubled, jittered
 from ..kernel.limits import CLOCK_SKEW_S
 
 RENEW_FROM, RENEW_BEFORE = 1 / 3, 1 / 2  # share of the certificate's remaining life at its receipt
@@ -56,8 +57,7 @@ def patience_s(now: float, not_after: float) -> float | None:
 
 def backoff_s(failures: int, draw: float, longest_s: float = BACKOFF_MAX_S) -> float:
     """How long to wait after `failures` in a row (1, 2, ...): doubling, and between half and all of it."""
-    whole = min(longest_s, BACKOFF_BASE_S * 2.0 ** min(failures - 1, 16))
-    return whole * (0.5 + 0.5 * draw)
+    return jittered(doubled(BACKOFF_BASE_S, longest_s, failures - 1), draw)
 
 
 def renewal_backoff_s(failures: int, now: float, not_after: float, draw: float) -> float:

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Collection
 from typing import NamedTuple, Protocol
 
+from weft.kernel.backoff import doubled
 from weft.kernel.errors import WeftError
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
@@ -166,7 +167,7 @@ class Appender:
                 if all(it.answer.done() for it in attempt.proposals):
                     return Verdict.MISSING
                 await asyncio.sleep(pause)
-                pause = min(2 * pause, limits.RETRY_MAX_S)
+                pause = doubled(pause, limits.RETRY_MAX_S)
                 continue
             except DiskFull as error:
                 verdict = await self._after_full(attempt, error, unsure)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
+from weft.kernel.backoff import doubled
 from weft.pb.vendor.etcd.v3 import rpc_pb2 as pb
 
 from ...errors import DiskFull, LogCorrupt, NotReady
@@ -168,7 +169,7 @@ class EtcdFollower:
             except (NotReady, DiskFull) as error:
                 log.warning("the log cannot be followed", reason=str(error))
                 await asyncio.sleep(pause)
-                pause = min(2 * pause, limits.RETRY_MAX_S)
+                pause = doubled(pause, limits.RETRY_MAX_S)
 
     async def _watch(self, revision: int) -> None:
         keys = self._keys

@@ -1,0 +1,12 @@
+"""Sans-IO. Exponential back-off. Each caller brings its own bounds and its own random draw."""
+
+_DOUBLINGS_MAX = 32  # keeps the power from overflowing in a long outage
+
+
+def doubled(pause_s: float, longest_s: float, times: int = 1) -> float:
+    return min(longest_s, pause_s * 2.0 ** min(times, _DOUBLINGS_MAX))
+
+
+def jittered(pause_s: float, draw: float) -> float:
+    """Half to all of the pause, so that clients do not return together. `draw` is in [0, 1)."""
+    return pause_s * (0.5 + 0.5 * draw)
