@@ -4,6 +4,7 @@ import math
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from weft.kernel.token_bucket import Bucket
 from weft.pb.mesh.v1 import mesh_pb2
 from weft.proxy_rules.inbound import DELAY_MS_MAX
 
@@ -103,28 +104,9 @@ def length_of(delay: Delay, point: float) -> float:
     return min(max(drawn, delay.least_s), delay.most_s)
 
 
-class Pacer:
-    """How many bytes of an answer may go: a bucket that is empty at first and holds a tenth of a second.
-
-    Times are seconds of one monotonic clock.
-    """
-
-    __slots__ = ("_burst", "_per_second", "_seen", "_tokens")
+class Pacer(Bucket):
+    """Paces an answer at one token per byte. The bucket starts empty and holds a tenth of a second."""
 
     def __init__(self, bytes_per_second: int, now: float) -> None:
-        self._per_second = bytes_per_second
-        self._burst = max(1.0, bytes_per_second / 10)
-        self._tokens = 0.0
-        self._seen = now
-
-    def take(self, wanted: int, now: float) -> int:
-        """How many of the bytes `wanted` may go now; they are taken."""
-        self._tokens = min(self._burst, self._tokens + max(0.0, now - self._seen) * self._per_second)
-        self._seen = max(self._seen, now)
-        taken = min(wanted, int(self._tokens))
-        self._tokens -= taken
-        return taken
-
-    def lacks(self, wanted: int) -> float:
-        """Seconds until as many may go, or as many as may go at once."""
-        return max(0.0, min(float(wanted), self._burst) - self._tokens) / self._per_second
+        super().__init__(bytes_per_second, max(1.0, bytes_per_second / 10), now)
+        self.tokens = 0.0

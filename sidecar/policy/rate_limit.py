@@ -3,6 +3,7 @@
 import math
 from collections.abc import Sequence
 
+from weft.kernel.token_bucket import Buckets
 from weft.pb.mesh.v1 import mesh_pb2
 
 from ..config.admission import RateLimit
@@ -22,51 +23,12 @@ def limit_of(said: mesh_pb2.RateLimit) -> RateLimit:
     )
 
 
-class Bucket:
-    """Times are seconds of one monotonic clock. It is full at first."""
-
-    __slots__ = ("_burst", "_per_second", "_seen", "_tokens")
-
-    def __init__(self, per_second: float, burst: float, now: float) -> None:
-        self._per_second = per_second
-        self._burst = burst
-        self._tokens = burst
-        self._seen = now
-
-    def lacks(self, now: float) -> float:
-        """Seconds until a token is there; 0: there is one."""
-        if now > self._seen:
-            self._tokens = min(self._burst, self._tokens + (now - self._seen) * self._per_second)
-            self._seen = now
-        return 0.0 if self._tokens >= 1.0 else (1.0 - self._tokens) / self._per_second
-
-    def take(self) -> None:
-        """Only after `lacks` has said that there is one."""
-        self._tokens -= 1.0
-
-
-class Limiter:
+class Limiter(Buckets):
     """One limit and its buckets."""
 
-    __slots__ = ("_buckets", "limit")
-
     def __init__(self, limit: RateLimit) -> None:
+        super().__init__(limit.per_second, limit.burst, CALLERS_MAX)
         self.limit = limit
-        self._buckets: dict[str, Bucket] = {}  # by caller, the one asked last at the end
-
-    def bucket(self, caller: str, now: float) -> Bucket:
-        """The bucket that this caller's requests take from."""
-        key = caller if self.limit.per_caller else ""
-        found = self._buckets.pop(key, None)
-        if found is None:
-            if len(self._buckets) >= CALLERS_MAX:  # who was quiet longest has most probably a full one
-                del self._buckets[next(iter(self._buckets))]
-            found = Bucket(self.limit.per_second, self.limit.burst, now)
-        self._buckets[key] = found
-        return found
-
-    def __len__(self) -> int:
-        return len(self._buckets)
 
 
 def refused_for(limiters: Sequence[Limiter], caller: str, now: float) -> tuple[Limiter, float] | None:
@@ -74,10 +36,10 @@ def refused_for(limiters: Sequence[Limiter], caller: str, now: float) -> tuple[L
 
     None: a token was taken from each, and the request may go on.
     """
-    buckets = [limiter.bucket(caller, now) for limiter in limiters]
+    buckets = [limiter.of(caller if limiter.limit.per_caller else "", now) for limiter in limiters]
     for limiter, bucket in zip(limiters, buckets, strict=True):
-        if wait := bucket.lacks(now):
+        if wait := bucket.wait_s(now):
             return limiter, min(wait, WAIT_S_MAX)
     for bucket in buckets:
-        bucket.take()
+        bucket.tokens -= 1.0
     return None

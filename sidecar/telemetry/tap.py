@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from weft.kernel.clock import Clock
 from weft.kernel.tap_query import TapFilter
+from weft.kernel.token_bucket import Bucket
 
 from .calls import EndedCall, path_of
 from .stats import CallLabels, Count
@@ -25,8 +26,7 @@ class Tap:
     lost: int = 0  # dropped since somebody looked
 
     def __post_init__(self) -> None:
-        self._tokens = self._burst = max(1.0, self.rate)
-        self._filled_at = self.clock.monotonic()
+        self._bucket = Bucket(self.rate, max(1.0, self.rate), self.clock.monotonic())
 
     def wants(self, call: CallLabels, method: bytes, target: bytes, outcome: tuple[int, int, bool]) -> bool:
         """Of a request with this method and path. `outcome`: HTTP status, gRPC status (-1: none), whether it
@@ -66,13 +66,9 @@ class Tap:
 
     def takes_one(self) -> bool:
         """Of a request that it wants: whether its rate lets it be told."""
-        now = self.clock.monotonic()
-        self._tokens = min(self._burst, self._tokens + (now - self._filled_at) * self.rate)
-        self._filled_at = now
-        if self._tokens < 1.0:
+        if not self._bucket.take(1, self.clock.monotonic()):
             self._drop()
             return False
-        self._tokens -= 1.0
         return True
 
     def offer(self, ended: EndedCall) -> None:
