@@ -15,6 +15,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from weft.kernel.limits import CLOCK_SKEW_S, CSR_BYTES_MAX
 from weft.kernel.spiffe import AgentId, SpiffeId
+from weft.kernel.timestamps import rfc3339
 
 from .errors import CsrRefused, IssueRefused
 
@@ -82,7 +83,7 @@ def cross_sign(
     if _trust_domain(successor) != domain or not domain:
         raise IssueRefused("cross-signing: the two roots are not of one trust domain")
     if not root.not_valid_before_utc <= now < root.not_valid_after_utc:
-        raise IssueRefused(f"the root is not valid at {now:%Y-%m-%dT%H:%M:%SZ}: it can vouch for none")
+        raise IssueRefused(f"the root is not valid at {rfc3339(now)}: it can vouch for none")
     _check_serial(serial)
     key = successor.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey):
@@ -211,9 +212,7 @@ def leaf_certificate(
     if not LEAF_TTL_MIN <= ttl <= LEAF_TTL_MAX:
         raise IssueRefused(f"leaf lifetime {ttl}: use {LEAF_TTL_MIN} to {LEAF_TTL_MAX}")
     if not root.not_valid_before_utc <= now < root.not_valid_after_utc:
-        raise IssueRefused(
-            f"the root is not valid at {now:%Y-%m-%dT%H:%M:%SZ}; check the clock, or rotate it"
-        )
+        raise IssueRefused(f"the root is not valid at {rfc3339(now)}; check the clock, or rotate it")
     begins = root.not_valid_before_utc
     identifier = root.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     return (

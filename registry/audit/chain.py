@@ -8,9 +8,10 @@ server's own log, to be compared with.
 
 import hashlib
 from dataclasses import dataclass
-from datetime import UTC, datetime
 
 import orjson
+
+from weft.kernel.timestamps import rfc3339
 
 from .event import DETAIL_CHARS_MAX, DETAILS_MAX, Event
 from .subjects import kind_of, subjects
@@ -42,7 +43,7 @@ def line_of(event: Event, at_s: float, suppressed: int, head: Head) -> tuple[byt
     fields: dict[str, object] = {
         "seq": head.seq + 1,
         "prev": head.hash,
-        "time": datetime.fromtimestamp(at_s, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z"),
+        "time": rfc3339(at_s, "milliseconds"),
         "operation": _cut(event.operation),
         "resource": _cut(event.resource),
         "outcome": event.outcome.value,

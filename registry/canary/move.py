@@ -1,7 +1,8 @@
 """What a decision, or an operator, makes of a canary: its next status, and the splitter that goes with it."""
 
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+
+from weft.kernel.timestamps import rfc3339
 
 from ..config_entries.canary import (
     ABORTED,
@@ -157,7 +158,7 @@ def _check_active(canary: ServiceCanary) -> None:
 def _noted(
     canary: ServiceCanary, now_ms: int, event: str, reason: str, weight: float | None = None
 ) -> ServiceCanary:
-    at = rfc3339(now_ms)
+    at = rfc3339(now_ms / 1000, "milliseconds")
     line = CanaryEvent(
         at=at,
         event=event,
@@ -166,8 +167,3 @@ def _noted(
     )
     history = (*canary.state.history, line)[-HISTORY_MAX:]
     return replace(canary, status=replace(canary.state, since=at, history=history))
-
-
-def rfc3339(unix_ms: int) -> str:
-    moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
-    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from weft.kernel.clock import Clock
 from weft.kernel.errors import WeftError
 from weft.kernel.files import read_certificates, read_key
+from weft.kernel.timestamps import rfc3339
 from weft.kernel.tls import https_server_context, server_context
 
 from ..replica.peer_tls import PeerTls, dns_names
@@ -135,8 +136,8 @@ def check_material(found: PeerTls, name: str, now: datetime) -> None:
         raise ServerCertificateUnusable("is not signed by the root in --tls-ca; give the root that signed it")
     if not leaf.not_valid_before_utc <= now < leaf.not_valid_after_utc:
         raise ServerCertificateUnusable(
-            f"is valid from {leaf.not_valid_before_utc:%Y-%m-%dT%H:%M:%SZ} to "
-            f"{leaf.not_valid_after_utc:%Y-%m-%dT%H:%M:%SZ}, not now ({now:%Y-%m-%dT%H:%M:%SZ}); "
+            f"is valid from {rfc3339(leaf.not_valid_before_utc)} to "
+            f"{rfc3339(leaf.not_valid_after_utc)}, not now ({rfc3339(now)}); "
             f"check the clock, or {MEND}"
         )
     if name not in dns_names(leaf):

@@ -7,10 +7,11 @@ this machine get it.
 from collections.abc import Sequence
 from typing import Any
 
+from weft.kernel.timestamps import rfc3339_ms
+
 from ..agent_join.member import Member
 from ..agent_join.standing import Standing, State
 from ..agent_sync.server_client import ServerClient
-from ..api.http.views import rfc3339
 from ..catalog.tables.nodes import Node
 
 PATH = "/v1/agent/membership"
@@ -44,7 +45,7 @@ def report(
         "Datacenter": node.datacenter,
         "TrustDomain": trust_domain,
         "Address": node.address,
-        "CertificateEnds": rfc3339(known.not_after_s * 1000) if known else "",
+        "CertificateEnds": rfc3339_ms(known.not_after_s * 1000) if known else "",
         "LeaseAt": member.keeper.held_at if member else "",
         "ClockAheadSeconds": round(member.keeper.clock_ahead_s) if member else 0,
         "Servers": {

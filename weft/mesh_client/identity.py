@@ -6,7 +6,6 @@ import random
 import ssl
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
 from typing import Protocol
 
 import structlog
@@ -19,6 +18,7 @@ from weft.pb.mesh.v1 import mesh_pb2
 from ..kernel.clock import Clock
 from ..kernel.spiffe import SpiffeId
 from ..kernel.svid import UntrustedPeer, issued_unix_s, spiffe_id
+from ..kernel.timestamps import rfc3339
 from .errors import RegistryUnreachable
 from .renewal import (
     is_valid_at,
@@ -226,4 +226,4 @@ def _csr(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _iso(unix_s: float) -> str:
-    return datetime.fromtimestamp(unix_s, UTC).isoformat(timespec="seconds")
+    return rfc3339(unix_s, zone="+00:00")

@@ -16,6 +16,7 @@ from ..kernel.credential import Credential
 from ..kernel.errors import ConfigError
 from ..kernel.limits import CONFIG_MESSAGE_BYTES_MAX
 from ..kernel.own_address import has_moved, is_own, own_address
+from ..kernel.timestamps import rfc3339
 from . import DATA_PLANE_KEY, PROBLEMS_MAX
 from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
@@ -206,7 +207,7 @@ def _of_rpc(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | R
     detail = " ".join((error.details() or "").split())[:DETAIL_CHARS_MAX]
     if outdated := next((it for it in _OUTDATED if it in detail), None):
         return RegistryUnreachable(
-            f"registry {address}: its {outdated} at {utc_now():%Y-%m-%dT%H:%M:%SZ}; "
+            f"registry {address}: its {outdated} at {rfc3339(utc_now())}; "
             "check the clock of this machine, then that of the server"
         )
     kind = CallBroken if error.code() is grpc.StatusCode.INTERNAL else RegistryUnreachable

@@ -2,13 +2,13 @@
 
 import io
 from collections.abc import Callable
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from weft.kernel.errors import EnvironmentProblem, Unavailable, WeftError
+from weft.kernel.timestamps import rfc3339
 
 from ..client.api import ApiClient, ApiError, may_take_address
 from ..views.output import say, show_result, takes_format
@@ -61,7 +61,7 @@ def command(
     if files.keys.resolve() in (files.snapshot.resolve(), files.directory.resolve()):
         raise click.UsageError("--keys-file: give a file of its own")
     meta = (_verify(files) if verb else _write(connect(), files)).meta
-    created = datetime.fromtimestamp(meta.created_ms / 1000, UTC).isoformat(timespec="seconds")
+    created = rfc3339(meta.created_ms / 1000, zone="+00:00")
     document = {
         "Snapshot": str(files.snapshot),
         "Keys": str(files.keys),

@@ -1,7 +1,6 @@
 """`weft snapshot`: saves, inspects and restores the cluster's state."""
 
 from collections.abc import Iterator, Mapping
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, Any
 
@@ -9,6 +8,7 @@ import click
 
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import written_whole
+from weft.kernel.timestamps import rfc3339
 
 from ..client.api import TRANSFER_TIMEOUT_S, ApiClient, ApiError, takes_address
 from ..views.output import say, show, show_result, takes_format
@@ -113,7 +113,6 @@ def inspect(form: str, file: Path) -> None:
 
     with _opened(file) as content, read_archive(content) as found:
         meta, kinds = found.meta, count_rows(found.records())
-    made = datetime.fromtimestamp(meta.created_ms / 1000, UTC)
     document = {
         "Index": meta.index,
         "Term": meta.term,
@@ -121,7 +120,7 @@ def inspect(form: str, file: Path) -> None:
         "ClusterID": meta.cluster_id,
         "TrustDomain": meta.trust_domain,
         "Weft": meta.weft,
-        "Created": made.isoformat(timespec="seconds"),
+        "Created": rfc3339(meta.created_ms / 1000, zone="+00:00"),
         "Size": meta.size,
         "Rows": kinds,
     }

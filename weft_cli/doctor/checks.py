@@ -6,6 +6,7 @@ from shlex import quote
 from typing import Any
 
 from weft.kernel.limits import CLOCK_SKEW_S
+from weft.kernel.timestamps import rfc3339
 
 from ..commands.intention import source_in
 from ..options.common import is_loopback
@@ -162,7 +163,7 @@ def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
 
 def server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
     """Of a server that answers over https. One that has its own keys renews it long before this."""
-    told = f"the certificate of the server {name} lasts until {ends:%Y-%m-%dT%H:%M:%SZ}"
+    told = f"the certificate of the server {name} lasts until {rfc3339(ends)}"
     if ends - now > SERVER_LEFT:
         return Finding("ok", told)
     flags = f"--node {quote(name)} --address {quote(host)} --datacenter {quote(datacenter)}"

@@ -4,6 +4,7 @@ import re
 from datetime import UTC, datetime, time, timedelta
 
 from weft.kernel.durations import parse_duration_s
+from weft.kernel.timestamps import rfc3339
 
 _TIME_OF_DAY = re.compile(r"\d?\d:\d\d(:\d\d)?[Zz]?")
 
@@ -22,4 +23,4 @@ def as_rfc3339(text: str, now: datetime) -> str:
         return text
     else:
         raise ValueError(text)
-    return f"{moment.astimezone(UTC):%Y-%m-%dT%H:%M:%SZ}"
+    return rfc3339(moment)

@@ -7,6 +7,7 @@ from typing import Any
 import orjson
 
 from weft.kernel.durations import format_duration
+from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.templates import TEMPLATES, Template
 from ...catalog.rows import Indexes
@@ -16,7 +17,7 @@ from ...catalog.tables.acl_binding_rules import BindingRule
 from ...catalog.tables.acl_policies import Policy, get_policy
 from ...catalog.tables.acl_roles import Grants, Role, get_role
 from ...catalog.tables.acl_tokens import Token
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 
 
 def token(row: Token, state: State, secret: str) -> Json:
@@ -31,9 +32,9 @@ def token(row: Token, state: State, secret: str) -> Json:
     if row.auth_method:
         shown["AuthMethod"] = row.auth_method
     if row.expires_ms:
-        shown["ExpirationTime"] = rfc3339(row.expires_ms)
+        shown["ExpirationTime"] = rfc3339_ms(row.expires_ms)
     content = {key: value for key, value in shown.items() if key != "SecretID"}
-    return shown | {"CreateTime": rfc3339(row.created_ms), "Hash": _hash(content), **_indexes(row.indexes)}
+    return shown | {"CreateTime": rfc3339_ms(row.created_ms), "Hash": _hash(content), **_indexes(row.indexes)}
 
 
 def expanded(row: Token, state: State) -> Json:

@@ -1,6 +1,7 @@
 """`/v1/agent/condition`: what `weft doctor` compares between the servers. An agent forwards it."""
 
 from weft.kernel.disk import space_at
+from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.tables.acl_tokens import TOKENS
 from ...catalog.tables.cluster_secrets import SECRETS
@@ -8,7 +9,6 @@ from ...cluster.servers import HTTPS_META, registered
 from ...replica.replica import Replica
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import rfc3339
 
 
 async def condition(call: Call) -> Reply:
@@ -33,7 +33,7 @@ async def condition(call: Call) -> Reply:
             "HasOwnKeys": bool(server.data_dir and (server.data_dir / "keys/servers.join").exists()),
             "Term": status.term,
             "LastIndex": status.last_index,
-            "LogTime": rfc3339(state.time_ms),
+            "LogTime": rfc3339_ms(state.time_ms),
             "SecretsIndex": state[SECRETS].modify_index,
             "ManagementTokenIndex": token.indexes.create if token else 0,
             "Disk": {"Path": str(server.data_dir), "Free": space.free, "Total": space.total}

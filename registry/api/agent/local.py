@@ -1,6 +1,7 @@
 """`/v1/agent/*`: what is registered on this node, and its checks."""
 
 from weft import __version__
+from weft.kernel.timestamps import rfc3339_ms
 
 from ... import CONSUL_VERSION
 from ...catalog.tables.checks import PASSING, STATUSES, Check
@@ -20,7 +21,7 @@ from ..http.errors import BadRequest
 from ..http.handling import Call, CallHandler
 from ..http.origin import is_plain
 from ..http.respond import JSON_TYPE, Reply
-from ..http.views import agent_service, check, rfc3339
+from ..http.views import agent_service, check
 from ..operator.servers import own_member
 from .debug_config import debug_config
 
@@ -37,7 +38,7 @@ async def self_(call: Call) -> Reply:
         "Server": parts.is_server,
         "Version": CONSUL_VERSION,
         "WeftVersion": __version__,
-        "BuildDate": rfc3339(0),
+        "BuildDate": rfc3339_ms(0),
     }
     status = parts.log.status()
     stats = {
@@ -80,7 +81,7 @@ def _last_passing(call: Call, row: Check) -> dict[str, str]:
     ago_s = None if row.status == PASSING else call.parts.runner.passed_ago_s(row)
     if ago_s is None:
         return {}
-    return {"LastPassing": rfc3339(round((call.parts.clock.wall() - ago_s) * 1000))}
+    return {"LastPassing": rfc3339_ms(round((call.parts.clock.wall() - ago_s) * 1000))}
 
 
 async def register_service(call: Call) -> Reply:

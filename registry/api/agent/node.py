@@ -7,14 +7,14 @@ import socket
 import time
 
 from weft import __version__
+from weft.kernel.timestamps import rfc3339_ms
 
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import rfc3339
 
 
 async def version(call: Call) -> Reply:
-    return call.json({"SHA": "", "BuildDate": rfc3339(0), "HumanVersion": __version__, "FIPS": ""})
+    return call.json({"SHA": "", "BuildDate": rfc3339_ms(0), "HumanVersion": __version__, "FIPS": ""})
 
 
 async def host(call: Call) -> Reply:

@@ -5,10 +5,10 @@ root. What Consul has and this CA has not is refused with its name, never taken 
 """
 
 import re
-from datetime import UTC, datetime
 
 from ca.rotation import Phase, due_ms
 from weft.kernel.durations import format_duration
+from weft.kernel.timestamps import rfc3339, rfc3339_ms
 
 from ...acl.access import Access
 from ...catalog.tables.authority import (
@@ -23,7 +23,7 @@ from ...local_services.fields import Fields, decode_object, read_whole
 from ..http.errors import BadRequest
 from ..http.handling import Answer, Call, ReadRequest, answer
 from ..http.respond import Reply
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 
 PROVIDER = "consul"  # clients know the built-in CA by this name
 KEY_TYPE, KEY_BITS = "ec", 256
@@ -39,7 +39,7 @@ def show(reading: ReadRequest) -> Answer:
     found = read_authority(reading.state)
     view = _view(found.rows)
     if peers := awaited_peers(reading.state):
-        view["State"]["WaitsForPeersUntil"] = rfc3339(due_ms(rotation_state(reading.state)) // 1000 * 1000)
+        view["State"]["WaitsForPeersUntil"] = rfc3339_ms(due_ms(rotation_state(reading.state)) // 1000 * 1000)
         if reading.caller.may.allows("peering", "", Access.READ):
             view["State"]["PeersWithoutNewRoot"] = ", ".join(peers)
     return answer(found, view)
@@ -67,8 +67,7 @@ def _state(row: Authority) -> dict[str, str]:
     """Where a rotation stands. Read-only."""
     state = {"Rotation": row.phase.name.lower()}
     if row.phase is Phase.SWITCHED:
-        retires = datetime.fromtimestamp(row.retire_at_ms // 1000, UTC)
-        state["OldRootRetiresAt"] = retires.strftime("%Y-%m-%dT%H:%M:%SZ")
+        state["OldRootRetiresAt"] = rfc3339(row.retire_at_ms // 1000)
     return state
 
 

@@ -1,6 +1,7 @@
 """`connect/ca/*`: the CA's roots, and leaves for clients that hold their key themselves."""
 
 from ca.bundle import chain_to_pem, colon_hex, der_to_pem, serial_bytes
+from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
 from ...catalog.tables.revocations import WATCH_REVOCATIONS
@@ -9,7 +10,7 @@ from ...identity.service_leaves import CachedLeaf
 from ..http.blocking import JITTER_SHARE, parked
 from ..http.handling import Answer, Call, ReadRequest, answer
 from ..http.respond import Reply
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 
 PEM_TYPE = "application/pem-certificate-chain"
 UINT64_MAX = 2**64 - 1
@@ -39,8 +40,8 @@ def _root(row: CaRoot) -> Json:
         "SerialNumber": int(row.serial_number) & UINT64_MAX,  # Go reads a uint64, as it writes one
         "SigningKeyID": row.signing_key_id,
         "ExternalTrustDomain": row.trust_domain.partition(".")[0],
-        "NotBefore": rfc3339(row.not_before_ms),
-        "NotAfter": rfc3339(row.not_after_ms),
+        "NotBefore": rfc3339_ms(row.not_before_ms),
+        "NotAfter": rfc3339_ms(row.not_after_ms),
         "RootCert": der_to_pem(row.certificate_der),
         "IntermediateCerts": [der_to_pem(der) for der in row.intermediates_der],
         "Active": row.active,
@@ -79,8 +80,8 @@ def _leaf(held: CachedLeaf) -> Json:
         "PrivateKeyPEM": held.key_pem.decode(),
         "Service": held.service,
         "ServiceURI": held.leaf.identity.uri,
-        "ValidAfter": rfc3339(int(issued.not_before.timestamp() * 1000)),
-        "ValidBefore": rfc3339(int(issued.not_after.timestamp() * 1000)),
+        "ValidAfter": rfc3339_ms(int(issued.not_before.timestamp() * 1000)),
+        "ValidBefore": rfc3339_ms(int(issued.not_after.timestamp() * 1000)),
         "CreateIndex": held.index,
         "ModifyIndex": held.index,
     }

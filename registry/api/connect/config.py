@@ -1,5 +1,6 @@
 """`/v1/config*`: config entries."""
 
+from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.command_pb2 import Command
 
 from ...acl.access import Access
@@ -27,7 +28,7 @@ from ...observe.traffic import sliced
 from ..http.errors import BadRequest, EntryUnreadable, NotFound
 from ..http.handling import Answer, Call, ReadRequest, answer
 from ..http.respond import Reply
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 from . import gateways
 from .config_permission import may, may_create, require, require_write
 
@@ -181,8 +182,8 @@ def _intentions(seen: IntentionsEntry) -> Json:
             "Precedence": precedence(row),
             "Type": "consul",
             "LegacyID": row.id,
-            "LegacyCreateTime": rfc3339(row.created_ms),
-            "LegacyUpdateTime": rfc3339(row.updated_ms),
+            "LegacyCreateTime": rfc3339_ms(row.created_ms),
+            "LegacyUpdateTime": rfc3339_ms(row.updated_ms),
         }
         for source, row in zip(seen.entry.sources, seen.rows, strict=True)
     ]

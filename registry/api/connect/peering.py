@@ -5,6 +5,7 @@ from typing import NamedTuple
 import structlog
 
 from weft.kernel.peers import qualified
+from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.catalog.v1.peering_pb2 import DeletePeering
 
 from ...acl.access import Access
@@ -33,7 +34,7 @@ from ..http.handling import Answer, Call, Parts, ReadRequest, answer
 from ..http.permission import Guard, GuardKind
 from ..http.respond import Reply
 from ..http.route import Route, at_leader, read, write
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 
 log = structlog.get_logger(__name__)
 
@@ -217,7 +218,7 @@ def _reads_intentions(may: Authorizer, name: str) -> bool:
 
 
 def _time(unix_ms: int) -> str | None:
-    return rfc3339(unix_ms) if unix_ms else None
+    return rfc3339_ms(unix_ms) if unix_ms else None
 
 
 def _age_s(now_s: float, unix_ms: int) -> float | None:

@@ -1,12 +1,12 @@
 """Catalog rows as Consul's JSON. Keys, their order and where null stands are Consul's."""
 
 from collections.abc import Mapping
-from datetime import UTC, datetime
 from typing import Any
 
 import orjson
 
 from weft.kernel.durations import format_duration
+from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.health import ServiceEntry
@@ -260,8 +260,8 @@ def intention(row: Intention) -> Json:
         "Action": row.action,
         "Meta": _sorted(row.meta) or None,
         "Precedence": precedence(row),
-        "CreatedAt": rfc3339(row.created_ms),
-        "UpdatedAt": rfc3339(row.updated_ms),
+        "CreatedAt": rfc3339_ms(row.created_ms),
+        "UpdatedAt": rfc3339_ms(row.updated_ms),
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
     }
@@ -269,10 +269,3 @@ def intention(row: Intention) -> Json:
 
 def _sorted(pairs: Mapping[str, str]) -> dict[str, str]:
     return dict(sorted(pairs.items()))
-
-
-def rfc3339(unix_ms: int) -> str:
-    """`2026-03-01T10:00:00Z`, with milliseconds where there are any."""
-    moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
-    precision = "milliseconds" if unix_ms % 1000 else "seconds"
-    return moment.isoformat(timespec=precision).replace("+00:00", "Z")

@@ -5,10 +5,10 @@ Whoever may write a service may experiment with it. Every request is in the audi
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime
 from functools import partial
 
 from weft.kernel.regex import pattern_budget
+from weft.kernel.timestamps import rfc3339
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer
@@ -190,6 +190,4 @@ def _finding(it: Finding) -> Json:
 
 
 def _time(unix_ms: int) -> str:
-    return (
-        datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-    )
+    return rfc3339(unix_ms / 1000, "milliseconds")

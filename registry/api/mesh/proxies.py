@@ -1,5 +1,6 @@
 """`/v1/mesh/proxies`: the sidecars that are connected, and whether each has taken what it was sent."""
 
+from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
 
 from ...acl.access import Access
@@ -13,7 +14,7 @@ from ...observe.proxies import ConnectedProxy, ProxyStatus
 from ..http import read_rights
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 
 ABSENT = "absent"
 
@@ -46,7 +47,7 @@ async def list_all(call: Call) -> Reply:
 def _certificate_expiry(state: State, key: str) -> str:
     """When the newest leaf that the CA signed for the instance expires; "" without one."""
     newest = max(state[LEAVES].prefix((key,)), key=lambda it: it.index, default=None)
-    return rfc3339(newest.not_after_ms) if newest else ""
+    return rfc3339_ms(newest.not_after_ms) if newest else ""
 
 
 def _is_readable(may: Authorizer, row: Json) -> bool:
@@ -87,5 +88,5 @@ def _shown(found: ConnectedProxy) -> Json:
         "Index": proxy.index,
         "SentIndex": proxy.sent_index,
         "Refused": proxy.reason,
-        "Since": rfc3339(proxy.since_ms),
+        "Since": rfc3339_ms(proxy.since_ms),
     }

@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from weft.kernel.durations import InvalidDuration, parse_duration_s
 from weft.kernel.peers import split_qualified
+from weft.kernel.timestamps import rfc3339_ms
 
 from ...acl.access import Access
 from ...catalog.health import ServiceEntry
@@ -30,7 +31,7 @@ from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.read_cache import key_of
 from ..http.respond import JSON_TYPE, Reply, json_bytes
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 
 WINDOW_S = 30.0  # where the query says nothing
 ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # kept with one reading; then the oldest go
@@ -213,7 +214,7 @@ def _unix_ms(call: Call, at_s: float) -> int:
 
 
 def time_of(call: Call, at_s: float) -> str:
-    return rfc3339(_unix_ms(call, at_s) // 1000 * 1000)
+    return rfc3339_ms(_unix_ms(call, at_s) // 1000 * 1000)
 
 
 def require_readable(call: Call, service: str) -> None:

@@ -1,6 +1,7 @@
 """`/v1/operator/autopilot/*`: rules about dead servers, and how each server is."""
 
 from weft.kernel.durations import format_duration
+from weft.kernel.timestamps import rfc3339_ms
 
 from ...catalog.tables.autopilot import AUTOPILOT, AUTOPILOT_DEFAULT, AutopilotConfig, configure_autopilot
 from ...cluster import autopilot
@@ -11,7 +12,7 @@ from ...local_services.fields import Fields, decode_object, read_whole
 from ..http.errors import BadRequest
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 from .servers import known_servers
 
 UNHEALTHY_STATUS = 429  # as Consul answers, so that a load balancer needs no JSON
@@ -126,7 +127,7 @@ def _health(call: Call, row: Health) -> Json:
         "LastIndex": server.member.match_index or 0,
         "Healthy": row.healthy,
         "Voter": server.member.voter,
-        "StableSince": rfc3339(_stable_since_ms(call, row)),
+        "StableSince": rfc3339_ms(_stable_since_ms(call, row)),
     }
 
 

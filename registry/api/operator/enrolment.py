@@ -5,6 +5,7 @@ from typing import NamedTuple
 import structlog
 from google.protobuf import json_format
 
+from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.agent.v1.agent_pb2 import JoinRequest
 
 from ...catalog.state import State
@@ -19,7 +20,7 @@ from ..http.handling import Answer, Call, ReadRequest
 from ..http.permission import ACL_READ, ACL_WRITE, INSIDE, OPEN, OPERATOR_READ, OPERATOR_WRITE
 from ..http.respond import JSON_TYPE, Reply
 from ..http.route import Route, read, write
-from ..http.views import Json, rfc3339
+from ..http.views import Json
 from . import cluster_secrets
 
 log = structlog.get_logger(__name__)
@@ -88,8 +89,8 @@ def shown(row: JoinToken) -> Json:
         "Node": "" if row.prefix else row.node,
         "NodePrefix": row.node if row.prefix else "",
         "Description": row.description,
-        "CreateTime": rfc3339(row.created_ms),
-        "ExpirationTime": rfc3339(row.expires_ms),
+        "CreateTime": rfc3339_ms(row.created_ms),
+        "ExpirationTime": rfc3339_ms(row.expires_ms),
         "RedeemedBy": row.redeemed_by,
         "Reusable": row.reusable,
         "Server": row.is_for_server,
@@ -111,10 +112,10 @@ def _member(state: State, row: Member) -> Json:
         "Node": row.node,
         "JoinToken": row.join_token,
         "AccessorID": row.accessor_id,
-        "Joined": rfc3339(row.joined_ms),
-        "SilentSince": rfc3339(row.silent_ms) if row.silent_ms else "",
+        "Joined": rfc3339_ms(row.joined_ms),
+        "SilentSince": rfc3339_ms(row.silent_ms) if row.silent_ms else "",
         "CertificateSerials": [f"{leaf.serial:x}" for leaf in leaves],
-        "CertificateEnds": rfc3339(max((leaf.not_after_ms for leaf in leaves), default=0)),
+        "CertificateEnds": rfc3339_ms(max((leaf.not_after_ms for leaf in leaves), default=0)),
         "CreateIndex": row.indexes.create,
         "ModifyIndex": row.indexes.modify,
     }

@@ -5,6 +5,8 @@ import tempfile
 from collections.abc import AsyncIterator
 from typing import IO
 
+from weft.kernel.timestamps import rfc3339_ms
+
 from ...backup.archive import ARCHIVE_BYTES_MAX, SPOOL_BYTES, read_archive
 from ...backup.snapshot_saver import archived, remember
 from ...catalog.tables.last_backup import LAST_BACKUP
@@ -15,7 +17,6 @@ from ..http.permission import ACL_WRITE, OPERATOR_READ
 from ..http.rescue import rescue
 from ..http.respond import Reply
 from ..http.route import Requires, Route, ask, write
-from ..http.views import rfc3339
 
 ARCHIVE_TYPE = "application/x-gzip"
 REVIVED_MAX = 10_000  # named in one answer, which then has about a megabyte
@@ -51,7 +52,7 @@ async def last_backup(call: Call) -> Reply:
     """Returns the time of the last good backup or scheduled snapshot."""
     row = call.parts.log.view()[LAST_BACKUP]
     kind = "scheduled" if row.scheduled else "backup"
-    time = rfc3339(row.time_ms) if row.time_ms else None
+    time = rfc3339_ms(row.time_ms) if row.time_ms else None
     return call.json({"Time": time, "Index": row.index, "Kind": kind if time else "", "Node": row.node})
 
 

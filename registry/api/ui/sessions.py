@@ -2,6 +2,8 @@
 
 import hashlib
 
+from weft.kernel.timestamps import rfc3339_ms
+
 from ...acl.browser_sessions import LIFETIME_S, BrowserSession, halves_of
 from ...catalog.cross_table.acl import delete_acl
 from ...catalog.feature_level import all_servers_know
@@ -17,7 +19,6 @@ from ..http.current_caller import caller_by
 from ..http.errors import BadRequest, Forbidden
 from ..http.handling import Call
 from ..http.respond import Reply
-from ..http.views import rfc3339
 
 PATH = "/v1/ui-session"
 COOKIE_PREFIX = "weft-session-"
@@ -50,7 +51,7 @@ async def sign_in(call: Call) -> Reply:
         )
     session = BrowserSession(secret, call.parts.writer.now_ms() + LIFETIME_S * 1000, owns_token=bool(method))
     key, cookie = authenticator.sessions.seal(session, call.parts.entropy)
-    shown = {"Key": key, "ExpirationTime": rfc3339(session.ends_ms)}
+    shown = {"Key": key, "ExpirationTime": rfc3339_ms(session.ends_ms)}
     return call.json(shown, _set_cookie(call, key, cookie, LIFETIME_S))
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 
 from ca.authority import LEAF_TTL_DEFAULT, LEAF_TTL_MAX, LEAF_TTL_MIN, ROOT_TTL_DEFAULT
 from ca.rotation import (
@@ -19,6 +19,7 @@ from ca.rotation import (
 )
 from ca.sealing import NONCE_BYTES, SealedKey
 from weft.kernel.durations import format_duration
+from weft.kernel.timestamps import rfc3339
 from weft.pb.catalog.v1 import command_pb2, state_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
@@ -319,7 +320,7 @@ _WAIT = {
 
 
 def _utc(unix_ms: int) -> str:
-    return datetime.fromtimestamp(unix_ms // 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return rfc3339(unix_ms // 1000)
 
 
 # Validation

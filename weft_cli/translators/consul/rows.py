@@ -1,13 +1,14 @@
 """The rows of Consul's HTTP API, which Weft serves too: their names, their one spelling, and their writes."""
 
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import NamedTuple
 
 from registry.acl.rules import spelled_out
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID, GLOBAL_READ_ONLY_ID
 from registry.catalog.tables.acl_tokens import ANONYMOUS_ACCESSOR
 from registry.identity.login_rules import as_stored
+from weft.kernel.timestamps import rfc3339
 
 from .. import external
 from ..admission import normal
@@ -94,8 +95,7 @@ def shape(kind: str, row: Json) -> Json:
     for grants in body.keys() & GRANTS:
         body[grants] = sorted(body[grants], key=fingerprint)
     if "ExpirationTime" in body:
-        moment = datetime.fromisoformat(body["ExpirationTime"]).astimezone(UTC)
-        body["ExpirationTime"] = moment.isoformat(timespec="seconds")
+        body["ExpirationTime"] = rfc3339(datetime.fromisoformat(body["ExpirationTime"]), zone="+00:00")
     if "Rules" in body:
         body["Rules"] = spelled_out(body["Rules"])
     if "Config" in body:
