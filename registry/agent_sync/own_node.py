@@ -10,10 +10,12 @@ from urllib.parse import quote, unquote_plus
 
 import orjson
 
+from weft.kernel.json_fields import canonical
+
 from ..api.http.handling import AGENT_NODE
 from ..catalog.tables.checks import NODE_ALIVE_ID
 from ..local_services.errors import Undecodable
-from ..local_services.fields import canonical, decode_object
+from ..local_services.fields import decode_object
 from .anti_entropy import AntiEntropy
 from .server_client import ServerClient
 

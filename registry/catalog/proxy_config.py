@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from weft.kernel.durations import InvalidDuration, parse_duration_ns
+from weft.kernel.json_fields import canonical, typed
 from weft.kernel.transparent import ADDRESSES_MAX, LISTENER_PORT, real_address
 
 from ..config_entries.schema import read
@@ -83,25 +84,20 @@ class _Section:
     def __init__(self, raw: bytes | dict[str, Any], field: str) -> None:
         self._field = field
         loaded = parse_object(raw, field) if isinstance(raw, bytes) else raw
-        self._values = {key.replace("_", "").lower(): value for key, value in loaded.items()}
+        self._values = {canonical(key): value for key, value in loaded.items()}
 
     def _get(self, key: str) -> Any:
-        return self._values.get(key.replace("_", "").lower())
+        return self._values.get(canonical(key))
 
     def _refuse(self, key: str, mend: str) -> InvalidCommand:
         return InvalidCommand(f"{self._field}.{key}: {mend}")
 
     def section(self, key: str) -> "_Section":
-        value = self._get(key)
-        if not isinstance(value, dict | None):
-            raise self._refuse(key, "must be an object")
-        return _Section(value or {}, f"{self._field}.{key}")
+        path = f"{self._field}.{key}"
+        return _Section(typed(self._get(key), dict, InvalidCommand, f"{path}:"), path)
 
     def text(self, key: str) -> str:
-        value = self._get(key)
-        if not isinstance(value, str | None):
-            raise self._refuse(key, "must be a string")
-        return value or ""
+        return typed(self._get(key), str, InvalidCommand, f"{self._field}.{key}:")
 
     def texts(self, key: str, most: int) -> dict[str, str]:
         value = self._get(key) or {}

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 from weft.kernel.errors import UsageError
 from weft.kernel.hcl import Value
+from weft.kernel.json_fields import typed
 
 from ..local_services.consul_keys import NODE_META, TOKEN
 
@@ -195,12 +196,7 @@ def _check_loopback(key: str, address: str) -> None:
 
 
 def _text(config: Mapping[str, Value], key: str) -> str:
-    value = config.get(key)
-    if value is None:
-        return ""
-    if not isinstance(value, str):
-        raise UnsupportedSetting(f"{key} must be a string")
-    return value
+    return typed(config.get(key), str, UnsupportedSetting, key)
 
 
 def _number(config: Mapping[str, Value], key: str, default: int) -> int:
@@ -213,7 +209,4 @@ def _number(config: Mapping[str, Value], key: str, default: int) -> int:
 
 
 def _flag(config: Mapping[str, Value], key: str) -> bool:
-    value = config.get(key)
-    if not isinstance(value, bool | None):
-        raise UnsupportedSetting(f"{key} must be true or false")
-    return bool(value)
+    return typed(config.get(key), bool, UnsupportedSetting, key)

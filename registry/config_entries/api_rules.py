@@ -4,13 +4,14 @@ from collections.abc import Callable
 from typing import Any
 
 from weft.kernel.durations import InvalidDuration, check_bare, parse_duration_ns
+from weft.kernel.json_fields import canonical
 from weft.kernel.regex import pattern_budget
 from weft.kernel.text import as_number, body_as_utf8
 
 from .entry import Entry
 from .errors import InvalidEntry
 from .kinds import entry_of, kind_and_name, read_json
-from .schema import canonical, fields_of
+from .schema import fields_of
 
 _NUMBERS = {
     "CookieConfig": ("TTL",),

@@ -4,6 +4,8 @@ from functools import lru_cache
 
 import orjson
 
+from weft.kernel.json_fields import canonical
+
 from . import checks
 from .canary import ServiceCanary
 from .entry import Entry
@@ -14,7 +16,7 @@ from .ingress_routes import HttpRoute, TcpRoute
 from .mesh_wide import Egress, ExportedServices, JwtProvider, Mesh
 from .routing import ServiceResolver, ServiceRouter, ServiceSplitter
 from .sameness import SamenessGroup
-from .schema import canonical, canonical_json, read, show
+from .schema import canonical_json, read, show
 from .service_defaults import ProxyDefaults, ServiceDefaults
 from .service_intentions import ServiceIntentions
 from .terminating_gateway import TerminatingGateway

@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple, TypeVar, cast
 
+from weft.kernel.json_fields import canonical
+
 from .errors import InvalidEntry, UnreadableEntry
 
 T = TypeVar("T")
@@ -43,10 +45,6 @@ def field(spec: Spec, zero: object = None, factory: Callable[[], object] | None 
 
 def spec_of(made: "dataclasses.Field[Any]") -> Spec:
     return cast(Spec, made.metadata[_SPEC])
-
-
-def canonical(key: str) -> str:
-    return key.replace("_", "").lower()
 
 
 class Known(NamedTuple):

@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from weft.kernel.durations import InvalidDuration, check_bare, parse_duration_s
 from weft.kernel.errors import UsageError
 from weft.kernel.jose import older_name
+from weft.kernel.json_fields import typed
 
 from ..acl.key_set import KEYS_MAX, PublicKey, RemoteKeys, read_pem, read_remote
 from ..acl.templates import identity_name
@@ -131,10 +132,7 @@ def as_stored(config: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _text(config: Mapping[str, Any], name: str) -> str:
-    value = config.get(name) or ""
-    if not isinstance(value, str):
-        raise InvalidCommand(f"Config.{name}: must be a string")
-    return value
+    return typed(config.get(name) or "", str, InvalidCommand, f"Config.{name}:")
 
 
 def _texts(config: Mapping[str, Any], name: str, most: int) -> list[str]:

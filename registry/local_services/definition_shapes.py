@@ -12,6 +12,7 @@ from pathlib import PurePath
 from weft.kernel.durations import InvalidDuration, check_bare
 from weft.kernel.errors import UsageError
 from weft.kernel.hcl import Value
+from weft.kernel.json_fields import canonical
 from weft.kernel.text import as_number
 
 Body = dict[str, Value]
@@ -66,7 +67,7 @@ def place_of(body: Body, kind: str, file: str) -> str:
 def field_of(body: Body, *names: str) -> Value:
     """The first of these fields that has a value. `names` are in lower case."""
     return next(
-        (value for name in names for key, value in body.items() if _plain(key) == name and value), None
+        (value for name in names for key, value in body.items() if canonical(key) == name and value), None
     )
 
 
@@ -76,7 +77,7 @@ def _shaped(blocks: Iterable[Body]) -> Body:
     for block in blocks:
         for key, value in block.items():
             if value is not None:
-                given.setdefault(_plain(key), (key, []))[1].append(value)
+                given.setdefault(canonical(key), (key, []))[1].append(value)
     if (checks := given.get("check")) and (checks[1][1:] or isinstance(checks[1][0], list)):
         given.setdefault("checks", ("checks", []))[1][:0] = given.pop("check")[1]
     return {_ECHOED.get(name, key): _field(name, values) for name, (key, values) in given.items()}
@@ -102,7 +103,3 @@ def _field(name: str, values: list[Value]) -> Value:
 
 def _listed(value: Value) -> list[Value]:
     return value if isinstance(value, list) else [value]
-
-
-def _plain(key: str) -> str:
-    return key.replace("_", "").lower()

@@ -12,6 +12,7 @@ import orjson
 
 from weft.kernel.durations import InvalidDuration, check_bare, parse_duration_s
 from weft.kernel.errors import ConfigError
+from weft.kernel.json_fields import canonical, typed
 from weft.kernel.text import body_as_utf8
 
 from .errors import Undecodable
@@ -62,10 +63,6 @@ def _check_depth(value: object) -> None:
     raise Undecodable(f"objects nest deeper than {DEPTH_MAX}")
 
 
-def canonical(key: str) -> str:
-    return key.replace("_", "").lower()
-
-
 class Fields:
     """The fields of one object; `where` names it in messages. Every reader raises Undecodable."""
 
@@ -92,25 +89,21 @@ class Fields:
     def path(self, name: str) -> str:
         return f"{self._where}.{name}" if self._where else name
 
-    def _take(self, name: str, kind: type[T], default: T, what: str) -> T:
+    def _take(self, name: str, kind: type[T], default: T) -> T:
         value = self.raw(name)
-        if value is None:
-            return default
-        if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
-            raise Undecodable(f"{self.path(name)} must be {what}")
-        return value
+        return default if value is None else typed(value, kind, Undecodable, self.path(name))
 
     def text(self, name: str, default: str = "") -> str:
-        return _bounded(self._take(name, str, default, "a string"), self.path(name))
+        return _bounded(self._take(name, str, default), self.path(name))
 
     def integer(self, name: str, default: int = 0) -> int:
-        value = self._take(name, int, default, "an integer")
+        value = self._take(name, int, default)
         if abs(value) > INTEGER_MAX:
             raise Undecodable(f"{self.path(name)} is out of range")
         return value
 
     def boolean(self, name: str, default: bool = False) -> bool:
-        return self._take(name, bool, default, "true or false")
+        return self._take(name, bool, default)
 
     def duration_s(self, name: str, default_s: float = 0.0, *, may_be_tiny: bool = False) -> float:
         """Seconds, from a Go duration (`10s`) or an integer of nanoseconds."""
@@ -140,14 +133,14 @@ class Fields:
         return tuple(item if isinstance(item, str) else "" for item in items)
 
     def _list(self, name: str, most: int = LIST_ITEMS_MAX) -> list[object]:
-        items: list[object] = self._take(name, list, [], "a list")
+        items: list[object] = self._take(name, list, [])
         if len(items) > most:
             raise Undecodable(f"{self.path(name)} has more than {most} items")
         return items
 
     def mapping(self, name: str) -> dict[str, object]:
         """An object whose keys are data."""
-        value: dict[str, object] = self._take(name, dict, {}, "an object")
+        value: dict[str, object] = self._take(name, dict, {})
         if len(value) > LIST_ITEMS_MAX:
             raise Undecodable(f"{self.path(name)} has more than {LIST_ITEMS_MAX} entries")
         return value

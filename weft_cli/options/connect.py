@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import click
 
 from weft.kernel.errors import ConfigError
+from weft.kernel.json_fields import canonical
 from weft.kernel.text import trimmed
 
 from ..client.api import ApiClient, ApiError, is_local
@@ -86,7 +87,7 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
 def _folded(given: object) -> dict[str, Any]:
     """The agent echoes `Expose` as it came: in either spelling, and from HCL as a list of one."""
     pairs = given[0] if isinstance(given, list) and given else given
-    return {key.replace("_", "").lower(): it for key, it in pairs.items()} if isinstance(pairs, dict) else {}
+    return {canonical(key): it for key, it in pairs.items()} if isinstance(pairs, dict) else {}
 
 
 def _sidecar_of(api: ApiClient, service: str) -> str:

@@ -13,13 +13,14 @@ from registry.config_entries.checks import NAME
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.ingress_routes import HttpRoute, TcpRoute
 from registry.config_entries.kinds import KINDS, entry_of
-from registry.config_entries.schema import Spec, canonical, fields_of, show
+from registry.config_entries.schema import Spec, fields_of, show
 from registry.discovery_chain.compile import compile_chain
 from registry.discovery_chain.validate import ROUTING
 from registry.errors import ImpossibleChain
 from registry.mesh.entrance import chain_troubles, check_parts, vouched_headers
 from registry.mesh.gateways.ingress_bindings import check_load
 from weft.kernel.errors import WeftError
+from weft.kernel.json_fields import canonical
 
 from .external import KIND as EXTERNAL
 from .like_envoy import adapt

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterator
 from typing import Any, NoReturn
 
-from registry.config_entries.schema import canonical
 from weft.kernel.errors import UsageError
+from weft.kernel.json_fields import canonical
 from weft.kernel.text import as_number
 
 from .budget import CHARS_PER_STEP, Budget

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from functools import partial
 
+from weft.kernel.json_fields import canonical
 from weft.kernel.regex import pattern_budget
 from weft.kernel.timestamps import rfc3339
 
@@ -20,7 +21,7 @@ from ...config_entries import checks
 from ...config_entries.fields import duration, nested, texts
 from ...config_entries.fields import text as text_field
 from ...config_entries.inbound import FaultRule
-from ...config_entries.schema import canonical, read, show
+from ...config_entries.schema import read, show
 from ...local_services.fields import Fields, decode_object
 from ...mesh.entrance import check_parts
 from ...observe.experiments import findings

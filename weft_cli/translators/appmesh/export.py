@@ -3,8 +3,8 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from registry.config_entries.schema import canonical
 from weft.kernel.errors import UsageError
+from weft.kernel.json_fields import canonical
 
 from ..documents import Document
 from ..plan import Level, Plan

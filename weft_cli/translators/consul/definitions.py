@@ -10,8 +10,9 @@ from posixpath import dirname
 from typing import Any, NamedTuple
 
 from registry.catalog.tables.checks import NODE_ALIVE_ID
-from registry.config_entries.schema import canonical, fields_of
+from registry.config_entries.schema import fields_of
 from registry.config_entries.service_defaults import UpstreamConfig
+from weft.kernel.json_fields import canonical
 
 from ..admission import define
 from ..plan import Json, Level, Plan, compact

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from copy import deepcopy
 
-from registry.config_entries.schema import canonical
+from weft.kernel.json_fields import canonical
 
 from .. import traffic
 from ..plan import Json, Key, Level, Plan

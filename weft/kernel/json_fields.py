@@ -1,0 +1,20 @@
+"""Sans-IO. What the readers of JSON objects share: the spelling of keys, and the check of a field's type."""
+
+from typing import TypeVar
+
+T = TypeVar("T")
+_TYPE_NAMES = {str: "a string", int: "an integer", bool: "true or false", list: "a list", dict: "an object"}
+
+
+def canonical(key: str) -> str:
+    """As in Consul, `ServiceName`, `servicename` and `service_name` are the same key."""
+    return key.replace("_", "").lower()
+
+
+def typed(value: object, kind: type[T], error: type[Exception], label: str) -> T:
+    """Returns the value, or the zero of `kind` for null. Raises `error` for a value of another type."""
+    if value is None:
+        return kind()
+    if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
+        raise error(f"{label} must be {_TYPE_NAMES[kind]}")
+    return value
