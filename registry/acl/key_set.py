@@ -8,23 +8,19 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
-import jwt
 import orjson
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
 from weft.kernel.errors import ConfigError, UsageError
-from weft.kernel.jose import key_of
+from weft.kernel.jose import RSA_BITS_MIN, PublicKey, is_weak, key_of
 from weft.kernel.text import body_as_utf8
 
 from ..errors import InvalidCommand
 
 KEYS_MAX = 32  # of a set; identity providers have a handful while they rotate
-RSA_BITS_MIN = 2048  # NIST SP 800-131A
 URL_CHARS_MAX = 2048
-PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
 DISCOVERY_PATH = "/.well-known/openid-configuration"  # OpenID Connect Discovery 1.0, section 4
 
 
@@ -47,7 +43,7 @@ def read_pem(text: str, where: str) -> PublicKey:
         key = load_pem_public_key(text.encode())
     except (ValueError, UnsupportedAlgorithm):
         raise InvalidCommand(f"{where}: is not a public key in PEM") from None
-    if isinstance(key, rsa.RSAPublicKey) and key.key_size < RSA_BITS_MIN:
+    if is_weak(key):
         raise InvalidCommand(f"{where}: RSA keys must have {RSA_BITS_MIN} bits or more")
     if not isinstance(key, PublicKey):
         raise InvalidCommand(f"{where}: use an RSA, EC or Ed25519 key")
@@ -93,21 +89,10 @@ def read_key_set(body: bytes) -> tuple[PublicKey, ...]:
     rows = _object(body).get("keys")
     if not isinstance(rows, list) or len(rows) > KEYS_MAX:
         raise UnusableAnswer(f"no key set of at most {KEYS_MAX} keys")
-    keys = tuple(key for row in rows if (key := _key(row)) is not None)
+    keys = tuple(key for row in rows if (key := key_of(row)) is not None)
     if not keys:
         raise UnusableAnswer("the key set has no key that tokens could be checked with")
     return keys
-
-
-def _key(row: Any) -> PublicKey | None:
-    if not isinstance(row, dict) or row.get("use", "sig") != "sig":
-        return None
-    try:
-        key = key_of(row)
-    except (jwt.PyJWTError, ValueError, TypeError):
-        return None
-    is_weak = isinstance(key, rsa.RSAPublicKey) and key.key_size < RSA_BITS_MIN
-    return key if isinstance(key, PublicKey) and not is_weak else None
 
 
 def _object(body: bytes) -> Mapping[str, Any]:

@@ -11,15 +11,9 @@ import structlog
 
 from weft.kernel import pem
 from weft.kernel.bodies import BodyTooLarge, read_whole
+from weft.kernel.jose import PublicKey
 
-from ..acl.key_set import (
-    DISCOVERY_PATH,
-    PublicKey,
-    RemoteKeys,
-    UnusableAnswer,
-    discovered_url,
-    read_key_set,
-)
+from ..acl.key_set import DISCOVERY_PATH, RemoteKeys, UnusableAnswer, discovered_url, read_key_set
 from ..local_services.errors import ForbiddenAddress
 from ..local_services.sockets import checked_connector
 from .errors import KeysUnreachable

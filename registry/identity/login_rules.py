@@ -9,16 +9,15 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-import jwt
 import orjson
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from weft.kernel.durations import InvalidDuration, check_bare, parse_duration_s
 from weft.kernel.errors import UsageError
-from weft.kernel.jose import older_name
+from weft.kernel.jose import ECDSA_BY_CURVE, RSA, PublicKey, header_of, older_name, signed_claims
 from weft.kernel.json_fields import typed
 
-from ..acl.key_set import KEYS_MAX, PublicKey, RemoteKeys, read_pem, read_remote
+from ..acl.key_set import KEYS_MAX, RemoteKeys, read_pem, read_remote
 from ..acl.templates import identity_name
 from ..catalog.state import State
 from ..catalog.tables.acl_auth_methods import AuthMethod
@@ -38,8 +37,8 @@ LEEWAY_S = 150.0
 SKEW_S = 60.0
 
 ALGORITHMS: Mapping[str, type] = {
-    **dict.fromkeys(("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"), rsa.RSAPublicKey),
-    **dict.fromkeys(("ES256", "ES384", "ES512"), ec.EllipticCurvePublicKey),
+    **dict.fromkeys(RSA, rsa.RSAPublicKey),
+    **dict.fromkeys(ECDSA_BY_CURVE.values(), ec.EllipticCurvePublicKey),
     "EdDSA": ed25519.Ed25519PublicKey,
 }
 
@@ -61,8 +60,6 @@ _FIELDS = frozenset(
     )
 )
 _SELECTED = struct(value=TEXT_MAP, list=MapOf(TEXTS))
-_UNCHECKED = ("exp", "nbf", "iat", "aud", "iss", "sub", "jti")  # by the library, which asks its own clock
-_SIGNATURE_ONLY: Any = dict.fromkeys((f"verify_{claim}" for claim in _UNCHECKED), False)
 _GAP = re.compile(r"\$\{\s*value\.([A-Za-z0-9_]{1,64})\s*\}")
 
 
@@ -211,24 +208,18 @@ def prove(token: str, config: JwtConfig, now_s: float) -> Bearer:
 
 def _verified(token: str, config: JwtConfig) -> dict[str, Any]:
     """The claims, if one of the keys has signed them."""
-    try:
-        algorithm = str(jwt.get_unverified_header(token).get("alg"))
-    except (jwt.PyJWTError, ValueError, RecursionError):
-        raise LoginRefused("the bearer token is no JSON Web Token") from None
+    if (header := header_of(token)) is None:
+        raise LoginRefused("the bearer token is no JSON Web Token")
+    algorithm = str(header.get("alg"))
     name = str(older_name(algorithm))
     if name not in config.algorithms:
         raise LoginRefused(
             f"the bearer token is not signed by an algorithm of JWTSupportedAlgs, but by {algorithm[:20]!r}"
         )
-    for key in config.keys:
-        try:
-            if isinstance(key, ALGORITHMS[name]):
-                return jwt.decode(token, key, algorithms=[algorithm], options=_SIGNATURE_ONLY)
-        except (jwt.InvalidSignatureError, jwt.InvalidKeyError):  # the second: a key of another curve
-            continue
-        except (jwt.PyJWTError, ValueError, RecursionError):
-            break
-    raise NotSigned("the bearer token is not signed by a key of this method")
+    keys = ((key, [algorithm]) for key in config.keys if isinstance(key, ALGORITHMS[name]))
+    if (claims := signed_claims(token, keys)) is None:
+        raise NotSigned("the bearer token is not signed by a key of this method")
+    return claims
 
 
 def _check_times(claims: Mapping[str, Any], config: JwtConfig, now_s: float) -> None:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 from urllib.parse import parse_qsl
 
+from weft.kernel.jose import header_of, signed_claims
 from weft.proxy_rules.key_sets import Key, keys_of
 
 from ..config.admission import Claim, JwtProvider, TokenLocation, TokenSource
@@ -17,8 +18,6 @@ from ..h2.placement import WHOLE_PATH
 
 TOKEN_BYTES_MAX = 16 * 1024  # of a remembered token; a longer one is checked each time
 MEMO_MAX = 256  # tokens whose proof is remembered, per provider; a signature costs 30 to 100 µs to check
-_UNCHECKED = ("exp", "nbf", "iat", "aud", "iss", "sub", "jti")  # by the library, which asks its own clock
-_SIGNATURE_ONLY: Any = dict.fromkeys((f"verify_{claim}" for claim in _UNCHECKED), False)
 
 
 class TokenResult(NamedTuple):
@@ -115,10 +114,8 @@ class Verifier:
 
     def _checked(self, token: str) -> TokenResult:
         name = self.provider.name
-        claims = _signed(token, self._keys)
+        claims = self._signed(token)
         if claims is None:
-            if not _names_one_of(token, self._keys):
-                self._set.miss()
             return TokenResult(name, f"the token is not signed by a key of {name}")
         if self.provider.issuer and claims.get("iss") != self.provider.issuer:
             return TokenResult(name, f"the token is not of {name}'s issuer")
@@ -131,6 +128,17 @@ class Verifier:
             return TokenResult(name, f"the token of {name} has a time that is no number")
         skew = self.provider.clock_skew_s
         return TokenResult(name, "", claims, token.split(".")[1], begins - skew, expires + skew)
+
+    def _signed(self, token: str) -> dict[str, Any] | None:
+        """The claims, if one of the keys has signed them. Reports a miss if a newer set could verify them."""
+        if (header := header_of(token)) is None:
+            return None
+        key_id = str(header.get("kid") or "")
+        keys = ((it.key, it.algorithms) for it in self._keys if not key_id or it.key_id in ("", key_id))
+        claims = signed_claims(token, keys)
+        if claims is None and not (key_id and any(it.key_id == key_id for it in self._keys)):
+            self._set.miss()
+        return claims
 
     def forwarded(self, proof: TokenResult) -> tuple[Field, ...]:
         """The payload, as the application is told it."""
@@ -150,41 +158,6 @@ def given_keys(provider: JwtProvider) -> KeySet:
         )
     jwks = provider.jwks
     return KeySet(keys_of(jwks) if jwks else ())
-
-
-def _signed(token: str, keys: tuple[Key, ...]) -> dict[str, Any] | None:
-    """The claims, if one of the keys has signed them."""
-    import jwt  # here and below: 2 MB that only sidecars with providers pay
-
-    key_id = _key_id(token)
-    if key_id is None:
-        return None
-    for key in keys:
-        if key_id and key.key_id and key.key_id != key_id:
-            continue
-        try:
-            return jwt.decode(token, key.key, algorithms=list(key.algorithms), options=_SIGNATURE_ONLY)
-        except (jwt.InvalidAlgorithmError, jwt.InvalidSignatureError):
-            continue
-        except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
-            return None
-    return None
-
-
-def _key_id(token: str) -> str | None:
-    """What the token says of its key, "" where that is nothing; None where it is no token."""
-    import jwt
-
-    try:
-        return str(jwt.get_unverified_header(token).get("kid") or "")
-    except (jwt.PyJWTError, ValueError, RecursionError):
-        return None
-
-
-def _names_one_of(token: str, keys: tuple[Key, ...]) -> bool:
-    """Whether another set of keys would not change what the token proves."""
-    key_id = _key_id(token)
-    return key_id is None or any(key_id == key.key_id for key in keys if key_id)
 
 
 def _time(claims: Mapping[str, Any], name: str, absent: float) -> float | None:

@@ -1,15 +1,32 @@
-"""PyJWT with `Ed25519`, the name that RFC 9864 gives to `EdDSA` on that curve."""
+"""Sans-IO. JSON Web Keys (RFC 7517) and the signatures of JSON Web Tokens, for logins and for proxies.
 
+Only public keys verify, as RFC 8725 asks. The caller checks the claims.
+"""
+
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import Any
 
-import jwt
-from jwt.algorithms import OKPAlgorithm
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-ED25519 = ("EdDSA", "Ed25519")
+PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
+RSA_BITS_MIN = 2048  # NIST SP 800-131A
+RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
+ECDSA_BY_CURVE = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}  # RFC 7518 section 3.4
+ED25519 = ("EdDSA", "Ed25519")  # RFC 9864 added the second name
+# PyJWT would check the times by its own clock.
+_SIGNATURE_ONLY = {f"verify_{claim}": False for claim in ("exp", "nbf", "iat", "aud", "iss", "sub", "jti")}
 
-with suppress(ValueError):  # a version that knows it
-    jwt.register_algorithm("Ed25519", OKPAlgorithm())
+
+@cache
+def pyjwt() -> Any:
+    """Loads PyJWT, so that only a process that meets a key or a token pays its 2 MB."""
+    import jwt
+
+    with suppress(ValueError):  # this version knows the name already
+        jwt.register_algorithm("Ed25519", jwt.algorithms.OKPAlgorithm())
+    return jwt
 
 
 def older_name(algorithm: object) -> object:
@@ -17,6 +34,40 @@ def older_name(algorithm: object) -> object:
     return ED25519[0] if algorithm in ED25519 else algorithm
 
 
-def key_of(jwk: dict[str, Any]) -> Any:
-    """The key of a JSON Web Key. Raises as `jwt.PyJWK`."""
-    return jwt.PyJWK({**jwk, "alg": older_name(jwk.get("alg"))}).key
+def is_weak(key: object) -> bool:
+    return isinstance(key, rsa.RSAPublicKey) and key.key_size < RSA_BITS_MIN
+
+
+def key_of(jwk: object) -> PublicKey | None:
+    """None for a key that is unreadable, weak, or meant for another purpose (RFC 7517 section 5)."""
+    if not isinstance(jwk, dict) or jwk.get("use", "sig") != "sig":
+        return None
+    jwt = pyjwt()
+    try:
+        key = jwt.PyJWK({**jwk, "alg": older_name(jwk.get("alg"))}).key
+    except (jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError, NotImplementedError):
+        return None
+    # With a shared secret or a private key, anybody who can read the set could sign.
+    return key if isinstance(key, PublicKey) and not is_weak(key) else None
+
+
+def header_of(token: str) -> dict[str, Any] | None:
+    """The unverified header, or None if the text is no token."""
+    jwt = pyjwt()
+    try:
+        return dict(jwt.get_unverified_header(token))
+    except (jwt.PyJWTError, ValueError, RecursionError):
+        return None
+
+
+def signed_claims(token: str, keys: Iterable[tuple[PublicKey, Sequence[str]]]) -> dict[str, Any] | None:
+    """The claims, if one of the keys has signed them with one of the algorithms beside it."""
+    jwt = pyjwt()
+    for key, algorithms in keys:
+        try:
+            return dict(jwt.decode(token, key, algorithms=list(algorithms), options=_SIGNATURE_ONLY))
+        except (jwt.InvalidAlgorithmError, jwt.InvalidSignatureError, jwt.InvalidKeyError):
+            continue  # InvalidKeyError means a key of another curve
+        except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
+            break
+    return None

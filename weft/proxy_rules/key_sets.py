@@ -1,20 +1,16 @@
 """The keys of a JSON Web Key Set that may verify a token: only public keys, each for its own algorithms."""
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import orjson
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
+from ..kernel.jose import ECDSA_BY_CURVE, ED25519, RSA, RSA_BITS_MIN, PublicKey, key_of, older_name
 from . import values
 from .values import Unusable, require
 
 JWKS_BYTES_MAX = 256 * 1024
 KEYS_MAX = 64  # of one set; a token without a key id is tried with each
-RSA_BITS_MIN = 2048  # NIST SP 800-131A
-_RSA = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
-_CURVES = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}  # RFC 7518 section 3.4
-
-PublicKey = rsa.RSAPublicKey | ec.EllipticCurvePublicKey | ed25519.Ed25519PublicKey
 
 
 class Key(NamedTuple):
@@ -39,31 +35,16 @@ def keys_of(jwks: str) -> tuple[Key, ...]:
     return keys
 
 
-def _key(said: object) -> Key | None:
-    """None where it is of no use here: sets may hold keys for other purposes (RFC 7517 section 5)."""
-    if not isinstance(said, dict) or said.get("use", "sig") != "sig":
+def _key(jwk: Any) -> Key | None:
+    if (key := key_of(jwk)) is None:
         return None
-    import jwt  # 2 MB that only processes with providers pay
-
-    from ..kernel.jose import key_of, older_name
-
-    try:
-        key = key_of(said)
-    except (jwt.PyJWTError, ValueError, TypeError, AttributeError, KeyError, NotImplementedError):
-        return None
-    declared = older_name(said.get("alg"))
+    declared = older_name(jwk.get("alg"))
     algorithms = tuple(it for it in _algorithms(key) if declared in (None, older_name(it)))
-    return Key(key, algorithms, str(said.get("kid") or "")) if algorithms else None
+    return Key(key, algorithms, str(jwk.get("kid") or "")) if algorithms else None
 
 
-def _algorithms(key: object) -> tuple[str, ...]:
-    match key:
-        case rsa.RSAPublicKey():
-            return _RSA if key.key_size >= RSA_BITS_MIN else ()
-        case ec.EllipticCurvePublicKey():
-            name = _CURVES.get(key.curve.name)
-            return (name,) if name else ()
-        case ed25519.Ed25519PublicKey():
-            return ("EdDSA", "Ed25519")
-        case _:  # a shared secret, a private key: anybody who can read the entry could sign
-            return ()
+def _algorithms(key: PublicKey) -> tuple[str, ...]:
+    if isinstance(key, ec.EllipticCurvePublicKey):
+        name = ECDSA_BY_CURVE.get(key.curve.name)
+        return (name,) if name else ()
+    return RSA if isinstance(key, rsa.RSAPublicKey) else ED25519
