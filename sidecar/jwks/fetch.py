@@ -16,12 +16,12 @@ from urllib.parse import SplitResult, urlsplit
 
 from weft import __version__
 from weft.kernel import dialling
+from weft.kernel.cloud_metadata import effective_address, is_metadata
 
 from ..errors import FetchFailed
 
 HEAD_BYTES_MAX = 32 * 1024
 _CHUNK_BYTES = 16 * 1024
-_METADATA = frozenset(map(ip_address, ("100.100.100.200", "168.63.129.16", "fd00:ec2::254")))
 _PORTS = {"https": 443, "http": 80}
 
 
@@ -82,8 +82,8 @@ def _allowed(parts: SplitResult, found: dialling.Addresses) -> dialling.Addresse
 
 
 def _refusal(parts: SplitResult, address: IPv4Address | IPv6Address) -> str:
-    plain = getattr(address, "ipv4_mapped", None) or address
-    if plain.is_link_local or plain.is_multicast or plain.is_unspecified or plain in _METADATA:
+    plain = effective_address(str(address))
+    if is_metadata(plain) or plain.is_multicast or plain.is_unspecified:
         return f"{parts.hostname} is {address}: nothing is fetched from there"
     if parts.scheme == "http" and not address.is_loopback:
         return f"{parts.geturl()}: keys are fetched over https, or from loopback"
