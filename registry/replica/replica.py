@@ -376,11 +376,7 @@ class Replica:
         return self._ticker.longest_stall_s
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
-        deadline = self._loop.time() + timeout_s
-        while not self._machine.state.has_moved(keys, after_index):
-            left = deadline - self._loop.time()
-            if left <= 0 or not await self._machine.watchers.wait(keys, left):
-                return
+        await self._machine.wait(keys, after_index, timeout_s)
 
     async def failed(self) -> BaseException:
         return await asyncio.shield(self._failure)

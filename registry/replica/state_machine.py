@@ -6,7 +6,7 @@ Entries are applied in slices of a few milliseconds, for the event loop is the e
 import asyncio
 import heapq
 from collections import deque
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Collection, Generator, Iterable
 
 from google.protobuf.message import DecodeError
 
@@ -16,7 +16,7 @@ from weft.pb.catalog.v1.command_pb2 import Command
 
 from ..catalog.answers import CommandResult
 from ..catalog.apply import Applied, apply_steps
-from ..catalog.state import WATCH_EVERYTHING, State
+from ..catalog.state import WATCH_EVERYTHING, State, WatchKey
 from ..errors import LogCorrupt
 from ..raft.messages import Entry, EntryKind
 from . import limits
@@ -134,6 +134,15 @@ class StateMachine:
         reached: asyncio.Future[None] = self._loop.create_future()
         heapq.heappush(self._waiting, (index, self._count, reached))
         await reached
+
+    async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
+        """Returns once one of the keys has an index above `after_index`, or after the timeout."""
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + timeout_s
+        while not self.state.has_moved(keys, after_index):
+            left = deadline - loop.time()
+            if left <= 0 or not await self.watchers.wait(keys, left):
+                return
 
     def close(self, reason: Exception) -> None:
         """Applies nothing more, and ends all waiting with this error."""

@@ -11,6 +11,7 @@ from weft.kernel.files import read_token
 
 from ..options.agent_timeouts import agent_timeouts, patience_options
 from ..options.common import (
+    consensus_option,
     host_option,
     is_loopback,
     log_level_option,
@@ -150,14 +151,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     help="With --acl: file with a token that has all permissions (mode 0600).",
 )
 @script_options
-@click.option(
-    "--consensus",
-    default="",
-    metavar="URL",
-    help="Keep the log in an existing etcd (3.4 or newer) instead of among the servers: "
-    "etcds://[USER@]HOST:PORT[,HOST:PORT]/PREFIX?ca=FILE&cert=FILE&key=FILE&password-file=FILE, "
-    "or etcd:// on this machine.",
-)
+@consensus_option
 @click.option(
     "--agent-port",
     type=click.IntRange(0, 65535),

@@ -14,6 +14,7 @@ from weft.kernel.text import token_text
 from ..options.agent_timeouts import agent_timeouts, patience_options
 from ..options.common import (
     HOST,
+    consensus_option,
     host,
     is_v6,
     log_level_option,
@@ -209,14 +210,7 @@ def _address(text: str) -> str:
 @patience_options
 @snapshot_options
 @script_options
-@click.option(
-    "--consensus",
-    default="",
-    metavar="URL",
-    help="Keep the log in an existing etcd (3.4 or newer) instead of among the servers: "
-    "etcds://[USER@]HOST:PORT[,HOST:PORT]/PREFIX?ca=FILE&cert=FILE&key=FILE&password-file=FILE, "
-    "or etcd:// on this machine.",
-)
+@consensus_option
 @click.option(
     "--ready-file",
     type=_FILE,

@@ -155,6 +155,16 @@ def xds_port(given: int | None, http_port: int) -> int | None:
     return 0 if given is None and http_port == 0 else given
 
 
+consensus_option = click.option(
+    "--consensus",
+    default="",
+    metavar="URL",
+    help="Keep the log in an existing etcd (3.4 or newer) instead of among the servers: "
+    "etcds://[USER@]HOST:PORT[,HOST:PORT]/PREFIX?ca=FILE&cert=FILE&key=FILE&password-file=FILE, "
+    "or etcd:// on this machine.",
+)
+
+
 def script_options(command: FC) -> FC:
     """Whether checks may run programs; `script_policy` reads what was given."""
     anywhere = click.option(
