@@ -80,6 +80,3 @@ INTENTION = struct(
 CONFIG_ENTRY = struct(text="Kind Name Namespace Partition", number=_INDEXES, Meta=TEXT_MAP)
 
 MEMBER = struct(text="Name Addr", number="Port Status", Tags=TEXT_MAP)
-
-IDENTITY = struct(value=TEXT_MAP, list=MapOf(TEXTS))
-"""What a login brings, for selectors of binding rules."""

@@ -14,7 +14,6 @@ from .escape import printable, printable_json
 from .log_feed import FEED
 
 LEVELS = ("debug", "info", "warning", "error")
-STYLES = ("auto", "text", "json")
 REDACTED = "[redacted]"
 _SECRET_KEY = re.compile(
     r"(^|_|-)(secret|token|password|authorization|cookie|credential|private_key|key_pem)($|_|-)", re.I
@@ -30,7 +29,7 @@ _SECRET_TEXT = re.compile(
 def configure(level: str = "info", stream: TextIO | None = None, style: str = "auto") -> None:
     """Sets up structlog, and the standard library's logging (aiohttp, asyncio, grpc) to match.
 
-    Composition roots call it once. `level` is one of LEVELS, `style` one of STYLES.
+    Composition roots call it once. `level` is one of LEVELS, `style` "auto", "text" or "json".
     """
     out = _Lossy(stream or sys.stderr)
     threshold = getattr(logging, level.upper())

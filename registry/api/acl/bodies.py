@@ -1,7 +1,7 @@
 """Bodies of requests about the access control list. What reads answer, a client may send back."""
 
 import uuid
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from datetime import datetime
 
@@ -29,7 +29,6 @@ from ...local_services.errors import Undecodable
 from ...local_services.fields import Fields
 from ..http.errors import BadRequest
 
-NewId = Callable[[], str]
 _ECHOED = ("Hash", "CreateIndex", "ModifyIndex", "CreateTime", "Namespace", "Partition", "Legacy")
 
 
