@@ -51,7 +51,7 @@ lowest: setup    ## quick tests with the oldest libraries that pyproject.toml al
 	@$(PYTHON) -m venv $(VENV)/lowest
 	@$(VENV)/lowest/bin/python -m pip install --quiet --disable-pip-version-check -c $(VENV)/lowest.txt -e '.[dev]'
 	@$(VENV)/lowest/bin/python -m pytest -q -m 'not long' -n 2 $(ARGS) \
-	  tests/weft tests/ca tests/registry/acl tests/registry/api tests/sidecar/policy
+	  tests/weft tests/weft_cli tests/ca tests/registry/acl tests/registry/identity tests/registry/api tests/sidecar/policy
 
 newest: setup    ## quick tests with the newest Python that Weft supports; needs micromamba
 	@tools=$$(.ci/install-tools) && \

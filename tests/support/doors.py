@@ -1,14 +1,16 @@
 """Which tests run twice: at a server, and through an agent (`-k through_agent`, marked `long`).
 
-Every asynchronous test below FOLDERS does, unless SERVER_ONLY gives a reason. In the second pass, the client
-of `running_registry` calls an agent whose node is n1. The server's node is then `client.registry.node`.
+Every asynchronous test below FOLDERS does, unless it is below UI or SERVER_ONLY gives a reason.
+In the second pass, the client of `running_registry` calls an agent whose node is n1.
+The server's node is then `client.registry.node`.
 """
 
 import inspect
 
 import pytest
 
-FOLDERS = ("tests/registry/api/test_", "tests/registry/local_services/", "tests/interop/test_consul_api.py")
+FOLDERS = ("tests/registry/api/", "tests/registry/local_services/", "tests/interop/test_consul_api.py")
+UI = "tests/registry/api/ui/"
 THROUGH_AGENT = "through_agent"
 
 SERVER_ONLY = {
@@ -19,8 +21,8 @@ SERVER_ONLY = {
         "test_repeated_reads.py",
     ),
     "it reads metrics that only a server has": (
-        "test_agent_monitor.py::test_metrics_come_a_line_at_a_time",
-        "test_agent_node.py::test_what_an_agent_tells_of_itself",
+        "test_monitor.py::test_metrics_come_a_line_at_a_time",
+        "test_node.py::test_what_an_agent_tells_of_itself",
     ),
     "it drives the server's own checks, or reads their definitions, which an agent keeps to itself": (
         "test_alias_rights.py::test_a_server_looks_by_the_token",
@@ -52,7 +54,7 @@ SERVER_ONLY = {
         "test_operator.py::test_a_snapshot_goes_to_a_new_registry",
     ),
     "an agent takes tokens before its servers enable ACLs": (
-        "test_agent_node.py::test_an_agents_token_needs_access_control",
+        "test_node.py::test_an_agents_token_needs_access_control",
     ),
     "only an agent itself knows its build, and it has no Raft statistics": (
         "test_consul_clients.py::test_what_py_consul_relies_on",
@@ -68,7 +70,8 @@ _LEFT_OUT = tuple(it for names in SERVER_ONLY.values() for it in names)
 
 
 def parametrize(metafunc: pytest.Metafunc) -> None:
-    if metafunc.definition.nodeid.startswith(FOLDERS) and inspect.iscoroutinefunction(metafunc.function):
+    test = metafunc.definition.nodeid
+    if test.startswith(FOLDERS) and not test.startswith(UI) and inspect.iscoroutinefunction(metafunc.function):
         second = pytest.param(True, id=THROUGH_AGENT, marks=pytest.mark.long)
         metafunc.parametrize("door", [pytest.param(False, id="at_server"), second], indirect=True)
 

@@ -25,7 +25,7 @@ from registry.limits.guard import Limits
 from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.processes.agent import AgentProcess
 from registry.processes.settings import AclSettings
-from tests.registry.api.test_acl import bootstrap, make
+from tests.registry.api.acl.test_acl import bootstrap, make
 from tests.support.local_agent import joined_agent
 from tests.support.registry import TIMEOUT_S, Client, running_registry, until
 from weft.kernel.aio import Tasks

@@ -8,7 +8,7 @@ import pytest
 
 from registry.processes.settings import AclSettings
 from registry.rpc.permission import RULES
-from tests.registry.api.test_acl import bootstrap, make
+from tests.registry.api.acl.test_acl import bootstrap, make
 from tests.registry.rpc.test_mesh import csr
 from tests.support import grpc_calls
 from tests.support.grpc_calls import METHODS, Code

@@ -1,0 +1,319 @@
+"""Where calls fail and since when: by service, instance, route and method, over the hour."""
+
+from datetime import datetime
+from functools import partial
+
+import pytest
+
+from registry.api.mesh import history, service_states
+from registry.api.mesh import service as mesh_service
+from registry.measurements import flows, wire
+from registry.measurements.errors import InvalidMeasurement
+from registry.processes.settings import AclSettings
+from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.registry.api.mesh.reporting import Mesh, by, measured, pick, to, told, trouble
+from tests.support.registry import running_registry
+
+WELL, SICK = {"ok": 10}, {"ok": 6, "failed": 4}
+
+
+@pytest.fixture
+def mesh(client):
+    return Mesh(client)
+
+
+@pytest.fixture
+async def guarded():
+    """Its client holds the management token."""
+    async with running_registry(acl=AclSettings()) as client:
+        client.http.headers["X-Consul-Token"] = await bootstrap(client)
+        yield Mesh(client)
+
+
+async def hold_token(mesh, rules):
+    headers = mesh.client.http.headers
+    await make(mesh.client, headers["X-Consul-Token"], "/v1/acl/policy", {"Name": "some", "Rules": rules})
+    token = await make(
+        mesh.client, headers["X-Consul-Token"], "/v1/acl/token", {"Policies": [{"Name": "some"}]}
+    )
+    headers["X-Consul-Token"] = token["SecretID"]
+
+
+async def shop(mesh):
+    """web calls orders, which calls two instances of stock. Returns the reports for a state of stock-2."""
+    web, orders = await mesh.sidecar("web"), await mesh.sidecar("orders")
+    one, two = await mesh.sidecar("stock", "stock-1"), await mesh.sidecar("stock", "stock-2")
+
+    def reports(second):
+        both = second | {"ok": second["ok"] + 10}
+        return (
+            (web, told(to("orders", **both))),
+            (orders, told(by("web", **both), to("stock", route="stock/0", **both))),
+            (one, told(by("orders", **WELL), methods=[measured(method="Stock/Get", **WELL)])),
+            (two, told(by("orders", **second), methods=[measured(method="Stock/Put", **second)])),
+        )
+
+    return reports
+
+
+def unix(text):
+    return int(datetime.fromisoformat(text).timestamp())
+
+
+async def begin(mesh):
+    return unix((await mesh.get("graph"))["HistorySince"])
+
+
+async def test_one_failing_instance_is_found_with_the_time_when_it_began(mesh):
+    reports = await shop(mesh)
+    await mesh.runs(100, *reports(WELL), period_s=10)
+    await mesh.runs(200, *reports(SICK), period_s=10)
+    services, onset = await mesh.services(), await begin(mesh) + 100
+    assert [pick(services[it], "State", "Origin") for it in ("web", "orders", "stock")] == [
+        ("ok", False),
+        ("failing", False),
+        ("failing", True),
+    ]
+    (box,) = (it for it in (await mesh.get("picture"))["Boxes"] if it["Origin"])
+    found = await mesh.get("service/stock")
+    for shown in (services["stock"], box, found):
+        assert shown["SickInstances"] == [{"Node": "n1", "ID": "stock-2", "State": "failing"}]
+        assert unix(shown["FailingSince"]) == onset
+    assert [pick(it, "ID", "Status", "State", "ErrorRate", "FailingSince") for it in found["Instances"]] == [
+        ("stock-2", "passing", "failing", 0.4, found["FailingSince"]),
+        ("stock-1", "passing", "ok", 0, None),
+    ]
+    assert [pick(it, "Method", "State") for it in found["Methods"]] == [
+        ("Stock/Put", "failing"),
+        ("Stock/Get", "ok"),
+    ]
+    assert [pick(it, "Source", "Route", "Errors") for it in found["Routes"]] == [("orders", "stock/0", 12)]
+    await mesh.runs(100, *reports(WELL), period_s=10)
+    assert pick(await mesh.get("service/stock"), "Origin", "FailingSince", "SickInstances") == (
+        False,
+        None,
+        [],
+    )
+    for query in ("window=1h", f"at={onset + 150}", f"at={onset + 150}&window=2m"):
+        then = await mesh.get(f"service/stock?{query}")
+        assert (then["Instances"][0]["ID"], unix(then["Instances"][0]["FailingSince"])) == ("stock-2", onset)
+        assert then["Methods"] == [] and mesh_service.NO_ROUTES_NOTE in then["Notes"]
+    await mesh.runs(30, *reports(SICK), period_s=10)
+    assert unix((await mesh.get("service/stock"))["FailingSince"]) == onset + 300
+
+
+async def test_a_denied_caller_does_not_hide_the_failures_of_an_instance(mesh):
+    stock = await mesh.sidecar("stock")
+    await mesh.intend("batch", "stock", "deny")
+    await mesh.runs(30, (stock, told(by("web", failed=2), by("batch", denied=98))))
+    (instance,) = (await mesh.get("service/stock"))["Instances"]
+    assert pick(instance, "State", "ErrorRate") == ("failing", 1)
+
+
+async def test_an_old_failure_does_not_date_an_outage_after_minutes_without_calls(mesh):
+    failing = await mesh.sidecar("web"), told(to("orders", failed=10))
+    await mesh.runs(10, failing, period_s=10)
+    await mesh.runs(290, period_s=10)
+    await mesh.runs(20, failing, period_s=10)
+    assert unix((await mesh.get("service/orders"))["FailingSince"]) == await begin(mesh) + 300
+
+
+async def test_old_noise_does_not_date_an_outage(mesh):
+    web = await mesh.sidecar("web")
+    await mesh.runs(100, (web, told(to("orders", ok=98, failed=2))), period_s=10)
+    await mesh.runs(30, (web, told(to("orders", failed=100))), period_s=10)
+    assert unix((await mesh.get("service/orders"))["FailingSince"]) == await begin(mesh) + 100
+
+
+@pytest.mark.parametrize(("clean_calls", "onset_s"), [(20, 50), (2, 0)])
+async def test_a_pause_dates_failures_anew_unless_chance_explains_it(mesh, clean_calls, onset_s):
+    async def onset():
+        return unix((await mesh.get("service/orders"))["FailingSince"]) - await begin(mesh)
+
+    web = await mesh.sidecar("web")
+    sick, well = (web, told(to("orders", ok=7, failed=3))), (web, told(to("orders", ok=clean_calls)))
+    await mesh.runs(10, sick, period_s=10)
+    await mesh.runs(20, well, period_s=10)
+    assert await onset() == 0
+    await mesh.runs(20, well, period_s=10)
+    for _ in range(2):  # before and after the step is recorded
+        await mesh.runs(5, sick, period_s=5)
+        assert await onset() == onset_s
+
+
+async def test_a_dead_instance_is_known_by_its_callers_and_keeps_its_onset_while_ejected(mesh):
+    web, _ = await mesh.sidecar("web"), await mesh.sidecar("orders")
+    ejected = partial(trouble, "orders", "orders", is_ejected=True)
+    mended = told(to("orders", ok=20, retries=5), instances=[ejected(failed=5, ejections=1)])
+    await mesh.runs(10, (web, mended), period_s=10)
+    found = await mesh.get("service/orders")
+    assert pick(found, "State", "Retries", "Ejections", "Ejected") == ("ok", 5, 1, 1)
+    assert pick(found["Instances"][0], "State", "Errors", "EjectedBy") == ("failing", 5, 1)
+    await mesh.runs(100, (web, told(to("orders", ok=20), instances=[ejected()])), period_s=10)
+    (instance,) = (await mesh.get("service/orders"))["Instances"]
+    assert pick(instance, "State", "Why") == ("degraded", "no calls; ejected by 1 caller")
+    assert unix(instance["FailingSince"]) == await begin(mesh)
+    await mesh.runs(10, (web, told(to("orders", ok=20))), period_s=10)
+    assert pick(await mesh.get("service/orders"), "Ejected", "SickInstances") == (0, [])
+
+
+async def test_a_caller_has_no_say_about_instances_that_it_may_not_call(mesh):
+    web, _, _ = [await mesh.sidecar(it) for it in ("web", "orders", "db")]
+    await mesh.intend("web", "db", "deny")
+    claims = [trouble(service, "db", failed=9, is_ejected=True) for service in ("db", "orders")]
+    await mesh.runs(1, (web, told(instances=claims)))
+    for service in ("db", "orders"):
+        assert [it["State"] for it in (await mesh.get(f"service/{service}"))["Instances"]] == ["idle"]
+
+
+@pytest.mark.parametrize(
+    ("calls", "origins"),
+    [
+        ({"web a": {"failed": 50}, "a b": {"ok": 10, "failed": 2}}, "a b"),
+        ({"web a": {"cancelled": 50, "seconds": 2}, "a b": {"waiting": 1}}, "b"),
+        ({"web a": {"failed": 9, "reasons": {"fault": 9}}, "a b": {"failed": 9}}, "a b"),
+        ({"web a": {"failed": 9}, "a b": {"denied": 9}}, "a"),
+        ({"a b": {"failed": 10}, "b a": {"failed": 9}}, "b"),
+    ],
+)
+async def test_an_origin_is_a_service_whose_own_calls_do_not_explain_its_failures(mesh, calls, origins):
+    pairs = [(*pair.split(), fields) for pair, fields in calls.items()]
+    await mesh.runs(8, *[(await mesh.sidecar(a), told(to(b, **fields))) for a, b, fields in pairs])
+    assert [name for name, it in (await mesh.services()).items() if it["Origin"]] == origins.split()
+
+
+async def test_a_failure_ranks_above_a_denial(mesh):
+    web, job = await mesh.sidecar("web"), await mesh.sidecar("job")
+    await mesh.intend("job", "orders", "deny")
+    mixed = told(to("orders", ok=48, failed=2, denied=50))
+    await mesh.runs(1, (web, mixed), (job, told(to("orders", denied=900))))
+    found = await mesh.get("service/orders")
+    assert [pick(it, "Source", "State") for it in found["Routes"]] == [("web", "degraded"), ("job", "denied")]
+    assert found["State"] == "degraded" and found["Why"].startswith(
+        "from web: 2 of 100 calls failed, 50 were"
+    )
+
+
+async def test_ok_beside_denials_explains_itself_even_to_a_token_without_intentions(guarded):
+    web = await guarded.sidecar("web")
+    await guarded.runs(1, (web, told(to("orders", denied=30))))
+    await guarded.intend("web", "orders", "allow")
+    said = "30 of 30 calls were denied earlier"
+    assert pick(await guarded.edge(), "State", "Why") == ("ok", f"{said}; intention web => orders allows")
+    await hold_token(guarded, 'service_prefix "" { policy = "read" intentions = "deny" }')
+    found = await guarded.get("service/orders")
+    assert pick(found, "State", "RefusedRate", "Why") == ("ok", 1, f"from web: {said}")
+    assert (await guarded.edge())["Why"] == found["Routes"][0]["Why"] == said
+
+
+async def test_the_history_keeps_a_dead_end_and_the_target_of_a_denied_route(mesh):
+    web, _ = await mesh.sidecar("web"), await mesh.sidecar("vault")
+    await mesh.intend("web", "vault", "deny")
+    typo = to("orders", "ordres", failed=5, reasons={"no_instance": 5})
+    await mesh.runs(130, (web, told(typo, to("shop", "vault", denied=5))), period_s=10)
+    start = await begin(mesh)
+
+    async def reasons(query):
+        return [it["Why"].rpartition("; ")[2] for it in (await mesh.get(f"graph?{query}"))["Edges"]]
+
+    expected = ["ordres is not in the mesh", "a route leads to vault"]
+    assert await reasons("") == await reasons("window=1h") == expected
+    await mesh.sidecar("ordres")
+    assert await reasons(f"at={start}") == await reasons(f"at={start + 110}&window=2m") == expected
+
+
+async def test_a_time_outside_the_history_gets_the_range_that_it_holds(mesh):
+    assert "It is empty until 10 s after" in (await mesh.get("graph?at=1000"))["Notes"][0]
+    await mesh.runs(30, period_s=10)
+    for path in ("graph", "picture", "service/orders"):
+        found = await mesh.get(f"{path}?at=1000")
+        held = f"It holds {found['HistorySince']} to {found['HistoryUntil']}."
+        assert found["Notes"] == [f"The history does not hold this time. {held}"]
+
+
+async def test_each_window_of_the_hour_counts_each_call_once(mesh):
+    web, orders = await mesh.sidecar("web"), await mesh.sidecar("orders")
+    for step in range(400):
+        await mesh.runs(
+            10, (web, told(to("orders", ok=step))), (orders, told(by("web", ok=step))), period_s=10
+        )
+    start = await begin(mesh) - 400
+    for window, steps in (("60s", 6), ("70s", 7), ("11m", 66), ("1h", 360)):
+        found = await mesh.get(f"service/orders?window={window}")
+        calls = sum(range(400 - steps, 400))
+        assert found["Requests"] == found["Instances"][0]["Requests"] == calls
+        assert found["RequestsPerSecond"] == pytest.approx(calls / steps / 10, abs=0.001)
+    for window, first in (("", 200), ("15s", 199), ("25m", 51), ("1h", 40)):
+        found = await mesh.get(f"graph?at={start + 2005}&window={window}")
+        assert found["Edges"][0]["Requests"] == sum(range(first, 201))
+        assert (unix(found["Since"]), unix(found["Until"])) == (start + 10 * first, start + 2010)
+    assert "The figures cover 1610 s, because the history holds no more." in found["Notes"]
+    assert [it["Requests"] for it in (await mesh.get("history"))["Points"]] == list(range(40, 400))
+    assert (await mesh.client.call("GET", "/v1/mesh/graph?window=61m"))[0] == 400
+
+
+async def test_the_history_has_zeroes_for_idle_steps_and_no_points_for_unobserved_ones(mesh, monkeypatch):
+    web = await mesh.sidecar("web")
+    calls = told(to("orders", ok=4, failed=3, cancelled=2, denied=1, seconds=0.5), to("db", ok=5))
+    await mesh.runs(10, (web, calls), period_s=10)
+    await mesh.runs(10, period_s=10)
+    await mesh.passes(160)
+    found, start = await mesh.get("history?service=orders"), await begin(mesh)
+    first, second, *_ = points = found["Points"]
+    assert pick(first, "Requests", "Errors", "GivenUp", "Refused") == (10, 3, 2, 1)
+    assert first["P99Ms"] == pytest.approx(500, rel=0.05) and second["Requests"] == 0
+    assert [unix(it["Time"]) - start for it in points] == [0, 10, 120, 130, 140, 150, 160, 170]
+    assert (await mesh.get("history"))["Points"][0]["Requests"] == 15
+    monkeypatch.setattr(history, "FLOWS_MAX", 1)
+    found = await mesh.get("history?service=orders")
+    assert (found["StepSeconds"], [it["Requests"] for it in found["Points"]]) == (60, [10])
+
+
+async def test_a_token_sees_only_the_services_nodes_and_hosts_that_it_may_read(guarded):
+    web, orders, secret = [await guarded.sidecar(it) for it in ("web", "orders", "secret")]
+    detour = to("orders", "secret", route="orders/1", failed=1, reasons={"no_instance": 1})
+    ejected = [trouble("orders", "orders", failed=9, is_ejected=True)]
+    await guarded.runs(
+        20,
+        (web, told(to("orders", failed=9), detour, instances=ejected, refused_hosts={"a.test:443": 2})),
+        (orders, told(by("web", failed=9), to("secret", failed=9))),
+        (secret, told(to("orders", ok=100, open=1), refused_hosts={"secret.test:443": 3})),
+        period_s=10,
+    )
+    found = await guarded.get("graph")
+    assert [it["Host"] for it in found["RefusedHosts"]] == ["secret.test:443", "a.test:443"]
+    assert (await guarded.get("history"))["Points"][0]["Requests"] == 119
+    assert (await guarded.get("history?service=orders"))["Points"][0]["Requests"] == 110
+    assert (await guarded.get("service/orders"))["Instances"][0]["Node"] == "n1"
+    await hold_token(guarded, 'service "web" { policy = "read" } service "orders" { policy = "read" }')
+    preview = "intention-preview?source=*&destination=orders&action=deny"
+    for query in ("", "window=1h", f"at={found['HistorySince']}"):
+        for path in ("graph?all", "picture?idle", "service/orders?", "history?", preview):
+            status, _, body = await guarded.client.call("GET", f"/v1/mesh/{path}&{query}")
+            assert status == 200 and b"secret" not in body and b"n1" not in body, (path, query)
+    for path in ("history", "history?service=orders"):
+        assert (await guarded.get(path))["Points"][0]["Requests"] == 10
+    assert (await guarded.get("graph"))["RefusedHosts"] == [
+        {"Source": "web", "Host": "a.test:443", "Requests": 4}
+    ]
+    for path in ("service/secret", "history?service=secret"):
+        assert (await guarded.client.call("GET", f"/v1/mesh/{path}"))[0] == 403
+
+
+async def test_lists_keep_their_worst_rows(mesh, monkeypatch):
+    monkeypatch.setitem(mesh_service.ROWS_MAX, "Methods", 2)
+    monkeypatch.setattr(service_states, "SICK_INSTANCES_MAX", 1)
+    monkeypatch.setattr(flows, "HOSTS_MAX", 2)
+    one, two = await mesh.sidecar("orders", "a"), await mesh.sidecar("orders", "b")
+    methods = [measured(method=f"M{it}", ok=9, failed=it) for it in range(4)]
+    hosts = {f"h{it}:80": it for it in range(1, 5)} | {"line\nbreak:80": 9}
+    first = told(by("web", ok=98, failed=2), methods=methods, refused_hosts=hosts)
+    await mesh.runs(1, (one, first), (two, told(by("web", failed=9))))
+    found = await mesh.get("service/orders")
+    assert [it["Method"] for it in found["Methods"]] == ["M3", "M2"]
+    assert "This lists the worst 2 of 4 methods." in found["Notes"]
+    assert [it["ID"] for it in found["SickInstances"]] == ["b"]
+    await mesh.runs(70, period_s=10)
+    assert [it["Host"] for it in (await mesh.get("graph?window=1h"))["RefusedHosts"]] == ["h4:80", "h3:80"]
+    with pytest.raises(InvalidMeasurement):
+        one.tells(told(methods=methods[:1] * (wire.PARTS_MAX + 1)))

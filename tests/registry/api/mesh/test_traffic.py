@@ -1,0 +1,304 @@
+"""Graph, picture and preview on a server whose measurements have the test's clock."""
+
+import json
+from functools import partial
+from xml.etree import ElementTree
+
+import pytest
+
+from registry.api.mesh import traffic_view
+from registry.measurements import evidence, pace, window
+from registry.measurements.tally import Edge
+from registry.observe import traffic
+from registry.observe.experiments import Experiments
+from registry.processes.settings import AclSettings
+from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.registry.api.mesh.reporting import Mesh, follower_of
+from tests.registry.api.mesh.test_canary import V2
+from tests.registry.api.mesh.test_chaos import INBOUND, one, start
+from tests.registry.measurements.test_figures import message, tally
+from tests.registry.observe.test_canaries import step_of
+from tests.registry.rpc.test_mesh import ORDERS, WEB
+from tests.registry.rpc.test_observe import begun
+from tests.support.mesh import in_thread
+from tests.support.registry import running_registry
+from tests.support.waiting import until
+from weft.pb.mesh.v1.observe_pb2 import Observation
+from weft.pb.server.v1.server_pb2 import ReportRequest
+from weft_cli.program import run
+from weft_cli.views.figures_table import Page
+from weft_cli.views.top import screen
+
+
+@pytest.fixture
+def mesh(client):
+    return Mesh(client)
+
+
+async def test_an_edge_follows_its_intention_at_once_and_the_history_remembers(mesh, monkeypatch):
+    monkeypatch.setattr(traffic, "CHEAP_TALLIES_MAX", 0)
+    await mesh.intend("*", "orders", "deny")
+    mesh.calls("web", "orders", {403: 312}, denied=312)
+    await mesh.passes(21)
+    found = await mesh.edge()
+    assert (found["State"], found["Refused"], found["Errors"]) == ("denied", 312, 0)
+    assert found["Why"] == "312 of 312 calls were denied; intention * => orders denies"
+    await mesh.intend("web", "orders", "allow")
+    found = await mesh.edge()
+    assert (found["State"], found["Rule"]["Name"]) == ("ok", "web => orders")
+    span = await mesh.get("picture")
+    then = await mesh.edge(f"at={span['HistorySince']}")
+    assert (then["State"], then["RequestsPerSecond"], then["Rule"]) == ("denied", 31.2, None)
+    assert (await mesh.get(f"picture?at={span['HistoryUntil']}"))["Edges"] == []
+    assert (await mesh.get("picture?at=1000"))["Empty"] == "no-history"
+
+
+@pytest.mark.parametrize(
+    "path", ["picture?at=soon", "picture?width=wide", f"graph?at={'9' * 400}", "intention-preview?source=a"]
+)
+async def test_a_wrong_query_gets_one_line(client, path):
+    status, _, body = await client.call("GET", f"/v1/mesh/{path}")
+    assert status == 400 and len(body) < 120
+
+
+async def test_faults_and_limits_are_named(mesh):
+    await start(mesh.client, Fault={"Abort": {"HTTPStatus": 503}, "Match": {"Sources": ["web"]}})
+    limits = [{"Name": "few", "RequestsPerSecond": 1}]
+    await mesh.client.put("/v1/config", {"Kind": "service-rate-limits", "Name": "orders", "Limits": limits})
+    mesh.calls("web", "orders", {200: 90, 503: 10}, fault=10)
+    mesh.calls("job", "orders", {200: 90, 429: 10}, rate_limited=10)
+    mesh.calls("app", "orders", {200: 98, 500: 2})
+    assert [(it["State"], it["Why"]) for it in (await mesh.get("picture"))["Edges"]] == [
+        ("failing", "10 of 100 calls failed (10 fault); experiment exp1"),
+        ("degraded", "2 of 100 calls failed"),
+        ("refused", "10 of 100 calls were refused (10 rate_limited); service-rate-limits orders"),
+    ]
+    (orders,) = (it for it in (await mesh.get("graph?edges=false"))["Services"] if it["Requests"])
+    assert (orders["State"], orders["Requests"], orders["Errors"]) == ("failing", 300, 12)
+
+
+async def test_a_large_picture_is_folded_and_can_be_searched(mesh):
+    for number in range(200):
+        mesh.calls("web", f"s{number:03d}", {200: 1})
+    found = await mesh.get("picture")
+    assert found["Boxes"][-1]["Name"] == "184 more"
+    assert sum(it["Requests"] for it in found["Edges"]) == 200
+    mesh.calls("web", "s150", {200: 1000})
+    assert (await mesh.get("picture"))["Layout"] == found["Layout"]
+    for query in ("search=S199", "focus=s199"):
+        boxes = (await mesh.get(f"picture?{query}"))["Boxes"]
+        assert [(it["Name"], it["Match"]) for it in boxes] == [("web", False), ("s199", True)]
+    assert (await mesh.get("picture?search=nobody"))["Empty"] == "no-match"
+    lines = screen(await mesh.get("graph"), "requests", False, 10, Page()).plain.splitlines()
+    assert (len(lines), lines[3].split()[1], lines[-1]) == (10, "s150", "194 more; --once prints all")
+
+
+async def test_an_answer_is_made_once_for_each_set_of_rights(monkeypatch):
+    made, encode = [], traffic_view.json_bytes
+    monkeypatch.setattr(
+        traffic_view, "json_bytes", lambda it, pretty: made.append(it) or encode(it, pretty=pretty)
+    )
+    monkeypatch.setattr(traffic, "CHEAP_TALLIES_MAX", 0)
+    async with running_registry(acl=AclSettings()) as client:
+        mesh, management = Mesh(client), await bootstrap(client)
+        rules = 'service_prefix "o" { policy = "read" intentions = "deny" }'
+        await make(client, management, "/v1/acl/policy", {"Name": "some", "Rules": rules})
+        token = await make(client, management, "/v1/acl/token", {"Policies": [{"Name": "some"}]})
+        get = partial(client.call, "GET", "/v1/mesh/picture")
+        for _ in range(3):
+            mesh.calls("web", "orders", {200: 1})
+            mesh.calls("office", "orders", {200: 1})
+            assert b"web" in (await get(X_Consul_Token=management))[2]
+            _, headers, body = await get(X_Consul_Token=token["SecretID"])
+            assert b"web" not in body and headers["X-Consul-Results-Filtered-By-ACLs"] == "true"
+            assert json.loads(body)["Edges"][0]["Rule"] is None
+        assert len(made) == 2
+        await mesh.passes(1)
+        assert json.loads((await get(X_Consul_Token=management))[2])["Edges"][0]["Requests"] == 3
+
+
+async def test_a_full_window_gets_shorter_and_then_says_what_it_drops(mesh, monkeypatch):
+    monkeypatch.setattr(window, "TALLIES_MAX", 25)
+    for _ in range(40):
+        await mesh.passes(1)
+        mesh.calls("web", "orders", {200: 10})
+    mesh.now += 0.001
+    found = await mesh.get("graph")
+    assert found["Edges"][0]["RequestsPerSecond"] == pytest.approx(10, abs=0.01)
+    assert found["Notes"] == ["The figures cover 25 s, because the window is full."]
+    for _ in range(8):
+        mesh.calls("web", "orders", {200: 10})
+    found = await mesh.get("graph")
+    assert found["LeftOut"] == 30 and "30 calls are left out" in found["Notes"][1]
+
+
+async def test_the_preview_follows_precedence_and_routes(mesh):
+    await mesh.intend("job", "orders", "allow")
+    await mesh.intend("bot", "orders", "deny")
+    mesh.calls("web", "orders", {200: 300})
+    mesh.calls("job", "orders", {200: 50})
+    mesh.calls("bot", "orders", {403: 1}, denied=1)
+    mesh.calls("web@east", "orders", {200: 9})
+    for _ in range(4):
+        await mesh.passes(30)
+    mesh.calls("web", "shop", {200: 12}, "orders.default.default.dc1")
+    for source, action, said in (
+        ("web", "deny", "denied 312 requests from web"),
+        ("*", "deny", "denied 312 requests from web"),
+        ("*@east", "deny", "denied 9 requests from web@east"),
+        ("bot", "delete", "allowed 1 request from bot"),
+        ("job", "delete", "changed no request"),
+    ):
+        found = await mesh.get(f"intention-preview?source={source}&destination=orders&action={action}")
+        assert found["Summary"] == f"This would have {said}."
+
+
+async def test_calls_from_just_before_a_denial_count(mesh):
+    web = await mesh.client.credential(WEB)
+
+    async def has(calls):
+        found = await mesh.get("graph")
+        return sum(it["Requests"] for it in found["Edges"]) + found["LeftOut"] == calls and found
+
+    async with mesh.client.channel() as channel:
+        stream = await begun(channel, web.metadata())
+        await stream.write(Observation(measurements=message({200: 10})))
+        await until(partial(has, 10), "the first report")
+        await mesh.intend("web", "orders", "deny")
+        for _ in range(3):
+            await stream.write(Observation(measurements=message({200: 7, 403: 3}, denied=3)))
+        found = await until(partial(has, 40), "three more")
+    assert (found["Edges"][0]["Refused"], found["LeftOut"]) == (9, 7)
+
+
+async def test_an_edge_stays_and_fails_after_a_typo_in_its_route(mesh):
+    web = await mesh.client.credential(WEB)
+    await mesh.intend("*", "*", "deny")
+    told = message({503: 12}, no_instance=12)
+    told.calls[0].target = "ordres.default.default.dc1"
+
+    async def edges():
+        return (await mesh.get("graph"))["Edges"]
+
+    async with mesh.client.channel() as channel:
+        stream = await begun(channel, web.metadata())
+        await stream.write(Observation(measurements=told))
+        (found,) = await until(edges, "the report")
+    assert (found["Destination"], found["State"], found["Errors"]) == ("orders", "failing", 12)
+    assert found["Why"] == "12 of 12 calls failed (12 no_instance); ordres is not in the mesh"
+
+
+async def test_a_large_mesh_reports_less_often_but_for_watched_services(mesh, monkeypatch):
+    orders = await mesh.client.credential(ORDERS)
+    async with mesh.client.channel() as channel:
+        stream = await begun(channel, orders.metadata())
+        monkeypatch.setattr(pace, "REPORTS_PER_S", 0.1)
+        await mesh.passes(30)
+        await stream.write(Observation(measurements=message({200: 100})))
+        assert (await stream.read()).pace.period_ms == 10_000
+        assert (await mesh.edge("window=1s"))["RequestsPerSecond"] == 10
+        await start(mesh.client, StopIf=["p99>1s"])
+        assert (await stream.read()).pace.period_ms == 1000
+
+
+async def watched(mesh, seconds, each_second=lambda: None):
+    """Why the experiment has ended after so many looks; "" while it runs."""
+    registry = mesh.client.registry
+    experiments = Experiments(registry._writer, mesh.aggregator, registry.audit)
+    for _ in range(seconds):
+        await mesh.passes(1)
+        each_second()
+        await experiments.look()
+    return (await one(mesh.client)).get("Reason") or ""
+
+
+async def test_an_experiment_stops_when_no_sidecar_reports(mesh):
+    await start(mesh.client, StopIf=["error-rate>5%"])
+    assert await watched(mesh, 5) == ""
+    assert await watched(mesh, 14) == "a stop condition is blind: no sidecar reports (limit: error-rate>5%)"
+
+
+async def test_an_idle_service_is_not_blind_but_one_that_hides_calls_is(mesh):
+    orders = await mesh.client.credential(ORDERS)
+    await start(mesh.client, StopIf=["error-rate>5%"])
+    async with mesh.client.channel() as channel:
+        stream = await begun(channel, orders.metadata())
+        assert await watched(mesh, 30) == ""
+        assert "sidecars report 0 of" in await watched(
+            mesh, 14, partial(mesh.calls, "web", "orders", {200: 50})
+        )
+        stream.cancel()
+
+
+async def test_a_lost_report_is_said_and_stops_the_experiment(mesh):
+    follower, link = follower_of(mesh)
+    await mesh.passes(10)
+    await start(mesh.client, StopIf=["error-rate>5%"])
+    for link.is_cut in (True, True, False):
+        follower.take(iter([(INBOUND, tally({200: 40}))]))
+        await follower.turn()
+    found = await mesh.get("graph")
+    assert (found["Edges"][0]["Requests"], found["LeftOut"]) == (40, 80)
+    assert "measurements were lost" in await watched(mesh, 1)
+
+
+async def test_a_follower_that_stops_passes_on_its_last_calls(mesh):
+    follower, _ = follower_of(mesh)
+    await mesh.passes(10)
+    follower.take(iter([(INBOUND, tally({200: 40}))]))
+    await follower.finish()
+    assert (await mesh.get("graph"))["Edges"][0]["Requests"] == 40
+
+
+async def test_a_follower_passes_on_all_edges_and_forgets_them_when_it_leads(mesh):
+    follower, link = follower_of(mesh)
+    calls = tally({200: 1})
+    follower.take((Edge(False, "web", f"s{it}"), calls) for it in range(2500))
+    follower.rules.watched[object()] = "orders"
+    await follower.turn()
+    assert (await mesh.get("picture"))["Totals"]["Edges"] == 2500
+    assert mesh.aggregator.sight("orders", 10).gap == ""
+    link.is_elsewhere = False
+    assert (await follower.live(30, 1)).traffic.flows == []
+
+
+async def test_the_commands_show_a_denial_and_keep_names_as_text(mesh, capsys):
+    name = '<b>&"[red]'
+    await mesh.intend("*", "orders", "deny")
+    mesh.calls(name, "orders", {403: 5}, denied=5)
+
+    async def weft(*words):
+        capsys.readouterr()
+        assert await in_thread(run, [*words, "--http-addr", mesh.client.registry.http]) == 0
+        return capsys.readouterr().out
+
+    for words in (["graph"], ["top"], ["top", "--services"]):
+        out = " ".join((await weft(*words)).split())
+        assert name in out and "5 of 5 calls were denied; intention * => orders denies" in out
+        assert "The figures begin at" in out and " ms" not in out
+    assert "10s at 2020-01-01T00:00:00Z: no calls" in await weft("top", "--at", "2020-01-01T00:00:00Z")
+    assert "denied" in await weft("graph", "--format", "dot")
+    texts = [*ElementTree.fromstring(await weft("graph", "--format", "svg")).itertext()]
+    assert name in texts and "denied" in texts
+
+
+async def test_the_longest_name_does_not_keep_an_experiment_from_stopping(mesh):
+    name = "n" * 128
+    await start(mesh.client, StopIf=[f"{name} error-rate>5%"])
+    mesh.aggregator.take(iter([(INBOUND._replace(destination=name), tally({500: 40}))]))
+    assert "is 100%" in await watched(mesh, 1)
+
+
+@pytest.mark.parametrize("cause", ["a lost report", "too much evidence"])
+async def test_a_canary_watches_its_interval_anew_after_losses(mesh, monkeypatch, cause):
+    canary, registry = await step_of(mesh.client), mesh.client.registry
+    await mesh.passes(10)
+    registry.canaries.trial(canary).since_s -= 3600
+    if cause == "a lost report":
+        mesh.aggregator.take_request(ReportRequest(incomplete=["orders"]))
+    else:
+        monkeypatch.setattr(evidence, "ROWS_MAX", 0)
+        mesh.aggregator.take(iter([(V2, tally({500: 9}))]))
+    for _ in range(2):
+        assert registry.canaries.seen(registry.log.view(), canary).step.watched_s < 3600
+        await registry.canaries.turn()

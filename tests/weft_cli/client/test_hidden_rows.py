@@ -1,0 +1,96 @@
+"""An empty table says why: nothing is there, the token may not read it, or there is no token."""
+
+import json
+from typing import Any
+
+import pytest
+
+from tests.weft_cli.conftest import FakeRegistry
+from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
+from weft_cli.program import run
+
+GRAPH = {"Window": "30s", "Services": [], "Edges": []}
+LISTS: dict[tuple[str, ...], tuple[Any, str]] = {
+    ("catalog", "services"): ({}, "no services"),
+    ("catalog", "nodes"): ([], "no nodes"),
+    ("catalog", "instances", "web"): ([], "no instances of web"),
+    ("services", "list"): ({}, "no services on this node"),
+    ("members",): ([], "no members"),
+    ("intention", "list"): ([], "no intentions"),
+    ("kv", "list"): ([], "no keys"),
+    ("config", "list", "--kind", "service-router"): ([], "no entries of kind service-router"),
+    ("proxies",): ({"Proxies": [], "Silent": []}, "no sidecars"),
+    ("graph",): (GRAPH, "no services in the mesh"),
+    ("canary", "status"): ([], "no canaries"),
+    ("chaos", "list"): ([], "no experiment is running"),
+    ("chaos", "status"): ([], "no experiments"),
+    ("canary", "list"): ([], "no canaries"),
+    ("config", "list"): ([], "no entries"),
+    ("maint",): ({}, "nothing is in maintenance"),
+}
+
+
+@pytest.mark.parametrize("command", LISTS, ids=" ".join)
+def test_an_empty_table_says_why(
+    fake: FakeRegistry, capsys: pytest.CaptureFixture[str], command: tuple[str, ...]
+) -> None:
+    body, none = LISTS[command]
+    fake.answers(body)
+    assert run([*command, "--token", "t"]) == 0
+    assert capsys.readouterr() == ("", f"{none}\n")
+    fake.answers(body, hides=True)
+    assert run([*command, "--token", "t"]) == 0
+    assert capsys.readouterr() == ("", f"{ROWS_HIDDEN}\n")
+    fake.answers(body)
+    assert run([*command]) == 0
+    assert capsys.readouterr() == ("", f"{NO_TOKEN}\n")
+    fake.answers(body, policy="allow")
+    assert run([*command]) == 0
+    assert capsys.readouterr() == ("", f"{none}\n")
+
+
+@pytest.mark.parametrize("command", LISTS, ids=" ".join)
+def test_programs_get_the_same_json(
+    fake: FakeRegistry, capsys: pytest.CaptureFixture[str], command: tuple[str, ...]
+) -> None:
+    body, _ = LISTS[command]
+    fake.answers(body, hides=True)
+    assert run([*command, "--token", "t", "--format", "json"]) == 0
+    told = capsys.readouterr()
+    assert (json.loads(told.out) or [], told.err) == (body or [], f"{ROWS_HIDDEN}\n")
+    fake.answers(body)
+    assert run([*command, "--token", "t", "--format", "json"]) == 0
+    assert capsys.readouterr().err == ""
+
+
+def test_rows_that_are_shown_may_not_be_all(fake: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+    fake.answers({"web": []}, hides=True)
+    assert run(["catalog", "services", "--token", "t"]) == 0
+    told = capsys.readouterr()
+    assert (told.out.split(), told.err) == (["Service", "Tags", "web"], f"{ROWS_HIDDEN}\n")
+
+
+def test_a_table_for_everybody_says_nothing_of_tokens(
+    fake: FakeRegistry, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fake.answers({"web": []})
+    assert run(["catalog", "services"]) == 0
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize("command", [("canary", "status", "web"), ("chaos", "status", "slow")], ids=" ".join)
+def test_what_is_not_found_may_be_hidden(
+    fake: FakeRegistry, capsys: pytest.CaptureFixture[str], command: tuple[str, ...]
+) -> None:
+    fake.answers([], hides=True)
+    assert run([*command, "--token", "t"]) == 1
+    first, second = capsys.readouterr().err.splitlines()
+    assert (first, second.startswith("weft: no ")) == (ROWS_HIDDEN, True)
+
+
+def test_a_refusal_names_the_lack_of_a_token(fake: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+    fake.answers("Permission denied", status=403)
+    assert run(["proxies"]) == 1
+    assert NO_TOKEN in capsys.readouterr().err
+    assert run(["proxies", "--token", "t"]) == 1
+    assert NO_TOKEN not in capsys.readouterr().err

@@ -1,0 +1,116 @@
+"""`weft acl ... update` changes what it is given, and keeps even what no flag can set."""
+
+import json
+import shlex
+import uuid
+
+import pytest
+
+from tests.weft_cli.commands.test_login import MANAGEMENT, METHOD, guarded
+from weft_cli.program import run
+
+__all__ = ["guarded"]
+
+GRANTS = {
+    "Policies": [{"Name": "keys"}],
+    "ServiceIdentities": [{"ServiceName": "web", "Datacenters": ["dc1"]}],
+    "NodeIdentities": [{"NodeName": "n1", "Datacenter": "dc1"}],
+    "TemplatedPolicies": [{"TemplateName": "builtin/service", "TemplateVariables": {"Name": "db"}}],
+}
+BODIES = {
+    "token": GRANTS | {"Roles": [{"Name": "ops"}], "ExpirationTTL": "1h", "Local": True},
+    "role": GRANTS | {"Name": ""},
+    "policy": {"Name": "", "Rules": 'operator = "read"', "Datacenters": ["dc1"]},
+    "auth-method": METHOD | {"DisplayName": "Corp"},
+    "binding-rule": {
+        "AuthMethod": "corp",
+        "BindType": "role",
+        "BindName": "a",
+        "Selector": "value.name == a",
+    },
+}
+
+
+@pytest.fixture
+def acl(guarded, capsys):
+    def call(line, code=0):
+        assert run(["acl", *shlex.split(line), "--http-addr", guarded.http, "--token", MANAGEMENT]) == code
+        told = capsys.readouterr()
+        return told.err if code else told.out
+
+    return call
+
+
+@pytest.fixture
+def made(guarded):
+    def make(kind):
+        body = BODIES[kind] | {"Description": "old"}
+        if "Name" in body:
+            body["Name"] = uuid.uuid4().hex
+        row = guarded.ok("PUT", f"/v1/acl/{kind}?token={MANAGEMENT}", body)
+        return row.get("Name") or row.get("AccessorID") or row["ID"]
+
+    return make
+
+
+@pytest.mark.parametrize(
+    ("kind", "flags", "changes"),
+    [
+        *((kind, "--description ''", {"Description": ""}) for kind in BODIES),
+        ("token", "--role ''", {"Roles": []}),
+        ("role", "--name other", {"Name": "other"}),
+        ("role", "--service-identity a", {"ServiceIdentities": [{"ServiceName": "a"}]}),
+        ("policy", """--rules 'mesh = "read"' --name other""", {"Rules": 'mesh = "read"', "Name": "other"}),
+        ("auth-method", "--max-token-ttl 2h", {"MaxTokenTTL": "2h0m0s"}),
+        ("binding-rule", "--bind-type policy --bind-name b", {"BindType": "policy", "BindName": "b"}),
+    ],
+)
+def test_only_the_named_fields_change(acl, made, kind, flags, changes):
+    name = made(kind)
+    old = json.loads(acl(f"{kind} read {name} --format json"))
+    acl(f"{kind} update {name} {flags}")
+    new = json.loads(acl(f"{kind} read {changes.get('Name', name)} --format json"))
+    ignored = {"Hash": "", "ModifyIndex": 0}
+    assert new | ignored == old | changes | ignored
+
+
+@pytest.mark.parametrize("kind", ["token", "role"])
+def test_policies_are_appended_or_replaced(acl, made, kind):
+    update = f"{kind} update {made(kind)} --format json"
+    for flags, names in (
+        ("--append-policy global-management --append-policy keys", ["keys", "global-management"]),
+        ("--policy keys", ["keys"]),
+    ):
+        assert [it["Name"] for it in json.loads(acl(f"{update} {flags}"))["Policies"]] == names
+
+
+def test_the_anonymous_token_gets_a_policy(acl):
+    assert "keys" in acl("token update 00000000-0000-0000-0000-000000000002 --append-policy keys")
+
+
+@pytest.mark.parametrize("kind", BODIES)
+def test_an_update_needs_a_change_and_an_object(acl, kind):
+    assert "at least one option" in acl(f"{kind} update x", code=2)
+    assert "not found" in acl(f"{kind} update {uuid.uuid4()} --description new", code=1)
+
+
+def test_an_identity_that_is_named_again_keeps_its_datacenters(acl, made):
+    said = acl(f"role update {made('role')} --service-identity web --service-identity db")
+    assert "service:web in dc1," in said and "service:db," in said
+
+
+def test_an_empty_file_erases_no_rules_and_an_id_stands_for_a_name(acl, made):
+    row = json.loads(acl(f"policy read {made('policy')} --format json"))
+    assert "is empty" in acl(f"policy update {row['ID']} --rules-file /dev/null", code=2)
+    assert row["Rules"] in acl(f"policy read {row['ID']}")
+
+
+def test_a_templated_rule_can_take_another_type(acl, guarded):
+    templated = {"BindType": "templated-policy", "BindName": "builtin/service", "BindVars": {"Name": "a"}}
+    row = guarded.ok("PUT", f"/v1/acl/binding-rule?token={MANAGEMENT}", BODIES["binding-rule"] | templated)
+    assert "templated" not in acl(f"binding-rule update {row['ID']} --bind-type role --bind-name r")
+
+
+def test_the_check_before_an_upgrade_fails_if_it_may_not_read(guarded, capsys):
+    assert run(["config", "check-upgrade", "--http-addr", guarded.http]) == 1
+    assert "cannot check every entry, because no token" in capsys.readouterr().err

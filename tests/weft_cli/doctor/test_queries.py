@@ -1,0 +1,151 @@
+"""`weft doctor` asks a registry, changes nothing, and says what it could not see."""
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from sidecar import compiled
+from tests.support.dev import running_dev
+from tests.support.processes import free_port
+from tests.weft_cli.conftest import FakeRegistry
+from weft_cli.client import api
+from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
+from weft_cli.program import run
+
+ROOT = {"Active": True, "NotBefore": "2026-01-01T00:00:00Z", "NotAfter": "2999-01-01T00:00:00Z"}
+PROXY = {"Instance": "dc1/vm1/web", "Service": "web", "State": "synced", "Refused": ""}
+SOUND: dict[str, Any] = {
+    "/v1/agent/membership": None,
+    "/v1/agent/condition": {"Servers": []},
+    "/v1/acl/token/self": {"Policies": []},
+    "/v1/status/leader": "10.0.0.1:8300",
+    "/v1/connect/ca/roots": {"Roots": [ROOT]},
+    "/v1/catalog/nodes": [{"Address": "10.0.0.1"}],
+    "/v1/agent/self": {"Member": {"Name": "vm1", "Addr": "10.0.0.1"}},
+    "/v1/agent/members": [{"Name": "vm1", "Status": 1}],
+    "/v1/agent/services": {},
+    "/v1/health/state/critical": [],
+    "/v1/mesh/proxies": {"Proxies": [PROXY], "Silent": []},
+    "/v1/connect/intentions": [],
+    "/v1/mesh/dead-ends": [],
+    "/v1/peerings": [],
+    "/v1/connect/intentions/check": {"Allowed": True},
+}
+
+
+@pytest.fixture
+def sound(fake: FakeRegistry) -> FakeRegistry:
+    """A registry of a mesh without a fault."""
+    for path, body in SOUND.items():
+        fake.answers(body, path)
+    return fake
+
+
+def levels(capsys: pytest.CaptureFixture[str]) -> dict[str, list[str]]:
+    """By level, what was said."""
+    found: dict[str, list[str]] = {"ok": [], "note": [], "problem": []}
+    level = ""
+    for line in capsys.readouterr().out.splitlines():
+        if line.startswith(" "):
+            found[level][-1] += f"; {line.strip()}"
+        else:
+            found[level := line.split()[0]].append(line[9:])
+    return found
+
+
+def test_a_sound_mesh_passes_and_is_only_read(
+    sound: FakeRegistry, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("WEFT_HTTP_TOKEN", "t")
+    assert run(["doctor"]) == 0
+    found = levels(capsys)
+    assert found["problem"] == []
+    (form,) = [it for it in found["note" if compiled.load() else "ok"] if compiled.form() in it]
+    assert len([it for it in found["note"] if it != form]) == 1, "the shared loopback"
+    assert {it.partition("?")[0] for it in sound.asked} == {f"GET {path}" for path in SOUND}
+    assert len(sound.asked) == len(SOUND)
+
+
+@pytest.mark.parametrize(
+    ("path", "body", "told"),
+    [
+        ("/v1/status/leader", "", "has no leader"),
+        ("/v1/agent/members", [{"Name": "vm1", "Status": 4}], "lost contact with vm1"),
+        ("/v1/mesh/proxies", {"Proxies": [PROXY | {"State": "absent"}], "Silent": []}, "is not connected"),
+        ("/v1/mesh/proxies", b"<html>", "is not a registry"),
+    ],
+)
+def test_each_fault_fails(
+    sound: FakeRegistry, capsys: pytest.CaptureFixture[str], path: str, body: Any, told: str
+) -> None:
+    sound.answers(body, path)
+    assert run(["doctor", "--token", "t"]) == 1
+    (problem,) = levels(capsys)["problem"]
+    assert told in problem
+
+
+def test_what_the_token_may_not_read_is_said(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+    sound.answers([{"Address": "10.0.0.1"}], "/v1/catalog/nodes", hides=True)
+    assert run(["doctor", "--token", "t"]) == 0
+    assert ROWS_HIDDEN in levels(capsys)["note"]
+    for path in ("/v1/agent/self", "/v1/connect/intentions"):
+        sound.answers(b"Permission denied", path, status=403)
+    assert run(["doctor", "--token", "t"]) == 0
+    assert "not checked: the agent, intentions; Permission denied" in levels(capsys)["note"]
+
+
+def test_the_lack_of_a_token_is_said(sound: FakeRegistry, capsys: pytest.CaptureFixture[str]) -> None:
+    sound.answers([], "/v1/catalog/nodes")
+    assert run(["doctor"]) == 0
+    assert NO_TOKEN in levels(capsys)["note"]
+
+
+def test_an_agent_without_servers_is_a_problem(
+    fake: FakeRegistry, capsys: pytest.CaptureFixture[str]
+) -> None:
+    fake.answers(b"No known Consul servers", status=500)
+    assert run(["doctor"]) == 1
+    (problem,) = levels(capsys)["problem"]
+    assert "No known Consul servers" in problem
+
+
+def test_the_certificate_of_an_https_registry_is_looked_at(
+    sound: FakeRegistry, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["tls", "ca", "create", "--directory", str(tmp_path)]) == 0
+    assert run(["tls", "cert", "create", "--node", "s1", "--days", "10", "--directory", str(tmp_path)]) == 0
+    capsys.readouterr()
+    sound.prove(tmp_path / "dc1-server-s1.pem", tmp_path / "dc1-server-s1-key.pem")
+    ca = str(tmp_path / "weft-server-ca.pem")
+    assert run(["doctor", "--token", "t", "--http-addr", f"https://{sound.address}", "--ca-file", ca]) == 1
+    (problem,) = levels(capsys)["problem"]
+    assert "weft tls cert create" in problem
+
+
+def test_only_a_registry_that_was_named_has_to_answer(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    nobody = f"127.0.0.1:{free_port()}"
+    monkeypatch.setattr(api, "ADDRESS_DEFAULT", nobody)
+    assert run(["doctor"]) == 0
+    assert "--http-addr" in levels(capsys)["note"][-1]
+    assert run(["doctor", "--http-addr", nobody]) == 1
+    monkeypatch.setenv("CONSUL_HTTP_ADDR", nobody)
+    assert run(["doctor"]) == 1
+
+
+@pytest.mark.long
+def test_a_real_registry_answers_what_is_asked(capsys: pytest.CaptureFixture[str]) -> None:
+    with running_dev() as dev:
+        assert run(["doctor", "--http-addr", dev.http]) == 0
+        assert len(levels(capsys)["ok"]) >= 8
+        dev.register({"Name": "web", "Port": 9, "Connect": {"SidecarService": {}}})
+        dev.ok("PUT", "/v1/catalog/register", {"Node": "vm2", "Address": "10.0.0.2"})
+        dev.intention("*", "*", "deny")
+        assert run(["doctor", "--http-addr", dev.http]) == 1
+    found = levels(capsys)
+    loopback, away = found["problem"]
+    assert "web-sidecar-proxy" in loopback
+    assert "is not connected" in away
+    assert "nobody may call web" in found["note"][-1]

@@ -1,0 +1,78 @@
+"""What `weft doctor` says about this machine's units, with no registry to ask."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.processes import free_port
+from tests.weft_cli.doctor.test_checks import HERE, told
+from weft_cli.client.api import ApiClient
+from weft_cli.doctor import units as doctor_units
+from weft_cli.doctor.causes import examine
+from weft_cli.doctor.machine import Machine
+from weft_cli.units.state import UnitState
+
+
+def crashing(name: str, error: str) -> dict[str, UnitState]:
+    return {name: UnitState(name, True, True, "activating", "auto-restart", "exit-code", 3, last_error=error)}
+
+
+def problems(units: dict[str, UnitState]) -> list[list[str]]:
+    machine = Machine("vm1", units, {"http_port": free_port()})
+    found = examine(machine, ApiClient(machine.registry), "", is_given=False)
+    return [it[1:] for it in told(found) if it[0] == "problem"]
+
+
+def test_a_stopped_agent_is_the_only_problem_of_its_machine() -> None:
+    units = {"weft-agent": UnitState("weft-agent", True, True)} | crashing("weft-service@web", "no registry")
+    assert problems(units) == [["weft-agent on vm1 is stopped", "on vm1: systemctl start weft-agent"]]
+
+
+def test_an_agent_that_runs_is_not_told_to_start() -> None:
+    assert problems({"weft-agent": UnitState("weft-agent", True, True, "active")})[0][1:] == [
+        "on vm1: systemctl restart weft-agent"
+    ]
+
+
+@pytest.mark.parametrize(
+    ("unit", "error", "command"),
+    [
+        ("weft-server", "/etc/weft/server.toml: not TOML (line 2)", "${EDITOR:-vi} /etc/weft/server.toml"),
+        ("weft-server", "this server was removed from its cluster", "mv /var/lib/private/weft-server "),
+        ("weft-server", "it no longer admits servers: weft join-token create --server", "create --server"),
+        (
+            "weft-agent",
+            "10.0.0.1:8501 refuses: the join token has expired",
+            "weft join 10.0.0.1 --token-file",
+        ),
+        ("weft-service@web", "Invalid value for '--workers'", "vi} /etc/weft/services/web.env"),
+        ("weft-agent", "KeyError: 'a'", "journalctl --no-pager -n 50 -u weft-agent"),
+    ],
+)
+def test_the_last_error_chooses_the_remedy(unit: str, error: str, command: str) -> None:
+    (found,) = doctor_units.failing(Machine("vm9", crashing(unit, error)), [unit], HERE)
+    assert error in found.text
+    assert any(command in it.command for it in found.remedy)
+
+
+def test_the_remedy_for_a_clone_cannot_be_typed_on_the_original() -> None:
+    row = {"Node": "vm9", "State": "clone", "Reason": "it runs elsewhere", "Address": "10.0.0.7"}
+    (found,) = doctor_units.membership(row, "vm9", HERE, has_address=True)
+    assert {it.machine for it in found.remedy} == {"10.0.0.7"}
+    assert "--node-name vm9-10-0-0-7 " in found.remedy[-1].command
+
+
+def test_a_restored_server_is_not_told_to_yield() -> None:
+    error = "this server has restored a backup, but its old cluster a still runs at 10.0.0.2:8300"
+    (found,) = doctor_units.failing(Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE)
+    assert found.remedy == ()
+
+
+def test_a_misspelt_key_is_corrected(tmp_path: Path) -> None:
+    error = "/etc/weft/server.toml: there is no setting 'bnd'; is it bind?"
+    (found,) = doctor_units.failing(Machine("s1", crashing("weft-server", error)), ["weft-server"], HERE)
+    settings = tmp_path / "server.toml"
+    settings.write_text('bnd = "bnd"\nbnd_more = 1\n')
+    subprocess.run(["sh", "-c", found.remedy[0].command.replace("/etc/weft", str(tmp_path))], check=True)
+    assert settings.read_text() == 'bind = "bnd"\nbnd_more = 1\n'
