@@ -3,7 +3,7 @@
 import pytest
 
 from bench import agent, agent_sides
-from tests.bench.test_smoke import children
+from tests.support.processes import children
 
 
 @pytest.mark.long

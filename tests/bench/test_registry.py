@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from bench import registry, registry_report
-from tests.bench.test_smoke import children
 from tests.support import peers
+from tests.support.processes import children
 
 Measured = dict[str, Any]
 ABOUT = dict.fromkeys(("date", "cpu", "cores", "kernel", "python", "etcd", "rounds", "command"), "x")

@@ -4,7 +4,7 @@ import pytest
 
 from bench import registry_api, registry_api_report
 from bench.registry_clients import field, percentiles, registration
-from tests.bench.test_smoke import children
+from tests.support.processes import children
 
 ABOUT = dict.fromkeys(("date", "cpu", "cores", "kernel", "python", "rounds", "command"), "x")
 

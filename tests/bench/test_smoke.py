@@ -1,15 +1,9 @@
 """The whole bench, tiny: both pairs start, answer, and are compared."""
 
-import os
-from pathlib import Path
-
 import pytest
 
 from bench import idle, run
-
-
-def children() -> set[str]:
-    return set(Path(f"/proc/{os.getpid()}/task/{os.getpid()}/children").read_text().split())
+from tests.support.processes import children
 
 
 @pytest.mark.long

@@ -4,11 +4,11 @@ import os
 import shutil
 import tempfile
 from collections.abc import Iterator
-from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
+from tests.e2e.pairs import Pair, new_pair, new_vault
 from tests.support import booted
 from tests.support.debian import install_weft, make_tree
 from tests.support.mesh import HOST, Member, Mesh
@@ -57,34 +57,6 @@ def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mesh]:
     running = Mesh(folder, "--data-dir", str(folder / "data"))
     yield running
     assert running.close() == [], "every process ends with 0 on SIGTERM"
-
-
-@dataclass(frozen=True)
-class Pair:
-    """A client's sidecar and an application's, with an intention that allows the one to call the other."""
-
-    client: Member
-    server: Member
-
-    @property
-    def target(self) -> str:
-        return self.client.to(self.server.service)
-
-
-def new_pair(mesh: Mesh) -> Pair:
-    server = mesh.add("matrix")
-    client = mesh.add("client", upstreams=["matrix"], app_port=free_port())
-    mesh.registry.intend("client", "matrix", "allow")
-    mesh.wait(server, client)
-    return Pair(client, server)
-
-
-def new_vault(mesh: Mesh) -> Member:
-    """A service whose application is a tripwire of the test's own."""
-    member = mesh.add("vault", app_port=free_port())
-    mesh.registry.intend("client", "vault", "allow")
-    mesh.wait(member)
-    return member
 
 
 @pytest.fixture(scope="module")

@@ -1,51 +1,12 @@
 """`weft chaos` against real sidecars: what it does, and that it always ends."""
 
-import contextlib
-import io
-
 import grpc
 import pytest
 
-from tests.support.grpc_matrix import Client, connect
-from tests.support.mesh import Member, Mesh, in_thread
-from tests.support.processes import free_port
+from tests.e2e.pairs import becomes, pair, status, weft
+from tests.support.grpc_matrix import connect
+from tests.support.mesh import Mesh, in_thread
 from tests.support.waiting import until
-from weft_cli.program import run
-
-
-async def weft(mesh: Mesh, *arguments: str, code: int = 0) -> str:
-    """What the command prints."""
-    out = io.StringIO()
-
-    def call() -> int:
-        with contextlib.redirect_stdout(out):
-            return run([*arguments, "--http-addr", mesh.registry.http])
-
-    assert await in_thread(call) == code
-    return out.getvalue()
-
-
-async def pair(mesh: Mesh, service: str, caller: str) -> tuple[Member, Member]:
-    server = await in_thread(mesh.add, service)
-    client = await in_thread(lambda: mesh.add(caller, upstreams=[service], app_port=free_port()))
-    await in_thread(mesh.registry.intend, caller, service, "allow")
-    await in_thread(mesh.wait, server, client)
-    return server, client
-
-
-async def status(client: Client) -> grpc.StatusCode:
-    try:
-        await client.name()
-    except grpc.aio.AioRpcError as error:
-        return error.code()
-    return grpc.StatusCode.OK
-
-
-async def becomes(client: Client, wanted: grpc.StatusCode) -> None:
-    async def ten_times() -> bool:
-        return {await status(client) for _ in range(10)} == {wanted}
-
-    await until(ten_times, f"every call ends with {wanted.name}", 60)
 
 
 async def test_an_experiment_begins_and_is_stopped_at_once(mesh: Mesh) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.conftest import Pair
+from tests.e2e.pairs import Pair
 from tests.support.peers import find
 
 # A gRPC message of no bytes: not compressed, length 0 (gRPC's PROTOCOL-HTTP2).

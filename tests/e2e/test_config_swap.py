@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.test_handover import World, everything, world
+from tests.e2e.loaded_mesh import World, everything, world
 from tests.support.mesh import in_thread
 from tests.support.waiting import until
 

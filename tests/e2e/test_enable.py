@@ -6,31 +6,18 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator, weft
 from tests.support.booted import Booted
 from tests.support.servers import eventually
 from tests.support.sources import PROJECT
 from weft_cli.commands.leave import SERVER_STAYS
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("systemd-nspawn"), pytest.mark.peer("debootstrap")]
-SERVER_TOML = 'init = true\nnode_name = "s1"\nhttp_port = 9500\ndns_port = 0\n'
-KEYS = "/var/lib/weft-server/keys"
 APPLICATION = "/usr/bin/python3 -m http.server --bind 127.0.0.1 9001"
 TOKEN = "from json import load; from sys import stdin; print(load(stdin)['SecretID'])"
 CALL = "from urllib.request import urlopen; print(urlopen('http://127.0.0.1:9004', timeout=10).status)"
 GATEWAY = "weft-gateway@.service"
 PROXIES = ("weft-service@shop", "weft-service@web", "weft-gateway@ingress")
-OTHER_NAME_SERVER = """
-import socket
-with socket.socket(type=socket.SOCK_DGRAM) as server:
-    server.bind(("127.0.0.1", 5300))
-    while True:
-        query, client = server.recvfrom(512)
-        question = query[12 : query.index(0, 12) + 5]
-        found = b"example" in question
-        head = query[:2] + bytes.fromhex("8180 0001 0001 0000 0000" if found else "8183 0001 0000 0000 0000")
-        answer = bytes.fromhex("c00c 0001 0001 00000000 0004 c0000207") if found else b""
-        server.sendto(head + question + answer, client)
-"""
 
 
 @pytest.fixture(scope="module")
@@ -45,14 +32,6 @@ def machine(weft_tree: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterat
         yield there
     finally:
         there.close()
-
-
-def weft(machine: Booted, typed: str) -> str:
-    return machine.run("sh", "-c", f"/opt/weft/bin/weft {typed}")
-
-
-def operator(machine: Booted, typed: str) -> str:
-    return weft(machine, f"{typed} --http-addr 127.0.0.1:9500 --token-file {KEYS}/management.token")
 
 
 @pytest.fixture(scope="module")

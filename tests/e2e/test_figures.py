@@ -15,7 +15,7 @@ import aiohttp
 import grpc
 import pytest
 
-from tests.e2e.test_chaos import becomes, pair, weft
+from tests.e2e.pairs import becomes, pair, weft
 from tests.support.grpc_matrix import connect
 from tests.support.mesh import Mesh, in_thread
 from tests.support.peers import require

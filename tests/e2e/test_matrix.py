@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.e2e.conftest import Pair
+from tests.e2e.pairs import Pair
 from tests.support.grpc_matrix import MIB, SCENARIOS, slow_application, slow_reader
 
 RSS_GROWTH_MAX = 16 * MIB

@@ -1,37 +1,17 @@
 """`weft gateway mesh` as a user types it, between two `weft dev` clusters."""
 
-import contextlib
-import http.client
 import signal
-import threading
 from concurrent.futures import ThreadPoolExecutor
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from tests.e2e.holding_app import app, get
 from tests.support.dev import running_dev
 from tests.support.processes import Processes, free_port
 from tests.support.servers import eventually
 from weft_cli.program import run
 
-
-class Handler(BaseHTTPRequestHandler):
-    def do_GET(self):
-        if self.path == "/slow":
-            self.server.arrived.set()
-            self.server.released.wait(60)
-        self.wfile.write(
-            b"HTTP/1.0 200 OK\r\n\r\n" + self.headers.get("x-forwarded-client-cert", "").encode()
-        )
-
-
-def get(port, path="/"):
-    conn = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
-    with contextlib.closing(conn), contextlib.suppress(OSError):
-        conn.request("GET", path)
-        answer = conn.getresponse()
-        return answer.status, answer.read()
-    return 0, b""
+__all__ = ["app"]  # fixtures
 
 
 def peer(east, west, *names):
@@ -44,16 +24,6 @@ def peer(east, west, *names):
     west.ok("PUT", "/v1/config", {"Kind": "exported-services", "Services": exports})
     for name in names:
         west.intention("web@east", name, "allow")
-
-
-@pytest.fixture
-def app():
-    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
-        server.arrived, server.released = threading.Event(), threading.Event()
-        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
-        yield server
-        server.released.set()
-        server.shutdown()
 
 
 @pytest.mark.long

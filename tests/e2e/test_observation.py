@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.conftest import Pair
+from tests.e2e.pairs import Pair
 from tests.support.grpc_matrix import connect
 from tests.support.logs import json_lines
 from tests.support.matrix_app import SERVICE

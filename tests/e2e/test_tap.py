@@ -6,7 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from tests.e2e.conftest import Pair
+from tests.e2e.pairs import Pair
 from tests.support.dev import WEFT
 from tests.support.grpc_matrix import connect
 from tests.support.matrix_app import SERVICE

@@ -20,7 +20,7 @@ from ca.authority import issue_leaf_for_key
 from ca.bundle import chain_to_pem
 from ca.provider import private_pem
 from registry.identity.signing_key import SigningKey
-from tests.e2e.conftest import Pair
+from tests.e2e.pairs import Pair
 from tests.support.grpc_matrix import connect, new_id
 from tests.support.impostor import Identity, identity_of, sign, tripwire
 from tests.support.matrix_app import Wish

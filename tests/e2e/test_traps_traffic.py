@@ -13,7 +13,7 @@ from typing import Any
 import grpc
 import pytest
 
-from tests.e2e.conftest import Pair, new_pair, new_vault
+from tests.e2e.pairs import Pair, new_pair, new_vault
 from tests.support.featured_mesh import FeaturedMesh
 from tests.support.grpc_eof import EOF
 from tests.support.grpc_matrix import Client, connect, failure, new_id

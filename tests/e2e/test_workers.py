@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.test_handover import PATIENCE_S, World, everything, world
+from tests.e2e.loaded_mesh import PATIENCE_S, World, everything, world
 from tests.support.grpc_matrix import connect
 from tests.support.load import calling
 from tests.support.mesh import Member, in_thread

@@ -10,7 +10,9 @@ import dns.rcode
 import dns.rdatatype
 import orjson
 
+from registry.acl.authorizer import Authorizer
 from registry.acl.caller import EVERYBODY, Caller
+from registry.acl.rules import parse_rules
 from registry.catalog.state import State
 from registry.catalog.tables.prepared_queries import PreparedQuery, set_query
 from registry.dns.answer import AnswerOptions
@@ -96,3 +98,7 @@ def prepared(
     is_template, definition = template is not None, orjson.dumps(document)
     row = PreparedQuery(acl_id(7), name, "", owner, is_template, template or "", definition)
     return set_query(stamp(), row)
+
+
+def caller(rules: str) -> Caller:
+    return Caller(Authorizer([parse_rules(rules)], default_allow=False), "accessor")

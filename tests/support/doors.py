@@ -70,8 +70,8 @@ _LEFT_OUT = tuple(it for names in SERVER_ONLY.values() for it in names)
 
 
 def parametrize(metafunc: pytest.Metafunc) -> None:
-    test = metafunc.definition.nodeid
-    if test.startswith(FOLDERS) and not test.startswith(UI) and inspect.iscoroutinefunction(metafunc.function):
+    test, is_async = metafunc.definition.nodeid, inspect.iscoroutinefunction(metafunc.function)
+    if test.startswith(FOLDERS) and not test.startswith(UI) and is_async:
         second = pytest.param(True, id=THROUGH_AGENT, marks=pytest.mark.long)
         metafunc.parametrize("door", [pytest.param(False, id="at_server"), second], indirect=True)
 

@@ -53,3 +53,16 @@ async def guarded_registry(**settings: Any) -> AsyncIterator[Guarded]:
     acl = AclSettings(management=ManagementToken(MANAGEMENT), **settings)
     async with running_registry(acl=acl) as client:
         yield Guarded(client)
+
+
+async def bootstrap(client: Client) -> str:
+    _, _, body = await client.call("PUT", "/v1/acl/bootstrap")
+    secret = json.loads(body)["SecretID"]
+    assert isinstance(secret, str)
+    return secret
+
+
+async def make(client: Client, management: str, path: str, body: object) -> Any:
+    status, _, answer = await client.call("PUT", path, body, X_Consul_Token=management)
+    assert status == 200, answer
+    return json.loads(answer)

@@ -5,6 +5,8 @@ import ssl
 from concurrent.futures import ThreadPoolExecutor, wait
 from dataclasses import dataclass
 
+import pytest
+
 from weft.kernel.tls import peer_chain
 
 DEADLINE_S = 10.0
@@ -67,3 +69,13 @@ def _connect(context: ssl.SSLContext, end: socket.socket, session: ssl.SSLSessio
 
 def _end(tls: ssl.SSLSocket) -> End:
     return End(tls.version(), tls.selected_alpn_protocol(), peer_chain(tls), tls.session_reused, tls.session)
+
+
+def hello(name: str | None) -> bytes:
+    context = ssl.create_default_context()
+    context.check_hostname = False
+    out = ssl.MemoryBIO()
+    client = context.wrap_bio(ssl.MemoryBIO(), out, server_hostname=name)
+    with pytest.raises(ssl.SSLWantReadError):
+        client.do_handshake()
+    return out.read()

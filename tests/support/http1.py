@@ -12,6 +12,11 @@ from sidecar.proxy.engine import Engine
 from tests.support.switch import Mesh, outbound_port
 from tests.support.waiting import until
 
+SOCKET = (
+    b"GET /socket HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
+    b"sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+)
+
 Serve = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 PATIENCE_S = 20.0
 

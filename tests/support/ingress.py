@@ -146,3 +146,6 @@ async def running_edge(folder: Path, kind: str = "api-gateway") -> AsyncIterator
         await edge.start({"Kind": kind, "Name": "edge", "Proxy": {"Config": {"bind_address": "127.0.0.1"}}})
         edge.http = await stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(20)))
         yield edge
+
+
+SHOP = certificate("shop")

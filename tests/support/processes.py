@@ -2,10 +2,12 @@
 
 import contextlib
 import itertools
+import os
 import random
 import socket
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 from examples.demo.mesh import ADMIN_PORT
 from examples.demo.processes import Child, Processes
@@ -64,3 +66,7 @@ def wait_for_port(child: Child, port: int) -> None:
                 return
         time.sleep(0.02)
     raise AssertionError(f"{child.name} does not listen on {port}:\n{child.said()}")
+
+
+def children() -> set[str]:
+    return set(Path(f"/proc/{os.getpid()}/task/{os.getpid()}/children").read_text().split())

@@ -159,3 +159,10 @@ async def running_registry(
             await registry.front._sync.told()  # the agent's first write would move the index under a test
         timeout = aiohttp.ClientTimeout(TIMEOUT_S)
         yield Client(registry, await stack.enter_async_context(aiohttp.ClientSession(timeout=timeout)))
+
+
+def service(name: str, *upstreams: str, **more: Any) -> dict[str, Any]:
+    proxy = {
+        "Upstreams": [{"DestinationName": it, "LocalBindPort": 9000 + at} for at, it in enumerate(upstreams)]
+    }
+    return {"Name": name, "Port": 80, "Connect": {"SidecarService": {"Checks": [], "Proxy": proxy}}, **more}

@@ -1,6 +1,6 @@
 """Prints constraints for the oldest versions that pyproject.toml allows: `python -m tests.tidy.lowest`."""
 
-from tests.tidy.test_dependencies import RUNTIME
+from tests.tidy.requirements import RUNTIME
 
 for requirement in RUNTIME:
     (lowest,) = (bound.version for bound in requirement.specifier if bound.operator == ">=")

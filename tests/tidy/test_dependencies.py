@@ -3,16 +3,14 @@
 import importlib.metadata
 import re
 import sys
-import tomllib
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from release.wheels import BUILD_LOCK, LOCK
 from tests.support.sources import PROJECT, ROOTS, sources
+from tests.tidy.requirements import CONFIG, RUNTIME
 
-CONFIG = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
-RUNTIME = [Requirement(text) for text in CONFIG["dependencies"]]
 EXTRAS = [Requirement(text) for extra in CONFIG["optional-dependencies"].values() for text in extra]
 
 

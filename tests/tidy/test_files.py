@@ -8,7 +8,7 @@ import statistics
 import pytest
 
 from tests.support.sources import PROJECT, inside, sources
-from tests.tidy.test_layering import SANS_IO
+from tests.tidy.sans_io import SANS_IO
 from weft.kernel.errors import WeftError
 
 SOURCES = sources()

@@ -10,9 +10,9 @@ import grpc
 import pytest
 from playwright.sync_api import expect
 
-from tests.registry.rpc.test_mesh import csr
 from tests.support.browser import HOSTILE, assert_accessible, checked_tab, sign_in, visit, wait_until_drawn
 from tests.support.dev import running_dev
+from tests.support.mesh_streams import csr
 from tests.support.processes import free_port
 from tests.support.servers import TOKEN, running_servers
 from weft.kernel.credential import Credential

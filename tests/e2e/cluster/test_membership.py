@@ -2,59 +2,19 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
-import aiohttp
 import pytest
 
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
-from weft.kernel.aio import Tasks
+from tests.e2e.cluster.writers import Writers, writing
 
-WRITES_PER_S = 500
-CLIENTS = 24
 SNAPSHOT_AFTER_BYTES = 200_000
 ENTRIES_KEPT = 200
-CALL_S = 15.0
-
-
-@dataclass
-class Writers:
-    """Write new intentions at a rate, through the servers they were given."""
-
-    cluster: Cluster
-    servers: list[Server]
-    written: set[str] = field(default_factory=set)
-    waits_s: list[float] = field(default_factory=list)
-    failed: list[str] = field(default_factory=list)
-    stopping: bool = False
-
-    async def run(self, http: aiohttp.ClientSession, client: int) -> None:
-        loop = asyncio.get_running_loop()
-        due = loop.time()
-        number = 0
-        while not self.stopping:
-            due = max(due + CLIENTS / WRITES_PER_S, loop.time() - 1.0)  # a second is caught up with, not more
-            await asyncio.sleep(due - loop.time())
-            number += 1
-            await self._write(http, self.servers[client % len(self.servers)], f"c{client}-{number}")
-
-    async def _write(self, http: aiohttp.ClientSession, server: Server, name: str) -> None:
-        url = f"{server.http}/v1/connect/intentions/exact?source={name}&destination=joined"
-        began = time.monotonic()
-        try:
-            async with http.put(url, json={"Action": "allow"}) as answer:
-                text = await answer.text()
-                if answer.status == 200:
-                    self.written.add(name)
-                    self.waits_s.append(time.monotonic() - began)
-                else:
-                    self.failed.append(f"{server.name} {answer.status} {text}")
-        except (aiohttp.ClientError, OSError) as error:
-            self.failed.append(f"{server.name} {type(error).__name__}: {error}")
 
 
 @dataclass
@@ -73,22 +33,6 @@ class Phases:
             f"{name}: {len(waits_s)} writes in {took_s:.1f} s, {len(waits_s) / took_s:.0f}/s, "
             f"p99 {p99_s * 1e3:.0f} ms, slowest {max(waits_s, default=0.0) * 1e3:.0f} ms"
         )
-
-
-@asynccontextmanager
-async def writing(cluster: Cluster, servers: list[Server]) -> AsyncIterator[Writers]:
-    writers = Writers(cluster, servers)
-    connector = aiohttp.TCPConnector(limit=0)
-    headers = {"X-Consul-Token": cluster.token}
-    timeout = aiohttp.ClientTimeout(CALL_S)
-    tasks = Tasks()
-    async with aiohttp.ClientSession(connector=connector, headers=headers, timeout=timeout) as http:
-        clients = [tasks.spawn(writers.run(http, number), "writer") for number in range(CLIENTS)]
-        try:
-            yield writers
-        finally:
-            writers.stopping = True
-            await asyncio.gather(*clients)
 
 
 @pytest.mark.long

@@ -13,11 +13,9 @@ from typing import Any
 
 import grpc
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from registry.backup.archive import read_archive
+from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
 from tests.support.servers import TOKEN, Cluster, Server, eventually, running_servers
 from weft.kernel.credential import METADATA_KEY
 from weft.pb.mesh.v1 import mesh_pb2, mesh_pb2_grpc
@@ -25,7 +23,6 @@ from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Observ
 from weft.pb.registration.v1 import registration_pb2, registration_pb2_grpc
 from weft_cli.program import run
 
-REGISTER = "/v1/agent/service/register"
 CONFIGURATION = "/v1/operator/raft/configuration"
 
 
@@ -34,17 +31,6 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Three servers. Every test leaves them running, and one of them leading."""
     with running_servers(tmp_path_factory.mktemp("cluster"), 3) as found:
         yield found
-
-
-def register(server: Server, name: str) -> None:
-    server.ok("PUT", REGISTER, {"Name": name, "Port": 80})
-
-
-def on_all(cluster: Cluster, service: str) -> None:
-    """Each running server answers the service from its own memory."""
-    for server in cluster.running:
-        path = f"/v1/catalog/service/{service}?stale"
-        eventually(partial(server.ok, "GET", path), f"{service} on {server.name}")
 
 
 def voters(server: Server) -> set[str]:
@@ -306,27 +292,6 @@ def test_one_server_goes_on_when_the_majority_is_lost_for_ever(
         new.start()
         eventually(lambda: new.name in voters(survivor), "a new server votes", 60)
         assert new.knows("after-the-recovery")
-
-
-def signed(server: Server, root: str, credential: dict[str, str]) -> mesh_pb2.SignCertificateResponse:
-    key = ec.generate_private_key(ec.SECP256R1())
-    csr = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
-    with grpc.secure_channel(server.told["grpc"], grpc.ssl_channel_credentials(root.encode())) as channel:
-        return mesh_pb2_grpc.MeshStub(channel).SignCertificate(
-            mesh_pb2.SignCertificateRequest(csr_der=csr.public_bytes(serialization.Encoding.DER)),
-            metadata=((METADATA_KEY, f"{credential['InstanceKey']} {credential['Secret']}"),),
-            timeout=20,
-        )
-
-
-def reaches_the_leader(server: Server, credential: dict[str, str]) -> bool:
-    """gRPC pauses before it connects again to a server that was away, and sidecars retry meanwhile."""
-    try:
-        return bool(signed(server, credential["RegistryCAPEM"], credential).spiffe_id)
-    except grpc.RpcError as error:
-        if error.code() is not grpc.StatusCode.UNAVAILABLE:
-            raise
-        return False
 
 
 def test_any_server_signs_for_a_credential_that_another_has_minted(cluster: Cluster) -> None:

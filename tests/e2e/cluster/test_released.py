@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -14,64 +13,17 @@ from registry.agent_join.files import MembershipFiles
 from registry.agent_join.joining import Joiner
 from registry.catalog.schema import COMMAND_VERSION
 from registry.identity.join_text import JoinText
+from tests.e2e.cluster.upgrading import DRAINED_S, Sidecar, upgrade
 from tests.support.agents import Agent, joining_agent, when_known
-from tests.support.dev import WEFT
 from tests.support.load import calling
 from tests.support.mesh import HOST, in_thread
-from tests.support.processes import Child, Processes, free_port
+from tests.support.processes import Processes, free_port
 from tests.support.released import RELEASES, released_weft
 from tests.support.servers import Cluster, Process, Server, eventually, running_servers
 from tests.support.stored import corrected, kept, may_read, store, stored
 from tests.support.waiting import until
-from weft.kernel.credential import Credential
 
-DRAINED_S = 30.0
 INTENTION = "/v1/connect/intentions/exact?source=web&destination=orders"
-
-
-@dataclass
-class Sidecar:
-    """Beside one instance that is registered with the agent."""
-
-    processes: Processes
-    folder: Path
-    service: str
-    app_port: int
-    upstreams: dict[str, int] = field(default_factory=dict)
-    child: Child | None = None
-
-    def register(self, agent: Agent) -> None:
-        called = [
-            {"DestinationName": name, "LocalBindPort": port, "Config": {"protocol": "grpc"}}
-            for name, port in self.upstreams.items()
-        ]
-        sidecar = {"Port": free_port(), "Proxy": {"Upstreams": called, "Config": {"protocol": "grpc"}}}
-        definition = {"Name": self.service, "Address": HOST, "Port": self.app_port}
-        definition |= {
-            "Connect": {"SidecarService": sidecar},
-            "Check": {"TCP": f"{HOST}:{self.app_port}", "Interval": "1s"},
-        }
-        told = agent.ok("PUT", "/v1/agent/service/register?credential", definition)
-        Credential.from_json(json.dumps(told)).write(self.folder / f"{self.service}.credential")
-
-    def start(self, weft: tuple[str, ...], *flags: str) -> Child:
-        """Returns once it serves."""
-        ready = self.folder / f"{self.service}.ready"
-        ready.unlink(missing_ok=True)
-        files = {"credential": "credential", "state-dir": "state", "ready-file": "ready"}
-        options = [f"--{name}={self.folder}/{self.service}.{file}" for name, file in files.items()]
-        child = self.child = self.processes.start(self.service, [*weft, "sidecar", *options, *flags])
-        eventually(lambda: ready.exists() or child.exit_code is not None, f"{self.service} serves")
-        assert child.exit_code is None, child.said()
-        return child
-
-    def replace(self) -> None:
-        """By this version, which takes over. The old one drains, and ends with 0."""
-        old = self.child
-        assert old is not None
-        self.start(WEFT, "--takeover")
-        assert old.wait(DRAINED_S) == 0, old.said()
-        self.processes.forget(old)
 
 
 @dataclass
@@ -150,12 +102,6 @@ def levels(server: Server) -> set[int]:
     rows = server.ok("GET", "/v1/catalog/service/consul")
     assert len(rows) == 3
     return {int(row["ServiceMeta"]["command_level"]) for row in rows}
-
-
-def upgrade(process: Process) -> None:
-    process.stop()
-    process.weft = WEFT
-    process.start()
 
 
 @pytest.mark.long

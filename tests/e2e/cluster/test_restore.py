@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.cluster.test_operations import REGISTER, on_all, reaches_the_leader, register, signed
+from tests.e2e.cluster.calls import REGISTER, on_all, reaches_the_leader, register, signed
 from tests.support.agents import joining_agent
 from tests.support.servers import Cluster, Server, eventually, running_servers
 from weft_cli.program import run

@@ -7,7 +7,7 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.cluster.test_released import Sidecar, upgrade
+from tests.e2e.cluster.upgrading import Sidecar, upgrade
 from tests.support.agents import joining_agent, when_known
 from tests.support.mesh import HOST
 from tests.support.processes import Processes, free_port

@@ -7,7 +7,7 @@ import pytest
 
 from tests.e2e.cluster.network import Loopback
 from tests.e2e.cluster.servers import Cluster, Server
-from tests.e2e.cluster.test_membership import writing
+from tests.e2e.cluster.writers import writing
 
 AUTOPILOT = "/v1/operator/autopilot/configuration"
 MATCH = "/v1/connect/intentions/match?by=destination&name=joined&consistent"

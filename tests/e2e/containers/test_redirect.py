@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.e2e.redirect.test_hosts import APPLICATION, until
+from tests.e2e.redirect.application import APPLICATION, until
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("dockerd"), pytest.mark.peer("debootstrap")]
 REGISTRY = "172.30.0.53"

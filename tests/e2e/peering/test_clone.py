@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.test_mesh_gateway import app, get
+from tests.e2e.holding_app import app, get
 from tests.support.processes import Child, Processes, free_port, sidecar_port_flag
 from tests.support.servers import eventually
 from weft_cli.program import run

@@ -4,8 +4,8 @@ import json
 
 import pytest
 
+from tests.e2e.holding_app import get
 from tests.e2e.peering import named_app
-from tests.e2e.test_mesh_gateway import get
 from tests.support.dev import WEFT, Dev
 from tests.support.processes import Processes, free_port
 from tests.support.released import SECOND_RELEASE, released_weft

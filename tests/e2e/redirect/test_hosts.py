@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.e2e.redirect.application import APPLICATION, until
 from tests.support.engine import Engine
 from tests.support.hosts import lan
-from tests.support.servers import eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.peer("nft"), pytest.mark.peer("curl")]
 KEYS = "/var/lib/weft/keys"
@@ -22,17 +22,6 @@ AGENT = (
     "--dns-port 53 --dns-token-file services.token --dns-alias orders.shop.internal=orders "
     "& echo $! > agent.pid; wait; }"  # no exec: nsenter would stop with a stopped agent, for good
 )
-APPLICATION = """
-import sys, time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-class Caller(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    def do_GET(self):
-        time.sleep(0.3 if self.path == "/slow" else 0)
-        caller = self.headers.get("x-forwarded-client-cert", "plain").rpartition("/svc/")[2].encode()
-        self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%b" % (len(caller), caller))
-ThreadingHTTPServer((sys.argv[1], int(sys.argv[2])), Caller).serve_forever()
-"""
 SESSION = """
 import http.client, os, sys, time
 session = http.client.HTTPConnection(sys.argv[2], timeout=60)
@@ -60,10 +49,6 @@ nsenter --target 1 --net ip link set guest master docker0 up
 ip address add 172.17.0.9/16 dev eth0 && ip link set eth0 up && ip route add default via 172.17.0.1
 setpriv --reuid {WEB} curl -qsS -m 20 http://{OLD_ADDRESS}/
 """
-
-
-def until(condition, what):
-    return eventually(condition, what, 90)
 
 
 def call(host, uid, target=NAME):

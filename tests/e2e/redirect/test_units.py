@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.redirect.test_hosts import APPLICATION, until
-from tests.e2e.test_enable import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator
+from tests.e2e.booted_server import KEYS, OTHER_NAME_SERVER, SERVER_TOML, operator
+from tests.e2e.redirect.application import APPLICATION, until
 from tests.support.booted import Booted
 from tests.support.sources import PROJECT
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from tests.e2e.rows.conftest import SPARE, STORE, Entry, Shop
+from tests.e2e.rows.shop import SPARE, STORE, Entry, Shop
 from tests.support.mesh import HOST, Mesh, in_thread
 from tests.support.pki import Domain
 from tests.support.processes import free_port

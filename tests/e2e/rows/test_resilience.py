@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from tests.e2e.rows.conftest import NEVER_OUT, STORE, Answer, Entry, Shop, resolver, route, router, upstream
+from tests.e2e.rows.shop import NEVER_OUT, STORE, Answer, Entry, Shop, resolver, route, router, upstream
 from tests.support.mesh import in_thread
 from tests.support.row_app import row_app
 from tests.support.waiting import until

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.e2e.rows.conftest import BUYER, SPARE, STORE, Answer, Entry, Shop, resolver, route, router
+from tests.e2e.rows.shop import BUYER, SPARE, STORE, Answer, Entry, Shop, resolver, route, router
 from tests.support.mesh import in_thread
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks

@@ -10,9 +10,9 @@ import pytest
 from registry.agent_sync.cache import is_discovery
 from registry.agent_sync.server_client import Trust
 from registry.processes.agent import AgentProcess, AgentSettings
+from tests.registry.access.asking import answer
 from tests.registry.access.judge import Judge
 from tests.registry.access.requests import Ask, requests
-from tests.registry.access.test_matrix import answer
 from tests.registry.access.world import GONE, HOME, MANAGEMENT, TOKENS, World, definition, filled
 
 NODE = "agate-node"

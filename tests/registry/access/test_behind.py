@@ -14,9 +14,9 @@ import pytest
 
 from registry.errors import NotReady
 from registry.identity import admission
+from tests.registry.access.asking import answer
+from tests.registry.access.grpc_requests import MESH, REGISTRATION, REQUESTS, TOKEN_KEY, credential
 from tests.registry.access.requests import OPEN, Ask, get, requests
-from tests.registry.access.test_grpc import MESH, REGISTRATION, REQUESTS, TOKEN_KEY, credential
-from tests.registry.access.test_matrix import answer
 from tests.registry.access.world import World, filled
 from tests.support.grpc_calls import Code, call
 from tests.support.registry import mesh

@@ -18,10 +18,10 @@ from registry.api.http.body import BODY_BYTES_MAX
 from registry.api.server import HEADER_BYTES_MAX
 from registry.local_services.fields import VALUES_MAX
 from registry.rpc.server import REQUEST_BYTES_MAX
+from tests.registry.access.asking import answer
+from tests.registry.access.grpc_requests import REQUESTS, TOKEN_KEY
 from tests.registry.access.judge import Judge
 from tests.registry.access.requests import Ask, requests
-from tests.registry.access.test_grpc import REQUESTS, TOKEN_KEY
-from tests.registry.access.test_matrix import answer
 from tests.registry.access.world import filled
 from tests.support.grpc_calls import call
 

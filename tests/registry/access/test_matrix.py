@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from registry.api.routes import ROUTES, RouteTable
-from tests.registry.access.judge import Heard, Judge
-from tests.registry.access.requests import Ask, requests
+from tests.registry.access.asking import answer
+from tests.registry.access.judge import Judge
+from tests.registry.access.requests import requests
 from tests.registry.access.world import GONE, TOKENS, World, filled
 
 MARKED = ("management", "anonymous", "nothing", "reads everything", "owns amber", "all but jade and cobalt")
@@ -27,12 +28,6 @@ def test_every_route_is_asked_something() -> None:
     ]
     forgotten = [f"{route.method} {route.path}" for route in ROUTES if route not in asked]
     assert not forgotten, "give each a request in tests/registry/access/requests.py"
-
-
-async def answer(world: World, token: str, asked: Ask) -> Heard:
-    secret = world.secrets[token]
-    headers = {"X_Consul_Token": secret} if secret else {}
-    return Heard(*await world.client.call(asked.method, asked.path, asked.body, **headers))
 
 
 @pytest.mark.parametrize(

@@ -11,13 +11,13 @@ from registry.catalog.feature_level import server_rows
 from registry.catalog.tables.credentials import CREDENTIALS
 from registry.mesh.compile import Settings, compile_proxy
 from sidecar.policy.compile import compile_snapshot
+from tests.registry.access.asking import answer
+from tests.registry.access.grpc_requests import REGISTRATION, REQUESTS, TOKEN_KEY, credential
 from tests.registry.access.requests import Ask, requests
-from tests.registry.access.test_grpc import REGISTRATION, REQUESTS, TOKEN_KEY, credential
-from tests.registry.access.test_matrix import answer
-from tests.registry.access.test_servers_rows import DELETIONS, WRITES
+from tests.registry.access.servers_rows import DELETIONS, WRITES
 from tests.registry.access.world import HOME, filled
-from tests.registry.mesh.test_entrance import HARMLESS, UNUSABLE
 from tests.support.grpc_calls import call
+from tests.support.odd_entries import HARMLESS, UNUSABLE
 
 TEAMS = ("identity of a service", "owns amber")
 OTHERS = ("dc1/jade-node/jade-svc", "dc1/cobalt-node/cobalt-svc", f"dc1/{HOME}/cobalt-here")

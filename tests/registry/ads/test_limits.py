@@ -12,7 +12,7 @@ from registry.ads import allowance, protocol, service, stream
 from registry.xds import contract
 from registry.xds.contract import ADS, DELTA, LOAD_STATS, LRS, TOKEN_KEY
 from registry.xds.names import CLUSTER, LISTENER, ROUTE, SECRET
-from tests.registry.ads.test_service import WEB, connected, ending, next_leaf
+from tests.registry.ads.streams import WEB, connected, ending, next_leaf
 from tests.support.guarded import MANAGEMENT
 from tests.support.waiting import until
 from weft.pb.vendor.envoy.v3.discovery_pb2 import DeltaDiscoveryRequest, DiscoveryRequest

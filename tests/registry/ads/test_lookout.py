@@ -12,11 +12,10 @@ from registry.xds.compile import compile_xds
 from registry.xds.planes import Plane
 from sidecar.proxy.client_hello import server_name
 from tests.registry.mesh.clusters import WEST
-from tests.registry.mesh.test_entries import compiled
-from tests.registry.xds.test_compile import cluster_of, endpoints_of
-from tests.registry.xds.test_peers import sites
 from tests.support.processes import free_port
+from tests.support.proxy_world import compiled
 from tests.support.waiting import until
+from tests.support.xds_resources import cluster_of, endpoints_of, sites
 from weft.kernel.aio import Tasks
 
 HOST = "127.0.0.1"

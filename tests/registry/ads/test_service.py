@@ -1,53 +1,22 @@
 """Who gets a stream, for how long, and with which secrets."""
 
-from contextlib import asynccontextmanager
-
-import grpc
 import pytest
-from cryptography import x509
 
 from ca.bundle import chain_to_pem
 from registry.ads import service, stream
 from registry.ads.credentials import FOLDER, CredentialStore
 from registry.ads.secrets import secrets_of
-from registry.xds.contract import ADS, PROXY_KEY, STATE_OF_THE_WORLD, TOKEN_KEY
+from registry.xds.contract import PROXY_KEY
 from registry.xds.names import LISTENER, PUBLIC_LISTENER, ROUTE, SECRET
+from tests.registry.ads.streams import connected, ending, next_leaf
 from tests.support.guarded import MANAGEMENT
 from tests.support.pki import Domain
 from tests.support.waiting import until
 from weft.kernel.svid import spiffe_id
 from weft.mesh_client import renewal
 from weft.pb.mesh.v1.mesh_pb2 import TrustBundle
-from weft.pb.vendor.envoy.v3.discovery_pb2 import DiscoveryRequest, DiscoveryResponse
+from weft.pb.vendor.envoy.v3.discovery_pb2 import DiscoveryRequest
 from weft.pb.vendor.envoy.v3.tls_pb2 import Secret, SPIFFECertValidatorConfig
-
-WEB = {"id": "web-sidecar-proxy", "user_agent_name": "envoy", "user_agent_version": "1.40.0"}
-
-
-@asynccontextmanager
-async def connected(site, secret, *metadata, **node):
-    async with grpc.aio.insecure_channel(site.client.registry.xds.address) as channel:
-        codecs = DiscoveryRequest.SerializeToString, DiscoveryResponse.FromString
-        call = channel.stream_stream(f"/{ADS}/{STATE_OF_THE_WORLD}", *codecs)(
-            metadata=[(TOKEN_KEY, secret), *metadata], timeout=30
-        )
-        await call.write(DiscoveryRequest(node=WEB | node, type_url=SECRET, resource_names=["leaf"]))
-        yield call
-
-
-async def next_leaf(call):
-    response = await call.read()
-    await call.write(
-        DiscoveryRequest(type_url=SECRET, resource_names=["leaf"], response_nonce=response.nonce)
-    )
-    secret = Secret.FromString(response.resources[0].value)
-    return x509.load_pem_x509_certificate(secret.tls_certificate.certificate_chain.inline_bytes)
-
-
-async def ending(call):
-    with pytest.raises(grpc.aio.AioRpcError) as raised:
-        await call.read()
-    return raised.value.code().name, raised.value.details()
 
 
 @pytest.fixture

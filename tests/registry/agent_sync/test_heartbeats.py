@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.registry.agent_sync.test_link import api_of, site
+from tests.registry.agent_sync.relayed_agent import api_of, site
 from tests.support.registry import TIMEOUT_S, until
 
 

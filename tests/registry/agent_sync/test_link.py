@@ -2,9 +2,6 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Awaitable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -18,121 +15,16 @@ from registry.agent_sync.forward import Forwarder
 from registry.api import link as server_end
 from registry.api import link_frames as frames
 from registry.api.connection import progress
-from registry.api.server import Api
 from registry.audit.settings import AuditSettings
 from registry.errors import OutcomeUnknown
-from registry.limits.guard import Limits
 from registry.limits.settings import LimitSettings, Mode, RequestRates
-from registry.processes.agent import AgentProcess
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.support.local_agent import joined_agent
+from tests.registry.agent_sync.relayed_agent import api_of, site
+from tests.support.guarded import make
 from tests.support.registry import TIMEOUT_S, Client, running_registry, until
 from weft.kernel.aio import Tasks
 
 LARGE = bytes(range(256)) * 2000  # two windows
-
-
-class Relay:
-    """Passes bytes on to the server. While `answers` is clear, it holds back what the server sends."""
-
-    def __init__(self, to: str, tasks: Tasks) -> None:
-        self.to = to
-        self.tasks = tasks
-        self.open: list[asyncio.StreamWriter] = []
-        self.accepted = self.answered_bytes = 0
-        self.answers = asyncio.Event()
-        self.answers.set()
-        self.address = ""
-
-    def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.accepted += 1
-        self.open.append(writer)
-        self.tasks.spawn(self._pass(reader, writer), "relay")
-
-    async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        try:
-            back, onward = await asyncio.open_connection(*self.to.split(":"))
-            self.tasks.spawn(self._copy(back, writer, is_answer=True), "relay")
-            await self._copy(reader, onward, is_answer=False)
-        finally:
-            self.open.remove(writer)
-            writer.close()
-
-    async def _copy(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, is_answer: bool
-    ) -> None:
-        try:
-            with suppress(OSError):
-                while block := await reader.read(65536):
-                    if is_answer:
-                        await self.answers.wait()
-                        self.answered_bytes += len(block)
-                    writer.write(block)
-        finally:
-            writer.close()
-
-    def cut(self) -> None:
-        for writer in self.open:
-            writer.transport.abort()
-
-
-@dataclass
-class Site:
-    server: Client
-    process: AgentProcess
-    agent: Client
-    relays: list[Relay]
-    tasks: Tasks
-    management: str
-
-    @property
-    def limits(self) -> Limits:
-        return self.server.registry.limits
-
-    @property
-    def used(self) -> Relay:
-        return next(it for it in self.relays if it.address == self.process.servers.server_list.addresses[0])
-
-    def begun(self, work: Awaitable[Any]) -> asyncio.Task[Any]:
-        return self.tasks.spawn(work, "client")
-
-    async def parked(self, count: int) -> None:
-        await until(lambda: self.limits.watches.total == count)
-
-    async def watch(self, key: str) -> str:
-        """The path of a query that blocks."""
-        _, headers, _ = await self.server.call("GET", f"/v1/kv/{key}", X_Consul_Token=self.management)
-        return f"/v1/kv/{key}?raw&index={headers['X-Consul-Index']}"
-
-    async def waiting(self, count: int) -> None:
-        watches = self.process.servers._watches._watches
-        await until(lambda: sum(len(it._waiters) for it in watches.values()) == count)
-
-
-@asynccontextmanager
-async def site(folder: Path, relays: int = 1, **options: Any) -> AsyncIterator[Site]:
-    async with AsyncExitStack() as stack:
-        server = await stack.enter_async_context(running_registry(**options))
-        management = await bootstrap(server) if "acl" in options else ""
-        tasks = Tasks()
-        stack.push_async_callback(tasks.close)
-        made = [Relay(server.registry.http, tasks) for _ in range(relays)]
-        for relay in made:
-            listener = await asyncio.start_server(relay.accept, "127.0.0.1", 0)
-            stack.callback(listener.close)
-            relay.address = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}"
-        settings = {"servers": tuple(it.address for it in made), "tokens": {"agent": management}}
-        joined = joined_agent(server.registry, folder / "agent", "a1", has_lease=False, **settings)
-        agent = await stack.enter_async_context(joined)
-        await agent._sync.told()
-        clients = Tasks()
-        stack.push_async_callback(clients.close)
-        yield Site(server, agent, replace(server, registry=agent), made, clients, management)
-
-
-def api_of(process: Any) -> Api:
-    return next(it.__self__ for it in process._closers if isinstance(getattr(it, "__self__", None), Api))
 
 
 @pytest.fixture

@@ -8,7 +8,7 @@ import pytest
 from registry.acl.secrets import SealedSecret
 from registry.acl.templates import GLOBAL_MANAGEMENT_ID
 from registry.catalog.acl_rules import WATCH_ACL, Mode
-from registry.catalog.cross_table.acl import delete_acl, set_acl
+from registry.catalog.cross_table.acl import delete_acl
 from registry.catalog.expiry import expire
 from registry.catalog.tables.acl_auth_methods import AuthMethod
 from registry.catalog.tables.acl_binding_rules import BINDING_RULES, BindingRule
@@ -26,21 +26,10 @@ from registry.catalog.tables.acl_tokens import (
 )
 from registry.errors import Conflict, InvalidCommand, NotFound
 from tests.support.catalog import World, stamp
+from tests.support.token_rows import accessor, put, token
 
 P1, P2, R1, B1 = (f"{n}0000000-0000-4000-8000-000000000000" for n in "1234")
 DAY_MS = 24 * 60 * 60 * 1000
-
-
-def accessor(n: int) -> str:
-    return f"00000000-0000-4000-8000-{n:012d}"
-
-
-def token(n: int = 1, **fields: Any) -> Token:
-    return Token(accessor(n), SealedSecret(bytes([n]) * 32, "key", b"n" * 12, b"sealed"), **fields)
-
-
-def put(world: World, *rows: Any, mode: Mode = Mode.ANY, time_ms: int = 1_000) -> None:
-    world.do(set_acl(stamp(time_ms), rows, mode))
 
 
 def test_rows_of_all_kinds_come_in_one_command_and_move_the_index() -> None:

@@ -17,8 +17,8 @@ from registry.catalog.tables.experiments import (
 from registry.config_entries.inbound import Abort, FaultRule
 from registry.errors import Conflict, InvalidCommand
 from registry.mesh.compile import Settings, compile_proxy, depends
-from tests.registry.mesh.test_compile import _certificate
 from tests.support.catalog import World, proxy, root, service, stamp
+from tests.support.proxy_world import self_signed
 
 ENDS = "2001-09-09T01:46:41Z"  # 1,000,000,001 s
 NOW_MS = 1_000_000_000_000
@@ -33,7 +33,7 @@ def experiment(name: str = "exp1", on: str = "orders", *stop_if: str, ends: str 
 @pytest.fixture
 def world() -> World:
     world = World.set_up()
-    world.do(set_roots(stamp(NOW_MS), [root(certificate_der=_certificate())], 0))
+    world.do(set_roots(stamp(NOW_MS), [root(certificate_der=self_signed())], 0))
     world.register(service("orders-1", "orders"), proxy("orders-1", "orders"))
     return world
 

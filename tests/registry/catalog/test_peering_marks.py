@@ -25,7 +25,7 @@ from registry.config_entries.kinds import encoded, entry_of
 from registry.errors import InvalidCommand
 from registry.intentions import match
 from tests.support.catalog import World, check, intention, node, proxy, service, stamp
-from tests.support.released import released_source
+from tests.support.released import READ_SNAPSHOTS, released_source
 
 OURS, THEIRS = Upstream("orders", 9000), Upstream("orders", 9001, destination_peer="west")
 GATEWAY = service("gw", kind=MESH_GATEWAY)
@@ -38,16 +38,6 @@ COMMANDS = {
         stamp(), encoded(entry_of({"Kind": "service-intentions", "Name": "orders", "Sources": SOURCES}))
     ),
 }
-READ_SNAPSHOTS = """
-import sys, msgspec
-from registry.catalog import snapshot
-for records in msgspec.msgpack.decode(sys.stdin.buffer.read()):
-    try:
-        snapshot.decode(records)
-        print("read")
-    except Exception as error:
-        print(error)
-"""
 
 
 def after(*commands):

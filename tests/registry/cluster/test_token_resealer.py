@@ -12,10 +12,10 @@ from registry.catalog.tables.acl_tokens import TOKENS, TOKENS_BY_CODE, get_token
 from registry.catalog.tables.authority import read_authority
 from registry.errors import InvalidCommand
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.registry.catalog.test_access import accessor, put, token
 from tests.support.catalog import World, stamp
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import running_registry
+from tests.support.token_rows import accessor, put, token
 from tests.support.waiting import until
 
 OLD, NEW = b"o" * 32, b"n" * 32

@@ -5,7 +5,7 @@ import dns.message
 from registry.agent_sync.dns import RemoteAnswers
 from registry.catalog.tables.virtual_addresses import rest_freed
 from registry.dns.answer import AnswerOptions
-from tests.registry.agent_sync.test_dns import Agent, FakeServers
+from tests.support.agent_dns import Agent, FakeServers
 from tests.support.catalog import World, proxy, stamp
 from tests.support.dns import Resolver, rcode, texts
 from weft_cli.options.dns import read_aliases

@@ -2,9 +2,8 @@
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import encoded, entry_of
-from tests.registry.dns.test_permission import caller
 from tests.support.catalog import World, check, service, stamp
-from tests.support.dns import Resolver, texts
+from tests.support.dns import Resolver, caller, texts
 
 RIGHTS = [f'{it} {{ policy = "read" }}' for it in ('service "web"', 'service "edge"', 'node "n1"')]
 

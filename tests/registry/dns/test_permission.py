@@ -9,9 +9,7 @@ import dns.rcode
 import pytest
 from dns.rdatatype import RdataType
 
-from registry.acl.authorizer import Authorizer
 from registry.acl.caller import EVERYBODY, Caller
-from registry.acl.rules import parse_rules
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.state import State
 from registry.catalog.tables.cluster import init_cluster
@@ -23,7 +21,7 @@ from registry.dns.names import Kind
 from registry.dns.resolver import Denial, DnsResolver
 from registry.identity.errors import TokenUnknown
 from tests.support.catalog import CLUSTER, World, proxy, service, stamp
-from tests.support.dns import nobody, prepared
+from tests.support.dns import caller, nobody, prepared
 
 NAMES: dict[Kind, tuple[str, ...]] = {
     Kind.APEX: ("consul", "weft"),
@@ -52,10 +50,6 @@ READ = """
 service_prefix "" { policy = "read" }
 node_prefix "" { policy = "read" }
 """
-
-
-def caller(rules: str) -> Caller:
-    return Caller(Authorizer([parse_rules(rules)], default_allow=False), "accessor")
 
 
 DENIED = {

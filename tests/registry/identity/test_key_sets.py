@@ -15,7 +15,7 @@ from registry.acl.key_set import RemoteKeys, UnusableAnswer, discovered_url, rea
 from registry.identity.errors import KeysUnreachable
 from registry.identity.key_sets import AGAIN_S, BODY_BYTES_MAX, FRESH_S, STALE_S, KeySets
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.support.guarded import bootstrap, make
 from tests.support.key_server import KeyServer, answer, chunked
 from tests.support.registry import Client, running_registry
 from tests.support.tokens import jwk, jwks, key

@@ -25,11 +25,9 @@ from registry.mesh.dead_ends import RouteCheck
 from registry.mesh.origins import inbound_origins
 from registry.peering.status import mismatches
 from sidecar.policy.authorize import Authorizer
-from tests.registry.catalog.test_peering_marks import READ_SNAPSHOTS
-from tests.registry.mesh.clusters import Site
-from tests.registry.mesh.test_gateways import Gateway
+from tests.registry.mesh.clusters import Gateway, Site
 from tests.support.catalog import intention, proxy, service, stamp
-from tests.support.released import SECOND_RELEASE, released_source
+from tests.support.released import READ_SNAPSHOTS, SECOND_RELEASE, released_source
 from weft.kernel.peers import qualified, split_source
 from weft.kernel.spiffe import SpiffeId
 

@@ -19,9 +19,9 @@ from registry.identity.errors import TokenUnknown
 from registry.local_services import alias
 from registry.local_services.registrar import Registrar
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.registry.local_services.test_checks import becomes
+from tests.registry.local_services.probing import becomes
 from tests.support.catalog import World, check, proxy, service
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import Client, running_registry
 
 RULES = 'service "web" { policy = "write" } service "open" { policy = "read" }'

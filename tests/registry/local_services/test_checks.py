@@ -1,8 +1,6 @@
 """Health checks as they run: TTL, HTTP, TCP, gRPC, alias."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
 
 import grpc
 from aiohttp import web
@@ -12,51 +10,9 @@ from grpc_health.v1.health import aio as health_aio  # type: ignore[attr-defined
 from registry.catalog.tables.checks import CRITICAL, PASSING, WARNING, Check, CheckDefinition
 from registry.local_services.probes import OUTPUT_BYTES_MAX, Prober
 from registry.local_services.status import Outcome
+from tests.registry.local_services.probing import SOON, becomes, http_server, prober
 from tests.support.processes import free_port
 from tests.support.registry import Client
-
-SOON = {"Interval": "100ms", "Timeout": "2s"}
-
-
-async def status_of(client: Client, check_id: str) -> str:
-    found: str = (await client.get("/v1/agent/checks"))[check_id]["Status"]
-    return found
-
-
-async def becomes(client: Client, check_id: str, status: str) -> None:
-    """Waits on health/state until the check has the status."""
-    async with asyncio.timeout(15):
-        index = 0
-        while True:
-            _, headers, _ = await client.call("GET", f"/v1/health/state/any?index={index}&wait=5s")
-            if await status_of(client, check_id) == status:
-                return
-            index = int(headers["X-Consul-Index"])
-
-
-@asynccontextmanager
-async def http_server(handle: Callable[[web.BaseRequest], web.StreamResponse]) -> AsyncIterator[str]:
-    async def handler(request: web.BaseRequest) -> web.StreamResponse:
-        return handle(request)
-
-    runner = web.ServerRunner(web.Server(handler))
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    try:
-        yield f"http://127.0.0.1:{runner.addresses[0][1]}/"
-    finally:
-        await runner.cleanup()
-
-
-@asynccontextmanager
-async def prober() -> AsyncIterator[Callable[..., "asyncio.Future[Outcome]"]]:
-    subject = Prober()
-
-    def probe(kind: str, **definition: object) -> "asyncio.Future[Outcome]":
-        given = CheckDefinition(timeout_ms=5000, **definition)  # type: ignore[arg-type]
-        return asyncio.ensure_future(subject.probe(Check("n", "c", "c", type=kind, definition=given)))
-
-    yield probe
 
 
 async def test_a_ttl_check_turns_critical_when_nobody_reports(client: Client) -> None:

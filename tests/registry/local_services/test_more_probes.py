@@ -17,7 +17,7 @@ from registry.host import port_free
 from registry.local_services.addresses import ANYWHERE
 from registry.local_services.probe_udp import probe_udp
 from registry.local_services.status import Outcome
-from tests.registry.local_services.test_checks import SOON, becomes, http_server, prober
+from tests.registry.local_services.probing import SOON, becomes, http_server, prober
 from tests.support.peers import require
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port

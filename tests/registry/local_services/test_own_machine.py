@@ -16,8 +16,7 @@ from grpc_health.v1.health import aio as health_aio
 from registry.catalog.tables.checks import CRITICAL, PASSING, Check, CheckDefinition
 from registry.local_services.own_machine import on_loopback
 from registry.local_services.probes import Prober
-from tests.registry.local_services.test_checks import SOON, becomes
-from tests.registry.local_services.test_reach import ELSEWHERE, listening, output_of, register
+from tests.registry.local_services.probing import ELSEWHERE, SOON, becomes, listening, output_of, register
 from tests.support.agents import running_agents
 from tests.support.pki import self_signed_pem
 from tests.support.servers import TOKEN, eventually, running_servers

@@ -5,8 +5,6 @@ Everything that listens here listens on loopback, and was started by the test.
 
 import ipaddress
 import socket
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any
 
@@ -24,12 +22,17 @@ from registry.local_services.addresses import ANYWHERE, AddressPolicy, bound_to,
 from registry.local_services.errors import ForbiddenAddress
 from registry.local_services.probes import Prober
 from registry.local_services.registrar import Registrar
-from tests.registry.local_services.test_checks import SOON, becomes
+from tests.registry.local_services.probing import (
+    ELSEWHERE,
+    SECRET,
+    SOON,
+    becomes,
+    listening,
+    output_of,
+    register,
+)
 from tests.support.catalog import World, node, server, service, stamp
 from tests.support.registry import Client
-
-SECRET = "the admin page of a sidecar"
-ELSEWHERE = {"X_Forwarded_For": "10.0.0.9"}
 
 
 @pytest.mark.parametrize(
@@ -54,24 +57,6 @@ def test_its_own_addresses_are_those_of_the_service_and_the_node() -> None:
     world.register(service("web", address="10.0.0.7"))
     assert hosts_of(world.state, row) == {"10.0.0.7", node("n1").address}
     assert hosts_of(world.state, replace(row, node="n2")) == frozenset()
-
-
-@asynccontextmanager
-async def listening() -> AsyncIterator[tuple[int, list[object]]]:
-    """An HTTP server that says a secret, and every connection that was made to it."""
-    seen: list[object] = []
-
-    async def answer(request: web.BaseRequest) -> web.Response:
-        seen.append(request.path)
-        return web.Response(text=SECRET)
-
-    runner = web.ServerRunner(web.Server(answer))
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    try:
-        yield runner.addresses[0][1], seen
-    finally:
-        await runner.cleanup()
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"])
@@ -144,15 +129,6 @@ def test_who_asks_from_this_machine(peer: str, headers: dict[str, str], here: bo
 def test_what_is_passed_on_says_for_whom() -> None:
     assert passed_on("127.0.0.1", CIMultiDict()) == "127.0.0.1"
     assert passed_on("", CIMultiDict({"X-Forwarded-For": "10.0.0.9"})) == "10.0.0.9, unknown"
-
-
-async def register(client: Client, definition: object, **headers: str) -> None:
-    status, _, answer = await client.call("PUT", "/v1/agent/service/register", definition, **headers)
-    assert status == 200, answer
-
-
-async def output_of(client: Client, check_id: str) -> str:
-    return str((await client.get("/v1/agent/checks"))[check_id]["Output"])
 
 
 async def test_a_program_of_this_machine_is_checked_on_loopback_and_no_other(client: Client) -> None:

@@ -14,7 +14,7 @@ from registry.local_services.os_service import probe_os_service
 from registry.local_services.probes import Prober
 from registry.local_services.scripts import OUTPUT_BYTES_DEFAULT, ScriptPolicy, refuse_scripts, run_script
 from registry.local_services.status import Outcome
-from tests.registry.local_services.test_checks import SOON, becomes
+from tests.registry.local_services.probing import SOON, becomes
 from tests.support.registry import Client, running_registry, until
 
 

@@ -14,12 +14,9 @@ from registry.measurements.flows import Figures, Flow, LeftOut, Reports, Traffic
 from registry.measurements.reasons import REASONS
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import NOT_ALLOWED, of_server, of_sidecar, report
-from sidecar.control_plane.measurements import LoadMeter
 from sidecar.policy.local_replies import LOCAL_REPLIES
-from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
+from tests.support.tallies import WEB, message, tally
 from weft.kernel.histogram import BOUNDS_S, FINE_BOUNDS_S, FINE_BUCKETS
-
-WEB = Edge(False, "web", "orders")
 
 
 def finished(steps):
@@ -28,23 +25,6 @@ def finished(steps):
             next(steps)
     except StopIteration as done:
         return done.value
-
-
-def message(statuses, times_s=None, **reasons):
-    """A sidecar's report of calls to orders, by HTTP status."""
-    telemetry = Telemetry()
-    meter, series = LoadMeter(telemetry), telemetry.series(Direction.OUTBOUND, "web", "orders")
-    for status, count in statuses.items():
-        series.ended[OUTCOME[status] - 1] += count
-    for seconds in times_s or [0.012] * sum(statuses.values()):
-        series.fine[bisect_left(FINE_BOUNDS_S, seconds)] += 1
-    series.reasons = reasons
-    return meter.take()
-
-
-def tally(statuses, times_s=None, **reasons):
-    """As the leader gets it from another server."""
-    return dict(of_server(report(dict(of_sidecar(message(statuses, times_s, **reasons), "web")))))[WEB]
 
 
 def test_any_latency_is_shown_within_five_percent():

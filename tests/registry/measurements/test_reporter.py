@@ -15,9 +15,9 @@ from registry.config_entries.schema import canonical_json
 from registry.measurements import reporter as module
 from registry.measurements.reporter import Reporter, Rules
 from registry.measurements.tally import Edge
-from tests.registry.measurements.test_figures import message
 from tests.support.catalog import World, intention, proxy, service, stamp
 from tests.support.imports import put_import
+from tests.support.tallies import message
 
 V1, V2 = "v1.orders.default.default.dc1", "v2.orders.default.default.dc1"
 SUBSETS = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}

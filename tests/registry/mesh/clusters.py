@@ -3,6 +3,7 @@
 from dataclasses import replace
 from typing import Any
 
+from registry.catalog.cross_table.registrations import register
 from registry.catalog.schema import begin
 from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
@@ -17,12 +18,11 @@ from registry.mesh.import_rules import validate_gateways, validate_import
 from registry.mesh.view import view
 from sidecar.config.snapshot import Snapshot
 from sidecar.policy.compile import compile_snapshot
-from tests.registry.mesh.test_compile import _certificate
-from tests.registry.mesh.test_entries import KEY, _instance, put
-from tests.support.catalog import CLUSTER, World, check, proxy, root, service, stamp
+from tests.support.catalog import CLUSTER, World, check, node, proxy, root, service, stamp
+from tests.support.proxy_world import KEY, add_instance, put, self_signed
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 
-ROOT = _certificate()
+ROOT = self_signed()
 SETTINGS = Settings(default_allow=True)
 UPSTREAMS = Upstream("orders", 9191), Upstream("orders", 9192, destination_peer="west")
 SUBSETS = {it: {"Filter": f"Service.Meta.version == {it}"} for it in ("v1", "v2")}
@@ -39,8 +39,8 @@ class Site:
         self.world.state = self.world.state.replace(cluster=replace(CLUSTER, trust_domain=self.domain))
         self.world.register(service("web-1", "web"), proxy("web-1", "web", upstreams=UPSTREAMS))
         for number in (1, 2):
-            _instance(self.world, "orders", number, meta={"version": f"v{number}"})
-        _instance(self.world, "audit", 3)
+            add_instance(self.world, "orders", number, meta={"version": f"v{number}"})
+        add_instance(self.world, "audit", 3)
         self.peering = Peering(name, trust_domain=self.domain, datacenter="dc1")
         self._compiler = ProxyCompiler(SETTINGS)
         self._last: dict[Features, Any] = {}
@@ -121,3 +121,26 @@ def shares(route: Any) -> dict[str, int]:
 
 def route(prefix: str, **destination: Any) -> dict[str, Any]:
     return {"Match": {"HTTP": {"PathPrefix": prefix}}, "Destination": destination}
+
+
+class Gateway:
+    """Checks at each look that nothing kept is stale, and that a change would have woken the gateway."""
+
+    def __init__(self, site, service_id):
+        self.site, self.key = site, f"dc1/n1/{service_id}"
+        self.compiler, self.last = ProxyCompiler(Settings(False)), None
+
+    def role(self):
+        state = self.site.world.state
+        found = self.compiler.resources(state, self.key)
+        assert found == ProxyCompiler(Settings(False)).resources(state, self.key)
+        if self.last and self.last[0] != found:
+            assert any(state.index_of(key) > self.last[2] for key in self.last[1])
+        self.last = found, self.compiler.depends(state, self.key), state.index
+        return compile_snapshot(found, state.index).role
+
+
+def fall_sick(site, *numbers):
+    for it in numbers:
+        sick = check("sick", f"orders-{it}", "critical", f"orders{it}")
+        site.world.do(register(stamp(), node(f"orders{it}", address=f"10.1.0.{it}"), [], [sick]))

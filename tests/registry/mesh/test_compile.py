@@ -1,13 +1,8 @@
 """The mesh compiler: what one proxy must do, and when that must be worked out again."""
 
-import datetime
 from dataclasses import replace
 
 import pytest
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.hazmat.primitives.serialization import Encoding
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -27,6 +22,7 @@ from registry.errors import NotFound
 from registry.mesh.compile import ProxyCompiler, Settings, compile_proxy, depends
 from sidecar.policy.compile import compile_snapshot
 from tests.support.catalog import CLUSTER, World, check, digest, intention, node, proxy, root, service, stamp
+from tests.support.proxy_world import self_signed
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
@@ -38,18 +34,10 @@ ORDERS = Upstream(
 )
 
 
-def _certificate() -> bytes:
-    key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([])
-    start = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
-    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, start, start.replace(year=2036))
-    return builder.sign(key, hashes.SHA256()).public_bytes(Encoding.DER)
-
-
 @pytest.fixture
 def world() -> World:
     world = World.set_up()
-    world.do(set_roots(stamp(), [root(certificate_der=_certificate())], 0))
+    world.do(set_roots(stamp(), [root(certificate_der=self_signed())], 0))
     world.register(service("web-1", "web"), proxy("web-1", "web", upstreams=(ORDERS,)))
     for number in (2, 1):
         world.do(

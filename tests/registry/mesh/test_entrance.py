@@ -15,9 +15,10 @@ from registry.mesh.entrance import check_instance
 from registry.mesh.exports import export_service
 from sidecar.policy.compile import compile_snapshot
 from tests.registry.mesh.clusters import HOME, Site, joined, route
-from tests.registry.mesh.test_entries import KEY
 from tests.registry.xds.random_entries import random_view, write
 from tests.support.catalog import proxy
+from tests.support.odd_entries import HARMLESS, UNUSABLE, resolver, router
+from tests.support.proxy_world import KEY
 from tests.support.tokens import jwks
 from weft.proxy_rules.budget import PROXY_BUDGET
 
@@ -25,23 +26,6 @@ from weft.proxy_rules.budget import PROXY_BUDGET
 @pytest.fixture
 def site():
     return Site("east")
-
-
-def router(**destination):
-    return {"Kind": "service-router", "Name": "orders", "Routes": [route("/a/", **destination)]}
-
-
-def setting(name, value):
-    return router(RequestHeaders={"Set": {name: value}})
-
-
-def resolver(**fields):
-    return {"Kind": "service-resolver", "Name": "orders", **fields}
-
-
-def hashing(header):
-    policies = [{"Field": "header", "FieldValue": header}]
-    return resolver(LoadBalancer={"Policy": "ring_hash", "HashPolicies": policies})
 
 
 def provider(keys):
@@ -54,10 +38,6 @@ def provider(keys):
     }
 
 
-def checked_by(check):
-    return {"Kind": "service-defaults", "Name": "web", "UpstreamConfig": {"Defaults": {"HealthCheck": check}}}
-
-
 def store(site, body):
     """As an older server did."""
     site.put(body["Kind"], body["Name"], **{key: body[key] for key in body.keys() - {"Kind", "Name"}})
@@ -67,40 +47,11 @@ def new_sidecar(site):
     return compile_snapshot(compile_proxy(site.world.state, KEY, Settings(True)), 1)
 
 
-HARMLESS = {
-    "a blank at the end": (setting("x-a", "b "), lambda to, _: to.request_headers.set == (("x-a", "b"),)),
-    "a blank in a path": (
-        router(PrefixRewrite="/my files/"),
-        lambda to, _: to.prefix_rewrite == "/my%20files/",
-    ),
-    "a long back-off": (
-        router(NumRetries=2, RetryBackoff={"Max": "2m"}),
-        lambda to, _: to.retry.backoff_max_s == 120,
-    ),
-    "a hash on the host": (hashing("Host"), lambda _, target: target.hash[0].name == "host"),
-    "40 fail-over targets": (
-        resolver(Failover={"*": {"Targets": [{"Service": f"spare{it}"} for it in range(40)]}}),
-        lambda _, target: len(target.failover) == 40,
-    ),
-    "a rare check": (
-        checked_by({"Interval": "2h", "HTTP": {"Path": "/santé"}}),
-        lambda _, target: (target.health_check.interval_s, target.health_check.what) == (7200, "/sant%C3%A9"),
-    ),
-}
-
-
 @pytest.mark.parametrize(("body", "holds"), HARMLESS.values(), ids=HARMLESS)
 def test_a_harmless_entry_takes_effect(site, body, holds):
     write(site.world, body)
     snapshot = site.sidecar()
     assert holds(snapshot.upstreams["orders"].routes[0], snapshot.targets[HOME])
-
-
-UNUSABLE = {
-    "Routes[0].Destination.RequestHeaders": setting("x-site", "secret Zürich"),
-    "LoadBalancer.HashPolicies[0]": hashing("content-length"),
-    "UpstreamConfig.Defaults.HealthCheck": checked_by({"GRPC": {"Service": "a" * 128}}),
-}
 
 
 @pytest.mark.parametrize("field", UNUSABLE)

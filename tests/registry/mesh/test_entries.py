@@ -6,54 +6,18 @@ import pytest
 from google.protobuf.json_format import MessageToDict
 
 from registry.catalog.cross_table.entries import set_config_entry
-from registry.catalog.cross_table.registrations import register
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.checks import update_check
 from registry.catalog.tables.config_entries import watch_config_entry
 from registry.catalog.tables.intentions import set_intention
-from registry.catalog.tables.services import Service, Upstream, watch_connect
+from registry.catalog.tables.services import Upstream, watch_connect
 from registry.config_entries.kinds import encoded, entry_of
-from registry.mesh.compile import ProxyCompiler, Settings, compile_proxy, depends
+from registry.mesh.compile import ProxyCompiler, Settings, depends
 from sidecar.policy.compile import compile_snapshot
-from tests.registry.mesh.test_compile import _certificate
-from tests.support.catalog import CLUSTER, World, check, intention, node, proxy, root, service, stamp
+from tests.support.catalog import CLUSTER, World, intention, proxy, stamp
+from tests.support.proxy_world import KEY, ORDERS, add_instance, compiled, put, world
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
-KEY = "dc1/n1/web-1"
-ORDERS = Upstream("orders", 9191, config_json=b'{"limits":{"max_pending_requests":7}}')
-AUDIT = Upstream("audit", 9192)
-
-
-def _instance(world: World, name: str, number: int, **fields: Any) -> None:
-    """One behind its proxy, on a node of its own; `fields` are of both."""
-    on, own = f"{name}{number}", f"{name}-{number}"
-    rows = [service(own, name, on, **fields), proxy(own, name, on)]
-    rows[1] = Service(**{**{it: getattr(rows[1], it) for it in Service.__dataclass_fields__}, **fields})
-    checks = [check(f"app-{own}", own, "passing", on)]
-    world.do(register(stamp(), node(on, address=f"10.1.0.{number}"), rows, checks))
-
-
-@pytest.fixture
-def world() -> World:
-    world = World.set_up()
-    world.do(set_roots(stamp(), [root(certificate_der=_certificate())], 0))
-    world.register(service("web-1", "web"), proxy("web-1", "web", upstreams=(ORDERS, AUDIT)))
-    for number, version in ((1, "v1"), (2, "v1"), (3, "v2")):
-        _instance(world, "orders", number, meta={"version": version})
-    _instance(world, "audit", 4)
-    return world
-
-
-def put(world: World, kind: str, name: str, **fields: Any) -> None:
-    entry = entry_of({"Kind": kind, "Name": name, **fields})
-    world.do(set_config_entry(stamp(), encoded(entry)))
-
-
-def compiled(world: World, key: str = KEY) -> dict[str, pb.Resource]:
-    """What the sidecar takes."""
-    found = compile_proxy(world.state, key, Settings(default_allow=False))
-    assert compile_snapshot(found, world.state.index).problems == ()
-    return found
+__all__ = ["world"]  # fixtures
 
 
 def splits(route: pb.Route) -> list[tuple[int, str]]:
@@ -346,7 +310,7 @@ def test_declared_protocols_are_told_and_others_detected(world: World) -> None:
 
 
 def test_locality_is_the_instances(world: World) -> None:
-    _instance(world, "audit", 5, locality_json=b'{"Region":"eu","Zone":"a"}')
+    add_instance(world, "audit", 5, locality_json=b'{"Region":"eu","Zone":"a"}')
     rows = compiled(world)["endpoints/audit.default.default.dc1"].endpoints.endpoints
     assert [row.locality.zone for row in rows] == ["", "a"]
 

@@ -4,45 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.checks import SERVICE_MAINTENANCE
 from registry.catalog.tables.peerings import PEERINGS
 from registry.catalog.tables.roots import ROOTS
 from registry.catalog.tables.services import TERMINATING_GATEWAY
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import entry_of
-from registry.mesh.compile import ProxyCompiler, Settings
-from sidecar.policy.compile import compile_snapshot
-from tests.registry.mesh.clusters import SUBSETS, WEST, Site, joined
-from tests.registry.mesh.test_entries import _instance
-from tests.support.catalog import check, node, proxy, root, service, stamp
+from tests.registry.mesh.clusters import SUBSETS, WEST, Gateway, Site, fall_sick, joined
+from tests.support.catalog import check, proxy, root, service
 from tests.support.pki import csr
+from tests.support.proxy_world import add_instance
 from tests.support.registry import mesh, running_registry
 from tests.support.resources import root_der
 from weft.pb.mesh.v1 import mesh_pb2
-
-
-class Gateway:
-    """Checks at each look that nothing kept is stale, and that a change would have woken the gateway."""
-
-    def __init__(self, site, service_id):
-        self.site, self.key = site, f"dc1/n1/{service_id}"
-        self.compiler, self.last = ProxyCompiler(Settings(False)), None
-
-    def role(self):
-        state = self.site.world.state
-        found = self.compiler.resources(state, self.key)
-        assert found == ProxyCompiler(Settings(False)).resources(state, self.key)
-        if self.last and self.last[0] != found:
-            assert any(state.index_of(key) > self.last[2] for key in self.last[1])
-        self.last = found, self.compiler.depends(state, self.key), state.index
-        return compile_snapshot(found, state.index).role
-
-
-def fall_sick(site, *numbers):
-    for it in numbers:
-        sick = check("sick", f"orders-{it}", "critical", f"orders{it}")
-        site.world.do(register(stamp(), node(f"orders{it}", address=f"10.1.0.{it}"), [], [sick]))
 
 
 def exporting():
@@ -62,8 +36,8 @@ def test_trap_39_the_name_of_a_target_leads_to_its_healthy_instances_and_keeps_t
     assert not target.is_stale
     east.lose(west)
     assert east.sidecar().targets[f"v2.{WEST}"].is_stale
-    _instance(west.world, "orders", 8, meta={"version": "v2"})
-    _instance(west.world, "orders", 9, meta={"version": "v1"})
+    add_instance(west.world, "orders", 8, meta={"version": "v2"})
+    add_instance(west.world, "orders", 9, meta={"version": "v1"})
     fall_sick(west, 2)
     assert [it.address.host for it in gateway.role().ours[target.sni].hops] == ["10.1.0.8"]
 

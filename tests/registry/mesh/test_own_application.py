@@ -3,9 +3,9 @@
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.tables.nodes import NODES
 from registry.mesh.compile import ProxyCompiler, Settings
-from tests.registry.mesh.test_entries import KEY
-from tests.registry.mesh.test_entries import world as world
 from tests.support.catalog import World, proxy, service, stamp
+from tests.support.proxy_world import KEY
+from tests.support.proxy_world import world as world
 
 
 def zone(world: World, compiler: ProxyCompiler, key: str = KEY) -> str:

@@ -12,8 +12,7 @@ from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.fields import STREAM_FIELDS_LEVEL
 from registry.config_entries.kinds import decoded, encoded, entry_of
 from sidecar.config.ingress import ClientTimeouts
-from tests.registry.mesh.clusters import HOME, Site
-from tests.registry.mesh.test_gateways import Gateway
+from tests.registry.mesh.clusters import HOME, Gateway, Site
 from tests.support.catalog import service, stamp
 from tests.support.ingress import gateway, listener, route, rule
 

@@ -7,9 +7,9 @@ from registry.catalog.tables.intentions import set_intention
 from registry.errors import NotFound
 from registry.mesh.compile import ProxyCompiler, Settings
 from registry.mesh.view import View, view
-from tests.registry.mesh.test_entries import KEY, put
-from tests.registry.mesh.test_entries import world as world
 from tests.support.catalog import World, check, intention, node, stamp
+from tests.support.proxy_world import KEY, put
+from tests.support.proxy_world import world as world
 
 ORDERS = "orders.default.default.dc1"
 

@@ -18,7 +18,8 @@ from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import of_server, report
 from registry.observe import canaries as operator
 from tests.registry.api.mesh.reporting import Mesh, follower_of
-from tests.registry.api.mesh.test_canary import CANARY, V2, V2_ITSELF, bad, prepared, write
+from tests.support.canaries import CANARY, V2, V2_ITSELF, bad, prepared, write
+from tests.support.canary_steps import canary, step_of
 from tests.support.clocks import DAY_S, moved_system_clock
 from tests.support.registry import Client, running_registry
 from weft.pb.server.v1.server_pb2 import ReportRequest
@@ -40,12 +41,6 @@ def leads(client: Client, monkeypatch: pytest.MonkeyPatch) -> Callable[[bool], N
         monkeypatch.setattr(client.registry.log, "status", lambda: real()._replace(is_leader=leader))
 
     return become
-
-
-def canary(client: Client) -> ServiceCanary:
-    row = read_config_entry(client.registry.log.view(), ServiceCanary.KIND, "orders").rows
-    assert row is not None and isinstance(row.entry, ServiceCanary)
-    return row.entry
 
 
 def decided(client: Client) -> Decision:
@@ -103,16 +98,6 @@ def earlier(edge: Edge, tally: Tally) -> ReportRequest:
     message = report({edge._replace(reporter=""): tally})
     message.names_reporters = False
     return ReportRequest.FromString(message.SerializeToString())
-
-
-async def step_of(client: Client) -> ServiceCanary:
-    """The canary once its first step has begun, and is measured."""
-    await prepared(client)
-    await write(client, CANARY, Interval="1h")
-    while canary(client).state.step == 0:
-        await client.registry.canaries.turn()
-    await client.registry.canaries.turn()
-    return canary(client)
 
 
 async def test_during_an_upgrade_callers_are_taken_at_their_word() -> None:

@@ -8,8 +8,8 @@ import grpc
 
 from registry.audit.settings import AuditSettings
 from registry.processes.settings import AclSettings
-from tests.registry.rpc.test_mesh import csr
-from tests.registry.rpc.test_permission import call, callers
+from tests.registry.rpc.callers import call, callers
+from tests.support.mesh_streams import csr
 from tests.support.registry import running_registry
 from weft.kernel.credential import METADATA_KEY
 

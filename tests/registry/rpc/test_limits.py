@@ -8,8 +8,8 @@ import pytest
 from registry.limits.refusals import Limit
 from registry.limits.settings import LimitSettings, Mode, RequestRates
 from registry.rpc import server
-from tests.registry.rpc.test_mesh import Sidecar
-from tests.registry.rpc.test_permission import call
+from tests.registry.rpc.callers import call
+from tests.support.mesh_streams import Sidecar
 from tests.support.registry import running_registry, until
 
 WEB: dict[str, object] = {"Name": "web", "Connect": {"SidecarService": {"Checks": []}}}

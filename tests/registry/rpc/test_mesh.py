@@ -1,43 +1,19 @@
 """The mesh contract over real gRPC and TLS: credentials, certificates, configuration."""
 
 import asyncio
-from contextlib import suppress
 from typing import Any
 
 import grpc
 import orjson
 import pytest
 from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import NameOID
 
 from registry.catalog.tables.leaves import leaves_of
-from tests.support.grpc_eof import EOF
+from tests.support.mesh_streams import ORDERS, SOON_S, WEB, Sidecar, code_of, csr
 from tests.support.registry import Client, mesh, registration, until
 from weft.kernel.credential import METADATA_KEY, Credential
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.registration.v1 import registration_pb2
-
-WEB: dict[str, object] = {
-    "Name": "web",
-    "Port": 8080,
-    "Connect": {
-        "SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "orders", "LocalBindPort": 9191}]}}
-    },
-}
-ORDERS: dict[str, object] = {"Name": "orders", "Port": 8081, "Connect": {"SidecarService": {"Checks": []}}}
-SOON_S = 15.0
-
-
-def csr(*names: str, common_name: str = "") -> bytes:
-    key = ec.generate_private_key(ec.SECP256R1())
-    attributes = [x509.NameAttribute(NameOID.COMMON_NAME, common_name)] if common_name else []
-    builder = x509.CertificateSigningRequestBuilder().subject_name(x509.Name(attributes))
-    if names:
-        uris = [x509.UniformResourceIdentifier(name) for name in names]
-        builder = builder.add_extension(x509.SubjectAlternativeName(uris), critical=False)
-    return builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.DER)
 
 
 async def sign(client: Client, credential: Credential, request: bytes) -> pb.SignCertificateResponse:
@@ -47,53 +23,6 @@ async def sign(client: Client, credential: Credential, request: bytes) -> pb.Sig
         )
         answer: pb.SignCertificateResponse = await call
         return answer
-
-
-class Sidecar:
-    """A subscription as a sidecar has it: applies deltas and acknowledges them."""
-
-    def __init__(self, channel: grpc.aio.Channel, *metadata: tuple[str, str]) -> None:
-        self.call: Any = mesh(channel).Subscribe(metadata=metadata)
-        self.resources: dict[str, pb.Resource] = {}
-        self.deltas = 0
-
-    async def hello(self, **versions: str) -> "Sidecar":
-        with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):  # a refusal may come first
-            await self.call.write(pb.SubscribeRequest(hello=pb.Hello(versions=versions)))
-        return self
-
-    async def delta(self, *, ack: bool = True) -> pb.Delta:
-        async with asyncio.timeout(SOON_S):
-            delta = await self.call.read()
-        assert isinstance(delta, pb.Delta), f"the stream ended: {await self.call.code()}"
-        self.deltas += 1
-        self.resources.update({resource.name: resource for resource in delta.upserts})
-        for name in delta.removed:
-            self.resources.pop(name, None)
-        if ack:
-            await self.ack(delta.nonce)
-        return delta
-
-    async def ack(self, nonce: int, error: str = "") -> None:
-        await self.call.write(pb.SubscribeRequest(ack=pb.Ack(nonce=nonce, error=error)))
-
-    async def ended(self) -> grpc.StatusCode:
-        """The status that the stream ends with."""
-        async with asyncio.timeout(SOON_S):
-            try:
-                while await self.call.read() is not EOF:
-                    pass
-            except grpc.aio.AioRpcError as error:
-                assert error.code() is await self.call.code()
-            code: grpc.StatusCode = await self.call.code()
-            return code
-
-
-async def code_of(awaitable: Any) -> grpc.StatusCode:
-    with pytest.raises(grpc.aio.AioRpcError) as refusal:
-        await awaitable
-    code: grpc.StatusCode = refusal.value.code()
-    return code
 
 
 def uri_of(leaf_der: bytes) -> list[str]:

@@ -1,6 +1,5 @@
 """Observations over real gRPC and TLS: for whoever holds a credential, and for servers of the cluster."""
 
-import asyncio
 from typing import Any
 
 import grpc
@@ -8,14 +7,12 @@ import pytest
 
 from registry.measurements.tally import Edge
 from registry.rpc import observe
-from tests.registry.rpc.test_mesh import ORDERS, WEB, code_of
 from tests.support import waiting
+from tests.support.mesh_streams import ORDERS, WEB, begun, code_of, ended
 from tests.support.registry import Client, mesh, until
 from weft.pb.mesh.v1.observe_pb2 import Ended, Measurement, Measurements, Observation, ObservationRequest
 from weft.pb.server.v1.server_pb2 import CallTally, ReportRequest
 from weft.pb.server.v1.server_pb2_grpc import ServersStub
-
-SOON_S = 15.0
 
 
 def observation(requests: int = 1, peer: str = "orders") -> Observation:
@@ -26,22 +23,6 @@ def observation(requests: int = 1, peer: str = "orders") -> Observation:
         latency=[requests],
     )
     return Observation(measurements=Measurements(calls=[call]))
-
-
-async def begun(channel: grpc.aio.Channel, *metadata: tuple[str, str]) -> Any:
-    """A stream whose first request has come."""
-    call = mesh(channel).Observe(metadata=metadata)
-    async with asyncio.timeout(SOON_S):
-        first = await call.read()
-    assert isinstance(first, ObservationRequest)
-    assert first.pace.period_ms == 1000
-    return call
-
-
-async def ended(call: Any) -> grpc.StatusCode:
-    async with asyncio.timeout(SOON_S):
-        code: grpc.StatusCode = await call.code()
-        return code
 
 
 def count(client: Client, edge: Edge) -> int:

@@ -7,8 +7,8 @@ import grpc
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.registry.rpc.test_mesh import ORDERS, WEB, Sidecar, code_of
+from tests.support.guarded import bootstrap, make
+from tests.support.mesh_streams import ORDERS, WEB, Sidecar, code_of
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.pb.server.v1.server_pb2 import ProxiesRequest

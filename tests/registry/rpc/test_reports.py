@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.registry.api.mesh.test_canary import CANARY, RESOLVER, ended, write
-from tests.registry.api.mesh.test_chaos import one, start
-from tests.registry.rpc.test_observe import begun
+from tests.support.canaries import CANARY, RESOLVER, ended, write
+from tests.support.experiments import one, start
+from tests.support.mesh_streams import begun
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks

@@ -14,8 +14,8 @@ from registry.config_entries.kinds import encoded
 from registry.errors import CommandRefused
 from registry.mesh import entrance
 from tests.registry.mesh.clusters import SUBSETS, joined
-from tests.registry.mesh.test_entries import _instance, compiled
 from tests.support.catalog import proxy, stamp
+from tests.support.proxy_world import add_instance, compiled
 from tests.support.tokens import jwks
 
 TRIES_MAX = 200
@@ -250,8 +250,10 @@ def random_view(seed):
     east.gateway("10.3.0.1")
     east.sync(west)
     here = b'{"Region":"r","Zone":"z"}'
-    _instance(east.world, "orders", 4, locality_json=here, weight_passing=65535)
-    _instance(east.world, "db", 5, address=draw(("10.1.0.1", "fd00::1", "fe80::1%lo", "db.invalid"), chance))
+    add_instance(east.world, "orders", 4, locality_json=here, weight_passing=65535)
+    add_instance(
+        east.world, "db", 5, address=draw(("10.1.0.1", "fd00::1", "fe80::1%lo", "db.invalid"), chance)
+    )
     upstreams = (
         Upstream("orders", 9191, draw(("", "::1"), chance)),
         Upstream("orders", 9192, destination_peer="west"),

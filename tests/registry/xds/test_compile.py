@@ -4,14 +4,14 @@ import pytest
 
 from registry.xds.compile import compile_xds
 from registry.xds.intentions import INTENTIONS
-from registry.xds.names import CLUSTER, ENDPOINTS, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
+from registry.xds.names import CLUSTER, LISTENER, PUBLIC_LISTENER, ROUTE, SERVER_LISTENER_TEMPLATE
 from registry.xds.planes import Plane, UnsupportedProxy
 from tests.registry.mesh.clusters import HOME, SUBSETS, WEST, joined
-from tests.registry.mesh.test_entries import _instance, compiled
 from tests.registry.xds.random_entries import random_view
+from tests.support.proxy_world import add_instance, compiled
+from tests.support.xds_resources import ASKED, dialled, endpoints_of, xds
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
-from weft.pb.vendor.envoy.v3.endpoint_pb2 import ClusterLoadAssignment
 from weft.pb.vendor.envoy.v3.http_pb2 import HttpConnectionManager
 from weft.pb.vendor.envoy.v3.listener_pb2 import Listener
 from weft.pb.vendor.envoy.v3.rbac_filter_pb2 import RBACPerRoute
@@ -20,7 +20,6 @@ from weft.pb.vendor.envoy.v3.tcp_proxy_pb2 import TcpProxy
 from weft.pb.vendor.envoy.v3.tls_pb2 import UpstreamTlsContext
 from weft.pb.vendor.envoy.v3.upstream_http_pb2 import HttpProtocolOptions
 
-ASKED = ("orders", "orders:80", SERVER_LISTENER_TEMPLATE % "[::]:21000")
 FAULT = {"Name": "f", "Percent": 5, "Abort": {"HTTPStatus": 503}, "EndsAt": "1970-01-01T00:01:00Z"}
 
 
@@ -29,30 +28,9 @@ def east():
     return joined()[0]
 
 
-def xds(site, plane=Plane.ENVOY, now_unix_ms=0, listeners=ASKED, previous=None):
-    return compile_xds(
-        compiled(site.world).values(), plane, now_unix_ms=now_unix_ms, listeners=listeners, previous=previous
-    )
-
-
 def policies(made):
     (host,) = RouteConfiguration.FromString(made.resources[ROUTE][PUBLIC_LISTENER]).virtual_hosts
     return RBACPerRoute.FromString(host.typed_per_filter_config[INTENTIONS].value).rbac.rules.policies
-
-
-def cluster_of(made, target):
-    return Cluster.FromString(made.resources[CLUSTER][target])
-
-
-def endpoints_of(made, target):
-    """With their priorities, from EDS or from the cluster itself."""
-    said = made.resources[ENDPOINTS].get(target)
-    found = ClusterLoadAssignment.FromString(said) if said else cluster_of(made, target).load_assignment
-    return [(it.priority, at.endpoint) for it in found.endpoints for at in it.lb_endpoints]
-
-
-def dialled(endpoint):
-    return [it.address.socket_address.address for it in endpoint.additional_addresses or [endpoint]]
 
 
 def hosts(made, target):
@@ -185,7 +163,7 @@ def test_a_grpc_client_checks_the_identity_of_its_target(east):
 
 
 def test_envoy_resolves_a_host_name_and_grpc_leaves_it_out(east):
-    _instance(east.world, "orders", 9, address="orders.invalid")
+    add_instance(east.world, "orders", 9, address="orders.invalid")
     assert Cluster.FromString(xds(east).resources[CLUSTER][HOME]).type == Cluster.STRICT_DNS
     assert len(hosts(made := xds(east, Plane.GRPC_CORE), HOME)) == 2
     assert "register their IP addresses" in said(made)

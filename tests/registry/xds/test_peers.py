@@ -6,20 +6,11 @@ import pytest
 
 from registry.xds.endpoints import CHECKED_MAX
 from registry.xds.names import CLUSTER
-from tests.registry.mesh.clusters import HOME, WEST, Site, joined
-from tests.registry.mesh.test_entries import _instance
-from tests.registry.mesh.test_gateways import fall_sick
-from tests.registry.xds.test_compile import cluster_of, dialled, endpoints_of, xds
+from tests.registry.mesh.clusters import HOME, WEST, Site, fall_sick
+from tests.support.proxy_world import add_instance
+from tests.support.xds_resources import cluster_of, dialled, endpoints_of, sites, xds
 from weft.pb.vendor.envoy.v3.cluster_pb2 import Cluster
 from weft.pb.vendor.envoy.v3.upstream_http_pb2 import HttpProtocolOptions
-
-
-def sites(*addresses):
-    east, west = joined()
-    for number, address in enumerate(addresses):
-        west.gateway(address, name=f"gateway-{number}")
-    east.sync(west)
-    return east, west
 
 
 def identities(made, target):
@@ -46,7 +37,7 @@ def test_every_instance_of_every_peer_is_a_host_behind_one_local_gateway():
     assert len({it.hostname for _, it in abroad}) == 4 and len(identities(made, HOME)) == 6
     assert len({tuple(dialled(it)) for _, it in abroad}) == 1
     assert all(ip_address(it.address.socket_address.address).is_multicast for _, it in abroad)
-    _instance(west.world, "orders", 7)
+    add_instance(west.world, "orders", 7)
     east.sync(west)
     assert xds(east).resources[CLUSTER] == made.resources[CLUSTER], "a new instance costs no connection"
     assert identities(made, HOME) < identities(xds(east), HOME)
@@ -102,7 +93,7 @@ def test_trap_39_only_a_stale_import_is_checked_and_falls_back_to_the_target():
     assert {at for at, it in found if it.health_check_config.disable_active_health_check} == {0}
     assert cluster_of(made, HOME).health_checks[0].HasField("tcp_health_check")
     for number in range(10, 40):
-        _instance(west.world, "orders", number)
+        add_instance(west.world, "orders", number)
     east.sync(west)
     east.lose(west)
     assert len([at for at, _ in endpoints_of(xds(east), HOME) if at == 1]) == CHECKED_MAX

@@ -1,24 +1,16 @@
 """Requests from outside, from config entries to the application."""
 
 import asyncio
-import base64
 import time
 from collections import Counter
 
 import pytest
 
+from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.http1 import calling, raw_app
 from tests.support.ingress import Edge, gateway, listener, route, rule, running_edge, tcp_route
 from tests.support.peering import export, imported, join
 from tests.support.registry import running_registry, until
-from tests.support.tokens import jwks, token
-
-PROVIDER = {
-    "Kind": "jwt-provider",
-    "Name": "idp",
-    "JSONWebKeySet": {"Local": {"JWKS": base64.b64encode(jwks("p256").encode()).decode()}},
-    "Forwarding": {"HeaderName": "x-claims"},
-}
 
 
 @pytest.fixture
@@ -30,15 +22,6 @@ async def edge(tmp_path):
 
 def marked(mark, **match):
     return {**rule(Headers=[{"Set": {"x-rule": mark}}]), "Matches": [match]}
-
-
-def asks(**claims):
-    verify = [{"Path": [name], "Value": value} for name, value in claims.items()]
-    return {"Providers": [{"Name": "idp", "VerifyClaims": verify}]}
-
-
-def bearing(**claims):
-    return {"authorization": f"Bearer {token(claims)}"}
 
 
 async def test_the_most_specific_host_and_match_win(edge):

@@ -7,7 +7,7 @@ import pytest
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.config_entries.kinds import encoded, entry_of
-from tests.sidecar.gateways.test_ingress import PROVIDER, asks, bearing
+from tests.sidecar.gateways.jwt_rules import PROVIDER, asks, bearing
 from tests.support.catalog import stamp
 from tests.support.http1 import aiohttp_app, calling, raw_app
 from tests.support.ingress import gateway, listener, route, rule, running_edge, tcp_route

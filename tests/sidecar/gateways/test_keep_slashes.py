@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.sidecar.gateways.test_ingress import PROVIDER, asks
+from tests.sidecar.gateways.jwt_rules import PROVIDER, asks
 from tests.support.http1 import raw_app
 from tests.support.ingress import gateway, listener, route, rule, running_edge
 

@@ -5,17 +5,13 @@ import asyncio
 import pytest
 from structlog.testing import capture_logs
 
-from tests.support.http1 import calling
+from tests.support.http1 import SOCKET, calling
 from tests.support.ingress import gateway, listener, route, rule, running_edge
 from tests.support.switch import seconds_pass
 from tests.support.waiting import until
 from tests.support.wire import PREFACE, dial, settings
 
 SETTINGS = ("RequestHeaders", "Idle", "RequestBody", "Send", "TunnelIdle")
-SOCKET = (
-    b"GET /socket HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n"
-    b"sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
-)
 HTTP1 = {
     "RequestHeaders": (b"GET / HTTP/1.1\r\nHost: ", lambda conn: conn.reader.waiting()),
     "Idle": (b"GET /seen HTTP/1.1\r\nhost: a\r\n\r\n", lambda conn: conn.written and not conn.streams),

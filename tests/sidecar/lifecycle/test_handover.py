@@ -4,46 +4,17 @@ import asyncio
 import os
 import socket
 import stat
-from collections.abc import Mapping
 from pathlib import Path
 
 import pytest
 
 from sidecar.config.traffic import Address
-from sidecar.lifecycle.handover import NAME, PER_PACKET, Handover, Takeover, inherit
+from sidecar.lifecycle.handover import NAME, PER_PACKET, Handover, inherit
 from sidecar.lifecycle.sockets import Sockets
 from sidecar.lifecycle.successor import Successor
+from tests.sidecar.lifecycle.predecessor import Old, asked
 from tests.support.waiting import until
 from weft.kernel.errors import DataDirProblem, EnvironmentProblem, PortTaken
-
-
-class Old:
-    """A process that could be replaced."""
-
-    def __init__(self, folder: Path) -> None:
-        self.sockets = Sockets()
-        self.taken = 0
-        self.environment: dict[str, str] = {}  # of the successor that was asked for
-        self.fails: asyncio.Future[str] = asyncio.get_running_loop().create_future()
-        self.handover = Handover(folder, self.sockets, self._take, self._succeed)
-        self.handover.start()
-
-    def _take(self) -> None:
-        self.taken += 1
-
-    async def _succeed(self, environment: Mapping[str, str]) -> str:
-        self.environment = dict(environment)
-        return await self.fails
-
-    async def close(self) -> None:
-        await self.handover.close()
-        self.sockets.close()
-
-
-async def asked(folder: Path) -> Takeover:
-    found = await asyncio.to_thread(inherit, folder)
-    assert found is not None
-    return found
 
 
 def test_what_a_successor_does_not_ask_for_is_listened_on_no_more() -> None:

@@ -13,7 +13,7 @@ from sidecar.lifecycle import successor
 from sidecar.lifecycle.handover import NAME
 from sidecar.lifecycle.reload import reload
 from sidecar.lifecycle.successor import merged
-from tests.sidecar.lifecycle.test_handover import Old, asked
+from tests.sidecar.lifecycle.predecessor import Old, asked
 from tests.support.waiting import until
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.programs import ended

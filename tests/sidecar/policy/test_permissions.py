@@ -9,7 +9,7 @@ from sidecar.config.admission import Permission, Requirement
 from sidecar.config.traffic import HeaderMatch, HttpMatch, TextKind
 from sidecar.h2.block import Head
 from sidecar.policy.permissions import RequestAuthorizer, reads_path
-from tests.sidecar.policy.test_tokens import NOW, head
+from tests.support.request_heads import NOW, head
 from tests.support.tokens import asks, provider, token, verifier_of
 
 VERIFIERS = {name: verifier_of(provider(name, issuer=name)) for name in ("a", "b")}

@@ -11,20 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.config.admission import BEARER, Claim, RemoteKeys, TokenLocation, TokenSource
-from sidecar.h2.block import Head
-from sidecar.h2.fields import request_head
 from sidecar.policy.tokens import MEMO_MAX, TOKEN_BYTES_MAX, TokenResult
+from tests.support.request_heads import NOW, head
 from tests.support.tokens import jwk, jwks, key, provider, token, verifier_of
 from weft.proxy_rules.key_sets import keys_of
 from weft.proxy_rules.values import Unusable
 
-NOW = 1_700_000_000.0
 EVERY = jwks("rsa", "p256", "p384", "p521", "ed25519")
-
-
-def head(*fields: tuple[str, str], path: str = "/") -> Head:
-    pseudo = ((b":method", b"GET"), (b":scheme", b"http"), (b":path", path.encode()))
-    return request_head((*pseudo, *((name.encode(), value.encode()) for name, value in fields)))
 
 
 def prove(said: str, **settings: Any) -> TokenResult:

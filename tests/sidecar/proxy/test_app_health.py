@@ -7,7 +7,7 @@ import pytest
 
 from sidecar.config.snapshot import AppPolicy
 from sidecar.config.traffic import HealthCheck, ProbeKind
-from tests.sidecar.proxy.test_targets import health
+from tests.sidecar.proxy.world import health
 from tests.support.scripted import Calls, Peer, get, grpc, serves, silent, status_of
 from tests.support.service import Service
 from tests.support.switch import Mesh, inbound_port, outbound_port

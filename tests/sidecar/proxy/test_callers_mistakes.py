@@ -10,7 +10,7 @@ import pytest
 from sidecar.config.snapshot import Address, Protocol
 from sidecar.config.traffic import RetryPolicy
 from sidecar.proxy.socket_options import reset_at_close
-from tests.sidecar.proxy.test_http1_upgrade import SOCKET
+from tests.sidecar.proxy.upgrades import SOCKET
 from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, in_turn, refuses, resets, silent
 from tests.support.service import allow, prefix, rule

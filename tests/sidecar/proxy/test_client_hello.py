@@ -1,22 +1,10 @@
 """The name in a TLS client's first bytes, as OpenSSL writes them."""
 
-import ssl
-
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from sidecar.proxy.client_hello import Hello, server_name
-
-
-def hello(name: str | None) -> bytes:
-    context = ssl.create_default_context()
-    context.check_hostname = False
-    out = ssl.MemoryBIO()
-    client = context.wrap_bio(ssl.MemoryBIO(), out, server_hostname=name)
-    with pytest.raises(ssl.SSLWantReadError):
-        client.do_handshake()
-    return out.read()
+from tests.support.handshake import hello
 
 
 def test_a_name_however_it_comes() -> None:

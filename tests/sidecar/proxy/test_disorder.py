@@ -9,7 +9,7 @@ import pytest
 from sidecar.config.snapshot import Route, Split
 from sidecar.config.traffic import EjectionPolicy, HashInput, HashKind, Mirror, RetryOn, RetryPolicy, Target
 from sidecar.policy.balancers import POLICIES
-from tests.sidecar.proxy.test_retries import World, world
+from tests.sidecar.proxy.world import World, world
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
 from tests.support.switch import Destination, outbound_port
 from tests.support.waiting import until

@@ -11,7 +11,7 @@ from sidecar.h2.block import Head
 from sidecar.policy.explain import inward
 from sidecar.policy.match import Matcher
 from sidecar.policy.multi_value import OnAmbiguity
-from tests.sidecar.policy.test_tokens import head
+from tests.support.request_heads import head
 from tests.support.scripted import get
 from tests.support.service import Service, allow, deny, prefix, rule
 

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import dataclasses
-from collections.abc import AsyncIterator
 
 import aiohttp
 import pytest
@@ -13,23 +12,14 @@ from sidecar.config.snapshot import Address, Egress, EgressRule
 from sidecar.control_plane.measurements import LoadMeter
 from sidecar.proxy.engine import EGRESS, Engine
 from sidecar.telemetry.stats import REFUSED_HOSTS_MAX
-from tests.sidecar.proxy.test_client_hello import hello
+from tests.sidecar.proxy.egress_engine import proxy
+from tests.support.handshake import hello
 from tests.support.http1 import aiohttp_app, raw_app
 from tests.support.switch import LOOPBACK, Mesh
 from tests.support.waiting import until
 
 NAME = EgressRule("by name", "localhost")
 ADDRESS = EgressRule("by address", "127.0.0.0/8")
-
-
-@contextlib.asynccontextmanager
-async def proxy(*rules: EgressRule, default_allow: bool = False) -> AsyncIterator[Engine]:
-    mesh = Mesh()
-    try:
-        egress = Egress(LOOPBACK, rules, default_allow)
-        yield await mesh.engine(dataclasses.replace(mesh.snapshot("web"), egress=egress))
-    finally:
-        await mesh.close()
 
 
 def at(engine: Engine) -> str:

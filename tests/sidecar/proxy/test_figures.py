@@ -22,8 +22,7 @@ from sidecar.telemetry import stats
 from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import Telemetry
 from sidecar.workers.stats_deltas import DeltaMerger, DeltaSource
-from tests.sidecar.gateways.test_slow_clients import SOCKET
-from tests.support.http1 import aiohttp_app, calling, raw_app
+from tests.support.http1 import SOCKET, aiohttp_app, calling, raw_app
 from tests.support.scripted import Answer, Calls, Peer, answers, get, grpc, refuses, resets, serves, silent
 from tests.support.switch import Clock, Mesh, all_to, outbound_port, seconds_pass, target_id, with_rules
 from tests.support.waiting import settles, until

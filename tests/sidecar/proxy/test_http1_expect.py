@@ -8,7 +8,7 @@ import pytest
 
 from sidecar.config.snapshot import Address, Protocol
 from sidecar.proxy import http1_downstream, http1_upstream
-from tests.sidecar.proxy.test_http1_upgrade import LAST, Seen
+from tests.sidecar.proxy.upgrades import LAST, Seen
 from tests.support.http1 import aiohttp_app, calling, pair, raw_app
 from tests.support.switch import seconds_pass
 from tests.support.waiting import until

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from sidecar.config.snapshot import Protocol
-from tests.sidecar.proxy.test_http1_upgrade import Seen
+from tests.sidecar.proxy.upgrades import Seen
 from tests.support.http1 import aiohttp_app, pair, raw_app
 from tests.support.scripted import get
 from tests.support.wire import dial

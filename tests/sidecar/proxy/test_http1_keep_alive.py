@@ -9,7 +9,7 @@ import pytest
 
 from sidecar.config.snapshot import AppPolicy, Protocol
 from sidecar.proxy.socket_options import unacknowledged
-from tests.sidecar.proxy.test_http1_upgrade import Seen
+from tests.sidecar.proxy.upgrades import Seen
 from tests.support.http1 import Pair, calling, pair, raw_app
 from tests.support.waiting import until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from sidecar.config.snapshot import Protocol
-from tests.sidecar.proxy.test_http1_upgrade import OK, Seen
+from tests.sidecar.proxy.upgrades import OK, Seen
 from tests.support.http1 import calling, pair, raw_app
 from tests.support.scripted import get
 from tests.support.wire import dial

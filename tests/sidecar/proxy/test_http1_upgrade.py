@@ -1,40 +1,31 @@
 """Only an answer that switches opens a tunnel (RFC 9110 section 7.8): whatever else is sent is judged."""
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator
-from typing import NamedTuple
 
 import pytest
 
-from sidecar.config.snapshot import EgressRule, Protocol
+from sidecar.config.snapshot import Protocol
 from sidecar.http1 import websocket
-from sidecar.proxy.engine import EGRESS
-from tests.sidecar.proxy.test_egress import proxy
-from tests.support.http1 import Pair, calling, pair, port_to, raw_app
-from tests.support.scripted import Answer, Peer, get
-from tests.support.switch import Mesh, inbound_port
+from tests.sidecar.proxy.upgrades import (
+    CHUNKED,
+    FORGED,
+    LAST,
+    OK,
+    ORDINARY,
+    SECRET,
+    SOCKET,
+    UPGRADE,
+    scripted_peer,
+    seen_through_two,
+    way,
+)
+from tests.support.http1 import Pair, calling, pair, raw_app
+from tests.support.scripted import get
+from tests.support.switch import inbound_port
 from tests.support.waiting import until
 from tests.support.wire import Wire, dial
 
-UPGRADE = b"Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n"
-SOCKET = b"GET /socket HTTP/1.1\r\nHost: a\r\n" + UPGRADE + b"\r\n"
-FORGED = b"X-Forwarded-Client-Cert: URI=spiffe://forged\r\n"
-SECRET = b"GET /secret HTTP/1.1\r\nHost: a\r\n" + FORGED
-LAST = SECRET + b"Connection: close\r\n\r\n"
 SWITCHES = b"101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %b\r\n"
-OK = b"200 OK\r\nContent-Length: 2\r\n\r\nok"
-CHUNKED = b"200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n"
-# What an application that does not switch may answer, and how that ends where it reaches the caller.
-ORDINARY = {
-    "sized": (OK, b"\r\n\r\nok"),
-    "chunked": (CHUNKED, b"\r\n\r\n2\r\nok\r\n0\r\n\r\n"),
-    "empty": (b"204 No Content\r\n\r\n", b"\r\n\r\n"),
-    "empty with a length": (b"204 No Content\r\nContent-Length: 2\r\n\r\n", b"\r\n\r\n"),
-    "refused": (b"426 Upgrade Required\r\nContent-Length: 2\r\n\r\nno", b"\r\n\r\nno"),
-    "redirected": (b"302 Found\r\nLocation: /\r\nContent-Length: 0\r\n\r\n", b"\r\n\r\n"),
-    "failed": (b"500 Internal Server Error\r\nContent-Length: 2\r\n\r\nno", b"\r\n\r\nno"),
-}
 CONNECT = (
     (":method", "CONNECT"),
     (":protocol", "websocket"),
@@ -42,48 +33,6 @@ CONNECT = (
     (":path", "/socket"),
     (":authority", "orders"),
 )
-
-
-class Seen:
-    """An application that reads requests with a keep-alive, and answers all of them in the same way."""
-
-    def __init__(self, answer: bytes) -> None:
-        self.answer = answer
-        self.heads: list[bytes] = []
-
-    async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while True:
-            self.heads.append(await reader.readuntil(b"\r\n\r\n"))
-            writer.write(b"HTTP/1.1 " + self.answer)
-
-
-@contextlib.asynccontextmanager
-async def seen_through_two(answer: bytes) -> AsyncIterator[tuple[Seen, Pair]]:
-    seen = Seen(answer)
-    async with raw_app(seen.serve) as app, pair(app, app_protocol=Protocol.HTTP) as there:
-        yield seen, there
-
-
-class Way(NamedTuple):
-    """From an HTTP/1.1 caller to the application."""
-
-    seen: Seen
-    port: int
-    root: bytes  # what stands before the path on the line of a request
-    host: bytes
-
-
-@contextlib.asynccontextmanager
-async def way(sidecars: int, answer: bytes) -> AsyncIterator[Way]:
-    """Through two sidecars of the mesh, or through one to a destination outside."""
-    if sidecars == 2:
-        async with seen_through_two(answer) as (seen, there):
-            yield Way(seen, there.port, b"", b"a")
-    else:
-        seen = Seen(answer)
-        async with raw_app(seen.serve) as app, proxy(EgressRule("all", "127.0.0.0/8")) as engine:
-            port = int(engine.listening()[EGRESS].rpartition(":")[2])
-            yield Way(seen, port, b"http://127.0.0.1:%d" % app.port, b"127.0.0.1:%d" % app.port)
 
 
 @pytest.mark.parametrize("sidecars", [1, 2])
@@ -166,18 +115,6 @@ async def test_a_peer_that_never_ends_its_request_holds_no_connection_of_the_app
         await wire.over(1)
         await until(lambda: not there.orders.apps.http1.connections(), "the application's connection ends")
         wire.close()
-
-
-@contextlib.asynccontextmanager
-async def scripted_peer(answer: Answer) -> AsyncIterator[tuple[Peer, int]]:
-    """Another sidecar, and the port of ours through which an HTTP/1.1 caller reaches it."""
-    mesh = Mesh()
-    peer = await Peer(mesh, answer).start()
-    try:
-        yield peer, await port_to(mesh, peer.port)
-    finally:
-        await mesh.close()
-        peer.close()
 
 
 @pytest.mark.parametrize("ends_at_once", [False, True])

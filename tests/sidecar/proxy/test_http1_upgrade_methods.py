@@ -6,7 +6,7 @@ import pytest
 
 from sidecar.config.snapshot import Protocol
 from sidecar.config.traffic import HttpMatch
-from tests.sidecar.proxy.test_http1_upgrade import FORGED, ORDINARY, scripted_peer, seen_through_two, way
+from tests.sidecar.proxy.upgrades import FORGED, ORDINARY, scripted_peer, seen_through_two, way
 from tests.support.http1 import calling, pair, raw_app
 from tests.support.scripted import answers
 from tests.support.service import allow, rule

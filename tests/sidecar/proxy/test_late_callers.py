@@ -15,7 +15,7 @@ from sidecar.h2.frames import PREFACE
 from sidecar.proxy import detect
 from sidecar.proxy.late_callers import AwaitedRequest
 from sidecar.telemetry.stats import OUTCOME
-from tests.sidecar.proxy.test_http1_upgrade import OK, Seen
+from tests.sidecar.proxy.upgrades import OK, Seen
 from tests.support.http1 import Pair, aiohttp_app, calling, pair, raw_app
 from tests.support.ingress import gateway, listener, route, running_edge
 from tests.support.ingress import rule as ingress_rule

@@ -6,8 +6,8 @@ import pytest
 
 from sidecar.config.traffic import RetryOn, RetryPolicy
 from sidecar.policy.retry import pushback_s
-from tests.sidecar.proxy.test_retries import QUICK, World
-from tests.sidecar.proxy.test_retries import world as world
+from tests.sidecar.proxy.world import QUICK, World
+from tests.sidecar.proxy.world import world as world
 from tests.support.scripted import Answer, answers, get, grpc, in_turn, refuses, serves
 from tests.support.waiting import until
 from tests.support.wire import HEAD_OK, Wire

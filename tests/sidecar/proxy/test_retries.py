@@ -2,16 +2,13 @@
 
 import asyncio
 import dataclasses
-from collections.abc import AsyncIterator
 
 import pytest
 
 from sidecar.config.traffic import EjectionPolicy, RetryOn, RetryPolicy
-from sidecar.proxy.engine import Engine
-from sidecar.proxy.pool import Pool
+from tests.sidecar.proxy.world import NEVER_EJECT, ORDERS, QUICK, World, on, world
 from tests.support.scripted import (
     Answer,
-    Calls,
     Peer,
     answers,
     get,
@@ -23,76 +20,11 @@ from tests.support.scripted import (
     silent,
     status_of,
 )
-from tests.support.switch import Destination, Mesh, all_to, outbound_port, target_id, to
+from tests.support.switch import to
 from tests.support.waiting import until
-from tests.support.wire import DATA, GOAWAY, RST_STREAM, Wire, dial, frame, u32
+from tests.support.wire import DATA, GOAWAY, RST_STREAM, Wire, frame, u32
 
-ORDERS = target_id("orders")
-QUICK = RetryPolicy(attempts_max=3, backoff_base_s=0.001, backoff_max_s=0.002)
-NEVER_EJECT = EjectionPolicy(consecutive_failures=10_000)
-
-
-def on(*words: RetryOn, **settings: object) -> RetryPolicy:
-    return dataclasses.replace(QUICK, on=frozenset(words), **settings)  # type: ignore[arg-type]
-
-
-class World:
-    """web's engine and peers behind it."""
-
-    def __init__(self, mesh: Mesh) -> None:
-        self.mesh = mesh
-        self.peers: list[Peer] = []
-        self._all_peers: list[Peer] = []
-        self.wires: list[Wire] = []
-
-    async def calls(
-        self,
-        *behaviours: Answer,
-        retry: RetryPolicy | None = None,
-        timeout_s: float = 0.0,
-        idle_s: float = 0.0,
-        **target: object,
-    ) -> Calls:
-        self.peers = [await Peer(self.mesh, behaviour).start() for behaviour in behaviours]
-        self._all_peers += self.peers
-        settings = {"ejection": NEVER_EJECT, **target}
-        destination = self.mesh.upstream("orders", [peer.port for peer in self.peers], **settings)
-        self.destination = Destination(
-            dataclasses.replace(
-                destination.upstream,
-                routes=(all_to(destination.target, retry=retry, timeout_s=timeout_s, idle_s=idle_s),),
-            ),
-            destination.target,
-        )
-        self.engine: Engine = await self.mesh.engine(self.mesh.snapshot("web", upstreams=[self.destination]))
-        self.wires.append(await dial(outbound_port(self.engine)))
-        return Calls(self.wires[-1])
-
-    @property
-    def pool(self) -> Pool:
-        return self.engine.pools[ORDERS]
-
-    def check_nothing_left(self) -> None:
-        """No bytes held, no retry or request counted as under way."""
-        manager = self.engine.outbound["orders"]
-        assert self.engine.outbox.held == 0
-        assert all(route.budget.running == 0 for route in manager._routes)
-        assert self.pool.requests == 0 and self.pool.series.pending == 0
-        assert all(series.active == 0 for series in self.engine.telemetry.all_series.values())
-        assert all(endpoint.active == 0 for endpoint in self.pool.endpoints.values())
-
-    def close(self) -> None:
-        for wire in self.wires:
-            wire.close()
-        for peer in {*self._all_peers, *self.peers}:
-            peer.close()
-
-
-@pytest.fixture
-async def world(mesh: Mesh) -> AsyncIterator[World]:
-    running = World(mesh)
-    yield running
-    running.close()
+__all__ = ["world"]  # fixtures
 
 
 CONDITIONS: dict[str, tuple[Answer, RetryOn, tuple[tuple[str, str], ...], str]] = {

@@ -7,7 +7,7 @@ import pytest
 from sidecar.config.traffic import RetryOn, RetryPolicy
 from sidecar.policy import instance_wait
 from sidecar.proxy import pool
-from tests.sidecar.proxy.test_retries import World, on, world
+from tests.sidecar.proxy.world import World, on, world
 from tests.support.scripted import get, in_turn, refuses, serves, silent, status_of
 from tests.support.waiting import until
 

@@ -7,11 +7,11 @@ from collections import Counter
 import pytest
 
 from sidecar.config.traffic import HashInput, HashKind, HealthCheck, Locality, ProbeKind
-from tests.sidecar.proxy.test_retries import World, world
-from tests.support.scripted import Answer, Calls, Peer, answers, get, serves, silent, status_of
+from tests.sidecar.proxy.world import World, health, world
+from tests.support.scripted import Calls, Peer, get, serves, silent, status_of
 from tests.support.switch import outbound_port, to
 from tests.support.waiting import until
-from tests.support.wire import Wire, dial
+from tests.support.wire import dial
 
 __all__ = ["world"]
 USER = (HashInput(HashKind.HEADER, "x-user"),)
@@ -187,24 +187,6 @@ async def test_no_connection_at_all_is_a_typed_answer(world: World) -> None:
 
 
 # --- active health checks ----------------------------------------------------------------------------
-
-
-def health(healthy: list[bool], kind: ProbeKind, number: int) -> Answer:
-    """Serves requests with its number, and questions by `healthy[0]`."""
-
-    def answer(wire: Wire, sid: int) -> None:
-        path = wire.heard(sid).blocks[0][":path"]
-        if path == "/health":
-            answers(204 if healthy[0] else 503)(wire, sid)
-        elif path == "/grpc.health.v1.Health/Check":
-            assert wire.heard(sid).data == b"\0\0\0\0\x03\x0a\x01s"
-            wire.headers(sid, ((":status", "200"), ("content-type", "application/grpc")))
-            wire.data(sid, b"\0\0\0\0\x02\x08" + (b"\x01" if healthy[0] else b"\x02"))
-            wire.headers(sid, (("grpc-status", "0"),), end=True)
-        else:
-            serves(str(number))(wire, sid)
-
-    return answer
 
 
 @pytest.mark.parametrize("kind", [ProbeKind.GRPC, ProbeKind.HTTP])

@@ -7,7 +7,7 @@ import pytest
 from sidecar.config.traffic import RetryOn
 from sidecar.policy.timeouts import has_run_out, read, write
 from sidecar.proxy.deadlines import expired
-from tests.sidecar.proxy.test_retries import World, on, world
+from tests.sidecar.proxy.world import World, on, world
 from tests.support.scripted import get, grpc, serves, silent, status_of
 from tests.support.waiting import until
 from tests.support.wire import HEAD_OK, TRAILERS_OK, Wire

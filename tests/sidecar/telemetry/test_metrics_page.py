@@ -6,7 +6,6 @@ import subprocess
 import urllib.error
 import urllib.parse
 import urllib.request
-from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http import HTTPStatus
@@ -15,37 +14,17 @@ from pathlib import Path
 import pytest
 
 from sidecar.admin.server import Admin, Page
-from sidecar.telemetry.counters import EVENTS
 from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import OUTCOME, Direction, Telemetry
+from tests.sidecar.telemetry.samples import used
 from tests.support import peers
 from tests.support.processes import free_port
 from tests.support.sources import PROJECT
 from tests.support.waiting import until
 from weft.kernel.exposition import Family, Format
-from weft.kernel.histogram import BOUNDS_S
 
 PAGE = PROJECT / "docs" / "reference" / "metrics.md"
 BEGIN, END = "<!-- metrics -->\n", "<!-- /metrics -->\n"
-
-
-def used() -> Telemetry:
-    """One of everything."""
-    telemetry = Telemetry()
-    series = telemetry.series(Direction.OUTBOUND, "web", "orders", "default", "orders.default.default.dc1")
-    series.requests += 1
-    series.ended[OUTCOME[200]] += 1
-    series.buckets[bisect_left(BOUNDS_S, 0.002)] += 1
-    series.sum_s += 0.002
-    series.refuse("denied")
-    mesh = telemetry.connections(Direction.INBOUND, "mesh")
-    mesh.opened = 1
-    mesh.refuse("untrusted")
-    telemetry.pool("orders").instances = 1
-    for event in EVENTS:
-        telemetry.count(event, *event.labels).value += 1
-    telemetry.config_version = "abc"
-    return telemetry
 
 
 def row(family: Family) -> str:

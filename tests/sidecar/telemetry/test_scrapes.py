@@ -18,7 +18,7 @@ from sidecar.admin.pages import Pages
 from sidecar.admin.server import Admin, Page
 from sidecar.telemetry.prometheus import Exposition
 from sidecar.telemetry.stats import OUTCOME, SERIES_MAX, Direction, Telemetry
-from tests.sidecar.telemetry.test_metrics_page import used
+from tests.sidecar.telemetry.samples import used
 from tests.support.waiting import until
 from weft.kernel.exposition import Exemplar, Format, negotiate
 from weft.kernel.scraping import GZIP_BYTES_MAX

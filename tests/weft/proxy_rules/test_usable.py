@@ -12,8 +12,8 @@ from registry.xds.names import PUBLIC_LISTENER, ROUTE
 from registry.xds.planes import Plane
 from sidecar.policy.authorize import Authorizer
 from sidecar.policy.compile import compile_snapshot
-from tests.sidecar.policy.test_compile_fuzz import scramble
 from tests.support import resources as make
+from tests.support.scrambling import scramble
 from tests.support.tokens import jwks
 from weft.kernel.spiffe import SpiffeId
 from weft.pb.mesh.v1 import mesh_pb2 as pb

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from tests.weft_cli.conftest import FakeRegistry
+from tests.weft_cli.fake_api import FakeRegistry
 from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
 from weft_cli.program import run
 

@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.support.guarded import bootstrap, make
 from tests.support.mesh import in_thread
 from tests.support.registry import running_registry
 from weft_cli.program import run

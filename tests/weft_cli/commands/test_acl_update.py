@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from tests.weft_cli.commands.test_login import MANAGEMENT, METHOD, guarded
+from tests.weft_cli.commands.auth_method import MANAGEMENT, METHOD, guarded
 from weft_cli.program import run
 
 __all__ = ["guarded"]

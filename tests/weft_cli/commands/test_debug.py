@@ -7,8 +7,8 @@ import tarfile
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.registry.api.connect.test_ingress_entries import SHOP
+from tests.support.guarded import bootstrap, make
+from tests.support.ingress import SHOP
 from tests.support.registry import running_registry
 from weft.kernel.log_feed import FEED
 from weft_cli.doctor.debug_bundle import FAILURES_MAX

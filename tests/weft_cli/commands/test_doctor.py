@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.pki import Domain
 from tests.support.processes import free_port
-from tests.weft.kernel.test_credential import CREDENTIAL
+from weft.kernel.credential import Credential, new_secret
 from weft_cli import program
 from weft_cli.client import api
 from weft_cli.commands.doctor import clashes
@@ -46,7 +47,8 @@ def test_a_credential_that_others_may_read_is_a_problem(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "credential.json"
-    CREDENTIAL.write(path)
+    secret, servers = new_secret(bytes(range(32))), ("127.0.0.1:8502", "[::1]:8502")
+    Credential("dc1/node-1/orders-1", secret, Domain().root_pem.decode(), servers, "dc1.weft").write(path)
     assert program.run(["doctor", "--credential", str(path)]) == 0
     path.chmod(0o644)
     assert program.run(["doctor", "--credential", str(path)]) == 1

@@ -11,7 +11,7 @@ import pytest
 
 from registry.identity.join_text import JoinText
 from tests.support.processes import free_port
-from tests.weft_cli.commands.test_login import MANAGEMENT, guarded
+from tests.weft_cli.commands.auth_method import MANAGEMENT, guarded
 from weft.kernel.errors import EnvironmentProblem
 from weft_cli.commands import enable, join
 from weft_cli.program import run

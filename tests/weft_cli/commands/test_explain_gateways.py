@@ -7,14 +7,7 @@ import pytest
 
 from tests.support.peering import export
 from tests.support.registry import Client, running_registry
-from tests.weft_cli.commands.test_explain_peers import (
-    Pair,
-    explain,
-    pair,
-    register,
-    register_mesh_gateway,
-    says,
-)
+from tests.weft_cli.commands.explaining import Pair, explain, pair, register, register_mesh_gateway, says
 
 __all__ = ["explain", "pair"]
 

@@ -1,70 +1,15 @@
 """`weft explain` across the border, against two peered registries."""
 
-import asyncio
 import json
-from collections.abc import AsyncIterator
 
 import pytest
 
 from registry.catalog.tables.peer_health import health_of
-from tests.support import waiting
-from tests.support.peering import export, imported, join, peered
-from tests.support.registry import TIMEOUT_S, Client, running_registry, until
-from weft_cli.program import run
+from tests.support.peering import export, imported, join
+from tests.support.registry import running_registry, until
+from tests.weft_cli.commands.explaining import Pair, explain, pair, register, register_mesh_gateway, says
 
-UPSTREAMS = [
-    {"DestinationName": "orders", "LocalBindPort": 9191},
-    {"DestinationName": "orders", "DestinationPeer": "west", "LocalBindPort": 9192},
-]
-Pair = tuple[Client, Client]
-
-
-async def register(client: Client, service_id: str, status: str = "passing") -> None:
-    name = service_id.partition("-")[0]
-    sidecar = {
-        "Proxy": {"Upstreams": UPSTREAMS if name == "web" else []},
-        "Check": {"TTL": "1h", "Status": status},
-    }
-    await client.put(
-        "/v1/agent/service/register",
-        {"ID": service_id, "Name": name, "Port": 8080, "Connect": {"SidecarService": sidecar}},
-    )
-
-
-async def register_mesh_gateway(client: Client, wan: str, status: str = "passing") -> None:
-    gateway = {"Kind": "mesh-gateway", "Name": "border", "Port": 8443, "Check": {"TTL": "1h"}}
-    outside = {"TaggedAddresses": {"wan": {"Address": wan, "Port": 8444}}} if wan else {}
-    await client.put("/v1/agent/service/register", gateway | outside)
-    await client.put("/v1/agent/check/update/service:border", {"Status": status})
-
-
-async def says(explain, line: str, client: Client, *arguments: str) -> None:
-    """Waits for what has to cross the stream."""
-
-    async def look() -> bool:
-        return line in await explain(client, *arguments)
-
-    await waiting.until(look, line, TIMEOUT_S)
-
-
-@pytest.fixture
-async def pair() -> AsyncIterator[Pair]:
-    async with peered() as (east, west):
-        await register(east, "web")
-        await register(west, "orders")
-        yield east, west
-
-
-@pytest.fixture
-def explain(capsys: pytest.CaptureFixture[str]):
-    async def call(client: Client, *arguments: str, code: int = 0) -> str:
-        capsys.readouterr()
-        assert (
-            await asyncio.to_thread(run, ["explain", *arguments, "--http-addr", client.registry.http]) == code
-        )
-        return "".join(capsys.readouterr())
-
-    return call
+__all__ = ["explain", "pair"]  # fixtures
 
 
 async def test_each_missing_step_is_named(pair: Pair, explain) -> None:

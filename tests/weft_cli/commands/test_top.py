@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.weft_cli.conftest import FakeRegistry
+from tests.weft_cli.fake_api import FakeRegistry
 from weft_cli.client import api
 from weft_cli.commands import catalog
 from weft_cli.program import run

@@ -1,18 +1,13 @@
 """What `weft doctor` finds in the answers of a registry."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any
 
 import pytest
 
+from tests.weft_cli.doctor.findings import HERE, NOW, told
 from weft_cli.doctor import checks as mesh
 from weft_cli.doctor.finding import SHOWN_MAX, Finding, Step, bounded, listed
-from weft_cli.doctor.remedies import Remedies
-
-NOW = datetime(2026, 6, 1, tzinfo=UTC)
-HERE = Remedies(
-    "vm9", "--token-file /t", True, "s1", "10.0.0.1:8501", ("weft-agent", "weft-service@shop"), True
-)
 
 
 @pytest.mark.parametrize(
@@ -35,10 +30,6 @@ def check(**more: str) -> dict[str, str]:
         "Notes": "",
     }
     return row | {"ServiceID": "web-1", "ServiceName": "web"} | more
-
-
-def told(found: Any) -> list[list[str]]:
-    return [[it.level, it.text, *map(str, it.remedy)] for it in found]
 
 
 def test_what_is_unwell_is_named_with_its_mend() -> None:

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 import pytest
 
-from tests.weft_cli.doctor.test_checks import HERE, NOW, told
+from tests.weft_cli.doctor.findings import HERE, NOW, told
 from weft.kernel.disk import Space
 from weft_cli.doctor import cluster
 from weft_cli.doctor.cluster import MIB, Reach, Server

@@ -6,10 +6,9 @@ from functools import partial
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.registry.api.mesh.test_topology import service
+from tests.support.guarded import bootstrap, make
 from tests.support.mesh import in_thread
-from tests.support.registry import running_registry
+from tests.support.registry import running_registry, service
 from weft_cli.program import run
 
 SUBSETS = {it: {"Filter": f"{it} in Service.Tags"} for it in ("v1", "v2")}

@@ -8,7 +8,7 @@ import pytest
 from sidecar import compiled
 from tests.support.dev import running_dev
 from tests.support.processes import free_port
-from tests.weft_cli.conftest import FakeRegistry
+from tests.weft_cli.fake_api import FakeRegistry
 from weft_cli.client import api
 from weft_cli.client.api import NO_TOKEN, ROWS_HIDDEN
 from weft_cli.program import run

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import free_port
-from tests.weft_cli.conftest import FakeRegistry
+from tests.weft_cli.fake_api import FakeRegistry
 from weft_cli.doctor.cluster import Reach
 from weft_cli.doctor.servers import ask_all
 from weft_cli.program import run

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.processes import free_port
-from tests.weft_cli.doctor.test_checks import HERE, told
+from tests.weft_cli.doctor.findings import HERE, told
 from weft_cli.client.api import ApiClient
 from weft_cli.doctor import units as doctor_units
 from weft_cli.doctor.causes import examine

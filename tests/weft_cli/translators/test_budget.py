@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.weft_cli.translators.test_istio import TO_API, resource, workload
+from tests.weft_cli.translators.istio_resources import TO_API, resource, workload
 from weft.kernel.errors import UsageError
 from weft_cli.translators import budget
 from weft_cli.translators.appmesh import translate as appmesh

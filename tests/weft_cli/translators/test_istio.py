@@ -9,27 +9,13 @@ import pytest
 
 from registry.filter.expression import filter_of
 from registry.filter.rows import HEALTH_ENTRY
+from tests.weft_cli.translators.istio_resources import TO_API, resource, workload
 from weft_cli.translators.documents import Document
 from weft_cli.translators.istio.inventory import Options
 from weft_cli.translators.istio.translate import translate
 from weft_cli.translators.plan import Target
 
-TO_API = [{"destination": {"host": "api"}}]
 ON_API = {"matchLabels": {"app": "api"}}
-
-
-def resource(kind, name, namespace="default", **spec):
-    return {
-        "apiVersion": "networking.istio.io/v1",
-        "kind": kind,
-        "metadata": {"name": name, "namespace": namespace},
-        "spec": spec,
-    }
-
-
-def workload(app, namespace="default", **labels):
-    name = "-".join((app, *labels.values()))
-    return resource("WorkloadEntry", name, namespace, labels={"app": app, **labels}, serviceAccount=app)
 
 
 def planned(*resources, **options):

@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.support.dev import running_dev
-from tests.weft_cli.conftest import FakeRegistry
+from tests.weft_cli.fake_api import FakeRegistry
 from weft_cli.program import run
 from weft_cli.views.figures import ms, rate, share, size
 from weft_cli.views.figures_table import Page

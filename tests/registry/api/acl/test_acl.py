@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import Client, running_registry
 
 
@@ -27,19 +28,6 @@ async def guarded() -> AsyncIterator[Client]:
 def py_consul(client: Client, token: str = "") -> Any:
     host, _, port = client.registry.http.partition(":")
     return consul.Consul(host=host, port=int(port), token=token or None)
-
-
-async def bootstrap(client: Client) -> str:
-    _, _, body = await client.call("PUT", "/v1/acl/bootstrap")
-    secret = json.loads(body)["SecretID"]
-    assert isinstance(secret, str)
-    return secret
-
-
-async def make(client: Client, management: str, path: str, body: object) -> Any:
-    status, _, answer = await client.call("PUT", path, body, X_Consul_Token=management)
-    assert status == 200, answer
-    return json.loads(answer)
 
 
 async def test_without_access_control_the_list_is_not_there(client: Client) -> None:

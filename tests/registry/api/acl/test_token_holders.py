@@ -12,8 +12,8 @@ from registry.identity import credentials
 from registry.identity.errors import TokenUnknown
 from registry.identity.management import ManagementToken
 from registry.processes.settings import AclSettings
-from tests.registry.rpc.test_mesh import csr
 from tests.support.grpc_calls import Code, call
+from tests.support.mesh_streams import csr
 from tests.support.registry import registration, running_registry
 from tests.support.servers import TOKEN
 from weft.kernel import holders

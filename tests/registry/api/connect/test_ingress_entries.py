@@ -14,11 +14,10 @@ from registry.identity.certificate_keys import CertificateKeys
 from registry.mesh.compile import Settings, compile_proxy
 from registry.replica.writer import Writer
 from tests.support.guarded import guarded_registry
-from tests.support.ingress import certificate, gateway, listener, route, rule, tcp_route
+from tests.support.ingress import SHOP, certificate, gateway, listener, route, rule, tcp_route
 from tests.support.registry import running_registry
 from weft.kernel.clock import SystemClock
 
-SHOP = certificate("shop")
 SECRET = SHOP["PrivateKey"].splitlines()[2].encode()
 JWT = {"JWT": {"Providers": [{"Name": "idp"}]}}
 

@@ -10,18 +10,10 @@ from registry.api.http.handling import Answer
 from registry.api.http.query import Consistency
 from registry.catalog.state import State
 from registry.replica.port import Status
+from tests.registry.api.parking import parked
 from tests.support.registry import Client, running_registry, until
 
 HEALTH = "/v1/health/service/web"
-
-
-async def parked(client: Client, path: str) -> "asyncio.Task[tuple[int, dict[str, str], bytes]]":
-    """A query that waits on the server: the log's watchers have seen it."""
-    watchers = client.registry.log._machine.watchers
-    before = len(watchers)
-    task = asyncio.ensure_future(client.call("GET", path))
-    await until(lambda: len(watchers) > before or task.done())
-    return task
 
 
 async def test_an_absent_service_has_an_index_and_blocks_until_it_appears(client: Client) -> None:

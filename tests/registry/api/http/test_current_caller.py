@@ -16,7 +16,7 @@ from registry.errors import NoServers
 from registry.limits.guard import Limits
 from registry.processes.agent import AgentProcess, AgentSettings
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import Client, running_registry
 from weft.kernel.aio import Tasks
 

@@ -8,7 +8,7 @@ import consul
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.registry.api.http.test_blocking import parked
+from tests.registry.api.parking import parked
 from tests.support.registry import Client, running_registry
 
 

@@ -9,8 +9,8 @@ import consul
 import pytest
 
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.registry.api.http.test_blocking import parked
+from tests.registry.api.parking import parked
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import Client, running_registry
 
 MIB_HALF = 512 * 1024

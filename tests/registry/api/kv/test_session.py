@@ -9,7 +9,7 @@ import pytest
 
 from registry.catalog.tables.sessions import read_session
 from registry.processes.settings import AclSettings
-from tests.registry.api.http.test_blocking import parked
+from tests.registry.api.parking import parked
 from tests.support.registry import Client, running_registry, until
 
 

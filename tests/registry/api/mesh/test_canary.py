@@ -8,54 +8,26 @@ from typing import Any
 
 import pytest
 
-from registry.measurements.tally import Edge, Tally
+from registry.measurements.tally import Tally
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.support.canaries import (
+    CANARY,
+    RESOLVER,
+    SPLITTER,
+    V2,
+    V2_ITSELF,
+    bad,
+    canary,
+    ended,
+    prepared,
+    write,
+)
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import Client, running_registry
 from tests.support.waiting import until
 from weft.kernel.aio import Tasks
 
 pytestmark = pytest.mark.usefixtures("short_rounds")
-
-V2 = Edge(False, "web", "orders", "default", "v2.orders.default.default.dc1", "dc1/n1/web")
-V2_ITSELF = V2._replace(inbound=True, route="", reporter="dc1/n1/orders")
-RESOLVER = {
-    "Kind": "service-resolver",
-    "Name": "orders",
-    "DefaultSubset": "v1",
-    "Subsets": {"v1": {}, "v2": {}},
-}
-SPLITTER = {
-    "Kind": "service-splitter",
-    "Name": "orders",
-    "Splits": [{"Weight": 100, "ServiceSubset": "v1"}],
-    "Meta": {"owner": "shop"},
-}
-CANARY = {
-    "Kind": "service-canary",
-    "Name": "orders",
-    "ServiceSubset": "v2",
-    "Steps": [10, 50, 100],
-    "Interval": "1s",
-    "MinRequests": 10,
-    "Patience": "60s",
-}
-
-
-async def write(client: Client, entry: dict[str, Any], **changed: Any) -> None:
-    await client.put("/v1/config", entry | changed)
-
-
-async def prepared(client: Client, *, splitter: bool = True) -> None:
-    await client.register({"Name": "orders", "Port": 1, "Connect": {"SidecarService": {"Checks": []}}})
-    await write(client, RESOLVER)
-    if splitter:
-        await write(client, SPLITTER)
-
-
-async def canary(client: Client) -> Any:
-    (found,) = await client.get("/v1/mesh/canaries?service=orders")
-    return found
 
 
 async def weights(client: Client) -> dict[str, float] | None:
@@ -63,16 +35,6 @@ async def weights(client: Client) -> dict[str, float] | None:
     if status == 404:
         return None
     return {split["ServiceSubset"]: split.get("Weight", 0) for split in json.loads(body)["Splits"]}
-
-
-async def ended(client: Client, phase: str) -> Any:
-    async def has_ended() -> Any:
-        found = await canary(client)
-        return found if found["Status"]["Phase"] not in ("running", "paused") else None
-
-    found = await until(has_ended, f"the end of the canary, {await canary(client)}", 30)
-    assert found["Status"]["Phase"] == phase, found
-    return found["Status"]
 
 
 @asynccontextmanager
@@ -94,10 +56,6 @@ async def traffic(client: Client, make_tally: Callable[[], Tally]) -> AsyncItera
 
 def good() -> Tally:
     return Tally(3, 0, [3], 0.001)
-
-
-def bad() -> Tally:
-    return Tally(3, 3, [3], 0.001)
 
 
 def slow() -> Tally:

@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -13,29 +12,11 @@ from registry.audit.settings import AuditSettings
 from registry.catalog.tables.experiments import EXPERIMENTS
 from registry.measurements.gauges import STALL_S, sample_of
 from registry.measurements.reporter import Report
-from registry.measurements.tally import INSTANCE, Edge, Part, Tally
+from registry.measurements.tally import INSTANCE, Part, Tally
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.support.experiments import ABORT, INBOUND, body, one, start
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import Client, running_registry, until
-
-ABORT: dict[str, Any] = {"Abort": {"HTTPStatus": 503}, "Percent": 10}
-INBOUND = Edge(True, "web", "orders", reporter="dc1/n1/orders")
-
-
-def body(name: str = "exp1", **fields: Any) -> dict[str, Any]:
-    return {"Name": name, "Service": "orders", "Fault": ABORT, **fields}
-
-
-async def start(client: Client, **fields: Any) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(await client.put("/v1/mesh/chaos/experiment", body(**fields)))
-    return found
-
-
-async def one(client: Client, name: str = "exp1") -> dict[str, Any]:
-    found: dict[str, Any] = next(
-        it for it in await client.get("/v1/mesh/chaos/experiments") if it["Name"] == name
-    )
-    return found
 
 
 async def test_an_experiment_is_begun_shown_and_stopped(client: Client) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import Client, running_registry
 
 V2 = "v2.orders.default.default.dc1"

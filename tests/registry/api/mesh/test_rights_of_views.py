@@ -19,7 +19,7 @@ from registry.catalog.tables.experiments import WATCH_EXPERIMENTS
 from registry.measurements.tally import Edge, Tally
 from registry.processes.settings import AclSettings
 from sidecar.policy.compile import compile_snapshot
-from tests.registry.api.acl.test_acl import bootstrap, make
+from tests.support.guarded import bootstrap, make
 from tests.support.peering import join
 from tests.support.registry import Client, running_registry
 from weft.pb.mesh.v1 import mesh_pb2

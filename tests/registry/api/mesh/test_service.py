@@ -10,8 +10,8 @@ from registry.api.mesh import service as mesh_service
 from registry.measurements import flows, wire
 from registry.measurements.errors import InvalidMeasurement
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
 from tests.registry.api.mesh.reporting import Mesh, by, measured, pick, to, told, trouble
+from tests.support.guarded import bootstrap, make
 from tests.support.registry import running_registry
 
 WELL, SICK = {"ok": 10}, {"ok": 6, "failed": 4}

@@ -7,8 +7,7 @@ import pytest
 from registry.measurements import gauges
 from registry.observe import aggregator
 from tests.registry.api.mesh.reporting import Mesh, by, follower_of, measured, pick, to, told, trouble
-from tests.registry.rpc.test_mesh import WEB
-from tests.registry.rpc.test_observe import begun
+from tests.support.mesh_streams import WEB, begun
 from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Observation
 

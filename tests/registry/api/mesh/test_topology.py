@@ -2,20 +2,12 @@
 
 import asyncio
 import json
-from typing import Any
 
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
-from tests.support.registry import Client, running_registry
+from tests.support.guarded import bootstrap, make
+from tests.support.registry import Client, running_registry, service
 
 PATH = "/v1/internal/ui/service-topology"
-
-
-def service(name: str, *upstreams: str, **more: Any) -> dict[str, Any]:
-    proxy = {
-        "Upstreams": [{"DestinationName": it, "LocalBindPort": 9000 + at} for at, it in enumerate(upstreams)]
-    }
-    return {"Name": name, "Port": 80, "Connect": {"SidecarService": {"Checks": [], "Proxy": proxy}}, **more}
 
 
 async def test_neighbours_have_health_and_what_intentions_say(client: Client) -> None:

@@ -12,16 +12,15 @@ from registry.measurements.tally import Edge
 from registry.observe import traffic
 from registry.observe.experiments import Experiments
 from registry.processes.settings import AclSettings
-from tests.registry.api.acl.test_acl import bootstrap, make
 from tests.registry.api.mesh.reporting import Mesh, follower_of
-from tests.registry.api.mesh.test_canary import V2
-from tests.registry.api.mesh.test_chaos import INBOUND, one, start
-from tests.registry.measurements.test_figures import message, tally
-from tests.registry.observe.test_canaries import step_of
-from tests.registry.rpc.test_mesh import ORDERS, WEB
-from tests.registry.rpc.test_observe import begun
+from tests.support.canaries import V2
+from tests.support.canary_steps import step_of
+from tests.support.experiments import INBOUND, one, start
+from tests.support.guarded import bootstrap, make
 from tests.support.mesh import in_thread
+from tests.support.mesh_streams import ORDERS, WEB, begun
 from tests.support.registry import running_registry
+from tests.support.tallies import message, tally
 from tests.support.waiting import until
 from weft.pb.mesh.v1.observe_pb2 import Observation
 from weft.pb.server.v1.server_pb2 import ReportRequest

@@ -1,0 +1,68 @@
+"""Clients that write to a cluster at a fixed rate."""
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+
+import aiohttp
+
+from tests.e2e.cluster.servers import Cluster, Server
+from weft.kernel.aio import Tasks
+
+WRITES_PER_S = 500
+CLIENTS = 24
+CALL_S = 15.0
+
+
+@dataclass
+class Writers:
+    """Write new intentions at a rate, through the servers they were given."""
+
+    cluster: Cluster
+    servers: list[Server]
+    written: set[str] = field(default_factory=set)
+    waits_s: list[float] = field(default_factory=list)
+    failed: list[str] = field(default_factory=list)
+    stopping: bool = False
+
+    async def run(self, http: aiohttp.ClientSession, client: int) -> None:
+        loop = asyncio.get_running_loop()
+        due = loop.time()
+        number = 0
+        while not self.stopping:
+            due = max(due + CLIENTS / WRITES_PER_S, loop.time() - 1.0)  # a second is caught up with, not more
+            await asyncio.sleep(due - loop.time())
+            number += 1
+            await self._write(http, self.servers[client % len(self.servers)], f"c{client}-{number}")
+
+    async def _write(self, http: aiohttp.ClientSession, server: Server, name: str) -> None:
+        url = f"{server.http}/v1/connect/intentions/exact?source={name}&destination=joined"
+        began = time.monotonic()
+        try:
+            async with http.put(url, json={"Action": "allow"}) as answer:
+                text = await answer.text()
+                if answer.status == 200:
+                    self.written.add(name)
+                    self.waits_s.append(time.monotonic() - began)
+                else:
+                    self.failed.append(f"{server.name} {answer.status} {text}")
+        except (aiohttp.ClientError, OSError) as error:
+            self.failed.append(f"{server.name} {type(error).__name__}: {error}")
+
+
+@asynccontextmanager
+async def writing(cluster: Cluster, servers: list[Server]) -> AsyncIterator[Writers]:
+    writers = Writers(cluster, servers)
+    connector = aiohttp.TCPConnector(limit=0)
+    headers = {"X-Consul-Token": cluster.token}
+    timeout = aiohttp.ClientTimeout(CALL_S)
+    tasks = Tasks()
+    async with aiohttp.ClientSession(connector=connector, headers=headers, timeout=timeout) as http:
+        clients = [tasks.spawn(writers.run(http, number), "writer") for number in range(CLIENTS)]
+        try:
+            yield writers
+        finally:
+            writers.stopping = True
+            await asyncio.gather(*clients)

@@ -1,0 +1,19 @@
+"""An engine with egress rules."""
+
+import contextlib
+import dataclasses
+from collections.abc import AsyncIterator
+
+from sidecar.config.snapshot import Egress, EgressRule
+from sidecar.proxy.engine import Engine
+from tests.support.switch import LOOPBACK, Mesh
+
+
+@contextlib.asynccontextmanager
+async def proxy(*rules: EgressRule, default_allow: bool = False) -> AsyncIterator[Engine]:
+    mesh = Mesh()
+    try:
+        egress = Egress(LOOPBACK, rules, default_allow)
+        yield await mesh.engine(dataclasses.replace(mesh.snapshot("web"), egress=egress))
+    finally:
+        await mesh.close()
