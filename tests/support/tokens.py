@@ -10,9 +10,11 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from jwt.algorithms import get_default_algorithms
 
-import weft.kernel.jose  # noqa: F401  (teaches PyJWT the name Ed25519)
 from sidecar.config.admission import Claim, JwtProvider, ProviderClaims, Requirement
 from sidecar.policy.tokens import Verifier, given_keys
+from weft.kernel.jose import pyjwt
+
+pyjwt()  # teaches PyJWT the name Ed25519
 
 PrivateKey = rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey | ed25519.Ed25519PrivateKey
 NAMES = ("rsa", "p256", "p384", "p521", "ed25519", "other")

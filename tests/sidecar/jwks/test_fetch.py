@@ -47,7 +47,7 @@ async def test_a_forbidden_address_is_not_tried_after_an_allowed_one(
     server: KeyServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server.says = answer(b"{}")
-    monkeypatch.setattr("sidecar.jwks.fetch._METADATA", {ip_address(LIVE)})
+    monkeypatch.setattr("weft.kernel.cloud_metadata._METADATA", {ip_address(LIVE)})
     resolve(monkeypatch, CLOSED, LIVE, name="localhost")
     with pytest.raises(FetchFailed, match="refused"):
         await get(server.uri, PATIENCE_S, MOST)

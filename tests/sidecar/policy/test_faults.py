@@ -99,7 +99,7 @@ def test_a_pace_is_never_exceeded(rate: int, asked: list[tuple[int, float]]) -> 
         now += gap
         sent += pacer.take(wanted, now)
         assert sent <= now * rate + 1
-        now += pacer.lacks(wanted) + 1e-6
+        now += pacer.wait_s(now) + 1e-6
         more = pacer.take(wanted, now)
         assert more > 0
         sent += more
