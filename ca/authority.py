@@ -103,22 +103,6 @@ def cross_sign(
     )
 
 
-def issue_leaf(
-    root: x509.Certificate,
-    root_key: ec.EllipticCurvePrivateKey,
-    csr_der: bytes,
-    identity: SpiffeId | AgentId,
-    serial: int,
-    now: datetime,
-    ttl: timedelta = LEAF_TTL_DEFAULT,
-) -> IssuedLeaf:
-    """Signs the public key of a CSR for `identity`. Every name and extension in the CSR is ignored.
-
-    Raises CsrRefused and IssueRefused.
-    """
-    return issue_leaf_for_key(root, root_key, csr_public_key(csr_der), identity, serial, now, ttl)
-
-
 def issue_leaf_for_key(
     root: x509.Certificate,
     root_key: ec.EllipticCurvePrivateKey,
@@ -128,7 +112,7 @@ def issue_leaf_for_key(
     now: datetime,
     ttl: timedelta = LEAF_TTL_DEFAULT,
 ) -> IssuedLeaf:
-    """As `issue_leaf`, for a key whose possession is known otherwise. Raises IssueRefused."""
+    """Signs a key for `identity`. The caller has checked possession of the key. Raises IssueRefused."""
     owner = _trust_domain(root)
     if owner != identity.trust_domain:
         raise IssueRefused(f"the root of {owner} cannot issue for {identity}; use that domain's own root")

@@ -17,7 +17,6 @@ from .errors import KeyUnusable
 
 OPERATOR_KEY_BYTES = 32  # AES-256
 NONCE_BYTES = 12  # SP 800-38D, 8.2: 96 bits, random; a key seals a handful of times, far below 2**32
-SEALED_BYTES_MAX = 1024  # a P-256 key as PKCS#8 is 138 bytes, the tag 16
 _FINGERPRINT_CHARS = 16
 
 

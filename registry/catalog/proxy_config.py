@@ -9,7 +9,6 @@ import json
 from dataclasses import dataclass
 from typing import Any
 
-from weft.kernel.durations import InvalidDuration, parse_duration_ns
 from weft.kernel.json_fields import canonical, typed
 from weft.kernel.transparent import ADDRESSES_MAX, LISTENER_PORT, real_address
 
@@ -19,7 +18,6 @@ from ..errors import InvalidCommand
 from .limits import JSON_BYTES_MAX
 
 DEFAULT_PROTOCOL = "grpc"
-DURATION_MS_MAX = 24 * 60 * 60 * 1000  # longer than a day is a unit mistaken (seconds for nanoseconds)
 NOTHING = UpstreamConfig()
 _JSON_DEPTH_MAX = 32  # json.loads recurses per level; nothing sensible nests deeper
 
@@ -135,18 +133,6 @@ class _Section:
         if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
             raise self._refuse(key, f"must be an integer from {least} to {most}")
         return value
-
-    def duration_ms(self, key: str, default: int) -> int:
-        value = self._get(key)
-        if value is None or value == "":
-            return default
-        try:
-            nanoseconds = parse_duration_ns(value) if isinstance(value, str) else int(value)
-        except (InvalidDuration, TypeError, ValueError, OverflowError):
-            raise self._refuse(key, "must be a duration such as 30s") from None
-        if not 0 < nanoseconds <= DURATION_MS_MAX * 1_000_000:
-            raise self._refuse(key, "must be above 0 and at most 24h")
-        return max(1, nanoseconds // 1_000_000)
 
 
 def parse_object(raw: bytes, field: str) -> dict[str, Any]:

@@ -189,11 +189,6 @@ class Tally:
         both = zip_longest(coarsened(FINE.unpack(self.fine)), COARSE.unpack(self.coarse), fillvalue=0)
         return [one + other for one, other in both]
 
-    @property
-    def error_rate(self) -> float:
-        """Share of the ended calls that failed, 0 to 1."""
-        return self.failed / self.ended if self.ended else 0.0
-
     def surely_slower(self, limit_s: float) -> int:
         """How many calls took longer than `limit_s`, of those that the histogram can tell it of."""
         fine = FINE.unpack(self.fine)[bisect_left(FINE_BOUNDS_S, limit_s) + 1 :]

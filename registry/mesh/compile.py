@@ -201,13 +201,8 @@ class ProxyCompiler:
         return self._get(f"bundle/{domain}", "", (state[ROOTS],), lambda: _bundle(state, domain))
 
 
-def compile_proxy(state: State, instance_key: str, settings: Settings) -> dict[str, pb.Resource]:
-    """As `ProxyCompiler.resources`, for one proxy."""
-    return ProxyCompiler(settings).resources(state, instance_key)
-
-
 def depends(state: State, instance_key: str, compiler: ProxyCompiler | None = None) -> frozenset[WatchKey]:
-    """All that `compile_proxy` reads: it need not run again before one of these moves.
+    """All that `ProxyCompiler.resources` reads: it need not run again before one of these moves.
 
     The set itself changes only when one of its members moves.
     """

@@ -11,7 +11,6 @@ from typing import Protocol
 
 import grpc
 import orjson
-import structlog
 
 from weft.kernel.aio import Tasks
 from weft.kernel.errors import Unavailable, UsageError, WeftError
@@ -22,8 +21,6 @@ from weft.pb.server.v1.server_pb2 import TapRequest, TapResponse
 from ..cluster.forward import LeaderClient
 from ..identity.server_proof import ServerProof
 from .scrapes import StreamScraper
-
-log = structlog.get_logger(__name__)
 
 READERS_MAX = 32  # taps of one server; each is a message to every sidecar of its service
 QUEUE_MAX = 1000  # requests that wait for one reader: 1 MiB or so

@@ -74,9 +74,6 @@ class MemoryStorage:
         del self._entries[: first - self._first]
         self._first = first
 
-    def encoded_snapshot(self) -> bytes:
-        return self._encoded
-
     def restarted(self) -> "MemoryStorage":
         """A copy, as a restart reads it: what was being received is gone."""
         copy = MemoryStorage(replace(self._meta))

@@ -245,11 +245,6 @@ class Node:
         """A server that holds back votes as usual, but begins an election much later than the others."""
         self._server.holds_back = holds_back
 
-    def step_down(self) -> None:
-        """Stops leading, for instance with a full disk; does not campaign for the next E ticks."""
-        self._server.follow(self._server.term, "" if self._server.leading else self._server.leader)
-        self._server.reset_timer()
-
     def _leading(self) -> Leader:
         if self._server.leading is None:
             raise NotLeader(self._server.leader)

@@ -134,11 +134,6 @@ class Admin:
             writer.write(exchange.refused(error))
 
 
-def answer(head: bytes, pages: Pages) -> bytes:
-    """The whole response to a request's head, after which the connection closes."""
-    return _Exchange(head, pages, {}).response()
-
-
 class _Exchange(BaseHTTPRequestHandler):
     """One request. The base class parses the head and writes the response's; there is no socket."""
 

@@ -115,10 +115,6 @@ class Detector:
         for memory in (self._failing, self._gateway, self._out, self._past):
             memory.pop(key, None)
 
-    def next_deadline(self) -> float | None:
-        """When `returned` has something to say next; None if nothing is out."""
-        return min((ejection.until for ejection in self._out.values()), default=None)
-
     def ejected(self, key: str) -> bool:
         return key in self._out
 

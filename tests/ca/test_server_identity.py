@@ -7,13 +7,13 @@ import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from ca.authority import IssuedLeaf, issue_leaf
+from ca.authority import IssuedLeaf
 from ca.bundle import chain_to_pem
 from ca.errors import IssueRefused
 from ca.provider import private_pem
 from ca.server_identity import issue_server, new_server_root
 from tests.support.handshake import failure
-from tests.support.pki import DER, NOW, Domain, csr
+from tests.support.pki import DER, NOW, Domain, csr, issue_leaf
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import UntrustedPeer, Verifier
 from weft.kernel.tls import client_context, server_context

@@ -6,8 +6,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ca.authority import issue_leaf
-from tests.support.pki import NOW, Domain, csr
+from tests.support.pki import NOW, Domain, csr, issue_leaf
 from weft.kernel.spiffe import SpiffeId
 from weft.kernel.svid import Verifier
 

@@ -13,6 +13,7 @@ from registry.raft.errors import RaftError
 from registry.raft.messages import Append, Entry, EntryKind, SnapshotMeta, Vote, VoteReply
 from registry.raft.node import Node
 from registry.raft.ready import Ready, Role
+from tests.support.raft import step_down
 
 from . import model
 from .clients import Answer, Call
@@ -257,7 +258,7 @@ class Server:
         """There is no room to write: it stops leading and refuses writes (traps 20)."""
         self.disk_full = True
         if self.node is not None:
-            self.node.step_down()
+            step_down(self.node)
             self._pump()
 
     # The plan, in the written order

@@ -2,22 +2,27 @@
 
 import hashlib
 import itertools
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
 from registry.catalog.apply import Applied, apply, raise_refusal
-from registry.catalog.command import Stamp
+from registry.catalog.command import Stamp, new_command
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.feature_level import ID_META, LEVEL_META
 from registry.catalog.schema import COMMAND_VERSION
-from registry.catalog.state import Cluster, State, WatchKey
-from registry.catalog.tables.checks import Check
+from registry.catalog.state import Cluster, Read, State, WatchKey
+from registry.catalog.tables.checks import CHECKS, Check
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.intentions import Intention
-from registry.catalog.tables.nodes import NODES, Node
-from registry.catalog.tables.roots import CaRoot
-from registry.catalog.tables.services import CONNECT_PROXY, Proxy, Service
+from registry.catalog.tables.nodes import NODES, Node, watch_node
+from registry.catalog.tables.revocations import REVOCATIONS, WATCH_REVOCATIONS, Revocation
+from registry.catalog.tables.roots import CaRoot, roots_to_pb
+from registry.catalog.tables.services import CONNECT_PROXY, Proxy, Service, get_instance, watch_instance
+from registry.mesh.compile import ProxyCompiler, Settings
+from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
+from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 CLUSTER = Cluster("11111111-2222-3333-4444-555555555555", "dc1", "11111111-2222-3333-4444-555555555555.weft")
 _numbers = itertools.count(1)
@@ -109,3 +114,27 @@ class World:
         services = [row for row in rows if isinstance(row, Service)]
         checks = [row for row in rows if isinstance(row, Check)]
         return self.do(register(stamp(), self.state[NODES].get((on,)) or node(on), services, checks))
+
+
+def set_roots(stamp: Stamp, roots: Iterable[CaRoot], expected_epoch: int) -> Command:
+    """Replaces the CA's roots. Conflict unless `State.roots_epoch` is `expected_epoch` (0 at first)."""
+    command = new_command(stamp)
+    command.set_roots.CopyFrom(command_pb2.SetRoots(roots=roots_to_pb(roots), expected_epoch=expected_epoch))
+    return command
+
+
+def read_instance(state: State, key: str) -> Read[Service | None]:
+    return state.read(get_instance(state, key), watch_instance(key))
+
+
+def read_revocations(state: State) -> Read[tuple[Revocation, ...]]:
+    return state.read(tuple(state[REVOCATIONS].values()), WATCH_REVOCATIONS)
+
+
+def read_check(state: State, node: str, check_id: str) -> Read[Check | None]:
+    return state.read(state[CHECKS].get((node, check_id)), watch_node(node))
+
+
+def compile_proxy(state: State, instance_key: str, settings: Settings) -> dict[str, pb.Resource]:
+    """As `ProxyCompiler.resources`, for one proxy."""
+    return ProxyCompiler(settings).resources(state, instance_key)

@@ -13,10 +13,11 @@ import aiohttp
 import orjson
 from yarl import URL
 
-from registry.mesh.compile import Settings, compile_proxy
+from registry.mesh.compile import Settings
 from sidecar.app import Sidecar
 from sidecar.config.options import SidecarConfig
 from sidecar.lifecycle.serving import frame_switch
+from tests.support.catalog import compile_proxy
 from tests.support.http1 import aiohttp_app
 from tests.support.pki import self_signed_pem
 from tests.support.processes import free_port

@@ -9,10 +9,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from ca.authority import LEAF_TTL_DEFAULT, IssuedLeaf, issue_leaf_for_key, new_root
+from ca.authority import LEAF_TTL_DEFAULT, IssuedLeaf, csr_public_key, issue_leaf_for_key, new_root
 from ca.bundle import chain_to_pem, der_to_pem
 from ca.provider import private_pem
-from weft.kernel.spiffe import SpiffeId
+from weft.kernel.spiffe import AgentId, SpiffeId
 
 DER = serialization.Encoding.DER
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
@@ -154,3 +154,19 @@ def self_signed_pem(host: str = "localhost") -> tuple[bytes, bytes]:
         .sign(key, hashes.SHA256())
     )
     return certificate.public_bytes(serialization.Encoding.PEM), private_pem(key)
+
+
+def issue_leaf(
+    root: x509.Certificate,
+    root_key: ec.EllipticCurvePrivateKey,
+    csr_der: bytes,
+    identity: SpiffeId | AgentId,
+    serial: int,
+    now: datetime,
+    ttl: timedelta = LEAF_TTL_DEFAULT,
+) -> IssuedLeaf:
+    """Signs the public key of a CSR for `identity`. Every name and extension in the CSR is ignored.
+
+    Raises CsrRefused and IssueRefused.
+    """
+    return issue_leaf_for_key(root, root_key, csr_public_key(csr_der), identity, serial, now, ttl)

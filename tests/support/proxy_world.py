@@ -11,12 +11,11 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.cross_table.registrations import register
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.services import Service, Upstream
 from registry.config_entries.kinds import encoded, entry_of
-from registry.mesh.compile import Settings, compile_proxy
+from registry.mesh.compile import Settings
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import World, check, node, proxy, root, service, stamp
+from tests.support.catalog import World, check, compile_proxy, node, proxy, root, service, set_roots, stamp
 from weft.pb.mesh.v1 import mesh_pb2 as pb
 
 KEY = "dc1/n1/web-1"

@@ -244,3 +244,10 @@ class Cluster:
     def write_at(self, leader: str, *data: bytes) -> None:
         self[leader].node.propose(data)
         self.settle()
+
+
+def step_down(node: Node) -> None:
+    """Makes the node stop leading. It does not campaign for the next election timeout."""
+    server = node._server
+    server.follow(server.term, "" if server.leading else server.leader)
+    server.reset_timer()

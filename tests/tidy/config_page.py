@@ -5,8 +5,8 @@ A tidy test runs the same code and compares.
 
 from pathlib import Path
 
-from registry.config_entries.explain import page
 from registry.config_entries.kinds import KINDS
+from tests.tidy.config_fields import page
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs" / "reference" / "config-entries.md"

@@ -13,7 +13,6 @@ from structlog.typing import EventDict, Processor, WrappedLogger
 from .escape import printable, printable_json
 from .log_feed import FEED
 
-LEVELS = ("debug", "info", "warning", "error")
 REDACTED = "[redacted]"
 _SECRET_KEY = re.compile(
     r"(^|_|-)(secret|token|password|authorization|cookie|credential|private_key|key_pem)($|_|-)", re.I
@@ -29,7 +28,7 @@ _SECRET_TEXT = re.compile(
 def configure(level: str = "info", stream: TextIO | None = None, style: str = "auto") -> None:
     """Sets up structlog, and the standard library's logging (aiohttp, asyncio, grpc) to match.
 
-    Composition roots call it once. `level` is one of LEVELS, `style` "auto", "text" or "json".
+    Composition roots call it once. `level` is debug, info, warning or error; `style` is auto, text or json.
     """
     out = _Lossy(stream or sys.stderr)
     threshold = getattr(logging, level.upper())

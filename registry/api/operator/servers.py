@@ -17,7 +17,6 @@ from ..http.respond import Reply
 from ..http.views import Json
 
 ALIVE, FAILED = 1, 4  # Serf's numbers, which Consul's clients know
-UNHEALTHY_STATUS = 429  # as Consul answers, so that a load balancer needs no JSON
 RAFT_PROTOCOL = "3"  # what Consul's clients expect of current servers
 
 

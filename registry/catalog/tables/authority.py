@@ -1,6 +1,5 @@
 """The CA's settings, key and rotation. Each step of ca/rotation.py is one compare-and-set."""
 
-from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -45,7 +44,6 @@ from .roots import (
     put_roots,
     root_from_pb,
     root_to_pb,
-    roots_to_pb,
     validate_root,
 )
 
@@ -151,13 +149,6 @@ def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
     """Replaces the encryption of the CA's key. Conflict unless it is the key in force."""
     command = new_command(stamp, CA_LEVEL)
     command.reseal_key.CopyFrom(command_pb2.ResealKey(key=sealed_to_pb(key), expected_index=expected_index))
-    return command
-
-
-def set_roots(stamp: Stamp, roots: Iterable[CaRoot], expected_epoch: int) -> Command:
-    """Replaces the CA's roots. Conflict unless `State.roots_epoch` is `expected_epoch` (0 at first)."""
-    command = new_command(stamp)
-    command.set_roots.CopyFrom(command_pb2.SetRoots(roots=roots_to_pb(roots), expected_epoch=expected_epoch))
     return command
 
 

@@ -112,10 +112,6 @@ WATCH_CHECKS: WatchKey = ("checks",)
 # Reads
 
 
-def read_check(state: State, node: str, check_id: str) -> Read[Check | None]:
-    return state.read(state[CHECKS].get((node, check_id)), watch_node(node))
-
-
 def read_node_checks(state: State, node: str) -> Read[tuple[Check, ...]]:
     return state.read(tuple(state[CHECKS].prefix((node,))), watch_node(node))
 

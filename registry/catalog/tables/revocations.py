@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from ..columns import SERIAL, Layout
-from ..state import Read, State, WatchKey
+from ..state import WatchKey
 from ..table import Expiry, Table
 
 
@@ -24,7 +24,3 @@ REVOCATIONS = Table(
     watches=lambda _: (WATCH_REVOCATIONS,),
 )
 _EXPIRY = Expiry(REVOCATIONS, REVOCATIONS, of_certificates=True)
-
-
-def read_revocations(state: State) -> Read[tuple[Revocation, ...]]:
-    return state.read(tuple(state[REVOCATIONS].values()), WATCH_REVOCATIONS)

@@ -210,10 +210,6 @@ def read_service_names(state: State) -> Read[dict[str, tuple[str, ...]]]:
     return state.read({name: tuple(sorted(found)) for name, found in tags.items()}, WATCH_SERVICES)
 
 
-def read_instance(state: State, key: str) -> Read[Service | None]:
-    return state.read(get_instance(state, key), watch_instance(key))
-
-
 def get_instance(state: State, key: str) -> Service | None:
     """The instance that a key names, if it belongs to this cluster and is registered."""
     datacenter, node, service_id = split_instance_key(key)

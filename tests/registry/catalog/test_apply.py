@@ -31,7 +31,6 @@ from registry.catalog.schema import COMMAND_VERSION, TABLES
 from registry.catalog.state import State
 from registry.catalog.tables import experiments
 from registry.catalog.tables.acl_tokens import bootstrap_acl
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.checks import read_checks_in, update_check
 from registry.catalog.tables.config_entries import read_config_entries, read_config_entry
 from registry.catalog.tables.coordinates import COORDINATES, WATCH_COORDINATES, Coordinate, set_coordinate
@@ -66,9 +65,8 @@ from registry.catalog.tables.prepared_queries import (
     delete_query,
     set_query,
 )
-from registry.catalog.tables.revocations import read_revocations
 from registry.catalog.tables.roots import read_roots
-from registry.catalog.tables.services import Upstream, read_instance, read_node, read_service_names
+from registry.catalog.tables.services import Upstream, read_node, read_service_names
 from registry.catalog.tables.sessions import (
     Session,
     create_session,
@@ -83,7 +81,20 @@ from registry.config_entries.schema import canonical_json
 from registry.errors import LogCorrupt, UnknownCommand
 from registry.intentions.entry import entries_of, entry_of
 from tests.support.acl import acl_bootstrap, acl_id, acl_rows
-from tests.support.catalog import World, check, digest, intention, node, proxy, root, service, stamp
+from tests.support.catalog import (
+    World,
+    check,
+    digest,
+    intention,
+    node,
+    proxy,
+    read_instance,
+    read_revocations,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
 from weft.pb.catalog.v1 import command_pb2 as pb
 from weft.pb.catalog.v1 import txn_pb2
 

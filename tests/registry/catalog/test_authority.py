@@ -19,13 +19,12 @@ from registry.catalog.tables.authority import (
     read_authority,
     reseal_key,
     retire_roots,
-    set_roots,
 )
 from registry.catalog.tables.leaves import leaves_of, record_service_leaf, service_leaf_key
-from registry.catalog.tables.revocations import WATCH_REVOCATIONS, read_revocations
+from registry.catalog.tables.revocations import WATCH_REVOCATIONS
 from registry.catalog.tables.roots import WATCH_ROOTS, read_roots
 from registry.errors import Conflict, InvalidCommand
-from tests.support.catalog import CLUSTER, World, root, service, stamp
+from tests.support.catalog import CLUSTER, World, read_revocations, root, service, set_roots, stamp
 
 HOUR_MS = 3_600_000
 SETTINGS = CaSettings(leaf_ttl_ms=HOUR_MS, root_ttl_ms=100 * HOUR_MS)

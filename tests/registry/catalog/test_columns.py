@@ -14,14 +14,13 @@ from hypothesis import strategies as st
 from registry.catalog import columns, snapshot
 from registry.catalog.columns import BYTES_MAX, ROWS_MAX, Layout, Shared, read_run
 from registry.catalog.cross_table.registrations import deregister_services
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.checks import CHECKS, CheckDefinition
 from registry.catalog.tables.intentions import set_intention
 from registry.catalog.tables.leaves import LEAVES, LeafRecord
 from registry.catalog.tables.nodes import NODES, Node
 from registry.catalog.tables.services import SERVICES, Proxy, Service, TaggedAddress, Upstream
 from registry.errors import LogCorrupt
-from tests.support.catalog import World, check, intention, node, root, service, stamp
+from tests.support.catalog import World, check, intention, node, root, service, set_roots, stamp
 
 _text = st.text(string.ascii_letters, max_size=3)
 _pairs = st.dictionaries(_text, _text, max_size=2).map(lambda it: dict(sorted(it.items())))

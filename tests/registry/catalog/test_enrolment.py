@@ -12,8 +12,7 @@ from registry.catalog.feature_level import ID_META, SERVER_SERVICE
 from registry.catalog.snapshot import decode, encode
 from registry.catalog.tables.acl_roles import Grants, NodeIdentity
 from registry.catalog.tables.acl_tokens import Token, get_token
-from registry.catalog.tables.authority import set_roots
-from registry.catalog.tables.checks import NODE_ALIVE_ID, read_check
+from registry.catalog.tables.checks import NODE_ALIVE_ID
 from registry.catalog.tables.join_tokens import (
     JOIN_TOKENS,
     JOIN_TOKENS_BY_END,
@@ -38,7 +37,7 @@ from registry.catalog.tables.nodes import NODES
 from registry.catalog.tables.services import Service
 from registry.errors import Conflict, CredentialRefused, InvalidCommand
 from tests.support.acl import acl_id
-from tests.support.catalog import World, digest, node, root, stamp
+from tests.support.catalog import World, digest, node, read_check, root, set_roots, stamp
 from weft.pb.catalog.v1.enrolment_pb2 import AgentLeaf
 
 ID, CODE = "0123456789abcdef", b"c" * 32

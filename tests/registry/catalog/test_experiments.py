@@ -7,7 +7,6 @@ import pytest
 from registry.catalog.expiry import expire, expiry_due
 from registry.catalog.snapshot import decode, encode
 from registry.catalog.tables import experiments
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.experiments import (
     EXPERIMENT_KEPT_MS,
     EXPERIMENTS,
@@ -16,8 +15,8 @@ from registry.catalog.tables.experiments import (
 )
 from registry.config_entries.inbound import Abort, FaultRule
 from registry.errors import Conflict, InvalidCommand
-from registry.mesh.compile import Settings, compile_proxy, depends
-from tests.support.catalog import World, proxy, root, service, stamp
+from registry.mesh.compile import Settings, depends
+from tests.support.catalog import World, compile_proxy, proxy, root, service, set_roots, stamp
 from tests.support.proxy_world import self_signed
 
 ENDS = "2001-09-09T01:46:41Z"  # 1,000,000,001 s

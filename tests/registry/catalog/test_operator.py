@@ -12,7 +12,6 @@ from registry.catalog.restore import digest_of, restore_part
 from registry.catalog.schema import COMMAND_VERSION
 from registry.catalog.snapshot import count_rows
 from registry.catalog.state import WATCH_EVERYTHING, Cluster, WatchKey
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.autopilot import (
     AUTOPILOT,
     UNSET_LEVEL,
@@ -25,7 +24,7 @@ from registry.catalog.tables.nodes import WATCH_NODES
 from registry.catalog.tables.restore_parts import RESTORE_PARTS
 from registry.catalog.tables.services import SERVICES, WATCH_SERVICES, watch_service
 from registry.errors import Conflict, InvalidCommand
-from tests.support.catalog import CLUSTER, World, node, root, server, service, stamp
+from tests.support.catalog import CLUSTER, World, node, root, server, service, set_roots, stamp
 from weft.pb.catalog.v1.command_pb2 import Command
 
 ID, OTHER_ID = b"a" * 16, b"b" * 16

@@ -16,7 +16,6 @@ from registry.catalog.state import Read
 from registry.catalog.tables.checks import (
     CHECKS,
     WATCH_CHECKS,
-    read_check,
     read_checks_in,
     read_node_checks,
     update_check,
@@ -33,7 +32,7 @@ from registry.catalog.tables.services import (
     watch_service,
 )
 from registry.errors import Conflict, InvalidCommand, NotFound
-from tests.support.catalog import World, check, node, proxy, service, stamp
+from tests.support.catalog import World, check, node, proxy, read_check, service, stamp
 
 T = TypeVar("T")
 

@@ -7,7 +7,6 @@ from registry.catalog.expiry import MORE, expire, expiry_due
 from registry.catalog.health import read_service_nodes
 from registry.catalog.limits import EXPIRED_PER_COMMAND_MAX, TOMBSTONE_KEPT_MS
 from registry.catalog.state import Cluster
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.cluster import init_cluster
 from registry.catalog.tables.credentials import (
     mint_credential,
@@ -17,11 +16,11 @@ from registry.catalog.tables.credentials import (
     watch_credential,
 )
 from registry.catalog.tables.leaves import LEAVES_BY_EXPIRY, leaves_of
-from registry.catalog.tables.revocations import WATCH_REVOCATIONS, read_revocations
+from registry.catalog.tables.revocations import WATCH_REVOCATIONS
 from registry.catalog.tables.roots import read_roots
 from registry.catalog.tables.services import read_node, watch_instance
 from registry.errors import Conflict, CredentialRefused, InvalidCommand, NotFound
-from tests.support.catalog import CLUSTER, World, digest, root, service, stamp
+from tests.support.catalog import CLUSTER, World, digest, read_revocations, root, service, set_roots, stamp
 
 KEY = "dc1/n1/web-1"
 OLD, NEW = digest("old"), digest("new")

@@ -12,11 +12,10 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from ca.authority import cross_sign, issue_leaf_for_key, new_root
 from ca.bundle import chain_to_pem
 from registry.catalog.state import State
-from registry.catalog.tables.authority import set_roots
 from registry.identity.agent_proof import AgentProof
 from registry.identity.errors import Unauthenticated
 from registry.identity.rotation import root_row
-from tests.support.catalog import CLUSTER, World, stamp
+from tests.support.catalog import CLUSTER, World, set_roots, stamp
 from weft.kernel.spiffe import AgentId, SpiffeId
 
 NOW = datetime(2030, 1, 1, tzinfo=UTC)

@@ -13,9 +13,8 @@ from ca import operator_key
 from ca.errors import KeyUnusable
 from ca.provider import MemoryKey
 from ca.rotation import Phase
-from registry.catalog.tables.authority import AUTHORITY, read_authority, set_roots
+from registry.catalog.tables.authority import AUTHORITY, read_authority
 from registry.catalog.tables.leaves import leaves_of, service_leaf_key
-from registry.catalog.tables.revocations import read_revocations
 from registry.catalog.tables.roots import ROOTS, active_root
 from registry.identity.errors import KeyMismatch
 from registry.identity.rotation import Rotation, root_row
@@ -23,7 +22,7 @@ from registry.identity.signing_key import SigningKey
 from registry.processes.server import Registry
 from registry.processes.settings import ServerSettings
 from registry.replica.writer import Writer
-from tests.support.catalog import CLUSTER, World, stamp
+from tests.support.catalog import CLUSTER, World, read_revocations, set_roots, stamp
 from tests.support.pki import Domain, csr
 from tests.support.registry import Client, mesh, running_registry, until
 from tests.support.world_log import Server

@@ -9,13 +9,12 @@ from registry.catalog.cross_table.entries import set_config_entry
 from registry.catalog.tables import experiments
 from registry.catalog.tables.experiments import Experiment
 from registry.catalog.tables.intentions import set_intention
-from registry.catalog.tables.services import read_instance
 from registry.config_entries.kinds import encoded, entry_of
 from registry.config_entries.schema import canonical_json
 from registry.measurements import reporter as module
 from registry.measurements.reporter import Reporter, Rules
 from registry.measurements.tally import Edge
-from tests.support.catalog import World, intention, proxy, service, stamp
+from tests.support.catalog import World, intention, proxy, read_instance, service, stamp
 from tests.support.imports import put_import
 from tests.support.tallies import message
 

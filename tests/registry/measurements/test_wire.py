@@ -53,7 +53,12 @@ def measurement(**changed: object) -> Measurements:
 def test_a_sidecar_speaks_of_its_own_service_only() -> None:
     ((edge, tally),) = of_sidecar(measurement(), "web")
     assert edge == Edge(False, "web", "orders", "default", V2)
-    assert (tally.ended, tally.failed, tally.buckets[:3], tally.error_rate) == (4, 1, [0, 4, 0], 0.25)
+    assert (tally.ended, tally.failed, tally.buckets[:3], tally.failed / tally.ended) == (
+        4,
+        1,
+        [0, 4, 0],
+        0.25,
+    )
     ((edge, _),) = of_sidecar(measurement(side=INBOUND, peer="shop"), "web")
     assert edge == Edge(True, "shop", "web"), "routes and targets are the caller's"
 

@@ -5,7 +5,6 @@ from typing import Any
 
 from registry.catalog.cross_table.registrations import register
 from registry.catalog.schema import begin
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
 from registry.catalog.tables.peer_gateways import PEER_GATEWAYS, PeerGateways
 from registry.catalog.tables.peer_health import PEER_HEALTH, PeerHealth, put_health
@@ -18,7 +17,7 @@ from registry.mesh.import_rules import validate_gateways, validate_import
 from registry.mesh.view import view
 from sidecar.config.snapshot import Snapshot
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import CLUSTER, World, check, node, proxy, root, service, stamp
+from tests.support.catalog import CLUSTER, World, check, node, proxy, root, service, set_roots, stamp
 from tests.support.proxy_world import KEY, add_instance, put, self_signed
 from weft.pb.peering.v1.exports_pb2 import ExportedTrust
 

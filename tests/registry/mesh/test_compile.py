@@ -12,16 +12,28 @@ from registry.catalog.cross_table.registrations import (
     deregister_services,
     register,
 )
-from registry.catalog.tables.authority import set_roots
 from registry.catalog.tables.checks import NODE_MAINTENANCE, SERVICE_MAINTENANCE, Check, update_check
 from registry.catalog.tables.credentials import mint_credential, record_leaf, revoke_credential
 from registry.catalog.tables.intentions import delete_intention, set_intention
 from registry.catalog.tables.services import Upstream
 from registry.discovery_chain.chain import TargetRef
 from registry.errors import NotFound
-from registry.mesh.compile import ProxyCompiler, Settings, compile_proxy, depends
+from registry.mesh.compile import ProxyCompiler, Settings, depends
 from sidecar.policy.compile import compile_snapshot
-from tests.support.catalog import CLUSTER, World, check, digest, intention, node, proxy, root, service, stamp
+from tests.support.catalog import (
+    CLUSTER,
+    World,
+    check,
+    compile_proxy,
+    digest,
+    intention,
+    node,
+    proxy,
+    root,
+    service,
+    set_roots,
+    stamp,
+)
 from tests.support.proxy_world import self_signed
 from weft.pb.catalog.v1.command_pb2 import Command
 from weft.pb.mesh.v1 import mesh_pb2 as pb

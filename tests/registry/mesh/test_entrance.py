@@ -10,13 +10,13 @@ from hypothesis import settings
 
 from registry.catalog.tables.services import Upstream
 from registry.errors import CommandRefused
-from registry.mesh.compile import Settings, compile_proxy
+from registry.mesh.compile import Settings
 from registry.mesh.entrance import check_instance
 from registry.mesh.exports import export_service
 from sidecar.policy.compile import compile_snapshot
 from tests.registry.mesh.clusters import HOME, Site, joined, route
 from tests.registry.xds.random_entries import random_view, write
-from tests.support.catalog import proxy
+from tests.support.catalog import compile_proxy, proxy
 from tests.support.odd_entries import HARMLESS, UNUSABLE, resolver, router
 from tests.support.proxy_world import KEY
 from tests.support.tokens import jwks

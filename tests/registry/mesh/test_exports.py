@@ -9,13 +9,12 @@ import pytest
 from registry.catalog.tables.checks import CheckDefinition
 from registry.catalog.tables.imported_services import IMPORTED_SERVICES, ImportedService
 from registry.errors import InvalidCommand
-from registry.mesh.compile import compile_proxy
 from registry.mesh.exports import export_service, exported_names, left_out
 from registry.mesh.import_rules import ENDPOINTS_MAX, validate_import
 from sidecar.policy.compile import compile_snapshot
 from sidecar.policy.routing import RouteRule
 from tests.registry.mesh.clusters import HOME, KEY, SETTINGS, SUBSETS, Site, joined, route, shares
-from tests.support.catalog import CLUSTER, check, service
+from tests.support.catalog import CLUSTER, check, compile_proxy, service
 from weft.kernel.peers import instance_sni
 from weft.pb.peering.v1.exports_pb2 import ExportedService
 

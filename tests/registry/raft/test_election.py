@@ -15,7 +15,7 @@ from registry.raft.messages import (
     VoteReply,
 )
 from registry.raft.ready import Role
-from tests.support.raft import Cluster, Lone, filled
+from tests.support.raft import Cluster, Lone, filled, step_down
 
 # Pre-vote
 
@@ -247,7 +247,7 @@ def test_a_single_voter_is_elected_on_its_first_tick() -> None:
 def test_stepping_down_lets_another_go_first() -> None:
     cluster = Cluster()
     leader = cluster.elect("a")
-    leader.node.step_down()
+    step_down(leader.node)
     cluster.settle()
     assert (leader.node.role, leader.node.leader) == (Role.FOLLOWER, "")
     leader.node.tick(9)

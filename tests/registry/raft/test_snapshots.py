@@ -116,7 +116,7 @@ def test_the_last_chunk_installs_and_is_answered_as_an_append() -> None:
     assert plan and plan.install == META and plan.must_sync and plan.entries == ()
     (answer,) = lone.member.carry_out(plan)
     assert answer == AppendReply("a", "b", 2, 5, False, 0, 0, 5, 1)
-    assert lone.member.storage.encoded_snapshot() == b"012345"
+    assert lone.member.storage._encoded == b"012345"
     status = lone.node.status()
     assert (status.commit, status.last_index, status.durable_index) == (5, 5, 5)
 
@@ -138,7 +138,7 @@ def test_another_sender_begins_anew() -> None:
     assert plan
     lone.member.carry_out(plan)
     assert lone.step(chunk(3, b"d", done=True, from_="c"))
-    assert lone.member.storage.encoded_snapshot() == b"abcd"
+    assert lone.member.storage._encoded == b"abcd"
 
 
 def test_a_snapshot_of_what_is_committed_is_not_needed() -> None:
@@ -190,5 +190,5 @@ def test_a_server_joins_behind_a_compacted_log() -> None:
     cluster["a"].restart()
     cluster.heal()
     cluster.tick(5)
-    assert cluster["d"].storage.encoded_snapshot() == b"0123456789"
+    assert cluster["d"].storage._encoded == b"0123456789"
     assert cluster["d"].node.status().last_index == cluster["a"].node.status().last_index

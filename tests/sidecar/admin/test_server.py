@@ -6,7 +6,7 @@ from http import HTTPStatus
 
 import pytest
 
-from sidecar.admin.server import CONNECTIONS_MAX, HEAD_BYTES_MAX, Admin, Page, answer, json_page
+from sidecar.admin.server import CONNECTIONS_MAX, HEAD_BYTES_MAX, Admin, Page, Pages, _Exchange, json_page
 from weft.kernel.errors import PortTaken
 
 PAGES = {
@@ -88,3 +88,8 @@ async def test_connections_are_bounded() -> None:
         for _, writer in idle:
             writer.close()
         await admin.close()
+
+
+def answer(head: bytes, pages: Pages) -> bytes:
+    """The whole response to a request's head, after which the connection closes."""
+    return _Exchange(head, pages, {}).response()

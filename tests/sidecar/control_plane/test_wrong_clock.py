@@ -10,9 +10,10 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 from structlog.testing import capture_logs
 
-from ca.authority import issue_leaf, new_root
+from ca.authority import new_root
 from sidecar.telemetry.stats import Telemetry
 from tests.support.clocks import DAY_S, MovedClock
+from tests.support.pki import issue_leaf
 from tests.support.waiting import until
 from weft.kernel.clock import utc_now
 from weft.kernel.spiffe import SpiffeId

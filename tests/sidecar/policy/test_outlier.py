@@ -33,10 +33,10 @@ def test_success_of_another_does_not_break_the_row() -> None:
 def test_it_returns_when_its_time_is_over() -> None:
     detector = Detector(POLICY, 4)
     fail(detector, "a", 0)
-    assert detector.next_deadline() == 10
+    assert [it.until for it in detector.out()] == [10]
     assert detector.returned(9.99) == []
     assert detector.returned(10) == ["a"]
-    assert detector.next_deadline() is None
+    assert not detector.out()
     assert not detector.ejected("a")
 
 
@@ -81,7 +81,7 @@ def test_failures_of_an_ejected_instance_change_nothing() -> None:
     detector = Detector(POLICY, 4)
     fail(detector, "a", 0)
     assert not fail(detector, "a", 5)
-    assert detector.next_deadline() == 10
+    assert [it.until for it in detector.out()] == [10]
 
 
 def test_what_left_the_pool_is_forgotten() -> None:

@@ -11,8 +11,9 @@ from registry.config_entries.api_rules import taken
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encoded, entry_of
 from registry.identity.certificate_keys import CertificateKeys
-from registry.mesh.compile import Settings, compile_proxy
+from registry.mesh.compile import Settings
 from registry.replica.writer import Writer
+from tests.support.catalog import compile_proxy
 from tests.support.guarded import guarded_registry
 from tests.support.ingress import SHOP, certificate, gateway, listener, route, rule, tcp_route
 from tests.support.registry import running_registry

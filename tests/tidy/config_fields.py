@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Any, NamedTuple, cast
 
-from . import matching
-from .entry import Entry
-from .kinds import KINDS
-from .schema import fields_of
-from .service_defaults import ActiveHealthCheck, UpstreamConfig
+from registry.config_entries import matching
+from registry.config_entries.entry import Entry
+from registry.config_entries.kinds import KINDS
+from registry.config_entries.schema import fields_of
+from registry.config_entries.service_defaults import ActiveHealthCheck, UpstreamConfig
 
 SHARED: dict[type, str] = {
     matching.HttpRules: "HTTP rules",
