@@ -2,29 +2,22 @@
 
 from dataclasses import dataclass, replace
 
-from weft.kernel.timestamps import rfc3339
-
 from ..config_entries.canary import (
     ABORTED,
     ACTIVE,
     ENDED,
-    HISTORY_MAX,
     PAUSED,
     PROMOTED,
     ROLLED_BACK,
     RUNNING,
-    CanaryEvent,
-    CanaryStatus,
     ServiceCanary,
+    with_event,
 )
+from ..config_entries.canary_splitter import at_weight, old_side
 from ..config_entries.kinds import encoded, entry_of
 from ..config_entries.routing import ServiceResolver, ServiceSplitter
-from ..config_entries.schema import show
 from ..errors import Conflict
 from .decide import Action, Decision
-from .splitter import at_weight, old_side
-
-REASON_CHARS_MAX = 512
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,15 +27,6 @@ class Move:
     canary: ServiceCanary
     splitter: bytes = b""
     drops: bool = False
-
-
-def begun(
-    canary: ServiceCanary, splitter: ServiceSplitter | None, splitter_index: int, now_ms: int
-) -> ServiceCanary:
-    """The entry as it starts: nothing was moved yet."""
-    before = show(splitter) if splitter else {}
-    status = CanaryStatus(phase=RUNNING, before=before, splitter_index=splitter_index)
-    return _noted(replace(canary, status=status), now_ms, "start", "started")
 
 
 def carried_out(
@@ -93,14 +77,14 @@ def paused(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
     """Stays at its step. Raises Conflict unless it runs."""
     if canary.state.phase != RUNNING:
         raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not running")
-    return Move(_noted(_phase(canary, PAUSED), now_ms, "pause", reason))
+    return Move(with_event(_phase(canary, PAUSED), now_ms, "pause", reason))
 
 
 def resumed(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
     """The step is watched from its beginning. Raises Conflict unless it is paused."""
     if canary.state.phase != PAUSED:
         raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not paused")
-    return Move(_noted(_phase(canary, RUNNING), now_ms, "resume", reason))
+    return Move(with_event(_phase(canary, RUNNING), now_ms, "resume", reason))
 
 
 def promoted(
@@ -129,7 +113,7 @@ def _advanced(
 ) -> Move:
     moved = replace(canary, status=replace(canary.state, step=step))
     written = encoded(at_weight(canary, splitter, resolver, moved.weight))
-    return Move(_noted(moved, now_ms, event, reason), written)
+    return Move(with_event(moved, now_ms, event, reason), written)
 
 
 def _restored(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Move:
@@ -142,7 +126,7 @@ def _restored(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Mo
 
 def _ended(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> ServiceCanary:
     weight = canary.weight if phase in (PROMOTED, ENDED) else 0.0
-    return _noted(_phase(canary, phase), now_ms, phase, reason, weight)
+    return with_event(_phase(canary, phase), now_ms, phase, reason, weight)
 
 
 def _phase(canary: ServiceCanary, phase: str) -> ServiceCanary:
@@ -153,17 +137,3 @@ def _phase(canary: ServiceCanary, phase: str) -> ServiceCanary:
 def _check_active(canary: ServiceCanary) -> None:
     if not canary.is_active:
         raise Conflict(f"the canary of {canary.name!r} has ended: {canary.state.phase}")
-
-
-def _noted(
-    canary: ServiceCanary, now_ms: int, event: str, reason: str, weight: float | None = None
-) -> ServiceCanary:
-    at = rfc3339(now_ms / 1000, "milliseconds")
-    line = CanaryEvent(
-        at=at,
-        event=event,
-        weight=canary.weight if weight is None else weight,
-        reason=reason[:REASON_CHARS_MAX],
-    )
-    history = (*canary.state.history, line)[-HISTORY_MAX:]
-    return replace(canary, status=replace(canary.state, since=at, history=history))

@@ -4,10 +4,11 @@ The status in it is the registry's own: what writers say there is passed over.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar
 
-from ..chaos.conditions import Condition, parse
+from weft.kernel.timestamps import rfc3339
+
 from . import checks
 from .entry import Entry
 from .fields import (
@@ -25,12 +26,15 @@ from .fields import (
     texts,
 )
 from .matching import HashPolicy
-from .schema import refuse_unless
+from .routing import ServiceSplitter
+from .schema import refuse_unless, show
+from .stop_conditions import Condition, parse
 
 WEEK_MS = 7 * 24 * 60 * 60 * 1000
 INTERVAL_MS_MIN = 1000  # measurements come once a second
 P99_MS_MAX = 10_000  # where the histograms of sidecars end
 STEPS_MAX = 32
+REASON_CHARS_MAX = 512
 HISTORY_MAX = 64  # newest are kept; a canary with all its steps has half of that
 INDEX_MAX = 2**63 - 1
 PATIENCE_INTERVALS = 10
@@ -176,3 +180,26 @@ class ServiceCanary(Entry):
     def weight(self) -> float:
         """Percent that the newest step has given it."""
         return self.steps[self.state.step - 1] if self.state.step else 0.0
+
+
+def begun(
+    canary: ServiceCanary, splitter: ServiceSplitter | None, splitter_index: int, now_ms: int
+) -> ServiceCanary:
+    """The entry as it starts: nothing was moved yet."""
+    before = show(splitter) if splitter else {}
+    status = CanaryStatus(phase=RUNNING, before=before, splitter_index=splitter_index)
+    return with_event(replace(canary, status=status), now_ms, "start", "started")
+
+
+def with_event(
+    canary: ServiceCanary, now_ms: int, event: str, reason: str, weight: float | None = None
+) -> ServiceCanary:
+    at = rfc3339(now_ms / 1000, "milliseconds")
+    line = CanaryEvent(
+        at=at,
+        event=event,
+        weight=canary.weight if weight is None else weight,
+        reason=reason[:REASON_CHARS_MAX],
+    )
+    history = (*canary.state.history, line)[-HISTORY_MAX:]
+    return replace(canary, status=replace(canary.state, since=at, history=history))

@@ -4,14 +4,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from ..canary.splitter import old_side
 from ..catalog.cross_table.canaries import routing_of
 from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES
 from ..catalog.tables.experiments import EXPERIMENTS
-from ..chaos.conditions import parse
 from ..config_entries.canary import ServiceCanary
+from ..config_entries.canary_splitter import old_side
 from ..config_entries.routing import Subset
+from ..config_entries.stop_conditions import parse
 from ..discovery_chain.chain import TargetRef
 from ..filter.expression import filter_of
 from ..filter.rows import HEALTH_ENTRY

@@ -16,13 +16,13 @@ import structlog
 from weft.kernel.errors import WeftError
 from weft.pb.server.v1.server_pb2 import ReportRequest
 
-from ..chaos.conditions import Sight
 from ..cluster.forward import LeaderClient
 from ..identity.server_proof import ServerProof
 from ..measurements.gauges import Sample
 from ..measurements.graph import arrives_at, service_and_subset
 from ..measurements.meter import Meter
 from ..measurements.reporter import Report, Rules
+from ..measurements.stop_conditions import Sight
 from ..measurements.tally import INSTANCE, Edge, Part, Tally
 from ..measurements.window import SPAN_S, Batch, Window
 from ..measurements.wire import (

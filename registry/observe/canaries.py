@@ -17,7 +17,6 @@ from ..audit.event import Event, Outcome
 from ..audit.log import Audit
 from ..canary.decide import Action, Decision, Observation, decide
 from ..canary.move import Move, carried_out
-from ..canary.splitter import check_start
 from ..canary.trial import Past, Trial
 from ..catalog.command import Stamp
 from ..catalog.cross_table.canaries import SPLITTER, as_judged, move_canary, routing_of
@@ -27,8 +26,8 @@ from ..catalog.state import State
 from ..catalog.tables.config_entries import CONFIG_ENTRIES, ConfigEntry
 from ..catalog.tables.log_time import SKEW_MS, is_ahead
 from ..catalog.tables.services import SERVICES_BY_CONNECT
-from ..chaos.conditions import SPAN_S
 from ..config_entries.canary import ServiceCanary
+from ..config_entries.canary_splitter import check_start
 from ..config_entries.errors import InvalidEntry
 from ..config_entries.fields import FIGURES_FIELDS_LEVEL
 from ..config_entries.inbound import unix_ms
@@ -37,6 +36,7 @@ from ..config_entries.levels import level_of
 from ..measurements.evidence import Trust
 from ..measurements.meter import Meter
 from ..measurements.monitored import Version, versions_of
+from ..measurements.stop_conditions import SPAN_S
 from ..mesh.endpoints import endpoints
 from ..replica.port import Log
 from ..replica.writer import Writer

@@ -13,7 +13,8 @@ from ..audit.log import Audit
 from ..catalog.tables import experiments
 from ..catalog.tables.experiments import EXPERIMENTS, REASON_CHARS_MAX, Experiment
 from ..catalog.tables.log_time import is_ahead
-from ..chaos.conditions import BLIND_S, SPAN_S, Condition, Finding, judge, parse
+from ..config_entries.stop_conditions import Condition, parse
+from ..measurements.stop_conditions import BLIND_S, SPAN_S, Finding, judge
 from ..replica.writer import Writer
 from .aggregator import Aggregator
 

@@ -22,7 +22,7 @@ from weft.kernel.files import read_token
 from weft.kernel.text import token_text, trimmed
 from weft.kernel.tls import trust_file
 
-from ..options.common import is_loopback
+from ..options.basic import is_loopback
 from ..views.output import ASKED, say
 from . import login_store
 from .connecting import HttpConnection, HttpsConnection

@@ -8,7 +8,7 @@ from weft.kernel import holders
 from weft.kernel.errors import Unavailable
 
 from ..client.api import ApiClient, about, takes_address
-from ..options.common import description_option, read_given_text
+from ..options.basic import description_option, read_given_text
 from ..views.output import show, show_result, show_text, takes_format
 from .acl_logins import GROUPS, granted
 from .acl_update import grant_options, named, new_description, new_name, update

@@ -8,7 +8,7 @@ import orjson
 from weft.kernel.text import parse_json
 
 from ..client.api import ApiClient, takes_address
-from ..options.common import description_option, read_given_text
+from ..options.basic import description_option, read_given_text
 from ..views.output import show, show_result, takes_format
 from .acl_update import grant_options, named, new_description, new_name, update
 

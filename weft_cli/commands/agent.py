@@ -10,7 +10,7 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 from weft.kernel.text import token_text
 
-from ..options.common import (
+from ..options.basic import (
     host_option,
     is_loopback,
     is_v6,

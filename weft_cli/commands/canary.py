@@ -14,7 +14,7 @@ from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
 from ..client.near_names import PATIENCE_S, warn_of_unknown
 from ..options.aliases import command_alias, flag_alias
-from ..options.common import percent
+from ..options.basic import percent
 from ..views.output import say, show, show_json, show_result, takes_format, tell_hidden
 from .chaos import watched_by
 

@@ -14,7 +14,7 @@ from weft.kernel.grpc_status import STATUSES
 from ..client import name_completion
 from ..client.api import ApiClient, takes_address
 from ..client.near_names import warn_of_unknown
-from ..options.common import pair, percent
+from ..options.basic import pair, percent
 from ..views.output import say, show, show_json, show_result, takes_format, tell_hidden
 
 EXPERIMENT = "/v1/mesh/chaos/experiment"

@@ -9,7 +9,7 @@ from weft.kernel.errors import ConfigError, UsageError
 from ..client.api import ApiClient, ApiError, takes_address
 from ..doctor.dead_ends import warn_of_dead_ends
 from ..options.aliases import flag_alias
-from ..options.common import read_given_text
+from ..options.basic import read_given_text
 from ..views.output import prints_json, say, show, show_json, show_result, takes_format
 
 ENTRY_BYTES_MAX = 256 * 1024  # what the registry takes

@@ -9,7 +9,7 @@ import click
 from weft import __version__
 
 from ..client.api import ApiClient, ApiError, takes_address
-from ..options.common import description_option
+from ..options.basic import description_option
 from ..views.output import say, show, show_json, show_text, takes_format, tell_hidden
 from . import acl, acl_logins, kv, services
 

@@ -10,7 +10,7 @@ from weft.kernel.files import written_whole
 
 from ..client.api import ApiClient, takes_address
 from ..options.aliases import flag_alias
-from ..options.common import seconds_between
+from ..options.basic import seconds_between
 from ..views.output import say, show_result, takes_format
 
 REASONS_SHOWN_MAX = 5

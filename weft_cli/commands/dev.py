@@ -10,7 +10,7 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 
 from ..options.agent_timeouts import agent_timeouts, patience_options
-from ..options.common import (
+from ..options.basic import (
     consensus_option,
     host_option,
     is_loopback,

@@ -11,7 +11,7 @@ import click
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
 from ..options.aliases import flag_alias
-from ..options.common import seconds_between
+from ..options.basic import seconds_between
 from ..views.output import say, show_result, takes_format
 
 POLL_S = 0.25

@@ -12,8 +12,8 @@ import click
 from weft.kernel.errors import EnvironmentProblem, Unavailable
 
 from ..client.api import ApiError, may_take_address
+from ..options.basic import one_word
 from ..options.checks import check_options, meta_option, port_option
-from ..options.common import one_word
 from ..options.redirect import service_name
 from ..supervisor.options import checks_of, instance_of
 from ..units import systemd

@@ -10,7 +10,7 @@ from weft.kernel.peers import PEERING
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
-from ..options.common import pair
+from ..options.basic import pair
 from ..views.output import say, show_json, takes_format
 
 if TYPE_CHECKING:

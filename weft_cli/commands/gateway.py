@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ..client.api import takes_address
+from ..options.basic import host_option
 from ..options.checks import port_option
-from ..options.common import host_option
 from ..options.sidecar import sidecar_options
 from ..supervisor.options import supervise
 from .gateway_certificate import certificate

@@ -11,7 +11,7 @@ from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
 from ..client.near_names import warn_of_unknown, warn_of_unknown_group
 from ..options.aliases import command_alias
-from ..options.common import description_option
+from ..options.basic import description_option
 from ..views.output import show, show_result, takes_format
 
 EXACT = "/v1/connect/intentions/exact"

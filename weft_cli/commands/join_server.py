@@ -8,7 +8,7 @@ from weft.kernel.files import read_secret
 from weft.kernel.own_address import is_own, towards
 
 from ..doctor.remedies import DATA_DIR, SERVER_STATE, SERVERS_JOIN
-from ..options.common import is_loopback
+from ..options.basic import is_loopback
 from ..units import systemd
 from ..views.output import say
 

@@ -6,7 +6,7 @@ import click
 
 from ..client.api import ApiClient, takes_address
 from ..options.aliases import command_alias
-from ..options.common import description_option
+from ..options.basic import description_option
 from ..views.output import say, show, show_result, takes_format
 
 

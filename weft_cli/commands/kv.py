@@ -12,7 +12,7 @@ from weft.kernel.text import decode, decode_base64
 from ..client import kv_import
 from ..client.api import ApiClient, ApiError, takes_address
 from ..options.aliases import command_alias
-from ..options.common import read_given
+from ..options.basic import read_given
 from ..views.output import (
     prints_json,
     say,

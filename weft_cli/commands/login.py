@@ -11,7 +11,7 @@ from weft.kernel.text import token_text
 
 from ..client import login_store
 from ..client.api import ApiClient, ApiError, takes_address
-from ..options.common import pair, read_given_text
+from ..options.basic import pair, read_given_text
 from ..views.output import show_result, takes_format
 
 BEARER_BYTES_MAX = 64 * 1024  # a JSON Web Token has some KiB

@@ -11,7 +11,7 @@ from weft.kernel.errors import UsageError
 
 from ..migrate.apply import Migration, plan_options
 from ..migrate.consul import PARTS, connect, consul_options, read_dump
-from ..options.common import pair, read_given_text
+from ..options.basic import pair, read_given_text
 from .migrate_bridge import bridge
 
 if TYPE_CHECKING:

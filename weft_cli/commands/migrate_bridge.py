@@ -12,7 +12,7 @@ from ..client.api import ApiClient, takes_address
 from ..migrate.apply import accepts_wider
 from ..migrate.consul import connect, consul_options
 from ..migrate.registries import Registry
-from ..options.common import seconds_between
+from ..options.basic import seconds_between
 from ..views.output import say
 
 CONSUL_PROXY = "consul connect envoy -proxy-id {id} -admin-bind 127.0.0.1:{port}"

@@ -11,7 +11,7 @@ import click
 from weft.kernel.errors import PortTaken
 
 from ..client.api import takes_address
-from ..options.common import timeout_seconds
+from ..options.basic import timeout_seconds
 from ..options.redirect import fail_open_option, redirect_of
 from ..options.sidecar import sidecar_options
 from ..supervisor.options import instance_of, instance_options, supervise

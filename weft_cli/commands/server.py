@@ -12,7 +12,7 @@ from weft.kernel.files import read_token
 from weft.kernel.text import token_text
 
 from ..options.agent_timeouts import agent_timeouts, patience_options
-from ..options.common import (
+from ..options.basic import (
     HOST,
     consensus_option,
     host,

@@ -13,7 +13,7 @@ from weft.kernel.escape import printable_json
 from ..client import name_completion
 from ..client.api import ApiClient, takes_address
 from ..client.near_names import warn_of_unknown
-from ..options.common import seconds
+from ..options.basic import seconds
 from ..views.figures import counted
 from ..views.output import say, takes_format
 

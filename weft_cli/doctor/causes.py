@@ -13,7 +13,7 @@ from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError
-from ..options.common import is_loopback
+from ..options.basic import is_loopback
 from . import checks, cluster, queries, units
 from . import servers as doctor_servers
 from .cluster import Reach, Server

@@ -9,7 +9,7 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 
 from ..commands.intention import source_in
-from ..options.common import is_loopback
+from ..options.basic import is_loopback
 from ..views.failing_checks import ailments, is_maintenance
 from .cluster import span
 from .finding import Finding, Step, bounded, listed, note, problem

@@ -8,7 +8,7 @@ from typing import Any
 import click
 from click.decorators import FC
 
-from .common import pair
+from .basic import pair
 
 _HTTP = re.compile(r"(?:(?:http://)?(?:127\.0\.0\.1|localhost|\[::1\])?:([0-9]{1,5}))?(/[!-~]*)?")
 

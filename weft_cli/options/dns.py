@@ -12,7 +12,7 @@ from click.decorators import FC
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 
-from .common import seconds
+from .basic import seconds
 
 if TYPE_CHECKING:
     from registry.dns.names import Aliases

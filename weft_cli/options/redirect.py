@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from click.decorators import FC
 
-from .common import pair
+from .basic import pair
 
 if TYPE_CHECKING:
     from ..redirect.rules import Redirect

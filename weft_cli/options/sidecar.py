@@ -7,7 +7,7 @@ from typing import Any
 import click
 from click.decorators import FC
 
-from .common import log_level_option, timeout_seconds
+from .basic import log_level_option, timeout_seconds
 
 SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
 """Not a flag: after a rollback, a running supervisor starts an older sidecar from disk."""

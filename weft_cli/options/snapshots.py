@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from .common import seconds_between
+from .basic import seconds_between
 
 if TYPE_CHECKING:
     from registry.backup.snapshot_saver import Schedule

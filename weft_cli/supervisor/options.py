@@ -10,8 +10,8 @@ import click
 from click.decorators import FC
 
 from ..client.api import TOKEN_FILE_VARIABLES, TOKEN_VARIABLES
+from ..options.basic import host_option, pair
 from ..options.checks import check_options, grpc_service, http_target, meta_option, port_option, require_port
-from ..options.common import host_option, pair
 from ..options.redirect import caught_addresses, listener_options
 
 if TYPE_CHECKING:

@@ -16,13 +16,14 @@ from ...acl.authorizer import Authorizer
 from ...acl.caller import ReadFilter
 from ...catalog.tables import experiments
 from ...catalog.tables.experiments import EXPERIMENT_MS_MAX, EXPERIMENTS, Experiment
-from ...chaos.conditions import SPAN_S, Condition, Finding, parse
 from ...config_entries import checks
 from ...config_entries.fields import duration, nested, texts
 from ...config_entries.fields import text as text_field
 from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import read, show
+from ...config_entries.stop_conditions import Condition, parse
 from ...local_services.fields import Fields, decode_object
+from ...measurements.stop_conditions import SPAN_S, Finding, measure
 from ...mesh.entrance import check_parts
 from ...observe.experiments import findings
 from ..http import read_rights
@@ -179,7 +180,7 @@ def _shown(row: Experiment, found: list[Finding], now_ms: int = 0) -> Json:
 
 def _finding(it: Finding) -> Json:
     """`Value` null: too little was measured to judge."""
-    value = it.condition.value(it.tally) if it.tally else None
+    value = measure(it.condition, it.tally) if it.tally else None
     return {
         "Condition": str(it.condition),
         "Service": it.service,

@@ -5,9 +5,8 @@ from dataclasses import replace
 from weft.pb.catalog.v1 import command_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...canary.move import begun
-from ...canary.splitter import check_start
-from ...config_entries.canary import ERROR_PERCENT, ServiceCanary
+from ...config_entries.canary import ERROR_PERCENT, ServiceCanary, begun
+from ...config_entries.canary_splitter import check_start
 from ...config_entries.entry import Entry
 from ...config_entries.fields import FIGURES_FIELDS_LEVEL
 from ...config_entries.kinds import decoded, encoded

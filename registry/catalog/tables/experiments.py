@@ -12,10 +12,10 @@ import orjson
 from weft.pb.catalog.v1 import experiment_pb2
 from weft.pb.catalog.v1.command_pb2 import Command
 
-from ...chaos.conditions import parse
 from ...config_entries.errors import InvalidEntry
 from ...config_entries.inbound import FaultRule
 from ...config_entries.schema import canonical_json, read, show
+from ...config_entries.stop_conditions import parse
 from ...errors import Conflict, InvalidCommand
 from .. import rules
 from ..columns import Layout

@@ -6,12 +6,12 @@ from bisect import bisect_left
 
 import pytest
 
-from registry.chaos.conditions import own_error_rate
 from registry.measurements import history, window
 from registry.measurements.errors import InvalidMeasurement
 from registry.measurements.evidence import Row
 from registry.measurements.flows import Figures, Flow, LeftOut, Reports, Traffic, add_up, figures_of
 from registry.measurements.reasons import REASONS
+from registry.measurements.stop_conditions import own_error_rate
 from registry.measurements.tally import Edge, Tally
 from registry.measurements.wire import NOT_ALLOWED, of_server, of_sidecar, report
 from sidecar.policy.local_replies import LOCAL_REPLIES

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from registry.canary.splitter import at_weight, check_start
 from registry.config_entries.canary import ServiceCanary
+from registry.config_entries.canary_splitter import at_weight, check_start
 from registry.config_entries.errors import InvalidEntry
 from registry.config_entries.kinds import encoded, entry_of
 from registry.config_entries.routing import ServiceResolver, ServiceSplitter

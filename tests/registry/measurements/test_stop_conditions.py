@@ -4,8 +4,9 @@ from typing import Any
 
 import pytest
 
-from registry.chaos.conditions import Finding, judge, parse
 from registry.config_entries.errors import InvalidEntry
+from registry.config_entries.stop_conditions import parse
+from registry.measurements.stop_conditions import Finding, judge
 from registry.measurements.tally import Tally
 from weft.kernel.histogram import BOUNDS_S
 

@@ -8,7 +8,7 @@ import click
 import pytest
 
 from weft.kernel.errors import ConfigError
-from weft_cli.options.common import is_v6, pair, read_given, seconds, seconds_between
+from weft_cli.options.basic import is_v6, pair, read_given, seconds, seconds_between
 
 
 def refused(call: Callable[[], object], text: str) -> None:

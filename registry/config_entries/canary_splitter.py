@@ -2,10 +2,10 @@
 
 from dataclasses import replace
 
-from ..config_entries.canary import ServiceCanary
-from ..config_entries.errors import InvalidEntry
-from ..config_entries.kinds import entry_of
-from ..config_entries.routing import ServiceResolver, ServiceSplit, ServiceSplitter
+from .canary import ServiceCanary
+from .errors import InvalidEntry
+from .kinds import entry_of
+from .routing import ServiceResolver, ServiceSplit, ServiceSplitter
 
 ALL = 10_000  # weights are hundredths of a percent
 

@@ -7,21 +7,17 @@ One instance that tells of successes which it never had must not hide what the o
 without it too. One that tells of failures which it never had stops an experiment, which does no harm.
 """
 
-import re
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from weft.kernel.durations import InvalidDuration, format_duration, parse_duration_s
 from weft.kernel.histogram import FINE_BOUNDS_S
 from weft.kernel.outcomes import UNANSWERED_SHARE_MAX
 
-from ..config_entries.errors import InvalidEntry
-from ..measurements.gauges import STALL_S
-from ..measurements.tally import FINE, Tally
+from ..config_entries.stop_conditions import ERROR_RATE, QUANTILES, Condition
+from .gauges import STALL_S
+from .tally import FINE, Tally
 
-ERROR_RATE = "error-rate"
-QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": 0.99}
 SPAN_S = 10.0
 """Of the measurements that are looked at: long enough for a rate, short enough to stop soon."""
 
@@ -30,72 +26,6 @@ REQUESTS_MIN = 20
 
 BLIND_S = 12.0
 """An experiment stops after so long without sight. Sidecars reconnect sooner, and callers report sooner."""
-
-CHARS_MAX = 256
-LIMIT_S_MAX = 3600.0
-_TEXT = re.compile(r"(?:(?P<service>\S+) +)?(?P<metric>[a-z0-9-]+) *> *(?P<limit>\S+)")
-
-
-@dataclass(frozen=True, slots=True)
-class Condition:
-    """`limit` is a share of 1 for error rates, else seconds. `service` "" is the experiment's own."""
-
-    service: str
-    metric: str
-    limit: float
-
-    def __str__(self) -> str:
-        limit = f"{self.limit * 100:g}%" if self.metric == ERROR_RATE else format_duration(self.limit)
-        return f"{self.service} {self.metric}>{limit}".lstrip()
-
-    @property
-    def limit_told(self) -> str:
-        """How what it has found ends."""
-        return f"(limit: {self})"
-
-    def has_ended(self, reason: str) -> bool:
-        """Whether this is why an experiment has ended."""
-        return reason.endswith(self.limit_told)
-
-    def about(self, service: str) -> str:
-        """Whom it is about, in an experiment of `service`."""
-        return self.service or service
-
-    def value(self, tally: Tally) -> float:
-        """What it compares."""
-        return (
-            own_error_rate(tally) if self.metric == ERROR_RATE else tally.quantile_s(QUANTILES[self.metric])
-        )
-
-    def shown(self, value: float) -> str:
-        return f"{value * 100:.3g}%" if self.metric == ERROR_RATE else format_duration(round(value, 4))
-
-
-def parse(text: str, path: str) -> Condition:
-    """Raises InvalidEntry."""
-    found = _TEXT.fullmatch(text.strip()) if len(text) <= CHARS_MAX else None
-    if found is None or (found["metric"] != ERROR_RATE and found["metric"] not in QUANTILES):
-        metrics = ", ".join((ERROR_RATE, *QUANTILES))
-        raise InvalidEntry(path, f"{text[:60]!r}: write error-rate>5% or p99>500ms ({metrics})")
-    limit = _share(found["limit"], path) if found["metric"] == ERROR_RATE else _seconds(found["limit"], path)
-    return Condition(found["service"] or "", found["metric"], limit)
-
-
-def _share(text: str, path: str) -> float:
-    number = text.removesuffix("%")
-    if not re.fullmatch(r"\d{1,3}(\.\d{1,4})?", number) or not text.endswith("%") or float(number) > 100:
-        raise InvalidEntry(path, f"{text[:20]!r}: write percents, as 5% or 0.5%")
-    return float(number) / 100
-
-
-def _seconds(text: str, path: str) -> float:
-    try:
-        seconds = parse_duration_s(text)
-    except InvalidDuration:
-        seconds = -1.0
-    if not 0 < seconds <= LIMIT_S_MAX:
-        raise InvalidEntry(path, f"{text[:20]!r}: write a duration to 1h, as 500ms")
-    return seconds
 
 
 def _reached(tally: Tally) -> int:
@@ -112,6 +42,12 @@ def own_error_rate(tally: Tally) -> float:
     return (max(0, tally.failed - tally.injected) + unanswered) / ended if ended > 0 else 0.0
 
 
+def measure(condition: Condition, tally: Tally) -> float:
+    if condition.metric == ERROR_RATE:
+        return own_error_rate(tally)
+    return tally.quantile_s(QUANTILES[condition.metric])
+
+
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A condition over the last seconds. `tally` None: nothing was measured, or too little to judge.
@@ -125,14 +61,14 @@ class Finding:
 
     @property
     def is_met(self) -> bool:
-        return self.tally is not None and self.condition.value(self.tally) > self.condition.limit
+        return self.tally is not None and measure(self.condition, self.tally) > self.condition.limit
 
     @property
     def told(self) -> str:
         """`error-rate of orders is 7.1% (limit: error-rate>5%)`."""
         if self.tally is None:
             return f"{self.service}: {self.requests} calls in {SPAN_S:g} s are too few to judge"
-        value = self.condition.shown(self.condition.value(self.tally))
+        value = self.condition.shown(measure(self.condition, self.tally))
         told = f"{self.condition.metric} of {self.service}{self.without} is {value}"
         return f"{told} {self.condition.limit_told}"
 
