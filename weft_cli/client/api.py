@@ -22,10 +22,9 @@ from weft.kernel.files import read_token
 from weft.kernel.text import token_text, trimmed
 from weft.kernel.tls import trust_file
 
-from ..options.basic import is_loopback
 from ..views.output import ASKED, say
 from . import login_store
-from .connecting import HttpConnection, HttpsConnection
+from .connecting import HttpConnection, HttpsConnection, is_loopback
 
 ADDRESS_DEFAULT = "127.0.0.1:8500"
 ADDRESS_VARIABLES = ("WEFT_HTTP_ADDR", "CONSUL_HTTP_ADDR")

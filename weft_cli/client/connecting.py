@@ -1,6 +1,7 @@
 """Blocking connections of commands. The addresses of a name race in `weft.kernel.dialling`."""
 
 import http.client
+import ipaddress
 import socket
 
 
@@ -30,3 +31,10 @@ class HttpConnection(http.client.HTTPConnection):
 
 class HttpsConnection(http.client.HTTPSConnection, HttpConnection):
     """The first base adds TLS to the socket that the second base connects."""
+
+
+def is_loopback(host: str) -> bool:
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"

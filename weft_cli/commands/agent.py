@@ -10,9 +10,10 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 from weft.kernel.text import token_text
 
+from ..client.connecting import is_loopback
 from ..options.basic import (
+    datacenter_name,
     host_option,
-    is_loopback,
     is_v6,
     log_level_option,
     port_option,
@@ -25,7 +26,6 @@ from ..options.basic import (
 from ..options.config_file import config_file, definition_paths
 from ..options.dns import agent_dns_options, dns_settings
 from ..options.listeners import listener_options, listener_settings
-from ..options.names import datacenter_name
 from ..options.ui import agent_ui_options, ui_settings
 from ..views.output import say
 

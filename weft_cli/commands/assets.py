@@ -6,20 +6,14 @@ import click
 
 from weft.kernel.errors import EnvironmentProblem
 
+from ..units.assets import IN_CHECKOUT, folder_of
 from ..views.output import say
 
-_CHECKOUT = Path(__file__).parents[2]
-_IN_WHEEL = _CHECKOUT / "weft/assets"
-_IN_CHECKOUT = {"monitoring": "monitoring", "examples": "examples/config", "units": "systemd"}
 _SUFFIXES = (".hcl", ".json", ".service", ".yml")
 
 
-def folder_of(kind: str) -> Path:
-    return _IN_WHEEL / kind if _IN_WHEEL.is_dir() else _CHECKOUT / _IN_CHECKOUT[kind]
-
-
 @click.command()
-@click.argument("kind", type=click.Choice(list(_IN_CHECKOUT)))
+@click.argument("kind", type=click.Choice(list(IN_CHECKOUT)))
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False), metavar="DIR")
 @click.option("--force", is_flag=True, help="Replace files that differ.")
 def command(kind: str, directory: Path, force: bool) -> None:

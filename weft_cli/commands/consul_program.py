@@ -8,7 +8,7 @@ from pathlib import Path
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.files import written_whole
 
-from ..units import program as unit_program
+from ..units.program import USUAL, is_current
 from ..views.output import say
 
 NAME = "consul"
@@ -43,7 +43,7 @@ def _write(program: Path) -> None:
         program.parent.mkdir(parents=True, exist_ok=True)
     except OSError as error:
         raise EnvironmentProblem(f"cannot make {program.parent} ({error.strerror}): name another") from error
-    weft = unit_program.USUAL if unit_program.is_current() else f"{shlex.quote(sys.executable)} -P -m weft"
+    weft = USUAL if is_current() else f"{shlex.quote(sys.executable)} -P -m weft"
     line = f'exec {weft} consul -- "$@"\n'
     with written_whole(program) as file:
         file.write(_HEAD + os.fsencode(line))

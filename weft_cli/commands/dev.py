@@ -9,11 +9,12 @@ import click
 from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 
+from ..client.connecting import is_loopback
 from ..options.agent_timeouts import agent_timeouts, patience_options
 from ..options.basic import (
     consensus_option,
+    datacenter_name,
     host_option,
-    is_loopback,
     log_level_option,
     pair,
     script_options,
@@ -26,7 +27,6 @@ from ..options.config_file import config_file, definition_paths
 from ..options.dns import dns_options, dns_settings
 from ..options.limits import limit_options, limit_settings
 from ..options.listeners import listener_settings, socket_options
-from ..options.names import datacenter_name
 from ..options.ui import ui_options, ui_settings
 from ..views.output import say
 from .audit import audit_options, audit_settings

@@ -4,7 +4,6 @@ import click
 
 from ..units import redirects, systemd
 from ..views.output import say
-from .enable import files_of, unit_of
 
 FOLDER = systemd.SETTINGS / "services"
 
@@ -27,7 +26,7 @@ def enabled() -> list[str]:
 
 
 def put_away(service: str) -> None:
-    systemd.stop(unit_of(service))
+    systemd.stop(systemd.sidecar_unit(service))
     if service in redirects.configured():
         redirects.turn_off(service, keeps_sidecar=False)
-    systemd.remove(*files_of(service))
+    systemd.remove(*systemd.sidecar_files(service))

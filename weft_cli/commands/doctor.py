@@ -47,10 +47,10 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     The command exits 1 if it finds a problem. An unreachable registry counts as a problem only if you gave
     its address, or if this machine has Weft's units.
     """
-    from ..doctor import machine as doctor_machine
     from ..doctor.causes import examine
+    from ..doctor.machine import read
 
-    machine = doctor_machine.read()
+    machine = read()
     is_given, shares_token = is_address_given(context), not context.meta.get("token")
     mesh = examine(machine, api, _flags(context, api), is_given=is_given, shares_token=shares_token)
     found = [*_findings(machine.name, credential_path), *mesh]

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 import click
 
 from ..client import name_completion
-from ..client.api import ApiClient, ApiError, takes_address
+from ..client.api import ApiClient, takes_address
+from ..client.rows import DRAIN_REASON, with_sidecars
 from ..options.aliases import flag_alias
 from ..options.basic import seconds_between
 from ..views.output import say, show_result, takes_format
@@ -18,7 +19,6 @@ POLL_S = 0.25
 QUIET_S = 2.5
 """Nothing open and nothing begun for so long: two reports of the sidecar (one a second), by when every
 caller that hears the registry has been told."""
-REASON = "draining"
 WAIT_MAX_S = 24 * 3600.0
 _PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since")
 EPILOG = """
@@ -59,7 +59,7 @@ def command(api: ApiClient, service_id: str, wait_s: float, keep: bool, form: st
     say = _silent if form == "json" else _say
     ids = with_sidecars(api, service_id)
     for each in reversed(ids):  # first the sidecar, which is to tell what is open
-        api.call("PUT", _path("maintenance", each), {"enable": "true", "reason": REASON})
+        api.call("PUT", _path("maintenance", each), {"enable": "true", "reason": DRAIN_REASON})
     say(f"{service_id} takes no new requests")
     begun = time.monotonic()
     try:
@@ -95,24 +95,6 @@ def _say(text: str) -> None:
 
 def _silent(_text: str) -> None:
     """Programs wait for the result."""
-
-
-def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
-    """The instance, then the proxies that stand for it; at most one is usual. Raises Refused."""
-    services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
-    if service_id not in services:
-        known = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
-        message = f'no instance "{service_id}" on this node that the token may read; found: {known or "none"}'
-        raise ApiError(404, message)
-    own = services[service_id]["Service"], service_id  # another team's proxy may name this id too
-    proxies = (key for key, row in services.items() if _stands_for(row) == own)
-    return [service_id, *proxies]
-
-
-def _stands_for(row: dict[str, Any]) -> tuple[str, str]:
-    """The service and the id of the instance whose proxy this is."""
-    proxy = row.get("Proxy", {})
-    return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
 
 
 class _Progress(NamedTuple):

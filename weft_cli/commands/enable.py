@@ -31,7 +31,6 @@ EPILOG = """
 orders listens on port 9001 and calls billing at 127.0.0.1:9002:
   weft enable orders --port 9001 --upstream billing=9002 --token-file orders.token
 """
-SERVICE = "weft-service@.service"
 
 
 @click.command(epilog=EPILOG)
@@ -66,13 +65,13 @@ def command(
     for name in (part for it in instance.upstreams for part in it.service.split("@")):
         service_name(name, "--upstream")
     systemd.require()
-    systemd.require_runnable(SERVICE)
+    systemd.require_runnable(systemd.SIDECAR)
     _require_registry(api)
-    systemd.install(SERVICE)
-    environment, token = files_of(service)
+    systemd.install(systemd.SIDECAR)
+    environment, token = systemd.sidecar_files(service)
     before = {path: path.read_text() for path in (environment, token) if path.exists()}
     secret = token_text(api.token, "token") or before.get(token, "").strip() or "anonymous"
-    if state_of(unit_of(service)).is_running:  # a restart that fails would cost calls
+    if state_of(systemd.sidecar_unit(service)).is_running:  # a restart that fails would cost calls
         _require_rights(api.as_token(secret), service)
         _require_ports([it.port for it in instance.upstreams], before.get(environment, ""))
     try:
@@ -126,14 +125,14 @@ def _require_ports(ports: list[int], earlier_settings: str) -> None:
 def _start(service: str, files: dict[Path, str]) -> None:
     for path, text in files.items():
         systemd.write(path, text, 0o600 if path.suffix == ".token" else 0o644)
-    systemd.start(unit_of(service))
+    systemd.start(systemd.sidecar_unit(service))
 
 
 def _undo(service: str, before: dict[Path, str]) -> str:
     """Settings that fail would restart the unit for ever. Returns what holds now."""
     if not before:
-        systemd.stop(unit_of(service))
-        systemd.remove(*files_of(service))
+        systemd.stop(systemd.sidecar_unit(service))
+        systemd.remove(*systemd.sidecar_files(service))
         return f"{service} is not enabled"
     with contextlib.suppress(EnvironmentProblem):
         _start(service, before)
@@ -154,13 +153,3 @@ def _variables(given: dict[str, Any]) -> dict[str, str]:
         "WEFT_CHECK_HTTP": given["check_http"] or "",
         "WEFT_CHECK_GRPC": "" if grpc is None else one_word(grpc, "--check-grpc") or "*",
     }
-
-
-def unit_of(service: str) -> str:
-    return SERVICE.replace("@", f"@{service}")
-
-
-def files_of(service: str) -> tuple[Path, Path]:
-    """Settings and token."""
-    folder = systemd.SETTINGS / "services"
-    return folder / f"{service}.env", folder / f"{service}.token"

@@ -1,15 +1,15 @@
 """`weft intention`: allows or denies calls between services."""
 
-from collections.abc import Mapping
 from typing import Any
 
 import click
 
-from weft.kernel.peers import qualified, source_of, split_qualified, split_source
+from weft.kernel.peers import qualified, split_qualified, split_source
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
 from ..client.near_names import warn_of_unknown, warn_of_unknown_group
+from ..client.rows import source_in
 from ..options.aliases import command_alias
 from ..options.basic import description_option
 from ..views.output import show, show_result, takes_format
@@ -150,11 +150,6 @@ def _denied(api: ApiClient, source: str, destination: str) -> str:
 
 
 _COLUMNS = ("Source", "Action", "Destination", "Precedence", "Description")
-
-
-def source_in(row: Mapping[str, Any]) -> str:
-    """The source of one of the API's intentions, as the command line spells it."""
-    return source_of(row["SourceName"], row.get("SourcePeer", ""), row.get("SourceSamenessGroup", ""))
 
 
 def _source_fields(source: str) -> dict[str, str]:

@@ -13,8 +13,7 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem, Unavailable, Wef
 
 from ..client.api import ApiClient
 from ..options.aliases import flag_alias
-from ..options.basic import one_word
-from ..options.names import datacenter_name
+from ..options.basic import datacenter_name, one_word
 from ..units import systemd
 from ..views.output import say
 from . import join_server

@@ -7,8 +7,8 @@ from weft.kernel.errors import ConfigError, EnvironmentProblem
 from weft.kernel.files import read_secret
 from weft.kernel.own_address import is_own, towards
 
+from ..client.connecting import is_loopback
 from ..doctor.remedies import DATA_DIR, SERVER_STATE, SERVERS_JOIN
-from ..options.basic import is_loopback
 from ..units import systemd
 from ..views.output import say
 

@@ -6,8 +6,8 @@ import click
 
 from ..client import name_completion
 from ..client.api import ApiClient, takes_address
+from ..client.rows import with_sidecars
 from ..views.output import show, show_result, takes_format
-from .drain import with_sidecars
 
 NODE = "_node_maintenance"
 SERVICE = "_service_maintenance:"

@@ -15,6 +15,7 @@ from ..options.agent_timeouts import agent_timeouts, patience_options
 from ..options.basic import (
     HOST,
     consensus_option,
+    datacenter_name,
     host,
     is_v6,
     log_level_option,
@@ -28,7 +29,6 @@ from ..options.config_file import config_file, definition_paths
 from ..options.dns import dns_options, dns_settings
 from ..options.limits import limit_options, limit_settings
 from ..options.listeners import listener_options, listener_settings
-from ..options.names import datacenter_name
 from ..options.snapshots import schedule, snapshot_options
 from ..options.ui import ui_options, ui_settings
 from ..views.output import say

@@ -10,7 +10,7 @@ from weft.kernel.clock import utc_now
 from weft.kernel.errors import ConfigError
 
 from ..options.aliases import flag_alias
-from ..options.names import datacenter_name
+from ..options.basic import datacenter_name
 from ..views.output import say
 
 if TYPE_CHECKING:

@@ -13,14 +13,14 @@ from weft.kernel.clock import utc_now
 from weft.kernel.errors import Unavailable, WeftError
 
 from ..client.api import ApiClient, ApiError
-from ..options.basic import is_loopback
+from ..client.connecting import is_loopback
 from . import checks, cluster, queries, units
-from . import servers as doctor_servers
 from .cluster import Reach, Server
 from .finding import Finding, has_problem, is_consequence, note, problem
 from .machine import Machine, is_own, token_file, with_port
 from .queries import FORBIDDEN, PATIENCE_S, Questions
 from .remedies import AGENT, DATA_DIR, SERVER, Remedies, host_of
+from .servers import ask_all, listens
 
 ACLS_OFF = 401
 Row = Mapping[str, Any]
@@ -141,16 +141,16 @@ class _Examination:
         addresses = [it["Address"] for it in self._condition.get("Servers", ())]
         addresses += [*known.get("HTTPS", ()), *known.get("Foreign", ()), *machine.servers]
         root = machine.root_pem or self._condition.get("ServerCAPEM", "")
-        servers = doctor_servers.ask_all(list(dict.fromkeys(addresses)), root, self._api.token)
+        servers = ask_all(list(dict.fromkeys(addresses)), root, self._api.token)
         hosts = {it.host for it in servers}
         told = {it["Address"]: it for each in servers for it in each.condition.get("Servers", ())}
         more = [it for it in told if host_of(it) not in hosts]
         # Without a token, only the voters are public. Their HTTPS port is a guess.
         voters = {it for each in servers for it in each.voters if not told and host_of(it) not in hosts}
         guessed = {with_port(host_of(it), machine.https_port): it for it in sorted(voters)}
-        for it in doctor_servers.ask_all([*more, *guessed], root, self._api.token):
+        for it in ask_all([*more, *guessed], root, self._api.token):
             is_missed = it.reach is Reach.REFUSES and it.address in guessed
-            servers.append(replace(it, is_heard=is_missed and doctor_servers.listens(guessed[it.address])))
+            servers.append(replace(it, is_heard=is_missed and listens(guessed[it.address])))
         # What the leader's cluster says comes last, and so counts.
         for rows in (*(it.condition for it in reversed(cluster.split(servers)[0])), self._condition):
             told |= {it["Address"]: it for it in rows.get("Servers", ())}

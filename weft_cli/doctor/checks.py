@@ -8,8 +8,8 @@ from typing import Any
 from weft.kernel.limits import CLOCK_SKEW_S
 from weft.kernel.timestamps import rfc3339
 
-from ..commands.intention import source_in
-from ..options.basic import is_loopback
+from ..client.connecting import is_loopback
+from ..client.rows import source_in
 from ..views.failing_checks import ailments, is_maintenance
 from .cluster import span
 from .finding import Finding, Step, bounded, listed, note, problem

@@ -10,10 +10,9 @@ from shlex import quote
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.transparent import VIRTUAL_RANGE
 
-from ..commands.enable import files_of
 from ..redirect import machine, nft
 from ..redirect.nft import Loaded
-from ..units import redirects
+from ..units import redirects, systemd
 from .finding import Finding, Step, problem
 
 NETFILTER = Path("/proc/sys/net/netfilter")
@@ -61,7 +60,7 @@ def findings(here: str) -> Iterator[Finding]:
             yield from _of_running(it, here)
         else:
             text, command = (each.format(service=it.service, port=it.port) for each in _PROBLEMS[state])
-            has_unit = state is not State.NO_SIDECAR or files_of(it.service)[0].exists()
+            has_unit = state is not State.NO_SIDECAR or systemd.sidecar_files(it.service)[0].exists()
             yield problem(text, *([Step(here, command)] if has_unit else []))
     if found:
         yield from _machine_problems(here, found[0][0].service)

@@ -39,13 +39,6 @@ def is_v6(text: str) -> bool:
         return False
 
 
-def is_loopback(host: str) -> bool:
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
-
-
 def pair(text: str, option: str, form: str = "NAME=VALUE") -> tuple[str, str]:
     """What stands before and after the first `=`. Raises BadParameter."""
     name, equals, value = text.partition("=")
@@ -187,3 +180,13 @@ def script_policy(given: Mapping[str, Any]) -> "ScriptPolicy":
     if given["enable_script_checks"]:
         return ScriptPolicy.ALL
     return ScriptPolicy.LOCAL if given["enable_local_script_checks"] else ScriptPolicy.OFF
+
+
+def datacenter_name(_context: click.Context, _option: click.Parameter, text: str) -> str:
+    """The callback of an option that names a datacenter or a node; "" stays."""
+    from weft.kernel.spiffe import InvalidSpiffeId, SpiffeId
+
+    try:
+        return text and SpiffeId("trust-domain", text, "service").datacenter
+    except InvalidSpiffeId:
+        raise click.BadParameter("use 1 to 128 letters, digits, '.', '-', '_'") from None

@@ -15,7 +15,7 @@ from weft.kernel.peers import split_qualified
 from weft.kernel.transparent import TRANSPARENT
 
 from ..client.api import ApiClient, ApiError, is_local
-from ..commands.drain import REASON, with_sidecars
+from ..client.rows import DRAIN_REASON, with_sidecars
 from .local_lock import lock
 
 TTL_S = 15
@@ -152,7 +152,7 @@ class Registration:
 
     def enter_maintenance(self) -> None:
         path = f"/v1/agent/service/maintenance/{self.instance.id}"
-        self._api.anew(ENDING_S).call("PUT", path, {"enable": "true", "reason": REASON})
+        self._api.anew(ENDING_S).call("PUT", path, {"enable": "true", "reason": DRAIN_REASON})
 
     def tell(self, is_well: bool, note: str) -> None:
         verb = "pass" if is_well else "fail"

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from weft.kernel.errors import EnvironmentProblem
 
-from ..commands.enable import unit_of as sidecar_unit
 from ..redirect import nft, rules
 from ..redirect.rules import Redirect
 from . import systemd
@@ -37,7 +36,10 @@ def files(redirect: Redirect, catch: Sequence[str], applications: Sequence[str])
     caught = f"WEFT_SLICE={slice_name}" if applications else f"WEFT_USER={redirect.uid}"
     made = {
         _settings(service): [*shared, caught, f"WEFT_FAIL_OPEN={int(redirect.fail_open)}"],
-        _drop_in(sidecar_unit(service), service): ["[Service]", *(f'Environment="{it}"' for it in shared)],
+        _drop_in(systemd.sidecar_unit(service), service): [
+            "[Service]",
+            *(f'Environment="{it}"' for it in shared),
+        ],
     }
     if applications:
         made[_drop_in(unit, service)] = ["[Unit]", f"Requires={slice_name}", f"After={slice_name}"]
@@ -62,7 +64,7 @@ def check_application(unit: str, service: str) -> None:
 
 def uncaught(service: str) -> list[str]:
     """The application's units that have run since before they were given the slice."""
-    units = {it.parent.stem for it in _drop_ins(service)} - {unit_of(service), sidecar_unit(service)}
+    units = {it.parent.stem for it in _drop_ins(service)} - {unit_of(service), systemd.sidecar_unit(service)}
     cgroups = {unit: systemd.cgroups(unit) for unit in sorted(units)}
     return [unit for unit, found in cgroups.items() if found and f"/{slice_of(service)}/" not in found]
 
@@ -89,13 +91,13 @@ def turn_off(service: str, *, keeps_sidecar: bool = True) -> None:
     systemd.remove(*last)
     try:
         if keeps_sidecar:  # it ends the redirected connections while NAT still works
-            systemd.restart_unless_stopped(sidecar_unit(service))
+            systemd.restart_unless_stopped(systemd.sidecar_unit(service))
     finally:
         nft.remove_guard(service)
 
 
 def _apply(service: str, wanted: dict[Path, str]) -> None:
-    before, sidecar = _installed(service), sidecar_unit(service)
+    before, sidecar = _installed(service), systemd.sidecar_unit(service)
     for path, text in wanted.items():
         systemd.write(path, text, 0o644)
     systemd.install(TEMPLATE)

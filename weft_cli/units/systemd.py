@@ -11,15 +11,15 @@ from pathlib import Path
 from weft.kernel import linux
 from weft.kernel.errors import EnvironmentProblem
 
-from ..commands import assets
 from ..views.output import say
-from . import program
+from . import assets, program
 from .state import state_of
 
 SETTINGS = Path("/etc/weft")
 UNITS = Path("/etc/systemd/system")
 PACKAGED = Path("/usr/lib/systemd/system")
 BOOTED = Path("/run/systemd/system")
+SIDECAR = "weft-service@.service"
 LOOK_S = 3.0  # between two looks at a unit that is starting
 
 
@@ -169,3 +169,13 @@ def _systemctl(*words: str) -> None:
     done = subprocess.run(["systemctl", *words], capture_output=True, text=True)
     if done.returncode:
         raise EnvironmentProblem(f"systemctl {' '.join(words)} failed: {' '.join(done.stderr.split())}")
+
+
+def sidecar_unit(service: str) -> str:
+    return SIDECAR.replace("@", f"@{service}")
+
+
+def sidecar_files(service: str) -> tuple[Path, Path]:
+    """Settings and token."""
+    folder = SETTINGS / "services"
+    return folder / f"{service}.env", folder / f"{service}.token"

@@ -2,15 +2,12 @@
 
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
 import orjson
 
 from weft.kernel.escape import printable, printable_json
-
-if TYPE_CHECKING:
-    from ..client.api import ApiClient
 
 ASKED = "weft.api"  # in a command's context: the Api that it asks
 TEXT_ALIASES = ("table", "tree", "graph")  # what released versions call `--format text`
@@ -80,7 +77,7 @@ def show(
 def tell_hidden(*, is_empty: bool) -> bool:
     """Says on stderr, once, that access control may have hidden rows. Answers whether it did."""
     context = click.get_current_context(silent=True)
-    api: ApiClient | None = context.meta.get(ASKED) if context else None
+    api = context.meta.get(ASKED) if context else None
     if context is None or api is None or not (why := api.why_missing(is_empty=is_empty)):
         return False
     say(why, err=True)

@@ -14,7 +14,7 @@ from tests.support.processes import Processes, free_port
 from tests.support.released import SECOND_RELEASE, released_weft
 from tests.support.servers import eventually, running_servers
 from weft_cli.client.api import ApiClient
-from weft_cli.commands.drain import with_sidecars
+from weft_cli.client.rows import with_sidecars
 
 pytestmark = pytest.mark.long
 

@@ -1,0 +1,33 @@
+"""Helpers for the API's services and intentions that several rooms share."""
+
+from collections.abc import Mapping
+from typing import Any
+
+from weft.kernel.peers import source_of
+
+from .api import ApiClient, ApiError
+
+DRAIN_REASON = "draining"
+
+
+def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
+    """The instance, then the proxies that stand for it; at most one is usual. Raises Refused."""
+    services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
+    if service_id not in services:
+        known = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
+        message = f'no instance "{service_id}" on this node that the token may read; found: {known or "none"}'
+        raise ApiError(404, message)
+    own = services[service_id]["Service"], service_id  # another team's proxy may name this id too
+    proxies = (key for key, row in services.items() if _stands_for(row) == own)
+    return [service_id, *proxies]
+
+
+def _stands_for(row: dict[str, Any]) -> tuple[str, str]:
+    """The service and the id of the instance whose proxy this is."""
+    proxy = row.get("Proxy", {})
+    return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
+
+
+def source_in(row: Mapping[str, Any]) -> str:
+    """The source of one of the API's intentions, as the command line spells it."""
+    return source_of(row["SourceName"], row.get("SourcePeer", ""), row.get("SourceSamenessGroup", ""))
