@@ -88,7 +88,7 @@ TASKS = {
 COMMANDS = {name: line for commands in TASKS.values() for name, line in commands.items()}
 
 _DAEMONS = frozenset(("dev", "server", "agent", "run", "sidecar", "gateway"))
-_YOUNG_OBJECTS = 10_000  # between two collections. Imports make little garbage, and 700 slows them down
+_YOUNG_OBJECTS = 10_000  # per garbage collection; the default of 700 slows the imports down
 
 
 def module_of(command: str) -> str:
@@ -125,7 +125,7 @@ class LazyGroup(click.Group):
 
 
 def _show_version(context: click.Context, _option: click.Parameter, is_asked: bool) -> None:
-    """Scripts read the version from stdout, so the form goes to stderr."""
+    """Scripts read the version from stdout, so the note on the hot path goes to stderr."""
     if is_asked and not context.resilient_parsing:
         from sidecar.compiled import form
 
@@ -148,7 +148,7 @@ def root() -> None:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Runs one command line and answers its exit code. Expected errors are one line on stderr."""
+    """Runs one command line and returns its exit code. An expected error is one line on stderr."""
     try:
         _take_in(arguments)
         result = root.main(list(arguments), prog_name="weft", standalone_mode=False)
@@ -163,15 +163,16 @@ def run(arguments: Sequence[str]) -> int:
     except (click.Abort, KeyboardInterrupt):
         return _complain("interrupted", 130)
     except InvariantBroken:
-        raise  # a bug: the traceback is what the report needs
+        raise  # a bug report needs the traceback
     except WeftError as error:
         return _complain(str(error), error.exit_code)
     return result if isinstance(result, int) else 0
 
 
 def _take_in(arguments: Sequence[str]) -> None:
-    """Trims our variables: Docker keeps the CR of an environment file. Raises UsageError for an argument
-    that a terminal sent in another encoding, unless it names a file or is for another program."""
+    """Trims the WEFT_ variables, because Docker keeps the CR of an environment file.
+    Raises UsageError for an argument that is not UTF-8, unless it names a file or follows `--`.
+    """
     for name, value in os.environ.items():
         if name.startswith("WEFT_"):
             os.environ[name] = trimmed(value)
@@ -183,7 +184,6 @@ def _take_in(arguments: Sequence[str]) -> None:
 
 
 def main() -> None:
-    """The `weft` program."""
     if os.getpid() == 1:
         signal.signal(signal.SIGTERM, _end)
     gc.set_threshold(_YOUNG_OBJECTS)
@@ -194,8 +194,7 @@ def main() -> None:
 
 
 def _end(number: int, _frame: object) -> None:
-    """What signals do by themselves, but not to the first process of a container. Commands that run for long
-    take this over once they have begun."""
+    """Exits on a signal, which PID 1 does not do by default. Daemons install their own handlers later."""
     sys.exit(128 + number)
 
 

@@ -1,1 +1,1 @@
-"""The client of the HTTP API that commands use."""
+"""The blocking client of the HTTP API, with saved logins and name look-ups. Begin with `api.py`."""

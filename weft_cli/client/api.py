@@ -34,9 +34,9 @@ ROOT_VARIABLES = ("WEFT_CACERT", "CONSUL_CACERT")
 DEFAULT_PORTS = {"http": 8500, "https": 8501}
 UNIX = "unix://"
 TIMEOUT_S = 30.0
-START_S, START_PAUSE_S = 15.0, 0.1  # for a registry of this machine that is starting
-TRANSFER_TIMEOUT_S = 600.0  # a large snapshot is answered once all of it is in force
-ANSWER_BYTES_MAX = 64 * 1024 * 1024  # a catalog of 100,000 instances; above it something else answers
+START_S, START_PAUSE_S = 15.0, 0.1  # the wait for a local registry that is starting
+TRANSFER_TIMEOUT_S = 600.0  # the server responds only after it has restored the whole snapshot
+ANSWER_BYTES_MAX = 64 * 1024 * 1024  # enough for a catalog of 100,000 instances
 LINE_BYTES_MAX = 128 * 1024
 BLOCK_BYTES = 256 * 1024
 ROWS_HIDDEN = "some rows are hidden: the token may not read them"
@@ -45,7 +45,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 class ApiError(UsageError):
-    """Expected. The registry answered, and not with 200."""
+    """Expected. The registry responded with a status other than 200."""
 
     exit_code = 1
 
@@ -57,7 +57,7 @@ class ApiError(UsageError):
 
 @contextmanager
 def about(file: str) -> Iterator[None]:
-    """A refusal meanwhile names the file that was sent, if there is one."""
+    """Adds the name of `file` to any ApiError that the block raises."""
     try:
         yield
     except ApiError as refusal:
@@ -65,7 +65,7 @@ def about(file: str) -> Iterator[None]:
 
 
 class ApiClient:
-    """Calls one registry. `token` goes with each call; `ca_file` is the root that an https one must show."""
+    """Calls one registry. Each call carries `token`. The root in `ca_file` verifies HTTPS."""
 
     def __init__(
         self, address: str, token: str = "", ca_file: str = "", *, timeout_s: float = TIMEOUT_S
@@ -82,36 +82,35 @@ class ApiClient:
         )
         self._headers = {"X-Consul-Token": self.token} if self.token else {}
         self._awaits_start = is_local(self.registry)
-        self._is_sifted = False  # whether rows were left out of an answer
-        self.denies = False  # whether nobody may read anything by default
-        self.date = ""  # of the newest answer, as HTTP has it
-        self.answer_headers: dict[str, str] = {}  # of the newest answer, by names in title case
-        self.certificate_ends = ""  # of an https registry, as OpenSSL tells it
+        self._is_sifted = False  # ACLs have removed rows from a response
+        self.denies = False  # the default ACL policy is deny
+        self.date = ""  # the Date header of the last response
+        self.answer_headers: dict[str, str] = {}  # of the last response; names are in title case
+        self.certificate_ends = ""  # the expiry of the registry's certificate, in OpenSSL's format
 
     def as_token(self, token: str) -> "ApiClient":
-        """The same registry, asked with another token."""
         return ApiClient(self._address, token, self._ca_file, timeout_s=self._timeout_s)
 
     def environment(self) -> dict[str, str]:
-        """By which another command of ours finds the same registry, with the same token."""
+        """Returns the variables that give a child command the same registry and token."""
         said = {ADDRESS_VARIABLES[0]: self.registry, ROOT_VARIABLES[0]: self._ca_file}
         return {name: value for name, value in (said | {TOKEN_VARIABLES[0]: self.token}).items() if value}
 
     def anew(self, timeout_s: float) -> "ApiClient":
-        """The same, with nothing noted of earlier answers."""
+        """Returns a copy with this timeout and without the state of earlier responses."""
         api = ApiClient(self._address, self.token, self._ca_file, timeout_s=timeout_s)
         api._awaits_start = self._awaits_start
         return api
 
     def without_waiting(self) -> "ApiClient":
-        """For a caller that tries again by itself: a PUT does not wait for a registry that is starting."""
+        """Returns a copy whose PUTs do not wait for a starting registry. The caller retries by itself."""
         api = copy.copy(self)
         api._awaits_start = False
         return api
 
     def why_missing(self, *, is_empty: bool) -> str:
-        """Why answers so far may lack rows, "" for no reason. The registry tells only those who have a token
-        that it left rows out; without one, an answer that `is_empty` leaves that open."""
+        """Returns why responses may have lacked rows, or "". The registry reports filtered rows only to
+        callers with a token. Without a token, any empty response may have been filtered."""
         if self._is_sifted and self.token:
             return ROWS_HIDDEN
         return NO_TOKEN if self._is_sifted or (is_empty and self.denies and not self.token) else ""
@@ -128,10 +127,8 @@ class ApiClient:
         *,
         raw: bytes | None = None,
     ) -> Any:
-        """The JSON of the answer, None for an empty one. `raw` is a body that is no JSON. A PUT waits for a
-        registry that is starting on this machine.
-
-        Raises Refused, Unavailable.
+        """Returns the response's JSON, or None for an empty body. `raw` is a request body that is not JSON.
+        A PUT waits for a local registry that is starting. Raises ApiError, Unavailable.
         """
         data = raw if body is None else orjson.dumps(body)
         with self._answer(method, _target(path, query), data) as answer:
@@ -144,22 +141,21 @@ class ApiClient:
             ) from None
 
     def download(self, path: str, query: Mapping[str, Any]) -> Iterator[bytes]:
-        """The body of a GET in blocks. Raises Refused, and Unavailable where it breaks off."""
+        """Yields the body of a GET in blocks. Raises ApiError, Unavailable."""
         with self._answer("GET", _target(path, query), None, TRANSFER_TIMEOUT_S) as answer:
             self._checked(answer)
             while block := answer.read(BLOCK_BYTES):
                 yield block
 
     def lines(self, path: str, query: Mapping[str, Any]) -> Iterator[bytes]:
-        """The lines of an answer that goes on, as they come. Raises Refused, and Unavailable where it breaks
-        off."""
+        """Yields the lines of a streamed response as they arrive. Raises ApiError, Unavailable."""
         with self._answer("GET", _target(path, query), None) as answer:
             self._checked(answer)
             while line := answer.readline(LINE_BYTES_MAX):
                 yield line
 
     def upload(self, path: str, body: IO[bytes]) -> None:
-        """PUTs a file. Raises Refused, Unavailable."""
+        """PUTs a file. Raises ApiError, Unavailable."""
         with self._answer("PUT", path, body, TRANSFER_TIMEOUT_S) as answer:
             self._checked(answer)
 
@@ -192,7 +188,7 @@ class ApiClient:
             connection.close()
 
     def _checked(self, answer: http.client.HTTPResponse) -> http.client.HTTPResponse:
-        """Raises Refused."""
+        """Raises ApiError."""
         self._is_sifted |= answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
         self.denies = answer.headers.get("X-Consul-Default-ACL-Policy") == "deny"
         self.date = answer.headers.get("Date", "")
@@ -204,7 +200,7 @@ class ApiClient:
         return answer
 
     def _await_start(self, connection: http.client.HTTPConnection) -> None:
-        """Connects. Scripts start a registry in the background and register with it at once."""
+        """Retries the connection, because scripts start a registry in the background and use it at once."""
         ends, is_told = time.monotonic() + START_S, False
         while True:
             try:
@@ -237,7 +233,7 @@ class _UnixConnection(http.client.HTTPConnection):
         self._path = path
 
     def connect(self) -> None:
-        if self.sock:  # of an earlier try
+        if self.sock:  # left by an earlier attempt
             self.sock.close()
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(self.timeout)
@@ -272,8 +268,7 @@ def takes_address(function: F) -> F:
 
 
 def may_take_address(function: F) -> F:
-    """The same for a command that needs no registry every time: `connect` makes the Api. Raises click's
-    UsageError."""
+    """Like `takes_address`, but passes the factory `connect`, which may raise click's UsageError."""
     return _registry_options(function, "connect", lambda make: make)
 
 
@@ -331,7 +326,7 @@ def _former_address(context: click.Context, name: str) -> str:
 def _remembered(
     name: str, flag: str, metavar: str, help_text: str, variables: tuple[str, ...]
 ) -> Callable[[F], F]:
-    """An option that only `make` above reads."""
+    """An option that stores its value in `context.meta` instead of passing it to the command."""
 
     def remember(context: click.Context, _option: click.Parameter, value: str | None) -> None:
         context.meta[name] = value or ""
@@ -343,19 +338,19 @@ def _remembered(
 
 
 def is_address_given(context: click.Context) -> bool:
-    """Whether a command was told which registry to ask; else it tries the one of this machine."""
+    """Whether a flag or a variable names the registry."""
     source = context.get_parameter_source("api")
     return source is not ParameterSource.DEFAULT or bool(_from_environment(ADDRESS_VARIABLES))
 
 
 def from_environment(*, timeout_s: float = TIMEOUT_S) -> ApiClient:
-    """As a command without options has it. Raises ConfigError."""
+    """Builds a client from environment variables alone. Raises ConfigError."""
     address = _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
     return ApiClient(address, _given("", ""), _from_environment(ROOT_VARIABLES), timeout_s=timeout_s)
 
 
 def _token(context: click.Context) -> str:
-    """The flag, its file, then the same two of the environment. Raises ConfigError."""
+    """Tries --token, --token-file, and then their variables. Raises ConfigError."""
     return _given(context.meta.get("token", ""), context.meta.get("token_file", ""))
 
 

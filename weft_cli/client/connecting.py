@@ -1,4 +1,4 @@
-"""Blocking connections of commands. The addresses of a name race in `weft.kernel.dialling`."""
+"""Opens blocking connections. If a name has several addresses, `weft.kernel.dialling` races them."""
 
 import http.client
 import ipaddress

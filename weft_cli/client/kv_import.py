@@ -9,8 +9,8 @@ from weft.kernel.text import decode_base64, parse_json
 
 from .api import ApiClient
 
-OPERATIONS_MAX = 64  # servers of every version take so many in one transaction
-BATCH_BYTES_MAX = 256 * 1024  # in base64 they still fit the body of a request
+OPERATIONS_MAX = 64  # per transaction; servers of every version accept this many
+BATCH_BYTES_MAX = 256 * 1024  # a batch must still fit a request body after base64
 
 
 class Pair(NamedTuple):
@@ -20,7 +20,7 @@ class Pair(NamedTuple):
 
 
 def read_export(text: str, label: str, prefix: str) -> list[Pair]:
-    """Of `weft kv export`, Consul's, or an answer of `/v1/kv?recurse`. Raises UsageError."""
+    """Parses a key export of Weft or Consul, or a response of `/v1/kv?recurse`. Raises UsageError."""
     rows = parse_json(text, label)
     if not isinstance(rows, list):
         raise UsageError(f"{label}: is not an export of keys, which is a JSON list; see: weft kv export")
@@ -69,7 +69,7 @@ def batches(pairs: Iterable[Pair]) -> Iterator[list[Pair]]:
 
 
 def write(api: ApiClient, batch: list[Pair]) -> None:
-    """All of them or none. Raises Refused, Unavailable."""
+    """Writes the batch atomically. Raises ApiError, Unavailable."""
     if len(batch) == 1 and len(batch[0].value) > BATCH_BYTES_MAX:
         key, flags, value = batch[0]
         api.call("PUT", f"/v1/kv/{key}", {"flags": flags}, raw=value)

@@ -19,10 +19,7 @@ def file() -> Path:
 
 
 def token_for(registry: str) -> str:
-    """The token for the registry at this URL, "" where there is none. It is never sent to another one.
-
-    Raises ConfigError where the file is not to be trusted.
-    """
+    """Returns the token saved for exactly this URL, or "". Raises ConfigError for an unsafe or bad file."""
     return _tokens().get(registry, "")
 
 

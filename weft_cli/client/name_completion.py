@@ -12,12 +12,10 @@ PATIENCE_S = 1.0  # a person waits at the prompt
 
 
 def services(_context: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
-    """Names of services in the catalog."""
     return _beginning(incomplete, "/v1/catalog/services")
 
 
 def instances(_context: click.Context, _parameter: click.Parameter, incomplete: str) -> list[str]:
-    """Ids of what is registered on this node."""
     return _beginning(incomplete, "/v1/agent/services")
 
 

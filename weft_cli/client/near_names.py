@@ -1,4 +1,4 @@
-"""Warns of a name that the catalog lacks, and suggests a near one that the token may read."""
+"""Warns of a name that the catalog lacks, and suggests a similar name."""
 
 from collections.abc import Iterable
 from difflib import get_close_matches
@@ -14,9 +14,8 @@ SIDECAR = "-sidecar-proxy"
 
 
 def warn_of_unknown(api: ApiClient, *names: str | None, only_near: bool = False) -> None:
-    """Never fails: a service may be registered later, or exist only as a route.
-
-    `only_near` is for commands that usually come before their services.
+    """Only warns, because a service may be registered later or exist only as a route.
+    `only_near` warns only of likely typos. It suits commands that usually run before a service exists.
     """
     own = [it for it in dict.fromkeys(names) if it and it != "*" and not split_qualified(it)[1]]
     if not own:
@@ -45,7 +44,7 @@ def warn_of_unknown_group(api: ApiClient, group: str) -> None:
 
 
 def hint(name: str, known: Iterable[str]) -> str:
-    """The end of a sentence that suggests a near name. Empty for a known name."""
+    """Returns "; did you mean NAME?", or "" if the name exists or no name is similar."""
     by_folded = {it.casefold(): it for it in known if not it.endswith(SIDECAR)}
     near = [by_folded[it] for it in get_close_matches(name.casefold(), by_folded, 1)]
     return f"; did you mean {near[0]}?" if near and name not in known else ""

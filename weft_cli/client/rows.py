@@ -1,4 +1,4 @@
-"""Helpers for the API's services and intentions that several rooms share."""
+"""Finds the sidecars of an instance, and the source of an intention, in API responses."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -11,7 +11,7 @@ DRAIN_REASON = "draining"
 
 
 def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
-    """The instance, then the proxies that stand for it; at most one is usual. Raises Refused."""
+    """Returns the instance's id, followed by the ids of its proxies. Raises ApiError."""
     services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
     if service_id not in services:
         known = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
@@ -23,7 +23,7 @@ def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
 
 
 def _stands_for(row: dict[str, Any]) -> tuple[str, str]:
-    """The service and the id of the instance whose proxy this is."""
+    """Returns the service name and the instance id that this proxy serves."""
     proxy = row.get("Proxy", {})
     return proxy.get("DestinationServiceName", ""), proxy.get("DestinationServiceID", "")
 

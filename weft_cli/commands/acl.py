@@ -13,7 +13,7 @@ from ..views.output import show, show_result, show_text, takes_format
 from .acl_logins import GROUPS, granted
 from .acl_update import grant_options, named, new_description, new_name, update
 
-TEXT_CHARS_MAX = 64 * 1024  # of rules; the registry takes as many
+TEXT_CHARS_MAX = 64 * 1024  # the registry's limit for a policy's rules
 
 
 @click.group()

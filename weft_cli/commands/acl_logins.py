@@ -12,7 +12,7 @@ from ..options.basic import description_option, read_given_text
 from ..views.output import show, show_result, takes_format
 from .acl_update import grant_options, named, new_description, new_name, update
 
-CONFIG_BYTES_MAX = 64 * 1024  # what the registry takes
+CONFIG_BYTES_MAX = 64 * 1024  # the registry's limit
 _BIND_TYPES = click.Choice(["service", "node", "role", "policy", "templated-policy"])
 Row = dict[str, Any]
 
@@ -299,7 +299,7 @@ def _show_fields(form: str, title: str, row: Row) -> None:
 
 
 def granted(row: Row) -> str:
-    """What a token or a role holds."""
+    """Lists the policies, roles and identities of a token or a role."""
     names = [it["Name"] for it in (*row["Policies"], *row.get("Roles", ()))]
     for identity in row["ServiceIdentities"]:
         only = f" in {' and '.join(identity['Datacenters'])}" if identity.get("Datacenters") else ""

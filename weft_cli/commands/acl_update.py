@@ -1,4 +1,4 @@
-"""What the `update` commands of `weft acl` share. The API replaces an object, so they read it first."""
+"""Helpers for the `update` commands of `weft acl`. The API replaces a whole object, so they read it first."""
 
 import re
 from collections.abc import Callable, Mapping, Sequence

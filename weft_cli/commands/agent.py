@@ -55,7 +55,7 @@ def _servers(_context: click.Context, _option: click.Parameter, texts: tuple[str
 
 
 def _server(text: str) -> str:
-    """`host`, `host:port` or `[v6]:port`, as `host:port`; or `http://host:port` of this machine."""
+    """Normalises a server's address to `host:port`. A loopback address may keep `http://`."""
     try:
         bare = text if "://" in text else f"https://{text if not is_v6(text) else f'[{text}]'}"
         parts = urlsplit(bare)
@@ -210,7 +210,7 @@ def command(**given: Any) -> None:
 
 
 def settings_of(given: dict[str, Any]) -> "AgentSettings":
-    """Raises ConfigError where options do not go together."""
+    """Raises ConfigError for conflicting options."""
     from registry.agent_sync.callers import DownPolicy
     from registry.agent_sync.server_client import Trust
     from registry.processes.agent import AgentSettings
@@ -248,7 +248,7 @@ def _join_token(given: dict[str, Any]) -> str:
         raise ConfigError("give one of --join-token-file and --join-token, not both")
     if not file:
         return token_text(text or "", "--join-token")
-    # An agent that has joined runs without one, and says so if it ever needs one.
+    # An agent that has joined starts without a join token, and reports it if it needs one later.
     return "" if (given["data_dir"] / FILE).exists() else read_token(file)
 
 

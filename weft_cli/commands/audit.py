@@ -68,7 +68,7 @@ def audit_options(command: FC) -> FC:
 
 
 def audit_settings(given: Mapping[str, Any], default: Path | None) -> "AuditSettings | None":
-    """What the options say; `default` is where the log is where none is named. None: there is none."""
+    """Returns None if the audit log is off. `default` is the path to use without --audit-log."""
     from registry.audit.settings import AuditSettings
 
     named = given["audit_log"]
@@ -133,7 +133,7 @@ def verify(form: str, files: tuple[Path, ...], head: "Head | None") -> None:
 
 
 def _lines(files: list[Path]) -> Iterator[tuple["FileLine", bytes]]:
-    """What is still being written, without its end, is left out. Raises EnvironmentProblem."""
+    """Skips an unfinished last line, which the server may still be writing. Raises EnvironmentProblem."""
     from registry.audit.chain import LINE_BYTES_MAX
     from registry.audit.verify import FileLine
 

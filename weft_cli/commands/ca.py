@@ -11,7 +11,7 @@ from ..views.output import show, show_result, takes_format
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 ROOTS = "/v1/connect/ca/roots"
-SWITCH_TIMEOUT_S = 30.0  # a leader takes the step within a second; an election may come between
+SWITCH_TIMEOUT_S = 30.0  # a rotation takes under a second, but an election may delay it
 POLL_S = 0.1
 
 

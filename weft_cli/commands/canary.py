@@ -19,9 +19,9 @@ from ..views.output import say, show, show_json, show_result, takes_format, tell
 from .chaos import watched_by
 
 KIND = "service-canary"
-LOOK_S = 1.0  # the registry looks as often
+LOOK_S = 1.0  # the registry evaluates canaries at the same interval
 OUTAGE_S = 120.0  # how long a watch outlasts a registry without a leader
-PROGRESS_S = 30.0  # between the lines of a log in which nothing else happens
+PROGRESS_S = 30.0  # the interval of progress lines while no event occurs
 ACTIVE = ("running", "paused")
 COLUMNS = ("Service", "To", "Phase", "Weight", "Step", "Requests", "Errors", "p99", "Next")
 Row = dict[str, Any]
@@ -203,7 +203,7 @@ def start(
 
 
 def _rate(api: ApiClient, service: str) -> float | None:
-    """Calls a second to the service; None if the registry does not say."""
+    """Returns the service's calls per second, or None if the query fails."""
     try:
         graph = api.anew(PATIENCE_S).get("/v1/mesh/graph", service=service, window="10s")
     except WeftError:
@@ -212,7 +212,7 @@ def _rate(api: ApiClient, service: str) -> float | None:
 
 
 def needs(rate: float | None, steps: list[float], min_requests: int, interval: str) -> str:
-    """A note if the traffic is too thin for the step that must pass before the new version gets all calls."""
+    """Returns a note if the traffic is too low to reach `min_requests` within the first interval."""
     if rate is None:
         return ""
     if not rate:
@@ -307,7 +307,7 @@ def _event(event: Row) -> tuple[str, ...]:
 
 
 def _watch(api: ApiClient, service: str, form: str) -> None:
-    """Until the canary has ended. Raises ClickException unless it was promoted."""
+    """Shows the canary until it ends. Raises ClickException unless it was promoted."""
     rows = _looks(api, service)
     if form == "json":
         row = _logged(rows, err=True)
@@ -323,7 +323,7 @@ def _watch(api: ApiClient, service: str, form: str) -> None:
 
 
 def _looks(api: ApiClient, service: str) -> Iterator[Row]:
-    """The canary each second, until it has ended. An election or a restart of the registry is waited out."""
+    """Yields the canary each second until it ends. Tolerates an election or a restart of the registry."""
     row, answered_at = _canaries(api, service)[0], time.monotonic()
     yield row
     while row.get("Status", {}).get("Phase") in ACTIVE:
@@ -339,7 +339,7 @@ def _looks(api: ApiClient, service: str) -> Iterator[Row]:
 
 
 def _logged(rows: Iterator[Row], *, err: bool) -> Row:
-    """For a pipeline's log: a line for each event as it happens, and some between. Returns the last row."""
+    """Prints each event and periodic progress as plain lines, for a CI log. Returns the last row."""
     row: Row = {}
     told: list[Row] = []
     told_at = time.monotonic()

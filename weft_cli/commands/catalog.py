@@ -66,7 +66,7 @@ def instances(api: ApiClient, form: str, service: str) -> None:
     """
     found: list[dict[str, Any]] = api.get(f"/v1/health/service/{service}")
     peer = ""
-    if not found and "@" in service:  # outside the mesh, a name of our own may hold an @
+    if not found and "@" in service:  # a local service outside the mesh may have @ in its name
         service, peer = split_qualified(service)
         found = _get(api, f"/v1/health/service/{service}", peer)
     columns, rows = ["Instance", "Node", "Address", "Status", "Checks"], [_instance(row) for row in found]
@@ -95,7 +95,7 @@ def _nothing(what: str, peer: str) -> str:
 
 
 def _agent_checks(api: ApiClient, found: list[dict[str, Any]]) -> Any:
-    """Only a node's agent knows when a check passed last, and its newest output. Empty without the right."""
+    """Only the agent knows a check's last pass and newest output. Returns {} if the agent refuses."""
     if all(check["Status"] == "passing" for row in found for check in row["Checks"]):
         return {}
     try:
@@ -105,7 +105,7 @@ def _agent_checks(api: ApiClient, found: list[dict[str, Any]]) -> Any:
 
 
 def _troubles(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
-    """By instance and node. The figures are at the leader, and the list must not depend on them."""
+    """Describes failed calls by (instance, node). The listing must also work without a leader."""
     try:
         measured = api.anew(FIGURES_PATIENCE_S).get(f"/v1/mesh/service/{service}")["Instances"]
     except WeftError as error:

@@ -179,7 +179,7 @@ _DELAYS = (
 
 
 def delay_of(text: str) -> dict[str, str]:
-    """The Delay of service-faults. What is no duration the registry refuses."""
+    """Parses --delay into the Delay of a service-faults entry. The registry validates the durations."""
     for pattern, distribution in _DELAYS:
         if found := pattern.fullmatch(text.strip()):
             return {"Distribution": distribution, **found.groupdict()}
@@ -265,7 +265,7 @@ _DELAY_WORDS = {
 
 
 def told(fault: dict[str, Any]) -> str:
-    """What a fault of service-faults does, as in "delays 10 % of the requests by 5s"."""
+    """Describes a fault, as in "delays 10 % of the requests by 5s"."""
     effects = []
     if delay := fault.get("Delay"):
         words = _DELAY_WORDS[delay.get("Distribution") or "fixed"]
@@ -283,7 +283,7 @@ def told(fault: dict[str, Any]) -> str:
 
 
 def _terms(match: dict[str, Any]) -> Iterator[str]:
-    """The conditions of a fault. Those that only the API can set stay JSON."""
+    """Describes a fault's conditions. Conditions that have no flag are shown as JSON."""
     http = dict(match.get("HTTP", {}))
     if sources := match.get("Sources"):
         yield f"the caller is {' or '.join(sources)}"

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 RENEW_LOOK_S = 5.0  # a clock may jump at any time
 TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
 MAY_BE_BLANK = (*TLS_FILES, "join_file")
-BLANK = "\n"  # what units of systemd give for a file that is not there
+BLANK = "\n"  # the systemd units pass this content in place of a missing file
 
 log = structlog.get_logger(__name__)
 
@@ -52,8 +52,9 @@ def founding_options(function: FC) -> FC:
 
 
 def with_own_keys(given: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | None]":
-    """The options, completed by what lies in the data directory or is made there. Raises UsageError, and what
-    `own_keys` raises."""
+    """Completes the options with the keys in the data directory, which it creates if needed.
+    Raises UsageError, and the errors of `own_keys`.
+    """
     given = {**given, **{name: None for name in MAY_BE_BLANK if _is_blank(given[name])}}
     if given["share_dir"] and not given["init"]:
         raise click.UsageError("--share-dir needs --init: give both")
@@ -82,7 +83,7 @@ def with_own_keys(given: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | Non
     if given["management_token"] is None and given["management_token_file"] is None:
         made["management_token_file"] = own.management
     found = {**given, **made, "datacenter": own.shared.datacenter}
-    if given["consensus"]:  # servers meet in etcd
+    if given["consensus"]:  # servers find each other through etcd
         return found, own
     found["retry_join"] = given["retry_join"] or own.shared.servers
     if own.may_found:
@@ -101,7 +102,7 @@ def _certified_datacenter(certificate: Path) -> str:
 
     try:
         names = dns_names(x509.load_pem_x509_certificates(read_certificates(certificate, "--tls-cert"))[0])
-    except (WeftError, ValueError):  # the server says what is wrong with the file
+    except (WeftError, ValueError):  # the server reports a bad file later
         return DATACENTER_DEFAULT
     named = [it for name in names if name == server_name(it := name.partition(".")[2].rpartition(".")[0])]
     return named[0] if len(named) == 1 else DATACENTER_DEFAULT
@@ -132,7 +133,7 @@ def _own_keys(given: Mapping[str, Any]) -> "OwnKeys | None":
 
 
 def tend(own: "OwnKeys", tell: "Callable[[Registry], None]") -> "Callable[[Registry], None]":
-    """`tell`, and then what is to be done with our own keys while the server runs."""
+    """Wraps `announce` so that it also starts certificate renewal, and lists a new cluster's files."""
 
     def told(registry: "Registry") -> None:
         tell(registry)

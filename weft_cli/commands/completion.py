@@ -4,7 +4,7 @@ import click
 
 from ..views.output import show_text
 
-VARIABLE = "_WEFT_COMPLETE"  # how a shell asks (click's protocol)
+VARIABLE = "_WEFT_COMPLETE"  # the shell sets this to request completions from click
 EPILOG = """
 \b
 bash, in ~/.bashrc:                         source <(weft completion bash)
@@ -30,5 +30,5 @@ def command(shell: str) -> None:
 
 
 def _source(complete: "click.shell_completion.ShellComplete") -> str:
-    """Without click's look at the version of a bash that need not be on this machine."""
+    """Skips click's check of the bash version, because this machine may have no bash."""
     return complete.source_template % complete.source_vars()

@@ -12,7 +12,7 @@ from ..options.aliases import flag_alias
 from ..options.basic import read_given_text
 from ..views.output import prints_json, say, show, show_json, show_result, takes_format
 
-ENTRY_BYTES_MAX = 256 * 1024  # what the registry takes
+ENTRY_BYTES_MAX = 256 * 1024  # the registry's limit
 
 
 @click.group()
@@ -38,7 +38,7 @@ def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_i
     A route to a target without instances, or without an intention for its callers, gets a warning.
     """
     done = []
-    for file, entry in [(file, _entry(file)) for file in files]:  # all are read before one is written
+    for file, entry in [(file, _entry(file)) for file in files]:  # parse all files before the first write
         query = {"cas": str(modify_index)} if cas else {}
         try:
             written = api.call("PUT", "/v1/config", query, entry)
@@ -56,7 +56,7 @@ def write(api: ApiClient, form: str, files: tuple[str, ...], cas: bool, modify_i
 
 
 def _entry(file: str) -> dict[str, Any]:
-    """Raises ClickException for what cannot be read, and UsageError for what is neither HCL nor JSON."""
+    """Raises ClickException for an unreadable file, and UsageError if it is neither HCL nor JSON."""
     from weft.kernel.hcl import loads
 
     try:

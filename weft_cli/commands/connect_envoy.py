@@ -96,7 +96,7 @@ For a registered instance `web` that has a SidecarService:
     help=f"The path of the metrics at {PROMETHEUS_KEY}.",
 )
 @click.option("--gateway", hidden=True)
-@click.option("--address", hidden=True, expose_value=False)  # of gateways; Nomad also gives it for sidecars
+@click.option("--address", hidden=True, expose_value=False)  # Nomad passes this gateway flag to sidecars too
 @takes_address
 @click.argument("arguments", nargs=-1, metavar="[-- ENVOY_ARGUMENTS]")
 def envoy(api: ApiClient, arguments: tuple[str, ...], **given: Any) -> None:
@@ -150,7 +150,7 @@ def _options(api: ApiClient, sidecar: Sidecar, given: Mapping[str, Any]) -> "Env
 
 
 def _exposed(given: Mapping[str, Any], host: str) -> "ExposedPath":
-    """A Nomad job in a network of its own lets the agent check its application so. Raises ConfigError."""
+    """Parses an exposed path, by which the agent checks an isolated Nomad job. Raises ConfigError."""
     from registry.ads.bootstrap import ExposedPath
 
     label, path, protocol = "Proxy.Expose.Paths", given.get("path"), given.get("protocol") or "http"
@@ -166,7 +166,7 @@ def _exposed(given: Mapping[str, Any], host: str) -> "ExposedPath":
 
 
 def _stats_tags(given: object) -> dict[str, str]:
-    """Of NAME=VALUE. As in Consul, a name alone has the value 1."""
+    """Parses NAME=VALUE tags. As in Consul, a name alone has the value 1."""
     pairs = (str(it).partition("=") for it in (given if isinstance(given, list) else [given]))
     return {
         name.lower(): value if equals else "1"

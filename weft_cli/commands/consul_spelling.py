@@ -1,4 +1,4 @@
-"""Reads a command line of Consul, and spells it for the command of Weft that does the same."""
+"""Translates a command line of Consul into the arguments of the matching Weft command."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -14,7 +14,7 @@ _BOOLEANS = dict.fromkeys(("1", "t", "true"), True) | dict.fromkeys(("0", "f", "
 
 @dataclass(frozen=True, slots=True)
 class Spelling:
-    """`words` name Weft's command, where it has another name. `idle` switches change nothing in Weft."""
+    """`words` is the name of Weft's command, if it differs. `idle` lists the switches that Weft ignores."""
 
     words: str = ""
     renamed: Mapping[str, str] = field(default_factory=dict)
@@ -104,8 +104,9 @@ def find(words: Sequence[str]) -> tuple[str, Sequence[str]]:
 def respelled(
     name: str, words: Sequence[str], switches: Mapping[str, bool], *, is_tls: bool, address: str
 ) -> Line:
-    """`switches` tells of each option of Weft's command whether it takes no value. `is_tls` and `address` are
-    what the environment says. Raises UsageError."""
+    """`switches` maps each option of Weft's command to True if it takes no value.
+    `is_tls` and `address` come from the environment. Raises UsageError.
+    """
     spelling, rest = COMMANDS[name], list(words)
     options, arguments, datacenter = [], [], ""
     for flag, value in _flags(rest, spelling, switches):
@@ -133,7 +134,7 @@ def _flags(
 ) -> Iterator[tuple[str, str | None]]:
     """Takes the flags off `words` as Go does, up to the first argument. A switch that is on has no value."""
     known = dict.fromkeys((*_NO_EFFECT, *_TENANTS, "datacenter", "http-addr", ARGUMENT), False)
-    known |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)  # a fresh answer is a stale one too
+    known |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)  # a fresh read satisfies -stale
     known |= {flag.removeprefix("--"): is_switch for flag, is_switch in switches.items()}
     while words and words[0].startswith("-") and words[0] != "-" and (word := words.pop(0)) != "--":
         given, equals, value = word.removeprefix("-").removeprefix("-").partition("=")

@@ -63,7 +63,7 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
 
 
 def _document(finding: Finding) -> dict[str, object]:
-    """`Text` is whole without `Remedy`."""
+    """`Text` includes the remedy, so a reader may ignore `Remedy`."""
     text = "; ".join((finding.text, *map(str, finding.remedy)))
     remedy = [{"On": it.machine, "Run": it.command} for it in finding.remedy]
     return {"Level": finding.level, "Text": text} | ({"Remedy": remedy} if remedy else {})
@@ -74,7 +74,7 @@ def _lines(finding: Finding) -> list[str]:
 
 
 def _flags(context: click.Context, api: ApiClient) -> str:
-    """By which a remedy reaches the same registry from any shell here. A token is never printed."""
+    """Returns the flags with which a remedy reaches the same registry. They never contain a token."""
     files = {
         "--token-file": ""
         if context.meta.get("token")

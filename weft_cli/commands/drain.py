@@ -17,8 +17,9 @@ from ..views.output import say, show_result, takes_format
 
 POLL_S = 0.25
 QUIET_S = 2.5
-"""Nothing open and nothing begun for so long: two reports of the sidecar (one a second), by when every
-caller that hears the registry has been told."""
+"""The drain ends after this long without a request. It covers two of the sidecar's reports (one a second).
+By then, every caller that is connected to the registry knows of the drain.
+"""
 WAIT_MAX_S = 24 * 3600.0
 _PROGRESS = re.compile(r"(\d+) requests open, (\d+) begun since")
 EPILOG = """
@@ -58,7 +59,7 @@ def command(api: ApiClient, service_id: str, wait_s: float, keep: bool, form: st
     """
     say = _silent if form == "json" else _say
     ids = with_sidecars(api, service_id)
-    for each in reversed(ids):  # first the sidecar, which is to tell what is open
+    for each in reversed(ids):  # the sidecar comes first, because it reports the open requests
         api.call("PUT", _path("maintenance", each), {"enable": "true", "reason": DRAIN_REASON})
     say(f"{service_id} takes no new requests")
     begun = time.monotonic()
@@ -90,11 +91,11 @@ def _path(verb: str, service_id: str) -> str:
 
 def _say(text: str) -> None:
     say(text)
-    sys.stdout.flush()  # a log that is followed shows progress too
+    sys.stdout.flush()  # show progress at once, even in a pipe
 
 
 def _silent(_text: str) -> None:
-    """Programs wait for the result."""
+    """JSON output has no progress lines."""
 
 
 class _Progress(NamedTuple):
@@ -110,7 +111,7 @@ _UNKNOWN = _Progress(-1, -1)
 
 
 def _wait(api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any]) -> int | None:
-    """Until nothing is open or the time is over. How many are open; None where nobody can tell."""
+    """Waits until no request is open, or for `wait_s`. Returns the open count, or None if unknown."""
     end = time.monotonic() + wait_s
     if not sidecar:
         say(f"the instance has no sidecar that counts requests: waiting {wait_s:g} s for its callers")
@@ -130,7 +131,7 @@ def _wait(api: ApiClient, sidecar: str, wait_s: float, say: Callable[[str], Any]
 
 
 def _progress(api: ApiClient, sidecar: str) -> _Progress | None:
-    """What the sidecar has reported; None before it has. The servers know: an agent has not heard it."""
+    """Returns the sidecar's last report, if any. Only the servers have it, not the agent."""
     check_id = f"_service_maintenance:{sidecar}"
     ours: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
     own = ours.get(check_id)

@@ -82,7 +82,7 @@ def command(
 
 
 def _require_registry(api: "ApiClient") -> None:
-    """The unit would wait for ever. It may wait for an agent or a server that starts with this machine."""
+    """Fails if no registry responds and none starts at boot, because the unit would wait for ever."""
     if any(state_of(f"weft-{it}.service").is_enabled for it in ("agent", "server")):
         return
     try:
@@ -96,7 +96,7 @@ def _require_registry(api: "ApiClient") -> None:
 
 
 def _require_rights(api: "ApiClient", service: str) -> None:
-    """Raises EnvironmentProblem. Without an answer, the unit finds out."""
+    """Raises EnvironmentProblem. If the registry is unreachable, the check is left to the unit."""
     question = {"Resource": "service", "Segment": service, "Access": "write"}
     try:
         is_allowed = api.call("POST", "/v1/internal/acl/authorize", None, [question])[0]["Allow"]
@@ -129,7 +129,7 @@ def _start(service: str, files: dict[Path, str]) -> None:
 
 
 def _undo(service: str, before: dict[Path, str]) -> str:
-    """Settings that fail would restart the unit for ever. Returns what holds now."""
+    """Rolls back, because bad settings would restart the unit for ever. Returns a message for the user."""
     if not before:
         systemd.stop(systemd.sidecar_unit(service))
         systemd.remove(*systemd.sidecar_files(service))
@@ -140,7 +140,7 @@ def _undo(service: str, before: dict[Path, str]) -> str:
 
 
 def _variables(given: dict[str, Any]) -> dict[str, str]:
-    """Raises UsageError for what the unit would refuse, or read otherwise."""
+    """Raises UsageError for values that the unit would reject or misread."""
     checks_of(given)
     meta = shlex.join(f"{key}={value}" for key, value in given["meta"].items())
     if not meta.isprintable():

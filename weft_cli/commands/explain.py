@@ -111,7 +111,7 @@ def _view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyVi
 
 
 def _gaps(api: ApiClient, services: set[str]) -> dict[str, list[str]]:
-    """What the xDS clients of the services cannot carry out, and the instances of each line."""
+    """Maps each setting that an xDS client cannot carry out to the affected instances."""
     found: dict[str, list[str]] = {}
     for service in sorted(services):
         for row in api.get("/v1/mesh/proxies", service=service)["Proxies"]:
@@ -121,7 +121,7 @@ def _gaps(api: ApiClient, services: set[str]) -> dict[str, list[str]]:
 
 
 def _is_old(api: ApiClient, view: "ProxyView") -> bool:
-    """Whether the instance's sidecar is connected, and does not know peering."""
+    """Whether the instance's sidecar is connected but too old for peering."""
     proxy = view.snapshot.source["proxy"].proxy
     keys = proxy.instance_key, "/".join([*proxy.instance_key.split("/")[:2], proxy.service_id])
     rows = api.get("/v1/mesh/proxies", service=proxy.service)["Proxies"]

@@ -15,7 +15,7 @@ from ..client.near_names import warn_of_unknown
 from ..options.moments import as_rfc3339
 from ..views.output import format_option, say, show_json, show_text, tell_hidden
 
-LOOK_S = 2.0  # between two pictures of --watch
+LOOK_S = 2.0  # the refresh interval of --watch
 
 
 def span_options(function: Callable[..., None]) -> Callable[..., None]:
@@ -123,7 +123,6 @@ def _draw(found: dict[str, Any]) -> None:
 
 
 def _watch(found: dict[str, Any], look: Callable[[], dict[str, Any]]) -> None:
-    """Until it is interrupted."""
     from rich.live import Live
 
     from ..views.figures_table import Page

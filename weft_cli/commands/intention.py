@@ -124,8 +124,9 @@ def match(api: ApiClient, form: str, service: str, by: str) -> None:
 
 
 def _denied(api: ApiClient, source: str, destination: str) -> str:
-    """The API's answer has no request in it: what decides by request denies there. Who may ask whether a
-    call is allowed need not be allowed to read the intention."""
+    """Explains a denial. The API checks without a request, so it denies intentions with permissions.
+    A token that may run the check may still lack the right to read the intention.
+    """
     try:
         found = api.get(MATCH, by="destination", name=destination)[destination]
         matching = {source, qualified("*", split_qualified(source)[1])}

@@ -143,7 +143,7 @@ def _write(files: dict[Path, str]) -> None:
 
 
 def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
-    """Only a clone takes another name in place."""
+    """Only a cloned machine may change its name without leaving first."""
     try:
         found = agent.without_waiting().get("/v1/agent/membership")
     except WeftError:
@@ -156,7 +156,7 @@ def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
 
 
 def _other_settings(file: Path) -> dict[str, Any]:
-    """What an operator has added to a file of settings. Raises ConfigError."""
+    """Returns the settings that an operator has added to the file. Raises ConfigError."""
     try:
         found = tomllib.loads(file.read_text(encoding="utf-8"))
         json.dumps(found)

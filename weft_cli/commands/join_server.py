@@ -56,7 +56,7 @@ def _check_token(secret: str, where: str) -> None:
 
 
 def _require_unused() -> None:
-    """A server follows its data, whatever its settings and its token say."""
+    """Refuses leftovers of an earlier setup. A server's old data would override its new settings."""
     if SETTINGS_FILE.exists():
         raise ConfigError(
             f"this machine has a server already: edit {SETTINGS_FILE}, and run: systemctl restart weft-server"

@@ -24,7 +24,7 @@ from ..views.output import (
     tell_hidden,
 )
 
-DATA_BYTES_MAX = 512 * 1024  # what the registry takes
+DATA_BYTES_MAX = 512 * 1024  # the registry's limit
 IMPORT_BYTES_MAX = 1024 * 1024 * 1024
 PROGRESS_KEYS = 10_000
 
@@ -225,7 +225,7 @@ def _data(data: str, encoded: bool) -> bytes:
 
 
 def _read(data: str, bytes_max: int) -> bytes:
-    """What an argument stands for. Raises ClickException."""
+    """Reads DATA: a literal value, @FILE, or - for standard input. Raises ClickException."""
     if data != "-" and not data.startswith("@"):
         return os.fsencode(data)
     try:

@@ -1,4 +1,4 @@
-"""`weft leave`: removes this machine from its cluster, with every unit of Weft but a server's."""
+"""`weft leave`: removes this machine from its cluster, and removes all Weft units except a server's."""
 
 import contextlib
 import shutil
@@ -51,7 +51,6 @@ def command(connect: Callable[[], ApiClient]) -> None:
 
 
 def _proxy_units() -> list[str]:
-    """Those that systemd knows. Another one has at most files."""
     return [unit for unit in weft_units() if unit.partition("@")[0] in PROXIES]
 
 

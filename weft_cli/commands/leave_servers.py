@@ -15,12 +15,12 @@ from ..supervisor.gateway_instance import local_ip
 from ..units import systemd
 from .join import AGENT, SETTINGS_FILE
 
-DATA_DIR = Path("/var/lib/weft-agent")  # of the unit
-TIMEOUT_S = 10.0  # a server without a leader says so sooner
+DATA_DIR = Path("/var/lib/weft-agent")  # as set in weft-agent.service
+TIMEOUT_S = 10.0  # a server reports a missing leader within this time
 
 
 class Departure:
-    """Reads what the agent knows, so make it before the agent stops. `api` is the agent's."""
+    """Create this before the agent stops, because it reads the agent's state through `api`."""
 
     def __init__(self, api: ApiClient) -> None:
         self._api = api.without_waiting().anew(TIMEOUT_S)
@@ -34,7 +34,7 @@ class Departure:
                 self._state = self._api.get("/v1/agent/membership")["State"]
 
     def ask_agent(self) -> None:
-        """An agent that never joined has its own way to the servers, and takes its node away itself."""
+        """An agent without a membership uses its own token, so it must deregister its node itself."""
         if self._runs and not self._membership:
             try:
                 self._api.call("PUT", "/v1/agent/leave")
@@ -43,9 +43,9 @@ class Departure:
                 self._problem = str(error)
 
     def tell_servers(self) -> str:
-        """Once the agent has stopped. Returns what is left for the operator to do, or ""."""
+        """Call this after the agent has stopped. Returns the operator's remaining task, or ""."""
         if self._state in ("clone", "removed") or _read("place.json").get("clone_of"):
-            return ""  # the node is the original's, or gone
+            return ""  # the node is already removed, or belongs to the machine that this one was cloned from
         if self._membership:
             self._problem = self._remove()
         if not self._problem or not (self._membership or self._has_agent):
@@ -57,7 +57,7 @@ class Departure:
         )
 
     def _remove(self) -> str:
-        """The problem, or ""."""
+        """Removes the node through any server. Returns the reason for a failure, or ""."""
         member, problem = self._membership, "no server answers"
         tokens = [it for it in (member.get("acl_secret"), self._api.token) if it] or [""]
         with os.fdopen(memfd_create("root"), "wb", buffering=0) as root:

@@ -94,7 +94,7 @@ def _write(sink: Path, secret: str) -> None:
 
 
 def _end(api: ApiClient, secret: str) -> None:
-    """The token of an earlier login is of no use any more."""
+    """Revokes the token of the previous login."""
     if secret:
         with contextlib.suppress(ApiError):  # it has expired, or somebody has deleted it
             api.as_token(secret).call("POST", "/v1/acl/logout")

@@ -161,7 +161,7 @@ def _documents(paths: Sequence[str]) -> "list[Document]":
 
 
 def _files(paths: Sequence[str], suffixes: Sequence[str]) -> list[Path]:
-    """Directories stand for the files within them, at any depth, that are not hidden."""
+    """Expands directories recursively, and skips hidden files."""
     found = []
     for path in map(Path, paths):
         if not path.is_dir():

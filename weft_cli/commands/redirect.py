@@ -41,7 +41,7 @@ The unit web.service calls http://orders.virtual.consul/:
   weft redirect on web
   systemctl restart web
 """
-SIDECAR_WAIT_S = 30  # at boot; then the application starts without its sidecar
+SIDECAR_WAIT_S = 30  # after this wait at boot, the application starts without its sidecar
 
 
 def _checked_name(context: click.Context, parameter: click.Parameter, text: str) -> str:

@@ -86,7 +86,7 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
 
 
 def _resumed(api: ApiClient, pending: Path) -> Any:
-    """Finishes an interrupted rotation. None where the token of `pending` has been revoked since."""
+    """Finishes an interrupted rotation. Returns None if the token in `pending` has been revoked."""
     from registry.cluster.secrets_keeper import WAS_REVOKED
 
     try:
@@ -123,7 +123,7 @@ def _post(api: ApiClient, path: str, body: object) -> Any:
 
 
 def _write(path: Path, token: str, like: Path) -> None:
-    """Root keeps the owner of `like`, which may be a file that a server reads."""
+    """As root, gives the file the owner of `like`, because a server may need to read it."""
     with written_whole(path) as file:
         file.write(f"{token}\n".encode())
         if os.geteuid() == 0 and like.exists():

@@ -69,7 +69,7 @@ def _addresses(_context: click.Context, _option: click.Parameter, texts: tuple[s
 
 
 def _address(text: str) -> str:
-    """`host`, `host:port` or `[v6]:port`, as `host:port`."""
+    """Normalises `host`, `host:port` or `[v6]:port` to an address with a port."""
     try:
         ip = ipaddress.ip_address(text.strip("[]"))
         return f"[{ip}]:{SERVER_PORT}" if ip.version == 6 else f"{ip}:{SERVER_PORT}"
@@ -239,7 +239,7 @@ def command(**given: Any) -> None:
 
 
 def settings_of(given: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerSettings":
-    """Raises ConfigError where options do not go together."""
+    """Raises ConfigError for conflicting options."""
     from registry.processes.settings import ServerSettings
 
     return ServerSettings(

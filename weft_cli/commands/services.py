@@ -84,7 +84,7 @@ def register(
         for kind, body in [("Service", it) for it in services] + [("Check", it) for it in checks]:
             with about(place_of(body, kind.lower(), str(file)) if file else ""):
                 done.append(_register(api, kind, body, credential if kind == "Service" else None))
-    finally:  # also where the registry refuses a later one
+    finally:  # report the successes even if a later registration fails
         if done:
             lines = (f"Registered: {it.get('Service') or 'check ' + it['Check']}" for it in done)
             show_result(form, done if done[1:] else done[0], *lines)
@@ -126,7 +126,7 @@ def _read(file: Path, api: ApiClient) -> tuple[list[Body], list[Body]]:
     services, checks = bodies(ours, "service", label), bodies(ours, "check", label)
     if not services and not checks:
         raise ConfigError(f"{file}: defines no service; write one with a name and a port")
-    if len(services) + len(checks) > 1:  # a fault in the last must not leave the first registered
+    if len(services) + len(checks) > 1:  # validate all first, so that a bad file registers nothing
         from registry.local_services.definition_files import Definitions
         from registry.local_services.service_definition import NodeRef
 
@@ -137,7 +137,7 @@ def _read(file: Path, api: ApiClient) -> tuple[list[Body], list[Body]]:
 
 
 def ids_in(file: Path, api: ApiClient) -> list[str]:
-    """Of the services that `file` defines. Raises UsageError."""
+    """Returns the ids of the services that `file` defines. Raises UsageError."""
     from registry.local_services.definition_shapes import field_of
 
     return [str(field_of(it, "id") or field_of(it, "name", "service")) for it in _read(file, api)[0]]

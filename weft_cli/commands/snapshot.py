@@ -78,7 +78,7 @@ def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> Non
         archive = content.read()
     report = (
         api.anew(TRANSFER_TIMEOUT_S).call("PUT", PATH, query, raw=archive) or {}
-    )  # older servers say nothing
+    )  # older servers send no report
     show_result(form, {"File": str(file), **report}, f"Restored: {file}")
     say(*_warning(report), err=True)
 

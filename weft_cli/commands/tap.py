@@ -98,7 +98,7 @@ def command(
 
 
 class _Shown:
-    """Prints one line after the other. What is said about the tap itself goes to stderr."""
+    """Prints requests to stdout, and notes about the tap itself to stderr."""
 
     def __init__(self, service: str, form: str) -> None:
         self._service = service
@@ -128,7 +128,7 @@ class _Shown:
 
 
 def _unusual_end(told: dict[str, Any], grpc_status: str) -> str:
-    """The outcome, where the statuses do not show it."""
+    """Returns the outcome if the status codes do not show it, else ""."""
     outcome = told.get("outcome")
     if outcome == "given_up":
         return "given up"
@@ -139,7 +139,6 @@ def _unusual_end(told: dict[str, Any], grpc_status: str) -> str:
 
 
 def _line(told: dict[str, Any]) -> str:
-    """For people: when, who, what, how it ended."""
     from weft.kernel.grpc_status import STATUSES
 
     when = float(told.get("time", 0.0))

@@ -187,7 +187,7 @@ def _load(ca_path: Path, key_path: Path) -> "tuple[x509.Certificate, ec.Elliptic
 
 
 def _free_name(directory: Path, prefix: str) -> str:
-    """`dc1-server-0` and so on, as `consul tls cert create` counts."""
+    """Returns the first unused name, such as `dc1-server-0`, like `consul tls cert create`."""
     number = 0
     while (directory / f"{prefix}-{number}.pem").exists() or (
         directory / f"{prefix}-{number}-key.pem"
@@ -197,7 +197,7 @@ def _free_name(directory: Path, prefix: str) -> str:
 
 
 def _write_new(path: Path, data: bytes) -> None:
-    """All of these are written readable by their owner only; certificates may be opened up by hand."""
+    """Writes with mode 0600. The operator may widen the mode of a certificate."""
     from weft.kernel.files import write_private
 
     if path.exists():

@@ -80,7 +80,7 @@ def _with_service(api: ApiClient, graph: dict[str, Any], name: str, span: dict[s
 
 
 def _watch(graph: dict[str, Any], look: Callable[[], dict[str, Any]], sort: str, by_service: bool) -> None:
-    """Until it is interrupted. It outlives an election, which is when people watch."""
+    """Refreshes until Ctrl-C. It survives errors, because people often watch during an election."""
     from rich.live import Live
 
     from ..views.figures_table import Page

@@ -1,1 +1,1 @@
-"""The findings of `weft doctor`, and the bundle of `weft debug`."""
+"""The checks of `weft doctor`, and the bundle of `weft debug`. Begin with `finding.py`, then `causes.py`."""

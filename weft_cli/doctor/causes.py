@@ -29,9 +29,8 @@ Row = Mapping[str, Any]
 def examine(
     machine: Machine, api: ApiClient, flags: str, *, is_given: bool, shares_token: bool = True
 ) -> list[Finding]:
-    """`flags` make another command reach `api`, and with `shares_token` that command has the same token.
-
-    `is_given` says that the user has named the address of `api`.
+    """Suggested commands use `flags` to reach `api`. `shares_token` means that they also get its token.
+    `is_given` means that the user named the address of `api`.
     """
     examination = _Examination(machine, api, flags, shares_token)
     examination.run(is_given=is_given)
@@ -151,7 +150,7 @@ class _Examination:
         for it in ask_all([*more, *guessed], root, self._api.token):
             is_missed = it.reach is Reach.REFUSES and it.address in guessed
             servers.append(replace(it, is_heard=is_missed and listens(guessed[it.address])))
-        # What the leader's cluster says comes last, and so counts.
+        # The view of the leader's cluster is merged last, so it wins.
         for rows in (*(it.condition for it in reversed(cluster.split(servers)[0])), self._condition):
             told |= {it["Address"]: it for it in rows.get("Servers", ())}
         return [self._named(it, told.get(it.address), machine) for it in servers]
@@ -180,14 +179,14 @@ class _Examination:
         )
 
     def _clocks(self) -> bool:
-        """Returns whether they agree."""
+        """Returns whether the clocks agree."""
         others = self._ours or ([] if self._leader is None else [self._asked])
         found = list(cluster.clocks(self._remedies.here, others)) if others else []
         self._add(found, is_cause=True)
         return not has_problem(found)
 
     def _now(self) -> datetime:
-        """By the servers, so that a wrong clock here makes nothing else look old."""
+        """Uses the servers' median time, so that a wrong local clock causes no false findings."""
         ahead = sorted(it.ahead_s for it in self._ours or [self._asked])
         return utc_now() + timedelta(seconds=ahead[len(ahead) // 2])
 

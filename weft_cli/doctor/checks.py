@@ -16,16 +16,16 @@ from .finding import Finding, Step, bounded, listed, note, problem
 from .remedies import BACKUPS, Remedies, looked_at
 
 BACKUP_AGE = timedelta(days=8)  # a weekly backup is never this old
-ROOT_LEFT = timedelta(days=3)  # with the longest certificates it is replaced earlier, by itself
+ROOT_LEFT = timedelta(days=3)  # the CA rotates its root earlier, even with the longest certificates
 SERVER_LEFT = timedelta(days=14)
-AGENT_CHECK = "serfHealth"  # whether servers hear a node's agent
+AGENT_CHECK = "serfHealth"  # fails when the servers lose contact with a node's agent
 ALIVE = 1
 SIDECAR = "-sidecar-proxy"
 Row = Mapping[str, Any]
 
 
 def member(node: str, rows: Iterable[Row], remedies: Remedies) -> Iterator[Finding]:
-    """Whether the agent of this machine holds a lease. `rows` as agent/members."""
+    """Checks that this machine's agent holds a lease. `rows` come from /v1/agent/members."""
     status = next((row["Status"] for row in rows if row["Name"] == node), None)
     if status == ALIVE:
         yield Finding("ok", f"{node} is a member of the cluster, and its agent is alive")
@@ -37,12 +37,12 @@ def member(node: str, rows: Iterable[Row], remedies: Remedies) -> Iterator[Findi
 
 
 def silent(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) -> Iterator[Finding]:
-    """Nodes that the leader does not hear. `checks` are the critical ones; `members` as agent/members."""
+    """Reports nodes that lost contact with the leader. `checks` are the critical checks."""
     nodes = [it["Node"] for it in checks if it["CheckID"] == AGENT_CHECK]
     agents = [it["Name"] for it in members if it.get("Tags", {}).get("role") == "node"]
     servers = {it["Name"] for it in members}.difference(agents)
     if agents and set(agents) <= set(nodes) and remedies.address and remedies.has_units:
-        # So it looks after a restore at new addresses. An agent that is told a known address loses nothing.
+        # This is typical after a restore at new addresses. Joining at a known address again is harmless.
         steps = (Step(it, f"weft join {remedies.joined_at}") for it in agents)
         text = (
             f"servers hear no agent: {listed(agents)} may know only the addresses of former servers; but if "
@@ -66,7 +66,7 @@ def silent(checks: Sequence[Row], members: Sequence[Row], remedies: Remedies) ->
 
 
 def health(checks: Sequence[Row], explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
-    """`checks` are the critical ones as health/state has them."""
+    """`checks` come from /v1/health/state/critical."""
     if not checks:
         yield Finding("ok", "no check of a node or service is critical")
     failing = {
@@ -95,7 +95,7 @@ def _unwell(check: Row, remedies: Remedies) -> Finding:
 
 
 def connections(found: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
-    """`found` as mesh/proxies."""
+    """`response` comes from /v1/mesh/proxies."""
     rows: Sequence[Row] = found["Proxies"]
     wrong = [row for row in rows if row["State"] in ("absent", "refused")]
     if wrong:
@@ -131,8 +131,9 @@ def _disconnected(row: Row, remedies: Remedies) -> Finding:
 
 
 def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) -> Iterator[Finding]:
-    """Whether other machines reach the sidecars of this one. `services` as agent/services; `own` is this
-    node's address, `addresses` are those of all."""
+    """Checks that other machines can reach the local sidecars. `services` come from /v1/agent/services.
+    `own` is this node's address, and `addresses` are those of all nodes.
+    """
     sidecars = {
         row["ID"]: is_loopback(row["Address"] or own)
         for row in services
@@ -149,7 +150,7 @@ def out_of_reach(services: Iterable[Row], own: str, addresses: Iterable[str]) ->
 
 
 def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
-    """How long the CA's root lasts. `roots` as connect/ca/roots."""
+    """Checks the expiry of the CA's root. `roots` come from /v1/connect/ca/roots."""
     active = next((row for row in roots if row["Active"]), None)
     if active is None:
         text = "the CA has no root yet, which the leader makes"
@@ -162,7 +163,7 @@ def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
 
 
 def server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
-    """Of a server that answers over https. One that has its own keys renews it long before this."""
+    """Checks a server's HTTPS certificate. A server with its own keys renews long before SERVER_LEFT."""
     told = f"the certificate of the server {name} lasts until {rfc3339(ends)}"
     if ends - now > SERVER_LEFT:
         return Finding("ok", told)
@@ -172,7 +173,7 @@ def server_certificate(ends: datetime, now: datetime, name: str, host: str, data
 
 
 def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
-    """`last` as operator/backup. The cluster's secrets have last changed at `secrets_index`."""
+    """`last` comes from /v1/operator/backup. The cluster's secrets last changed at `secrets_index`."""
     step = remedies.operator(f"backup {BACKUPS}")
     if not last["Time"]:
         return note("the cluster has no backup yet", step)
@@ -188,7 +189,7 @@ def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0)
 
 
 def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allow: bool) -> Finding:
-    """Services of the mesh that nobody may call. `intentions` as connect/intentions."""
+    """Reports services that have no allowed caller. `intentions` come from /v1/connect/intentions."""
     by_destination: dict[str, dict[str, bool]] = {}
     for row in intentions:
         allows = row["Action"] == "allow" or bool(row.get("Permissions"))
@@ -207,8 +208,8 @@ def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allo
 
 
 def _somebody_may(own: Mapping[str, bool], of_all: Mapping[str, bool], default_allow: bool) -> bool:
-    """By source, what intentions to a service say, and those to all. The more exact one counts, first by its
-    destination."""
+    """Whether any source may call a service. `own` holds the intentions to that service by source, and
+    `of_all` those to "*". An exact destination takes precedence, then an exact source."""
     if any(own.values()):
         return True
     if "*" in own:

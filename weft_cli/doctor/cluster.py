@@ -1,4 +1,4 @@
-"""Sans-IO. Compares what the servers say of themselves: their cluster, clocks, logs and disks."""
+"""Sans-IO. Compares the servers' reports of their cluster, clocks, logs and disks."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -12,13 +12,13 @@ from weft.kernel.limits import CLOCK_SKEW_S
 from .finding import Finding, listed, note, problem
 from .remedies import DATA_DIR, SERVER, Remedies, clock_set, host_of, largest_files, looked_at
 
-NOTED_SKEW_S = 5  # an answer tells whole seconds, and takes a while
+NOTED_SKEW_S = 5  # allows for latency, and for the whole seconds of the Date header
 VOTERS_LEAST = 3
-WITNESSES_LEAST = 3  # for setting a clock by other clocks; two may share one wrong source
+WITNESSES_LEAST = 3  # clocks that must agree to correct another; two may share a wrong source
 MIB = 1024 * 1024
 # The shares keep a small, empty disk from counting as full.
 FULL_BYTES, FULL_SHARE = 64 * MIB, 0.02  # the log may soon have no room
-LOW_BYTES, LOW_SHARE = 1024 * MIB, 0.1  # a large snapshot may have none
+LOW_BYTES, LOW_SHARE = 1024 * MIB, 0.1  # a large snapshot may not fit
 
 
 class Reach(Enum):
@@ -29,13 +29,13 @@ class Reach(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Server:
-    """What was found at one HTTPS address. `name` is the node's, or the host where that is not known."""
+    """The result of probing one HTTPS address. `name` is the node's name if known, else the host."""
 
     address: str
     name: str
     reach: Reach = Reach.ANSWERS
     is_here: bool = False
-    is_heard: bool = False  # by the leader, as the catalog says
+    is_heard: bool = False  # unreachable from here, but known to be alive
     is_stranger: bool = False  # another root has signed its certificate
     certificate_ends: datetime | None = None
     leader: str = ""
@@ -50,7 +50,6 @@ class Server:
 
     @property
     def hosts(self) -> set[str]:
-        """Its own, and those of its voters."""
         return {self.host, *map(host_of, self.voters)}
 
     @property
@@ -66,7 +65,7 @@ class Server:
         return str(self.condition.get("ClusterID") or self.trust_domain or "without a name")
 
     def is_with(self, other: "Server") -> bool:
-        """Whether both are of one cluster. A server that waits to join is of none yet."""
+        """Whether both servers belong to one cluster. A server that has yet to join conflicts with none."""
         ids = self.condition.get("ClusterID"), other.condition.get("ClusterID")
         if self.is_stranger != other.is_stranger:
             return False
@@ -74,7 +73,7 @@ class Server:
             return ids[0] == ids[1]
         if self.trust_domain and other.trust_domain and self.trust_domain != other.trust_domain:
             return False
-        # A recovered cluster keeps its trust domain, and has forgotten the servers that still count on it.
+        # A recovered cluster keeps its trust domain, but drops its former voters.
         return not (self._has_dropped(other) or other._has_dropped(self))
 
     def _has_dropped(self, other: "Server") -> bool:
@@ -84,10 +83,10 @@ class Server:
 
 
 def split(servers: Sequence[Server]) -> tuple[list[Server], list[Server]]:
-    """Those that answer: the servers of the cluster, and those of another one at a known address."""
+    """Splits the responding servers into those of this cluster and those of another."""
     answering = [it for it in servers if it.reach is Reach.ANSWERS]
     if home := min(answering, key=lambda it: (it.is_stranger, not it.voters, not it.is_here), default=None):
-        # An address in an old file may belong to somebody else by now. That cluster is none of our business.
+        # An address in an old file may now belong to an unrelated cluster, which doctor ignores.
         answering = [it for it in answering if not it.voters or it.hosts & home.hosts or it.is_with(home)]
 
     def weight(server: Server) -> tuple[int, ...]:
@@ -129,7 +128,7 @@ def clocks(here: str, servers: Sequence[Server]) -> Iterator[Finding]:
 
 
 def span(seconds: float) -> str:
-    """In the largest unit that fits twice."""
+    """Formats a duration in the largest unit that gives at least 2."""
     size, unit = next(
         (it for it in ((86400, "days"), (3600, "hours"), (60, "minutes")) if abs(seconds) >= 2 * it[0]),
         (1, "s"),
@@ -138,7 +137,7 @@ def span(seconds: float) -> str:
 
 
 def log_time(ours: Sequence[Server], now: datetime, remedies: Remedies) -> Iterator[Finding]:
-    """For clocks that agree. A log that is behind has only been idle."""
+    """Checks that the log's time is not ahead. Assumes that the clocks agree. An idle log may lag."""
     times = [datetime.fromisoformat(it.condition["LogTime"]) for it in ours if it.condition and it.leader]
     if not times:
         return
@@ -197,7 +196,7 @@ def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies)
 
 
 def management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
-    """A rotation by hand that has not reached every server. The newest token is the wanted one."""
+    """Finds servers that missed a manual token rotation. The newest token counts as correct."""
     made = [(index, it) for it in ours if (index := it.condition.get("ManagementTokenIndex"))]
     last, newest = max(made, key=lambda it: it[0], default=(0, None))
     behind = [it.name for index, it in made if index < last]
@@ -210,7 +209,7 @@ def management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[Fi
 
 
 def absent(servers: Sequence[Server], ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
-    """The servers that do not answer, and what that means for the majority."""
+    """Reports the servers that do not respond, and any loss of the majority."""
     voters = {host_of(it) for each in ours if each.leader for it in each.voters}
     away = [it for it in servers if it.reach is not Reach.ANSWERS]
     if not voters:

@@ -1,4 +1,4 @@
-"""Tells of routes that lead nowhere: after `weft config write`, and in `weft doctor`."""
+"""Reports routes that lead nowhere, for `weft config write` and `weft doctor`."""
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -22,7 +22,7 @@ Row = Mapping[str, Any]
 
 
 def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> None:
-    """Of these written entries, by kind and name. Never fails: an older server lacks the route."""
+    """`entries` are (kind, name) pairs. Errors are ignored, because older servers lack the endpoint."""
     asked, warnings = api.anew(PATIENCE_S), dict[str, None]()
     with suppress(WeftError):
         for kind, name in entries:
@@ -46,7 +46,7 @@ def findings(rows: list[Row], known: Iterable[str], remedies: Remedies) -> Itera
 
 
 def misspelt(services: Iterable[Row], known: Iterable[str]) -> Iterator[Finding]:
-    """Upstreams that name no service, but nearly one. Notes, because a service may exist only as a route."""
+    """Finds likely typos in upstreams. These are only notes, because a service may exist only as a route."""
     for proxy in (it.get("Proxy") or {} for it in services):
         for upstream in proxy.get("Upstreams") or ():
             name, caller = upstream["DestinationName"], proxy["DestinationServiceName"]

@@ -1,4 +1,4 @@
-"""What `weft debug` collects. A part that fails is named in the index, and the others go on."""
+"""Collects the archive of `weft debug`. A part that fails is skipped, and index.json names it."""
 
 import io
 import platform
@@ -21,7 +21,7 @@ from .debug_redaction import Redactor
 
 LINES_MAX = 10_000  # of each log
 SIDECARS_MAX = 100
-FAILURES_MAX = 3  # in a row; then the registry counts as down, as each failure may take a whole time-out
+FAILURES_MAX = 3  # give up after this many in a row, because each may take a whole timeout
 _LOCAL = ("agent/self", "agent/version", "agent/host", "agent/services", "agent/checks")
 _CLUSTER = (
     *("operator/raft/configuration", "catalog/nodes", "health/state/any", "connect/intentions"),
@@ -31,7 +31,7 @@ _LEADER = ("operator/autopilot/state", "mesh/graph", "mesh/canaries", "mesh/chao
 
 
 class Bundle:
-    """Writes redacted files to `archive`. `missing` says why each absent one is absent."""
+    """Writes redacted files to `archive`. `missing` maps each skipped file to the reason."""
 
     def __init__(self, api: ApiClient, archive: tarfile.TarFile) -> None:
         self._api = api
@@ -42,7 +42,7 @@ class Bundle:
         self.missing: dict[str, str] = {}
 
     def collect(self, seconds: float, services: tuple[str, ...], kinds: Iterable[str]) -> None:
-        """What needs no leader comes first."""
+        """Collects the parts that need no leader first."""
         local = {path: self._read(path) for path in _LOCAL}
         self._metrics("metrics/before.txt", "/v1/agent/metrics", format="prometheus")
         with self._part("logs/live.jsonl") as name:
@@ -69,7 +69,7 @@ class Bundle:
     def _read(self, path: str, **query: str) -> Any:
         with self._part(f"{path}.json") as name:
             found = self._client().get(f"/v1/{path}", **query)
-            # The keys of these two are ids, which say nothing about what is below them.
+            # These two responses are keyed by id, but the redactor judges values by their keys.
             rows = list(found.values()) if path in ("agent/services", "agent/checks") else found
             self._add(name, orjson.dumps(self._redactor.document(rows), option=orjson.OPT_INDENT_2))
             return rows

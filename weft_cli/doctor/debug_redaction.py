@@ -1,6 +1,6 @@
-"""Removes secrets from what `weft debug` collects.
+"""Removes secrets from the archive of `weft debug`.
 
-Text stays only under a key that is known to hold none, so a field that is added later starts out hidden.
+Only text under an allow-listed key survives, so a new field is hidden by default.
 """
 
 import re
@@ -16,7 +16,7 @@ _SAFE_KEY = re.compile(
     r"|date|expires|dataplane|unsupported|index|ipv4|ipv6|endpoint|sourcens|destinationns"
     r"|namespace|partition|direction|level|event|message|error|exception|reason|refused|warning|why)s?$"
 )
-# Users choose the keys or the values below these, or the key itself names a secret.
+# Keys that name a secret or hold user-defined content.
 _OPAQUE_KEY = re.compile(
     r"meta|header|queryparam|claim|secret|token|password|credential|private|jwks|^(set|add|args|body)$"
 )
@@ -25,13 +25,13 @@ _JWT = re.compile(r"\beyJ[\w.-]{16,}")
 
 
 class Redactor:
-    """`known` is a secret that may stand anywhere: the command's own token."""
+    """`token` is the command's own token, which is redacted in any text."""
 
     def __init__(self, known: str) -> None:
         self._known = known
 
     def document(self, value: Any, key: str = "") -> Any:
-        """The same JSON, with every text hidden that its key does not vouch for."""
+        """Returns a copy of the JSON in which only safe keys keep their text."""
         if _OPAQUE_KEY.search(key):
             return _hidden(value)
         if isinstance(value, dict):
@@ -48,12 +48,12 @@ class Redactor:
         value = owner[name]
         if (
             name == "Config" and isinstance(value, dict) and "DebugConfig" not in owner
-        ):  # a proxy's is free-form
+        ):  # a proxy's Config is free-form
             return {key: it if key == "protocol" else _hidden(it) for key, it in value.items()}
         return self.document(value, name.lower())
 
     def text(self, text: str) -> str:
-        """Without tokens and keys of known forms. Of a URL, only the scheme and the host stay."""
+        """Redacts recognisable tokens and keys, and cuts URLs down to scheme and host."""
         if self._known:
             text = text.replace(self._known, REDACTED)
         return _JWT.sub(REDACTED, _URL.sub(r"\1", without_secrets(text)))

@@ -4,11 +4,11 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
-SHOWN_MAX = 10  # of a kind; a mesh may have thousands
+SHOWN_MAX = 10  # findings of one kind; a mesh may have thousands
 
 
 class Step(NamedTuple):
-    """One line for the shell of root, on the machine with this name or address."""
+    """A shell command for root to run on `machine`, which is a name or an address."""
 
     machine: str
     command: str
@@ -20,8 +20,8 @@ class Step(NamedTuple):
 class Finding(NamedTuple):
     """`level` is "ok", "note" or "problem"; only a problem fails the command.
 
-    `explains` names what it is about, as "node" or "node/service". Later findings about those are its
-    consequences, and doctor leaves them out.
+    `explains` lists the finding's subjects, as "node" or "node/service". Doctor omits later findings about
+    the same subjects, because they are consequences.
     """
 
     level: str
@@ -39,7 +39,7 @@ def note(text: str, *remedy: Step) -> Finding:
 
 
 def is_consequence(finding: Finding, explained: Collection[str]) -> bool:
-    """Whether earlier findings cover all that it is about."""
+    """Whether earlier findings cover all subjects of this finding."""
     return bool(finding.explains) and all(
         it in explained or it.partition("/")[0] in explained for it in finding.explains
     )
@@ -50,7 +50,7 @@ def has_problem(found: Iterable[Finding]) -> bool:
 
 
 def bounded(found: Iterable[Finding], rest: Step) -> Iterator[Finding]:
-    """The first of them, and how many more there are. `rest` is a command that shows all."""
+    """Yields the first SHOWN_MAX findings, then a count of the others. The command `rest` shows all."""
     rows = iter(found)
     yield from islice(rows, SHOWN_MAX)
     if more := [it.level for it in rows]:

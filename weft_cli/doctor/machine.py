@@ -1,4 +1,4 @@
-"""What `weft doctor` reads from this machine: units, settings, disks and addresses. It needs no registry."""
+"""Reads this machine's units, settings, disks and addresses for `weft doctor`. It needs no registry."""
 
 import json
 import re
@@ -24,20 +24,20 @@ Row = Mapping[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What is missing, or only root may read, is empty. `units` go by their names without `.service`."""
+    """A field is empty if its source is missing or unreadable. The keys of `units` omit `.service`."""
 
     name: str
     units: Mapping[str, UnitState] = field(default_factory=dict)
     settings: Row = field(default_factory=dict)  # of the server, or else of the agent
     own_server: str = ""  # the HTTPS address of its server
-    servers: tuple[str, ...] = ()  # those that its files name
-    root_pem: str = ""  # of those servers
+    servers: tuple[str, ...] = ()  # the server addresses in its files
+    root_pem: str = ""  # the servers' root certificate
     has_own_keys: bool = True  # False: the operator made the server's certificates
-    moved_to: str = ""  # its address, if it has lost the one that its server binds
+    moved_to: str = ""  # the machine's new address, if the server's bind address is gone
     disabled: str = ""  # the unit of a server or an agent that has settings, but neither runs nor is enabled
     gateways: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # variables, by unit
     tokens: Mapping[str, str] = field(default_factory=dict, repr=False)  # by unit; "" for a missing file
-    disks: Mapping[str, Space] = field(default_factory=dict)  # by a directory on each
+    disks: Mapping[str, Space] = field(default_factory=dict)  # keyed by one directory on each disk
 
     @property
     def registry(self) -> str:
@@ -134,7 +134,7 @@ def with_port(host: str, port: object) -> str:
 
 
 def token_file(unit: str) -> Path:
-    """Of the unit of a service or a gateway."""
+    """`unit` must run a service or a gateway."""
     template, _, instance = unit.partition("@")
     return SETTINGS / TOKEN_FOLDERS[template] / f"{instance}.token"
 

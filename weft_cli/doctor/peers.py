@@ -1,4 +1,4 @@
-"""What `weft doctor` finds across the border: the stream, exports, intentions, and the path of a call."""
+"""Checks peerings for `weft doctor`: the stream, exports, intentions, and the path of a call."""
 
 import ssl
 from collections.abc import Iterator, Mapping
@@ -47,7 +47,7 @@ def peering(row: Row, remedies: Remedies) -> Iterator[Finding]:
 
 
 def crossings(views: list[Row]) -> Iterator[Finding]:
-    """`views` are those of /v1/mesh/proxy for the sidecars of this machine."""
+    """Probes the paths to peers. `views` are the responses of /v1/mesh/proxy for the local sidecars."""
     probes: dict[tuple[str, str, int], tuple[str, str]] = {}
     for view in views:
         rows = (it for of_upstream in view.get("Crossings", {}).values() for it in of_upstream)
@@ -71,7 +71,7 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
 
 
 def _endpoints_of(view: Row, target: str) -> list[list[Row]]:
-    """Those of the target, and of each of its subsets."""
+    """Returns the endpoints of the target and of each of its subsets."""
     return [
         it["endpoints"].get("endpoints", [])
         for it in view["Resources"]

@@ -11,15 +11,14 @@ from . import dead_ends, peers
 from .finding import Finding, bounded, is_consequence, note
 from .remedies import Remedies
 
-PATIENCE_S, PATIENCE_WHOLE_S = 5.0, 15.0  # for each answer, and for all
+PATIENCE_S, PATIENCE_WHOLE_S = 5.0, 15.0  # the timeouts of one query and of all queries together
 LEAST_S = 0.1
 FORBIDDEN, NOT_FOUND = 403, 404
 NOBODY = "weft-doctor"  # a caller and a service that no intention names
 
 
 class Questions:
-    """Notes what the token may not ask, what else was refused, and why answers lack rows. `asked` knows what
-    came with the newest answer."""
+    """Sends queries, and records which were forbidden, failed or filtered."""
 
     def __init__(self, api: ApiClient) -> None:
         self._api = api
@@ -30,7 +29,7 @@ class Questions:
         self.why_missing = ""
 
     def get(self, path: str, about: str, **query: str) -> Any:
-        """None where the registry refuses to tell of `about`. Raises Unavailable."""
+        """Returns None if the registry refuses. `about` names the topic for users. Raises Unavailable."""
         began = time.monotonic()
         self.asked = self._api.anew(max(min(PATIENCE_S, self._left_s), LEAST_S))
         try:
@@ -50,7 +49,7 @@ class Questions:
 def look(
     questions: Questions, now: datetime, explained: Collection[str], remedies: Remedies
 ) -> Iterator[Finding]:
-    """At a registry that has a leader. `explained` grows while the caller takes the findings."""
+    """Checks a registry that has a leader. The caller extends `explained` while it iterates."""
     if found := questions.get("/v1/connect/ca/roots", "the CA"):
         yield mesh.root(found["Roots"], now, remedies)
     if nodes := questions.get("/v1/catalog/nodes", "nodes"):
@@ -76,7 +75,7 @@ def look(
 def _mesh(
     questions: Questions, members: list[Any], explained: Collection[str], remedies: Remedies
 ) -> Iterator[Finding]:
-    """Which nodes are heard, whose sidecar is connected, how instances are, and who may be called."""
+    """Checks nodes, sidecar connections, the health of instances, and intentions."""
     checks = questions.get("/v1/health/state/critical", "checks")
     silent = mesh.silent([it for it in checks or () if it["Node"] not in explained], members, remedies)
     yield from bounded((it for it in silent if not is_consequence(it, explained)), remedies.reader("members"))
@@ -116,7 +115,7 @@ def _peers(questions: Questions, services: dict[str, Any], remedies: Remedies) -
 
 
 def gaps(api: ApiClient, questions: Questions) -> Iterator[Finding]:
-    """What doctor could not see."""
+    """Reports the checks that doctor could not run."""
     yield from (note(f"could not check {told}") for told in questions.failed)
     yield _rights(api, questions)
 

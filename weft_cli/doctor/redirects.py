@@ -1,4 +1,4 @@
-"""The state of this machine's redirects, and what `weft doctor` says about it."""
+"""Checks this machine's redirects for `weft doctor`."""
 
 import socket
 from collections.abc import Iterator
@@ -16,7 +16,7 @@ from ..units import redirects, systemd
 from .finding import Finding, Step, problem
 
 NETFILTER = Path("/proc/sys/net/netfilter")
-CONNTRACK_FULL = 0.8  # the kernel drops new connections at 1
+CONNTRACK_FULL = 0.8  # the share of the table in use; a full table drops new connections
 
 
 class State(StrEnum):
@@ -48,7 +48,6 @@ def states() -> Iterator[tuple[Loaded, State]]:
 
 
 def findings(here: str) -> Iterator[Finding]:
-    """None on a machine without redirects."""
     try:
         found = list(states())
     except EnvironmentProblem as error:

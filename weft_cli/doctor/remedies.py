@@ -36,7 +36,7 @@ class Remedies:
         return next((it for it in self.units if it == f"weft-service@{service}"), "")
 
     def log_of(self, machine: str, *, is_server: bool = False) -> Step:
-        """Of the machine's server or agent."""
+        """Shows the log of the machine's server or agent."""
         if not (self.has_units if is_server else self.units):
             return self.reader("debug --duration 10s")
         return journal(machine, SERVER if is_server or SERVER in self.units else AGENT)
@@ -96,7 +96,7 @@ class Remedies:
         )
 
     def new_server(self) -> tuple[Step, ...]:
-        """On a machine that has Weft."""
+        """Adds a server on a machine that has Weft installed."""
         if not (self.has_units and self.has_own_keys):
             return self.server_token(NEW_MACHINE)
         token = self.delivered("join-token create --server", NEW_MACHINE, "/root/servers.join")
@@ -105,10 +105,10 @@ class Remedies:
         )
 
     def token_copied(self, source: str, machine: str) -> tuple[Step, ...]:
-        """A server takes the management token of the one at the address `source`."""
+        """Copies the management token to `machine` from the server at `source`."""
         if not (self.has_units and self.has_own_keys):
             return ()
-        kept = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # with its owner
+        kept = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # keeps the owner
         return _fetched(machine, source, MANAGEMENT_TOKEN), kept, Step(machine, f"systemctl restart {SERVER}")
 
     def recovered(self, data_dir: str) -> tuple[Step, ...]:
@@ -117,7 +117,7 @@ class Remedies:
         return (recover, Step(self.server, f"systemctl start {SERVER}")) if self.has_units else (recover,)
 
     def started(self, machine: str, verb: str = "start") -> Step:
-        """Where the server does not start, doctor reads the reason there."""
+        """Starts the server, and runs doctor on its machine if that fails."""
         return (
             Step(machine, f"systemctl {verb} {SERVER} || weft doctor")
             if self.has_units
@@ -129,7 +129,7 @@ class Remedies:
 
     @property
     def joined_at(self) -> str:
-        """A server, as `weft join` takes it."""
+        """The server's address, as an argument of `weft join`."""
         return quote(self.address.removesuffix(":8501"))
 
 
@@ -139,7 +139,7 @@ def _fetched(machine: str, source: str, path: str) -> Step:
 
 
 def looked_at(machine: str) -> Step:
-    """For a cause that only that machine can see."""
+    """Runs doctor on the machine, for a cause that is visible only there."""
     return Step(machine, "weft doctor")
 
 
@@ -148,7 +148,7 @@ def journal(machine: str, unit: str) -> Step:
 
 
 def clock_set(machine: str, ahead_s: int = 0) -> Step:
-    """`ahead_s` is known where a majority has outvoted the clock. It serves a machine without NTP."""
+    """Turns NTP on. Without NTP, corrects the clock by `ahead_s`, its offset from the majority, if known."""
     by_hand = f" || date --set='{-ahead_s:+} seconds'" if ahead_s else ""
     return Step(machine, f"timedatectl set-ntp true{by_hand}")
 
@@ -160,5 +160,4 @@ def largest_files(machine: str, path: str) -> Step:
 
 
 def host_of(address: str) -> str:
-    """Of `host:port`."""
     return address.rpartition(":")[0].strip("[]")

@@ -67,7 +67,7 @@ def _context(root_pem: str) -> ssl.SSLContext:
 
 
 def _told(server: Server, context: ssl.SSLContext, token: str) -> Server:
-    """Every version answers the first three questions, to everybody."""
+    """Reads the server's state. Every version serves the first three endpoints without a token."""
     with closing(HttpsConnection(server.address, timeout=CONNECT_S, context=context)) as line:
         line.connect()
         line.sock.settimeout(ANSWER_S)

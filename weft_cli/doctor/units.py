@@ -1,4 +1,4 @@
-"""Sans-IO. What `weft doctor` says about this machine's units and its agent."""
+"""Sans-IO. Checks this machine's units and its agent for `weft doctor`."""
 
 import re
 from collections.abc import Collection, Iterator, Mapping
@@ -22,7 +22,7 @@ _PORT_TAKEN = re.compile(r"(?=.*(?:in use|is taken)).*?(?:port |:)(\d{2,5})\b")
 
 
 def stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
-    """Units that somebody has stopped. No other fault explains that."""
+    """Reports units that were stopped by hand. That is never the effect of another fault."""
     for name, unit in machine.units.items():
         if unit.active == "inactive" and not unit.has_failed and not name.startswith("weft-redirect@"):
             step = remedies.local(f"systemctl start {quote(name)}")
@@ -30,7 +30,7 @@ def stopped(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
 
 
 def disabled(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
-    """For a machine on which no registry answers."""
+    """Call this only if no local registry responds."""
     if machine.disabled:
         step = remedies.local(f"systemctl enable --now {machine.disabled}")
         yield problem(f"{machine.disabled} on {machine.name} is disabled", step, explains=[machine.name])
@@ -60,7 +60,7 @@ def failing(machine: "Machine", names: Collection[str], remedies: Remedies) -> I
 
 
 def waiting(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
-    """Units that have started and are not ready. Most wait for something that is a fault itself."""
+    """Reports units that have started but are not ready. Usually another fault is the cause."""
     for name, unit in machine.units.items():
         if unit.active == "activating" and not unit.is_crashing:
             text = f"{name} on {machine.name} is not ready: {unit.reason}"
@@ -68,7 +68,7 @@ def waiting(machine: "Machine", remedies: Remedies) -> Iterator[Finding]:
 
 
 def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) -> Finding:
-    """Of the unit of a service or a gateway."""
+    """`name` is the unit of a service or a gateway."""
     template, _, instance = name.partition("@")
     if template == "weft-gateway":
         service = _gateway_name(machine, name)
@@ -87,7 +87,7 @@ def refused_token(machine: "Machine", name: str, path: str, remedies: Remedies) 
 
 
 def _subject(machine: "Machine", name: str) -> str:
-    """What the unit's trouble explains: the whole node, or one service on it."""
+    """Returns the subject for `Finding.explains`: the whole node, or one service on it."""
     template, _, instance = name.partition("@")
     service = _gateway_name(machine, name) if template == "weft-gateway" else instance
     return f"{machine.name}/{service}" if instance else machine.name

@@ -1,1 +1,1 @@
-"""Carries out the plan of a migration."""
+"""Shows and applies the plans that `translators` makes, and runs the Consul bridge. Begin with `apply.py`."""

@@ -108,7 +108,7 @@ class Migration:
 
 
 def _admit(definition: "Json", datacenter: str) -> None:
-    """The checks of an agent and of the catalog, for a machine that is not known yet. Raises WeftError."""
+    """Validates a definition as an agent and the catalog would, on a placeholder node. Raises WeftError."""
     from registry.catalog.tables.checks import validate_check
     from registry.catalog.tables.services import validate_service
     from registry.local_services.entrance import check_service
@@ -135,7 +135,7 @@ def _apply(weft: Registry, plan: "Plan", found: "Json", rows: "Mapping[Key, Json
 
 
 def _save(folder: Path, plan: "Plan", found: "Json", *, may_replace: bool) -> None:
-    """Tokens, keys and private keys go only to the registry."""
+    """Writes the plan to files. Tokens, key/value data and private keys are left out."""
     from ..translators import external
     from ..translators.admission import file_name
 

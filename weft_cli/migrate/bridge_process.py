@@ -60,7 +60,7 @@ class Reconciler:
         return found
 
     def differences(self) -> Iterator[str]:
-        """Where the two meshes would decide differently, as of the last plan."""
+        """Describes how the two meshes authorise calls differently, as of the last plan."""
         from ..translators.consul.bridge import different_intentions
 
         if self.consul.settings.allows_calls != self.weft.settings.allows_calls:
@@ -160,7 +160,7 @@ class BridgeProcess:
                 await self._stop()
 
     async def _round(self, folder: Path) -> None:
-        """Weft's proxies start first, so that a lane to Weft is whole once Consul sees it."""
+        """Weft's proxies start first, so that the path to Weft works by the time Consul sees it."""
         consul, weft = self._reconciler.consul, self._reconciler.weft
         found = await asyncio.to_thread(self._reconciler.sync)
         for name, proxy in found.in_weft.proxies.items():

@@ -1,4 +1,4 @@
-"""Connects to Consul, and reads what `weft migrate consul` moves."""
+"""Connects to Consul, and reads its data for `weft migrate consul`."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
@@ -24,7 +24,7 @@ PARTS = ("acl", "config", "kv", "queries", "services")
 
 
 def consul_options(function: FC) -> FC:
-    """They have no variables, because Weft's own options fall back on Consul's."""
+    """These options read no environment variables, because Weft's own options already use Consul's."""
     options = (
         click.option(
             "--consul-addr",
@@ -83,7 +83,7 @@ def read_dump(
         settings=settings,
         now=utc_now(),
         kinds=kinds,
-        rows=consul.rows(kinds | {"service-defaults", "proxy-defaults"}),  # definitions take their Mode
+        rows=consul.rows(kinds | {"service-defaults", "proxy-defaults"}),  # definitions inherit their Mode
         is_whole=not settings.has_acls or any(it["ID"] == GLOBAL_MANAGEMENT_ID for it in policies),
         needs_list_right=bool(consul.agent.get("DebugConfig", {}).get("ACLEnableKeyListPolicy")),
         others=list(_others(consul)),
@@ -99,7 +99,7 @@ def read_dump(
 def _others(consul: Registry) -> Iterator[str]:
     here = consul.settings.datacenter
     yield from (f"datacenter/{it}" for it in consul.get("/v1/catalog/datacenters") if it != here)
-    for kind in ("peering", "namespace", "partition"):  # versions and editions without them refuse
+    for kind in ("peering", "namespace", "partition"):  # some versions and editions lack these
         rows = consul.optional(f"/v1/{kind}s", 400, 404, 500, 501) or ()
         yield from (f"{kind}/{it['Name']}" for it in rows if it["Name"] != "default")
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ..translators.consul.rows import Request
     from ..translators.plan import Json, Key, Target
 
-ANSWER_BYTES_MAX = 512 * 1024 * 1024  # all keys come in one answer, so that they are of one moment
+ANSWER_BYTES_MAX = 512 * 1024 * 1024  # all keys come in one response, so that they are consistent
 
 
 class Registry:
@@ -40,7 +40,7 @@ class Registry:
 
     @cached_property
     def token(self) -> "Json | None":
-        """None where the registry has no access control."""
+        """None if the registry has ACLs turned off."""
         found: Json | None = self.optional("/v1/acl/token/self", 401)
         return found
 
@@ -145,8 +145,8 @@ class Registry:
         return found
 
     def write(self, items: "Mapping[Key, Json]", stored: "Mapping[Key, Json]") -> "dict[Key, str]":
-        """Writes in the given order, and returns the refusals. It goes round again while that helps, because
-        entries of one kind may depend on each other."""
+        """Writes the items in order, and returns the refusals. Retries refused items while that makes
+        progress, because entries of one kind may depend on each other."""
         from ..translators.consul.rows import write_request
 
         waiting = [it for it in items if it.kind != "key"]
@@ -157,7 +157,7 @@ class Registry:
                     self.send(write_request(key, items[key], stored.get(key, {})))
                 except ApiError as refusal:
                     if refusal.status in (403, 429) or key.kind in ("policy", "role", "service-intentions"):
-                        # Later items would open what this one restricts.
+                        # Without this item, later items could grant too much access.
                         raise ApiError(
                             refusal.status, f"{key}: {refusal.text}; mend it and run again"
                         ) from None
@@ -183,7 +183,7 @@ class Registry:
 
     @contextmanager
     def _naming(self) -> Iterator[None]:
-        """The client's messages speak of one registry, and of Weft's options."""
+        """Rewrites the client's errors to name the right registry and its options."""
         try:
             yield
         except ApiError as refusal:

@@ -16,7 +16,6 @@ GONE_AFTER_S_MIN, GONE_AFTER_S_MAX = 10.0, 366 * 24 * 3600.0
 
 
 def patience_options(function: F) -> F:
-    """Adds `--agent-lost-after` and `--reconnect-timeout`."""
     options = (
         click.option(
             "--agent-lost-after",
@@ -43,7 +42,6 @@ def patience_options(function: F) -> F:
 
 
 def agent_timeouts(given: Mapping[str, Any]) -> "AgentTimeouts":
-    """What the options say."""
     from registry.liveness.limits import AgentTimeouts
 
     return AgentTimeouts(given["agent_lost_after"], given["reconnect_timeout"])

@@ -40,7 +40,7 @@ def is_v6(text: str) -> bool:
 
 
 def pair(text: str, option: str, form: str = "NAME=VALUE") -> tuple[str, str]:
-    """What stands before and after the first `=`. Raises BadParameter."""
+    """Splits at the first `=`. Raises BadParameter."""
     name, equals, value = text.partition("=")
     if not equals or not name.strip():
         raise click.BadParameter(f"{text[:80]!r}: write {form}", param_hint=option)
@@ -48,7 +48,7 @@ def pair(text: str, option: str, form: str = "NAME=VALUE") -> tuple[str, str]:
 
 
 def one_word(text: str, option: str) -> str:
-    """Text for a file of settings, without the blanks around it. Raises BadParameter."""
+    """Strips a value and checks that it is safe in a settings file. Raises BadParameter."""
     word = text.strip()
     if " " in word or not word.isprintable():
         raise click.BadParameter(
@@ -58,7 +58,7 @@ def one_word(text: str, option: str) -> str:
 
 
 def seconds(text: str, option: str | None = None) -> float:
-    """A duration as 1m30s. Raises BadParameter."""
+    """Parses a duration such as 1m30s. Raises BadParameter."""
     try:
         return parse_duration_s(trimmed(text))
     except InvalidDuration as error:
@@ -78,7 +78,7 @@ def seconds_between(least: float, most: float) -> Callable[[click.Context, click
 
 
 def timeout_seconds(_context: click.Context, _option: click.Parameter, text: str) -> float:
-    """The callback of a duration that released versions took as a number of seconds."""
+    """Parses a duration, or a plain number of seconds as older versions took it."""
     try:
         return float(text)
     except ValueError:
@@ -86,7 +86,7 @@ def timeout_seconds(_context: click.Context, _option: click.Parameter, text: str
 
 
 def percent(text: str) -> float:
-    """The type of an option that is a percentage, with or without its sign. Raises BadParameter."""
+    """Parses a percentage, with or without "%". Raises BadParameter."""
     with suppress(ValueError):
         if 0 <= (found := float(text.strip().removesuffix("%"))) <= 100:
             return found
@@ -94,14 +94,13 @@ def percent(text: str) -> float:
 
 
 def read_given(name: str, option: str, bytes_max: int) -> bytes:
-    """The content of a file, or of standard input where it is called `-`; `option` is "" for an argument.
-    Raises ConfigError as `read_bounded`."""
+    """Reads a file, or standard input for `-`. `option` labels errors, and may be "". Raises ConfigError."""
     source = sys.stdin.buffer if name == "-" else Path(name)
     return read_bounded(source, f"{option} {name}".strip(), bytes_max)
 
 
 def read_given_text(name: str, option: str, bytes_max: int, *, is_secret: bool = False) -> str:
-    """As `read_given`, for text in any usual spelling."""
+    """Like `read_given`, but decodes the text from any common encoding."""
     return decode(read_given(name, option, bytes_max), f"{option} {name}".strip(), is_secret=is_secret)
 
 
@@ -159,7 +158,6 @@ consensus_option = click.option(
 
 
 def script_options(command: FC) -> FC:
-    """Whether checks may run programs; `script_policy` reads what was given."""
     anywhere = click.option(
         "--enable-script-checks",
         is_flag=True,
@@ -183,7 +181,7 @@ def script_policy(given: Mapping[str, Any]) -> "ScriptPolicy":
 
 
 def datacenter_name(_context: click.Context, _option: click.Parameter, text: str) -> str:
-    """The callback of an option that names a datacenter or a node; "" stays."""
+    """Validates a datacenter or node name, which becomes part of SPIFFE ids. Accepts ""."""
     from weft.kernel.spiffe import InvalidSpiffeId, SpiffeId
 
     try:

@@ -14,7 +14,7 @@ _HTTP = re.compile(r"(?:(?:http://)?(?:127\.0\.0\.1|localhost|\[::1\])?:([0-9]{1
 
 
 def _once(_context: click.Context, option: click.Parameter, values: Sequence[Any]) -> Any:
-    """Click would keep the last value and drop the others."""
+    """Rejects conflicting values. Click itself would silently keep the last."""
     if len(set(values)) > 1:
         remedy = "; run one instance for each port" if option.name == "port" else ""
         raise click.UsageError(f"{option.opts[0]} is given more than once, but an instance has one{remedy}")
@@ -42,7 +42,7 @@ def http_target(text: str) -> tuple[str, int]:
 
 
 def grpc_service(text: str) -> str:
-    """The name that the health service is asked for."""
+    """In gRPC's health protocol, the empty name means the whole server."""
     return "" if text == "*" else text
 
 
@@ -72,7 +72,7 @@ def require_port(port: int | None, check_http: str | None, check_grpc: str | Non
 
 class _Pair(click.types.StringParamType):
     def split_envvar_value(self, rv: str) -> Sequence[str]:
-        """As a shell does, because a value may have spaces."""
+        """Splits like a shell, because a value may contain spaces."""
         try:
             return shlex.split(rv)
         except ValueError as error:

@@ -20,15 +20,12 @@ if TYPE_CHECKING:
 
 FILE_BYTES_MAX = 64 * 1024
 OPTION, FOLDERS = "config_file", "config_dir"
-DEFINITION_SUFFIXES = (".hcl", ".json")  # as registry.local_services.definition_shapes has them
+DEFINITION_SUFFIXES = (".hcl", ".json")  # must match registry.local_services.definition_shapes
 _MAY_BE_READ = 0  # a file without secrets may have any mode
 
 
 def config_file(secrets: frozenset[str] = frozenset()) -> Callable[[FC], FC]:
-    """The options `--config-file` and `--config-dir`; `definition_paths` tells what was given of definitions.
-
-    Files that hold one of `secrets` must be for their owner only.
-    """
+    """Adds `--config-file` and `--config-dir`. A file that sets one of `secrets` must be private."""
 
     def take(context: click.Context, _option: click.Parameter, paths: tuple[Path, ...]) -> tuple[Path, ...]:
         for path in paths:
@@ -61,17 +58,16 @@ def config_file(secrets: frozenset[str] = frozenset()) -> Callable[[FC], FC]:
 
 
 def definition_paths(given: Mapping[str, Any]) -> "DefinitionPaths":
-    """Where definitions are, from the options of `config_file`."""
     from registry.local_services.definitions import DefinitionPaths
 
     return DefinitionPaths(given[OPTION], given[FOLDERS])
 
 
 def _values(context: click.Context, path: Path, secrets: frozenset[str]) -> dict[str, Any]:
-    """By the names that click knows them by. Raises ConfigError for what is no TOML, or no option."""
+    """Returns the file's values by parameter name. Raises ConfigError for bad TOML or an unknown key."""
     values = _parse(path, read_secret(path, "configuration", FILE_BYTES_MAX, _MAY_BE_READ))
     if secrets & values.keys():
-        read_private(path, "configuration", FILE_BYTES_MAX)  # the same, with the mode that a secret needs
+        read_private(path, "configuration", FILE_BYTES_MAX)  # only to check the file's mode
     known = _keys(context.command)
     found: dict[str, Any] = {}
     for key, value in values.items():
@@ -100,7 +96,7 @@ def _check_type(context: click.Context, option: click.Option, value: object, lab
         option.type_cast_value(context, value)
     except click.BadParameter as error:
         raise ConfigError(f"{label}: {error.message}") from None
-    except ValueError:  # the machine cannot name such a path
+    except ValueError:  # the file system cannot encode the path
         raise ConfigError(
             f"{label}: is not a valid path here; remove zero bytes, or set LC_ALL=C.UTF-8"
         ) from None
@@ -109,7 +105,7 @@ def _check_type(context: click.Context, option: click.Option, value: object, lab
 
 
 def _keys(command: click.Command) -> dict[str, click.Option]:
-    """The names of flags; then names of parameters, some of which 0.1.0 took instead."""
+    """Maps TOML keys to options. A parameter's name works as a key too, because 0.1.0 used some."""
     options = [it for it in command.params if isinstance(it, click.Option) and it.name != OPTION]
     flags = {flag.lstrip("-").replace("-", "_"): it for it in options for flag in it.opts}
     return {**{str(it.name): it for it in options}, **flags}

@@ -1,4 +1,4 @@
-"""What the `weft connect` commands share: flags in Consul's style, and the proxy's lookup."""
+"""Flags in Consul's style and the look-up of a proxy, for the `weft connect` commands."""
 
 import socket
 from itertools import islice
@@ -56,7 +56,7 @@ class Sidecar(NamedTuple):
     config: dict[str, Any]
     node: str
     xds_port: int
-    address: str  # "" is the node's
+    address: str  # "" means the node's address
     exposed: list[dict[str, Any]]  # Proxy.Expose.Paths, with keys in lower case
 
 
@@ -77,7 +77,7 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
         raise
     if row.get("Kind") != "connect-proxy":
         raise ConfigError(f"{row['ID']} is not a sidecar: use --sidecar-for, or `weft gateway` for a gateway")
-    proxy, xds = row["Proxy"], row.get("xDS", {"Node": "", "Port": -1})  # an older agent has none
+    proxy, xds = row["Proxy"], row.get("xDS", {"Node": "", "Port": -1})  # an older agent omits xDS
     service, config = proxy["DestinationServiceName"], proxy.get("Config") or {}
     paths = _folded(proxy.get("Expose")).get("paths") or []
     exposed = [_folded(it) for it in (paths if isinstance(paths, list) else [paths])]
@@ -85,7 +85,7 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
 
 
 def _folded(given: object) -> dict[str, Any]:
-    """The agent echoes `Expose` as it came: in either spelling, and from HCL as a list of one."""
+    """Normalises `Expose`. The agent echoes keys as they were written, and HCL wraps a block in a list."""
     pairs = given[0] if isinstance(given, list) and given else given
     return {canonical(key): it for key, it in pairs.items()} if isinstance(pairs, dict) else {}
 

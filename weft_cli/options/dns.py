@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from registry.dns.settings import DnsSettings
 
 OFF = -1
-PORT = 53  # of a recursor
+PORT = 53  # a recursor's default port
 TTL_S_MAX = 2**31 - 1  # RFC 2181, 8
 _ALIAS = re.compile(r"(\w[\w.-]*?)\.?(?:=([\w.-]+(?:@[\w-]+)?))?", re.ASCII)
 
@@ -70,7 +70,6 @@ def read_aliases(texts: Sequence[str], flag: str) -> "Aliases":
 
 
 def _ttl_s(_context: click.Context, _option: click.Parameter, text: str) -> int:
-    """Whole seconds."""
     ttl_s = seconds(text)
     if not 0 <= ttl_s <= TTL_S_MAX or ttl_s != int(ttl_s):
         raise click.BadParameter("give whole seconds, such as 10s")
@@ -134,12 +133,11 @@ _CHOICES = (
 
 
 def dns_options(command: FC) -> FC:
-    """Adds them to a command; `dns_settings` reads what was given."""
     return _added((*_OPTIONS, *_CHOICES), command)
 
 
 def agent_dns_options(command: FC) -> FC:
-    """Without those that servers decide about."""
+    """Omits the options that only servers have."""
     return _added(_OPTIONS, command)
 
 
@@ -150,7 +148,7 @@ def _added(options: Sequence[Callable[[FC], FC]], command: FC) -> FC:
 
 
 def dns_settings(given: Mapping[str, Any]) -> "DnsSettings | None":
-    """None where DNS is off. Raises ConfigError where options do not go together."""
+    """Returns None if DNS is off. Raises ConfigError for conflicting options."""
     from registry.dns.answer import AnswerOptions
     from registry.dns.settings import DnsSettings, Recursor
 

@@ -45,7 +45,7 @@ def _name(text: str) -> str:
 
 
 def _id(text: str, look_up: Callable[[str], int]) -> int:
-    """-1 for none. Raises ConfigError."""
+    """Returns the id of a user or a group, or -1 for "". Raises ConfigError."""
     if text.isascii() and text.isdigit() and len(text) <= 10 and int(text) <= _ID_MAX:
         return int(text)
     try:
@@ -55,7 +55,6 @@ def _id(text: str, look_up: Callable[[str], int]) -> int:
 
 
 def socket_options(command: FC) -> FC:
-    """Adds them to a command; `listener_settings` reads what was given."""
     path = click.option(
         "--http-socket",
         type=click.Path(path_type=Path),
@@ -79,7 +78,6 @@ def socket_options(command: FC) -> FC:
 
 
 def listener_options(command: FC) -> FC:
-    """The same, and plain HTTP for other machines."""
     address = click.option(
         "--plain-http-address",
         multiple=True,

@@ -10,8 +10,9 @@ _TIME_OF_DAY = re.compile(r"\d?\d:\d\d(:\d\d)?[Zz]?")
 
 
 def as_rfc3339(text: str, now: datetime) -> str:
-    """A time of day is the last such time in the zone of `now`, or in UTC if it ends in Z. The server reads
-    dates and Unix seconds. Raises InvalidDuration, ValueError."""
+    """A time of day means its latest occurrence, in the zone of `now` or in UTC if it ends in Z.
+    Dates and Unix seconds go to the server unchanged. Raises InvalidDuration, ValueError.
+    """
     if text.startswith("-"):
         moment = now + timedelta(seconds=parse_duration_s(text))
     elif _TIME_OF_DAY.fullmatch(text):

@@ -67,7 +67,7 @@ def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
 
 
 def redirect_of(service: str, port: int, given: Mapping[str, Any], slice_name: str = "") -> "Redirect":
-    """Catches the slice, or else `--user`. Raises click's UsageError and ours."""
+    """Builds a redirect for the slice, or else for `--user`. Raises click's or Weft's UsageError."""
     from weft.kernel.transparent import real_address
 
     from ..redirect import machine

@@ -10,7 +10,7 @@ from click.decorators import FC
 from .basic import log_level_option, timeout_seconds
 
 SUPERVISOR_VARIABLE = "WEFT_SUPERVISOR_PID"
-"""Not a flag: after a rollback, a running supervisor starts an older sidecar from disk."""
+"""An older sidecar would reject a new flag, and a supervisor starts such a sidecar after a rollback."""
 
 _OPTIONS = (
     click.option(
@@ -75,7 +75,7 @@ def sidecar_options(function: FC) -> FC:
 
 
 def sidecar_flags(given: Mapping[str, Any]) -> Iterator[str]:
-    """The same as a command line, but for the ready file and the state directory."""
+    """Turns the sidecar options back into flags, except --ready-file and --state-dir."""
     for address in given["registry"]:
         yield f"--registry={address}"
     for name in ("admin_address", "workers", "drain_timeout", "log_level", "log_format"):

@@ -16,7 +16,6 @@ S_MIN, S_MAX = 60.0, 366 * 24 * 3600.0
 
 
 def snapshot_options(function: F) -> F:
-    """Adds `--snapshot-dir`, `--snapshot-interval` and `--snapshot-retain`."""
     options = (
         click.option(
             "--snapshot-dir",
@@ -47,7 +46,6 @@ def snapshot_options(function: F) -> F:
 
 
 def schedule(given: Mapping[str, Any]) -> "Schedule | None":
-    """What the options say; None without a directory."""
     from registry.backup.snapshot_saver import Schedule
 
     if given["snapshot_dir"] is None:

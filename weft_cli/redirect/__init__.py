@@ -1,1 +1,1 @@
-"""The machine's side of a transparent proxy: the nftables rules, and the process that holds them."""
+"""The nftables rules of a transparent proxy, and the process that holds them. Begin with `rules.py`."""

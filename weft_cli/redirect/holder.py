@@ -53,14 +53,14 @@ class Holder:
             await asyncio.sleep(POLL_S)
 
     def close(self) -> None:
-        """Leaves the guard, and loads it again in case a firewall has flushed it."""
+        """Ends the redirect but keeps the guard table. Reloads that table, in case a firewall flushed it."""
         try:
             nft.run(rules.guard(self._redirect))
         finally:
             self._session.close()
 
     def remove(self) -> None:
-        """Leaves nothing."""
+        """Ends the redirect and removes the guard table."""
         self._session.close()
         nft.remove_guard(self._redirect.service)
 
@@ -72,7 +72,7 @@ class Holder:
             machine.ensure_route()
         except EnvironmentProblem:
             self._session.close()
-            check(self._redirect)  # names a holder that was quicker
+            check(self._redirect)  # gives a clearer error if another holder won the race
             raise
 
     def _find_cgroup(self) -> int:

@@ -1,4 +1,4 @@
-"""What a redirect needs from the machine: programs, users, slices, routes and listeners."""
+"""Looks up the programs, users, slices, routes and listeners that a redirect needs."""
 
 import pwd
 import re
@@ -15,7 +15,7 @@ from weft.kernel.errors import EnvironmentProblem, UsageError
 from weft.kernel.transparent import LISTENER_HOST, LISTENER_PORT, VIRTUAL_RANGE
 
 CGROUPS = Path("/sys/fs/cgroup")
-PORTS = range(LISTENER_PORT, LISTENER_PORT + 256)  # as many as a machine has sidecars
+PORTS = range(LISTENER_PORT, LISTENER_PORT + 256)  # one port for each possible sidecar
 
 _PACKAGES = {"nft": "nftables", "ip": "iproute2"}
 _ROUTED = IPv4Network("240.0.0.0/5")  # the whole range would take in the broadcast address
@@ -35,7 +35,7 @@ def program(name: str) -> str:
 
 
 def account(user: str) -> pwd.struct_passwd:
-    """By name or number. A number needs no entry in /etc/passwd. Raises UsageError."""
+    """Looks up a user by name or uid. A uid needs no entry in /etc/passwd. Raises UsageError."""
     is_number = re.fullmatch("[0-9]{1,10}", user) and int(user) < 2**32 - 1
     try:
         return pwd.getpwuid(int(user)) if is_number else pwd.getpwnam(user)
@@ -58,7 +58,7 @@ def cgroup_of(slice_name: str) -> str:
 
 
 def cgroup_id(cgroup: str) -> int:
-    """The number that a rule holds in place of the path. Raises EnvironmentProblem."""
+    """Returns the inode, which an nftables rule stores instead of the path. Raises EnvironmentProblem."""
     try:
         return (CGROUPS / cgroup).stat().st_ino
     except OSError:
@@ -68,7 +68,7 @@ def cgroup_id(cgroup: str) -> int:
 
 
 def listener_uid(port: int) -> int | None:
-    """Who would get a connection to this loopback port. Raises EnvironmentProblem."""
+    """Returns the owner of the listener on this loopback port. Raises EnvironmentProblem."""
     head = (_REQUEST.size, _BY_FAMILY, _DUMP_REQUEST)
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
@@ -107,7 +107,7 @@ def check_range_unused() -> None:
 
 
 def has_route() -> bool:
-    """Without one, `connect` fails before any rule sees it."""
+    """Without a route to the virtual range, `connect` fails before any rule applies."""
     return any(VIRTUAL_RANGE[1] in network for network, _ in _routes())
 
 

@@ -12,7 +12,8 @@ from .machine import program, remove_route
 from .rules import GUARD_PREFIX, REDIRECT_PREFIX, SERVICE_PATTERN, delete_guard
 
 _ENVIRONMENT = {"LC_ALL": "C", "HOME": "/nonexistent"}  # English errors, and no history file
-_MARK, _MARK_ANSWER = "describe meta mark", "meta expression"  # nft does not confirm a command
+# a sentinel, as nft confirms no command
+_MARK, _MARK_ANSWER = "describe meta mark", "meta expression"
 _OURS = re.compile(rf"^table inet ({GUARD_PREFIX}|{REDIRECT_PREFIX})({SERVICE_PATTERN})$", re.MULTILINE)
 
 
@@ -28,7 +29,7 @@ class Loaded(NamedTuple):
 
 
 class Session:
-    """A child process that owns tables. It ends when its pipe closes, so also when we are killed."""
+    """An nft process that owns tables. It exits when its pipe closes, even if this process is killed."""
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
@@ -45,7 +46,7 @@ class Session:
         return self._process.poll() is None
 
     def run(self, commands: Sequence[str]) -> None:
-        """As one transaction."""
+        """Runs the commands as one transaction."""
         assert self._process.stdin and self._process.stdout
         with contextlib.suppress(BrokenPipeError):
             print("; ".join(commands), _MARK, sep="\n", file=self._process.stdin, flush=True)
@@ -61,12 +62,12 @@ class Session:
 
 
 def run(commands: Sequence[str]) -> None:
-    """As one transaction."""
+    """Runs the commands as one transaction."""
     _nft("; ".join(commands))
 
 
 def loaded() -> list[Loaded]:
-    """By service. A redirect table hides its guard."""
+    """Returns one entry for each service, from its redirect table or else from its guard table."""
     found = {}
     for prefix, service in sorted(_OURS.findall(_nft("list tables"))):
         try:
@@ -81,7 +82,7 @@ def loaded() -> list[Loaded]:
 
 
 def remove_guard(service: str) -> None:
-    """The route goes with the last guard."""
+    """Also removes the route if no other service has rules."""
     run(delete_guard(service))
     if not loaded():
         remove_route()

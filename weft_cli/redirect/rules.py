@@ -11,8 +11,8 @@ from weft.kernel.transparent import VIRTUAL_RANGE
 REDIRECT_PREFIX, GUARD_PREFIX = "weft_redirect_", "weft_guard_"
 SERVICE_PATTERN = r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}"  # safe in the names of tables, units and files
 
-_PRIORITY = -110  # before the NAT rules of Docker and firewalld, from -100
-# The first NAT rule of a machine starts connection tracking, to which open connections look new.
+_PRIORITY = -110  # before the NAT rules of Docker and firewalld, which start at -100
+# Match only SYNs. The first NAT rule starts connection tracking, which takes open connections for new ones.
 _NEW = "tcp flags & (fin|syn|rst|ack) == syn"
 
 
@@ -24,7 +24,7 @@ class Redirect:
     port: int
     uid: int = 0
     cgroup: str = ""
-    addresses: tuple[tuple[str, int], ...] = ()  # real ones, besides the virtual range
+    addresses: tuple[tuple[str, int], ...] = ()  # real addresses to catch, besides the virtual range
     fail_open: bool = False
 
     @property
@@ -41,7 +41,7 @@ def guard_table(service: str) -> str:
 
 
 def delete_guard(service: str) -> list[str]:
-    """Succeeds also if there is none."""
+    """Adds the table first, so that deleting it cannot fail."""
     return [f"{verb} table {guard_table(service)}" for verb in ("add", "delete")]
 
 
@@ -56,7 +56,7 @@ def guard(redirect: Redirect) -> list[str]:
 
 
 def owned_table(redirect: Redirect) -> list[str]:
-    """It repeats the guard, which `nft flush ruleset` would remove."""
+    """This table repeats the guard's rules, because `nft flush ruleset` removes the guard table."""
     table = redirect.table
     priority = _PRIORITY - bool(redirect.cgroup)  # a unit is more specific than its user
     return [
@@ -68,7 +68,7 @@ def owned_table(redirect: Redirect) -> list[str]:
 
 
 def claims(redirect: Redirect) -> list[str]:
-    """Empty tables as locks. Of two holders that start at once, only one gets a port, user or slice."""
+    """Creates empty tables as locks, so that only one holder gets a given port, user or slice."""
     caught = redirect.caught.replace(" ", "_").replace(":", "-")
     return [
         f"create table inet weft_claim_{it} {{ flags owner; }}" for it in (f"port_{redirect.port}", caught)
@@ -92,7 +92,7 @@ def release(redirect: Redirect) -> list[str]:
 
 
 def script(redirect: Redirect) -> list[str]:
-    """All that is loaded while the sidecar listens."""
+    """Returns all rules that are in force while the sidecar listens."""
     return [*start(redirect), *catch(redirect)]
 
 

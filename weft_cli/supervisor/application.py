@@ -1,4 +1,4 @@
-"""The user's program with all its processes: start, signals and stop, also under PID 1 of a container."""
+"""Starts, signals and stops the user's program with all its processes. Also works as PID 1."""
 
 import asyncio
 import contextlib
@@ -24,10 +24,10 @@ from . import process_tree
 from .child_process import SIGNALLED, Child, own_groups, reap, signal_each, signal_group, start
 from .terminal import Terminal, is_interactive
 
-LOOK_S = 0.05  # between two looks at processes that are ending
+LOOK_S = 0.05
 FOLLOW_S = 0.5  # for a filter such as tee to write the last output
 TRAP_S = 5.0  # for a script's trap to stop its server, before we signal the server too
-KILLED_S = 5.0  # for killed processes to go; one that waits for a dead disk never does
+KILLED_S = 5.0  # the wait after SIGKILL; a process that is blocked on a dead disk never exits
 FORWARDED = (
     *(signal.SIGHUP, signal.SIGQUIT, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGWINCH),
     *(signal.SIGTTIN, signal.SIGTTOU, signal.SIGPWR, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1)),
@@ -49,35 +49,37 @@ class Program:
 
 
 class Application:
-    """Make it on the running loop, before any handler for the signals in `FORWARDED`. A process has one at
-    most, because it reaps all children."""
+    """Create this on the running loop, before installing handlers for the signals in `FORWARDED`.
+    A process may have only one Application, because it reaps all children.
+    """
 
     def __init__(self, program: Program) -> None:
         self._program = program
         self.name = Path(program.command[0]).name
         self.is_started = False
-        self.is_cut_short = False  # our signal has ended it, or has ended its last output
-        self.is_interrupted = False  # Ctrl-C has ended it while it had the terminal
-        self._ignored = {it for it in FORWARDED if signal.getsignal(it) == signal.SIG_IGN}  # as by nohup
+        self.is_cut_short = False  # our signal ended the application, or a process that it left running
+        self.is_interrupted = False  # Ctrl-C ended the application while it had the terminal
+        self._ignored = {it for it in FORWARDED if signal.getsignal(it) == signal.SIG_IGN}  # nohup sets these
         self._tether: Child | None = None
         self._exited = asyncio.Event()
         self._signalled: set[int] = set()  # groups that have had the stop signal
         self._orphans: set[int] = set()  # processes that we have adopted during the stop
         self._spared: set[int] = set()  # processes that are left to a script's trap
         self._spared_until = math.inf
-        self._interrupted: set[int] | None = None  # after SIGINT: who has had the stop signal instead
-        self._failure = 0  # the first exit code among those that is not clean
+        self._interrupted: set[int] | None = None  # None until SIGINT; then the pids that ignored it
+        self._failure = 0  # the first failing exit code of an orphan
         self._kill_at = math.inf
         self._is_killed = False
         self._is_gone = False
 
     def start(self, *, is_job: bool, held: Sequence[int] = ()) -> None:
-        """A job gets the terminal at once. A service gets it when it reads it, so that Ctrl-C drains until
-        then. The descriptors `held` stay open while the application outlives a killed supervisor.
-        Raises EnvironmentProblem."""
+        """A job gets the terminal at once. A service gets it at its first read; until then, Ctrl-C drains.
+        The descriptors `locks` stay open while the application outlives a killed supervisor. Raises
+        EnvironmentProblem.
+        """
         program, loop = self._program, asyncio.get_running_loop()
         process_tree.adopt_orphans()
-        # A script may have started other programs before it became this one.
+        # A script may have started other programs before it called exec for Weft.
         self._foreign = {it.group for it in process_tree.flattened(process_tree.children())}
         is_nohup = signal.SIGHUP in self._ignored and program.stop_signal != signal.SIGHUP
         handler = signal.signal(signal.SIGHUP, signal.SIG_IGN) if is_nohup else None
@@ -100,7 +102,7 @@ class Application:
             self._tether = Child(command, os.environ, stdin=subprocess.PIPE, pass_fds=held)
 
     def forward(self, number: int) -> None:
-        """To the topmost processes that handle the signal, or else to the first process."""
+        """Sends the signal to the topmost processes that handle it, or else to the first process."""
         if number in _OF_TERMINAL and self._terminal.take_back():  # for a pager in our pipeline
             signal_group(0, signal.SIGCONT)
             return
@@ -110,13 +112,13 @@ class Application:
         signal_each(pids, number)
 
     async def exited(self) -> int:
-        """The exit code of the first process, as a shell has it."""
+        """Waits for the first process. Returns its exit code, or 128 + N after signal N."""
         await self._exited.wait()
         return self._process.returncode
 
     async def left_behind(self, *, is_job: bool) -> list[str]:
-        """The names of the processes that do not follow the first one by themselves. A job's own group gets
-        the stop timeout for that, because a shell does not wait for `>(gzip > out)`."""
+        """Returns the names of the processes that outlive the first process. A job's own group gets the whole
+        stop timeout to exit, because a shell does not wait for `>(gzip > out)`."""
         begun = time.monotonic()
         while found := self._processes():
             is_awaited = is_job and self._process.returncode < SIGNALLED
@@ -127,13 +129,14 @@ class Application:
         return sorted({it.name for it in found})
 
     def interrupt(self) -> None:
-        """Makes SIGINT the signal of the stop that follows, unless the user has chosen another."""
+        """Makes `stop` send SIGINT, unless the user has chosen a stop signal."""
         if self._program.stop_signal == signal.SIGTERM:
             self._interrupted = set()
 
     async def stop(self) -> int:
-        """Sends the stop signal and waits for all processes, or kills them after the timeout. The exit code,
-        which is 0 for an end by the stop signal. More than one task may wait here."""
+        """Sends the stop signal and waits for all processes, or kills them after the timeout.
+        Returns the exit code; death by the stop signal counts as 0. Several tasks may wait here.
+        """
         if self._kill_at == math.inf and self._exited.is_set() and self._processes():
             self.is_cut_short = self._process.returncode == 0
         self._kill_at = min(self._kill_at, time.monotonic() + self._program.stop_timeout_s)
@@ -158,11 +161,11 @@ class Application:
             self._kill_at = min(self._kill_at, time.monotonic())
 
     def _press(self) -> bool:
-        """One step of the stop. Whether any process is left."""
+        """Advances the stop by one step. Returns whether any process is left."""
         self._notice()
         found = self._processes()
         self._orphans |= {it.pid for it in process_tree.flattened(found)}
-        # A group that a living process has made is that process's to stop, as PostgreSQL's backends are.
+        # A live process stops the groups that it created, as PostgreSQL does with its backends.
         groups = {it for it in (self._process.pid, *(it.group for it in found)) if signal_group(it, 0)}
         self._ask(groups, found)
         if groups and time.monotonic() >= self._kill_at:
@@ -176,7 +179,7 @@ class Application:
         return bool(groups) or not self._exited.is_set()
 
     def _ask(self, groups: set[int], found: Sequence[process_tree.Process]) -> None:
-        """Sends the stop signal to those who have not had it."""
+        """Sends the stop signal to the processes that have not received it."""
         number = self._program.stop_signal
         if self._spared and (self._exited.is_set() or time.monotonic() >= self._spared_until):
             signal_each(self._spared & {it.pid for it in process_tree.flattened(found)}, number)
@@ -194,8 +197,8 @@ class Application:
             self._interrupted |= deaf
 
     def _ask_trap(self, group: int, found: Sequence[process_tree.Process]) -> bool:
-        """Signals a start script with a trap, but not yet its server: the trap may forward the signal, and
-        many servers take a second one as an order to quit at once. Whether the group is such a script's."""
+        """Signals a start script that has a trap, and spares its server for now. The trap may forward the
+        signal, and many servers quit at once on a second signal. Returns False if there is no such script."""
         program = self._program
         script = next((it for it in found if it.pid == group == self._process.pid), None)
         if script is None or not (spared := process_tree.behind_trap(script, program.stop_signal)):
@@ -230,7 +233,7 @@ class Application:
 
 
 def _start(program: Program) -> "subprocess.Popen[bytes]":
-    """As a shell does it. Raises EnvironmentProblem."""
+    """Starts the program as a shell would. Raises EnvironmentProblem."""
     name = program.command[0]
     try:
         try:
@@ -238,7 +241,7 @@ def _start(program: Program) -> "subprocess.Popen[bytes]":
         except OSError as error:
             if error.errno != errno.ENOEXEC:
                 raise
-        # A script without "#!". The shell tells it from a binary for another machine.
+        # This may be a script without "#!". The shell can distinguish that from a foreign binary.
         return start(("/bin/sh", "-c", 'exec "$@"', "sh", *program.command), **_as_user(program))
     except FileNotFoundError as error:
         reason = error.strerror
@@ -250,7 +253,7 @@ def _start(program: Program) -> "subprocess.Popen[bytes]":
 
 
 def _as_user(program: Program) -> dict[str, Any]:
-    """What `start` takes. Another user inherits no descriptors beyond the first three: one may be a token."""
+    """Returns the arguments of `start`. Another user inherits only stdio: a descriptor may hold a token."""
     user, environment = program.user, program.environment
     if user is None or user.pw_uid == os.geteuid():
         return {"environment": environment, "close_fds": False}

@@ -19,7 +19,7 @@ BODY_BYTES_MAX = 1024 * 1024
 
 
 class Verdict(NamedTuple):
-    """`host` is where the application listens; "" if that is not on loopback."""
+    """`host` is the loopback address on which the application listens, or ""."""
 
     is_well: bool
     note: str = ""
@@ -29,7 +29,7 @@ class Verdict(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Checks:
-    """`http_port` 0 is the application's port. An empty `grpc_service` is the whole server."""
+    """`http_port` 0 means the application's port. An empty `grpc_service` means the whole server."""
 
     http_path: str = ""
     http_port: int = 0
@@ -37,7 +37,7 @@ class Checks:
 
 
 def strangers_on(port: int) -> frozenset[int]:
-    """The inodes of the listeners before the application starts. A socket that it inherits is its own."""
+    """Returns the inodes of the port's listeners, except sockets that the application will inherit."""
     inherited = set()
     for path in Path("/proc/self/fd").glob("*"):
         with contextlib.suppress(OSError):
@@ -62,7 +62,7 @@ async def listens(port: int, strangers: frozenset[int] = frozenset()) -> Verdict
 
 
 def _listens(port: int, strangers: frozenset[int]) -> Verdict:
-    """Connects only where no listener is seen: a firewall rule may lead the port elsewhere."""
+    """Tries to connect only if no listener is visible, because a firewall rule may forward the port."""
     is_taken = False
     for host in LOOPBACK:
         taking = [it for it in listeners(port) if it.takes(host)]

@@ -10,7 +10,7 @@ from typing import Any
 from weft.kernel.errors import EnvironmentProblem
 from weft.kernel.programs import ended
 
-SIGNALLED = 128  # what shells add to the number of the signal that ended a program
+SIGNALLED = 128  # shells report death by signal N as 128 + N
 
 _running: "dict[int, Child]" = {}
 
@@ -19,7 +19,7 @@ class Child:
     """A program in a process group of its own: Ctrl-C reaches it through its parent alone."""
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str], **how: Any) -> None:
-        """`how` is what Popen takes. Raises EnvironmentProblem."""
+        """`how` holds arguments for Popen. Raises EnvironmentProblem."""
         try:
             self._process = start(command, environment, **{"stdin": subprocess.DEVNULL, **how})
         except OSError as error:
@@ -28,13 +28,13 @@ class Child:
         _running[self.pid] = self
 
     async def ended(self) -> int:
-        """The exit code, as a shell has it. What it has left in its group is killed."""
+        """Waits for the process, kills the rest of its group, and returns the exit code."""
         if self._process.returncode is None:
             await ended(self.pid)
         return self.kill()
 
     def kill(self) -> int:
-        """Ends the whole group now. The exit code."""
+        """Kills the whole group, and returns the exit code."""
         if _running.pop(self.pid, None):
             signal_group(self.pid, signal.SIGKILL)
         if self._process.stdin is not None:
@@ -42,19 +42,18 @@ class Child:
         return _as_in_a_shell(self._process.wait())
 
     def signal(self, number: int) -> None:
-        """Nothing happens to one that has ended."""
         if self._process.returncode is None:
             os.kill(self.pid, number)
 
 
 def start(command: Sequence[str], environment: Mapping[str, str], **how: Any) -> "subprocess.Popen[bytes]":
-    """In a new process group. Raises OSError."""
+    """Starts the command in a new process group. Raises OSError."""
     return subprocess.Popen(command, env=environment, process_group=0, **how)
 
 
 def die_by(number: int) -> int:
-    """Ends this process by the signal. A shell script goes on after a command that only exits with 130, and
-    systemd counts 143 as a failure. Returns that code to PID 1, which no signal of its own ends."""
+    """Kills this process with the signal. A plain exit differs: a shell script continues after 130, and
+    systemd counts 143 as a failure. PID 1 cannot kill itself, so there the function returns the exit code."""
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
     return SIGNALLED + number
@@ -81,7 +80,7 @@ def own_groups() -> set[int]:
 
 
 def reap() -> dict[int, int]:
-    """Waits for all children that have ended. The exit codes of those that are no `Child`, by process id."""
+    """Reaps all children that have exited. Returns exit codes by pid, except those of `Child` objects."""
     codes = {}
     with contextlib.suppress(ChildProcessError):
         while found := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):

@@ -1,7 +1,7 @@
 """Makes sure that an instance's id and ports are free before it registers.
 
-A registration withdraws the credential of whoever had the id. Locks find a rival on this machine at once. The
-registry's checks find one in another container or on another machine.
+A registration revokes the credential of the id's previous owner. Locks detect such an owner on this machine
+at once. The registry's checks detect an owner in another container or on another machine.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ class Claim:
         """Descriptors that keep a successor waiting for as long as they are open."""
 
     async def take(self) -> bool:
-        """Whether the id stays: a second run of a job gets another. Raises EnvironmentProblem."""
+        """Returns False if the id was in use and this job got a new id. Raises EnvironmentProblem."""
         instance = self._registration.instance
         is_job = not instance.port and not instance.kind
         rival = await self._rival(is_job)
@@ -81,7 +81,7 @@ class Claim:
         if not self._lock(name):
             return f"as process {pid}" if (pid := holder(name)) else "on this machine"
         begun, is_told = time.monotonic(), False
-        while not (held := self._lock(f"{name} application")):  # its tether has the lock
+        while not (held := self._lock(f"{name} application")):  # an earlier run's tether.py has the lock
             if not is_told and time.monotonic() - begun > RELEASE_S:
                 if is_job:
                     return "without its supervisor"

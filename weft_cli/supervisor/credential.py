@@ -15,24 +15,24 @@ from weft.kernel.errors import ConfigError, Unavailable, WeftError
 from ..client.api import START_PAUSE_S, START_S, ApiError
 from .instance import Registration
 
-AGAIN_S = 1.0  # before a registry is asked again
+AGAIN_S = 1.0  # the pause between two attempts to register
 CLONE = 409  # the answer of an agent whose node belongs to another machine
 
 log = structlog.get_logger(__name__)
 
 
 class KeptCredential:
-    """The file `path`, which the sidecar reads. `outlives_us` if it lies in a state directory."""
+    """Maintains the sidecar's credential file. `outlives_us` means that it is in a state directory."""
 
     def __init__(self, registration: Registration, path: Path, *, outlives_us: bool) -> None:
         self._registration = registration
         self._outlives_us = outlives_us
-        self._problem = ""  # the last one that was logged
+        self._problem = ""  # the problem that was logged last
         self.path = path
-        self.is_old = False  # of an earlier run, so it may have been withdrawn
+        self.is_old = False  # the credential is from an earlier run, and may be revoked
 
     async def obtain(self) -> None:
-        """Registers the instance. Without a leader, the credential of the last run does. Raises Refused."""
+        """Registers the instance. Without a leader, reuses the last run's credential. Raises ApiError."""
         patient_until = time.monotonic() + START_S
         while absence := await self._renew():
             is_refused = isinstance(absence.__cause__, ConnectionRefusedError)
@@ -48,7 +48,7 @@ class KeptCredential:
             await asyncio.sleep(START_PAUSE_S if may_be_starting else AGAIN_S)
 
     async def replace(self) -> None:
-        """For the next sidecar. Without a leader, the credential stays. Raises Refused."""
+        """Gets a credential for the next sidecar, or keeps the old one in an outage. Raises ApiError."""
         while (absence := await self._renew()) and not await self._is_usable():
             if str(absence) != self._problem:
                 log.warning("waiting for a registry that can register the instance", reason=str(absence))
@@ -77,7 +77,7 @@ class KeptCredential:
             self.path.unlink(missing_ok=True)
 
     async def _renew(self) -> WeftError | None:
-        """Tries once. Returns why it is worth another try. Raises Refused where it is not."""
+        """Tries to register once. Returns a transient error, and raises a permanent one as ApiError."""
         registration, kept = self._registration, self._kept()
         if kept and (outage := await asyncio.to_thread(registration.outage)):
             return outage  # a registration would wait for much longer
@@ -100,7 +100,7 @@ class KeptCredential:
         return None
 
     async def _is_usable(self) -> bool:
-        """A clone's disk holds the original's credential, and a renamed node that of its old name."""
+        """Whether the saved credential names this node. After a clone or a rename, it does not."""
         kept, node = self._kept(), await self._node()
         return kept is not None and node in ("", kept.instance_key.split("/")[1])
 

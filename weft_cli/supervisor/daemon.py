@@ -18,30 +18,29 @@ from weft.kernel.open_files import raise_limit
 log = structlog.get_logger(__name__)
 P = TypeVar("P", bound="Process")
 SWITCH_INTERVAL_S = 0.0005
-"""How long the log's thread, with a write that is on disk, waits for the interpreter while the event loop is
-busy. CPython's own 5 ms would be longer than the write."""
+"""The longest wait of the log's writer thread for the GIL. CPython's 5 ms exceed the time of a write."""
 
 
 class Process(Protocol):
-    """What runs until a signal."""
+    """A server or an agent."""
 
     tasks: Tasks
-    leaving: asyncio.Event  # set where somebody has asked it to end
+    leaving: asyncio.Event  # set when a client asks the process to leave
 
     async def failed(self) -> BaseException:
-        """Returns only when it has to end."""
+        """Waits for a fatal error, and returns it."""
 
     def told(self) -> dict[str, str]:
-        """Where it listens, for the ready file."""
+        """Returns the listen addresses, for the ready file."""
 
     async def reload(self) -> None:
-        """Reads again what may be changed while it runs. Raises WeftError; then nothing is changed."""
+        """Reloads the settings that may change at run time. On failure, raises WeftError and keeps them."""
 
     async def close(self) -> None: ...
 
 
 def serve(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], ready_file: Path | None) -> None:
-    """`run` on an event loop of its own: uvloop, which takes a third of the time per message."""
+    """Calls `run` on uvloop, which needs a third of asyncio's time per message."""
     import uvloop
 
     linux.require()
@@ -52,17 +51,14 @@ def serve(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], ready_fi
 
 
 async def run(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], ready_file: Path | None) -> None:
-    """Returns on SIGINT or SIGTERM; SIGHUP reloads. Once everything listens `tell` is called, and the file
-    written.
-
-    Raises what `start` raises, and what the process must not go on without.
-    """
+    """Runs until SIGINT or SIGTERM; SIGHUP reloads. Once all ports listen, calls `announce` and writes the
+    ready file. Raises the errors of `start`, and any fatal error of the process."""
     stop = asyncio.Event()
     collector = Collector()
     process = await _started(start, stop)
     if process is None:
         return
-    settle()  # the modules and tables that are there now stay
+    settle()  # the objects that exist now are long-lived
     process.tasks.spawn(collector.run(), "garbage collection")
     try:
         tell(process)
@@ -86,7 +82,7 @@ async def _reload(process: Process) -> None:
 
 
 async def _started(start: Callable[[], Awaitable[P]], stop: asyncio.Event) -> P | None:
-    """None where a signal came first: an agent that has yet to join may wait long for its servers."""
+    """Returns None if a signal interrupts the start. A new agent may wait long for its servers."""
     task, loop = asyncio.current_task(), asyncio.get_running_loop()
     assert task is not None
     starting = True
@@ -109,7 +105,7 @@ async def _started(start: Callable[[], Awaitable[P]], stop: asyncio.Event) -> P 
 
 
 async def _until(stop: asyncio.Event, process: Process) -> None:
-    """Returns on a signal, or when asked to leave. Raises what the process failed with."""
+    """Returns on a signal or a request to leave. Raises the process's fatal error."""
     stopped = process.tasks.spawn(stop.wait(), "signals")
     failed = process.tasks.spawn(process.failed(), "failure")
     left = process.tasks.spawn(process.leaving.wait(), "departure")

@@ -17,7 +17,7 @@ _ANY = ("0.0.0.0", "::")
 
 @dataclass(frozen=True, slots=True)
 class Gateway(Instance):
-    """An instance without an application: `sidecar_port` is its own. An empty host is the inside address."""
+    """An instance without an application. It listens on `sidecar_port`. Host "" means the inside address."""
 
     bind: str = ""
     wan: tuple[str, int] | None = None

@@ -19,9 +19,9 @@ from ..client.rows import DRAIN_REASON, with_sidecars
 from .local_lock import lock
 
 TTL_S = 15
-EXPIRED = "TTL expired"  # the output of a check that nobody has told for so long
-ENDING_S = 5.0  # for a registry to answer who ends
-GONE_AFTER = "1m"  # the least that is allowed: an instance that was killed leaves the catalog by itself
+EXPIRED = "TTL expired"  # the output of a TTL check that got no report in time
+ENDING_S = 5.0  # the timeout of calls that must not delay a shutdown
+GONE_AFTER = "1m"  # the registry's minimum; it then deregisters a killed instance
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True)
 class Instance:
-    """`port` 0: it takes no calls. `address` is "" where the registry's node is this machine."""
+    """With `port` 0, the instance takes no calls. `address` is "" if the registry is local."""
 
     service: str
     id: str
@@ -51,8 +51,8 @@ class Instance:
     sidecar_port: int = 0
     upstreams: tuple[Upstream, ...] = ()
     tags: tuple[str, ...] = ()
-    kind: str = ""  # of a gateway
-    redirect_port: int = 0  # not 0: the proxy is transparent
+    kind: str = ""  # set only for a gateway
+    redirect_port: int = 0  # set only for a transparent proxy
     caught: tuple[tuple[str, str], ...] = ()  # real `IP:PORT`, service
     meta: tuple[tuple[str, str], ...] = ()
     local_address: str = ""  # where the sidecar finds the application, if not on 127.0.0.1
@@ -62,8 +62,7 @@ class Instance:
         return f"service:{self.id}"
 
     def definition(self) -> dict[str, Any]:
-        """What the registry is given. The one check is ours to tell: we see the application on loopback,
-        where no registry of another machine may look."""
+        """Returns the registration's body. It has a TTL check: a remote registry cannot probe loopback."""
         sidecar: dict[str, Any] = {"Proxy": {"Upstreams": [it.document() for it in self.upstreams]}}
         if self.redirect_port:
             settings = {"OutboundListenerPort": self.redirect_port, "Addresses": dict(self.caught)}
@@ -93,7 +92,7 @@ class Instance:
 
 
 class Registration:
-    """Tells one registry of the instance. Each method raises Refused and Unavailable, and blocks."""
+    """The instance's calls to one registry. Methods block, and raise ApiError or Unavailable."""
 
     def __init__(self, api: ApiClient, instance: Instance) -> None:
         self._api = api.without_waiting()  # no signal could end that wait
@@ -102,7 +101,7 @@ class Registration:
 
     @property
     def name(self) -> str:
-        """Of the instance, among all that this machine runs for any registry."""
+        """Identifies the instance on this machine, across all registries."""
         return f"{self._api.registry.replace('//localhost:', '//127.0.0.1:')} {self.instance.id}"
 
     def seems_alive(self) -> bool:
@@ -119,7 +118,7 @@ class Registration:
                 return False
             if not instance.kind:
                 return bool(checks.get(sidecar_id, {}).get("Status") == "passing")
-            # Nothing checks a gateway's listener. At our own address, the lock has shown that none runs.
+            # No check probes a gateway's listener. The lock has already ruled out a gateway at our address.
             address = api.get(f"/v1/agent/service/{instance.id}")["Address"]
             return bool(own["Status"] == "passing" and address != instance.address)
         except WeftError:
@@ -132,7 +131,7 @@ class Registration:
         self.instance = moved
 
     def make(self) -> Credential:
-        """Registers it, also where it is registered already; an earlier credential ends."""
+        """Registers the instance, even if it exists. This revokes its earlier credential."""
         answer = self._api.call(
             "PUT", "/v1/agent/service/register", {"credential": ""}, self.instance.definition()
         )
@@ -140,13 +139,13 @@ class Registration:
         return Credential.from_json(orjson.dumps(answer))
 
     def resume(self, sidecar_port: int) -> None:
-        """Registers it with the port at which its sidecar listens already. The credential stays."""
+        """Registers the instance with the port of its running sidecar. The credential stays valid."""
         instance = replace(self.instance, sidecar_port=self.instance.sidecar_port or sidecar_port)
         self._api.anew(ENDING_S).call("PUT", "/v1/agent/service/register", {}, instance.definition())
         self._leave_maintenance()
 
     def _leave_maintenance(self) -> None:
-        """In which an interrupted end has left it."""
+        """An interrupted shutdown may have left the instance in maintenance."""
         for each in with_sidecars(self._api, self.instance.id):
             self._api.call("PUT", f"/v1/agent/service/maintenance/{each}", {"enable": "false"})
 
@@ -160,7 +159,7 @@ class Registration:
         self._api.anew(ENDING_S).call("PUT", path, {"note": note})
 
     def outage(self) -> WeftError | None:
-        """Why no leader answers; None if one does. An agent answers much else without its servers."""
+        """Returns an error if no leader responds. The read is consistent, so an agent must forward it."""
         try:
             self._api.anew(ENDING_S).get(f"/v1/catalog/service/{self.instance.service}", consistent="")
         except Unavailable as error:
@@ -170,24 +169,24 @@ class Registration:
         return None
 
     def servers(self) -> tuple[str, ...]:
-        """The addresses that a new credential would have; none from older servers."""
+        """Returns the servers' current addresses. Older servers report none."""
         api = self._anonymous()
         api.get("/v1/status/peers")
         return tuple(filter(None, api.answer_headers.get(ADDRESSES_HEADER, "").split(",")))[:ADDRESSES_MAX]
 
     def trust_domain(self) -> str:
-        """Of the cluster that answers; "" without an answer."""
+        """Returns "" if the request fails."""
         try:
             return str(self._anonymous().get("/v1/connect/ca/roots")["TrustDomain"])
         except WeftError:
             return ""
 
     def _anonymous(self) -> ApiClient:
-        """For public facts. A restored cluster may not know our token."""
+        """Returns a client for public endpoints. A restored cluster may not know our token."""
         return self._api.as_token("anonymous").anew(ENDING_S)
 
     def node(self) -> str | None:
-        """The agent's node. None on a clone of another machine, and "" where no agent tells."""
+        """Returns the agent's node name, None on a cloned machine, or "" if no agent responds."""
         try:
             membership = self._api.anew(ENDING_S).get("/v1/agent/membership") if self.is_local else {}
         except WeftError:
@@ -203,8 +202,8 @@ class Registration:
 
 
 def own_address(registry: str) -> str:
-    """The address by which this machine reaches the registry at `registry`, a URL; "" where that is on this
-    machine and knows its node's address. Raises EnvironmentProblem."""
+    """Returns the local address that leads to the URL `registry`. Returns "" for a local registry, which
+    knows its node's address. Raises EnvironmentProblem."""
     if is_local(registry):
         return ""
     found = towards(registry, races=True)
@@ -217,7 +216,7 @@ def own_address(registry: str) -> str:
 
 
 def free_port(address: str) -> int:
-    """For the sidecar, where no agent of this machine knows which are taken. Raises EnvironmentProblem."""
+    """Picks the sidecar's port when no local agent can assign one. Raises EnvironmentProblem."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     for port in SIDECAR_PORTS:
         with socket.socket(family) as probe:
@@ -226,7 +225,7 @@ def free_port(address: str) -> int:
                 probe.bind((address, port))
             except OSError:
                 continue
-        if held := lock(f"sidecar port {address} {port}"):  # against a command that starts at the same time
+        if held := lock(f"sidecar port {address} {port}"):  # another command may be starting too
             held.detach()
             return port
     first, last = SIDECAR_PORTS[0], SIDECAR_PORTS[-1]

@@ -10,7 +10,7 @@ _PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
 
 
 def lock(name: str) -> socket.socket | None:
-    """None if another process has it. The kernel frees it with its last descriptor, also after SIGKILL."""
+    """Returns None if the lock is taken. Closing the last descriptor frees it, even after SIGKILL."""
     held = socket.socket(socket.AF_UNIX)
     try:
         held.bind(_address(name))
@@ -19,7 +19,7 @@ def lock(name: str) -> socket.socket | None:
         if error.errno == errno.EADDRINUSE:
             held.close()
             return None
-    return held  # where a sandbox forbids the name, it locks nothing
+    return held  # if a sandbox forbids the bind, this socket locks nothing
 
 
 def holder(name: str) -> int:

@@ -24,7 +24,7 @@ INSTANCE_OPTIONS = (
     *("port", "upstream", "id", "address", "sidecar_port", "tag", "meta"),
     *("check_http", "check_grpc", "redirect_port", "catch"),
 )
-"""Those that go with `--service`."""
+"""The options that need `--service`."""
 _WITH_COLON = re.compile(r"([^=:@]+@[^=:@]+):([0-9]+)")
 _PORT = re.compile(r"(?:(?:127\.0\.0\.1|localhost):)?([0-9]{1,5})")
 # Variables that hold a secret or name its file. A pattern also covers those of Consul's own tools.
@@ -83,8 +83,9 @@ def supervise(
     user: pwd.struct_passwd | None = None,
     holder: "Holder | None" = None,
 ) -> int:
-    """Registers the instance and runs its sidecar, and its application unless that is empty, until a signal
-    or the application's end. The exit code. Raises WeftError."""
+    """Registers the instance, and runs its sidecar and its application, if any.
+    Returns the exit code after a signal or the application's exit. Raises WeftError.
+    """
     import asyncio
 
     from weft.kernel import linux, logs
@@ -120,7 +121,7 @@ def supervise(
     code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
     if code >= 0:
         return code
-    if holder is not None and os.getpid() != 1:  # elsewhere, the caller's `finally` will not run
+    if holder is not None and os.getpid() != 1:  # `die_by` skips the caller's `finally`, except in PID 1
         holder.remove()
     return die_by(-code)
 

@@ -22,14 +22,14 @@ class Process:
 
 
 def adopt_orphans() -> None:
-    """Makes this process the parent of each descendant that loses its own, as PID 1 is."""
+    """Makes this process the parent of its orphaned descendants."""
     import ctypes
 
     ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
 def children() -> tuple[Process, ...]:
-    """Those of this process. Empty where /proc is missing, or belongs to another PID namespace."""
+    """Returns our children, or none if /proc is missing or belongs to another PID namespace."""
     if (_PROC / "self").resolve().name != str(os.getpid()):
         return ()
     by_parent: defaultdict[int, list[tuple[int, int, str]]] = defaultdict(list)

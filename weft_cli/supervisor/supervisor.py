@@ -41,26 +41,27 @@ from .upstream_readiness import page, public_port, unanswered
 if TYPE_CHECKING:
     from ..redirect.holder import Holder
 
-LOOK_S = 0.25  # between two looks at what is not there yet
-WATCH_S = 1.0  # and at an application that is well
+LOOK_S = 0.25  # the poll interval during the start
+WATCH_S = 1.0  # the check interval once the application listens
 REPORT_S = TTL_S / 3
-STARTS_MAX = 3  # of a sidecar that has never served
-AGAIN_S = 1.0  # before a sidecar is started again that has died soon after its start
-STEADY_S = 5.0  # one that has run for longer is started again at once
-CONNECTED_S = 2.0  # between two looks at whether the sidecar has a server
-STRANDED_S = 30.0  # for a sidecar to reach servers that answer; it tries one at least every 10 s
+STARTS_MAX = 3  # attempts to start a sidecar that has never served
+AGAIN_S = 1.0  # the pause before restarting a sidecar that died early
+STEADY_S = 5.0  # a sidecar that ran this long restarts without a pause
+CONNECTED_S = 2.0  # how often to check that the sidecar is connected to a server
+STRANDED_S = 30.0  # the time a sidecar gets to reach live servers; it dials at least every 10 s
 PROBED_S = 3.0  # the registry probes a new sidecar each second, but may be unable to reach it
 UPSTREAMS_S = 15.0  # two services that call each other must not wait for each other for ever
-SILENT_S = 10.0  # for the application to listen, before the log says that it does not
-NOTICE_S = 1.0  # for callers, also those of peers, to hear that a gateway leaves
+SILENT_S = 10.0  # log a warning if the application does not listen by then
+NOTICE_S = 1.0  # the time for callers, including peers, to learn that a gateway is leaving
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class SupervisorSettings:
-    """`sidecar` are flags of `weft sidecar`; `registry` is the environment by which commands find it. An
-    `application` of None runs without us."""
+    """`sidecar` holds the flags of `weft sidecar`. `registry` holds the variables that name the registry.
+    `application` is None if the user starts the application.
+    """
 
     sidecar: tuple[str, ...]
     application: Program | None
@@ -87,16 +88,17 @@ class InstanceSupervisor:
         self._hurried = asyncio.Event()
         self._announced = False
         self._is_job = plan.application is not None and not registration.instance.port
-        self._signal = 0  # that began the end
+        self._signal = 0  # the signal that began the shutdown
         self._strangers: frozenset[int] = frozenset()
         self._has_served = False
         self._must_resume = False  # the registry may lack the instance, or have it with other settings
-        self._refusal = ""  # of the last report
-        self._is_outage = False  # at the time of the drain
+        self._refusal = ""  # why the registry refused the last health report
+        self._is_outage = False  # no leader responded when the drain began
 
     async def run(self) -> int:
-        """The exit code: the application's, or 0 where a signal has stopped a service. For a job that a
-        signal has cut short, it is minus that signal. Raises WeftError."""
+        """Returns the application's exit code, or 0 if a signal stopped a service.
+        Returns -N if signal N interrupted a job. Raises WeftError.
+        """
         loop = asyncio.get_running_loop()
         self._over: asyncio.Future[int | None] = loop.create_future()
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -115,7 +117,7 @@ class InstanceSupervisor:
                 await self._leave()
 
     def _asked(self, number: int) -> None:
-        """The first signal begins the end. Each further one ends the wait that is under way."""
+        """The first signal begins the shutdown. Each further signal skips the current wait."""
         if not self._over.done():
             self._signal = number
             self._over.set_result(None)
@@ -135,7 +137,7 @@ class InstanceSupervisor:
             log.warning("signal ignored: no application runs here", signal=signal.Signals(number).name)
 
     def _spawn(self, work: Coroutine[Any, Any, int | None], name: str) -> None:
-        """A part of the instance: its failure is the end, and so is an exit code."""
+        """Starts a task. The supervisor stops if the task raises WeftError or returns an exit code."""
 
         async def watched() -> None:
             try:
@@ -181,7 +183,7 @@ class InstanceSupervisor:
         else:
             if self._registration.instance.kind and not credential.is_old:
                 await self._is_told(Verdict(is_well=True))
-            self._announce()  # a unit that waits for us may be the program itself
+            self._announce()  # the application's own unit may be waiting for ours
         self._spawn(self._report(), "health")
 
     @property
@@ -212,8 +214,8 @@ class InstanceSupervisor:
             await credential.replace()
 
     async def _keep_connected(self, credential: KeptCredential) -> None:
-        """Leads a sidecar without a server to the servers' new addresses. If that does not help one that has
-        no certificate to lose, it is replaced: the servers may have another root."""
+        """Gives a disconnected sidecar the servers' new addresses. Replaces a sidecar that stays disconnected
+        and has no valid certificate, because the servers may have another root."""
         replace_at = math.inf
         while True:
             await asyncio.sleep(CONNECTED_S)
@@ -236,7 +238,7 @@ class InstanceSupervisor:
                 replace_at = math.inf
 
     async def _await_upstreams(self) -> None:
-        """Until each has an instance, so that the application's first call is answered."""
+        """Waits until each upstream has an instance, so that the application's first call succeeds."""
         ends = time.monotonic() + UPSTREAMS_S
         while missing := await asyncio.to_thread(unanswered, self._ready):
             if time.monotonic() > ends:
@@ -264,13 +266,12 @@ class InstanceSupervisor:
         return -signal.SIGINT if application.is_interrupted and self._is_job else code
 
     async def _is_daemon(self) -> bool:
-        """Whether the processes that are left are the service itself, and not helpers of one that is done."""
+        """Whether the remaining processes are the service itself, rather than leftover helpers."""
         port = self._registration.instance.port
         return bool(port) and (not self._announced or (await listens(port, self._strangers)).is_well)
 
     async def _report(self) -> None:
-        """Tells the registry whether the application is ready: at once where that has changed, and often
-        enough to be believed."""
+        """Reports the application's health on each change, and often enough to renew the TTL check."""
         told = seen = None
         told_at, complain_at = 0.0, time.monotonic() + SILENT_S
         while True:
@@ -282,7 +283,7 @@ class InstanceSupervisor:
                 if not (verdict.is_well or self._over.done() or self._registration.instance.kind):
                     log.warning("the application is not ready", reason=verdict.note)
             if self._must_resume and verdict.is_well and not self._announced:
-                self._announce()  # callers still know the instance, and no registry may answer for long
+                self._announce()  # callers still know the instance, and the outage may be long
             if (verdict != told or now - told_at >= REPORT_S) and await self._is_told(verdict):
                 if verdict.is_well and not self._announced:
                     self._announce()
@@ -312,8 +313,7 @@ class InstanceSupervisor:
         return True
 
     async def _register_again(self) -> None:
-        """The registry has forgotten the instance. The next sidecar's registration brings it back. In an
-        outage, the sidecar that serves must stay."""
+        """Restarts the sidecar, which registers the forgotten instance. In an outage, the sidecar stays."""
         sidecar = self._sidecar
         if await asyncio.to_thread(self._registration.outage):
             self._must_resume = True
@@ -353,7 +353,7 @@ class InstanceSupervisor:
     # --- end ---
 
     async def _finish(self) -> int:
-        """Asked to end: first without new requests, then without an application."""
+        """Drains the instance, then stops the application. Returns the exit code."""
         systemd.notify("STOPPING=1")
         instance = self._registration.instance
         if self._sidecar is not None and self._plan.drain_s and (instance.port or instance.kind):
@@ -373,8 +373,8 @@ class InstanceSupervisor:
         return await application.stop() if application is not None and application.is_started else 0
 
     async def _drain(self) -> None:
-        """A second signal ends it."""
-        if await asyncio.to_thread(self._registration.outage):  # no caller would hear of it
+        """A second signal ends the drain early."""
+        if await asyncio.to_thread(self._registration.outage):  # callers could not learn of the drain
             self._is_outage = True
             return
         if self._registration.instance.kind:  # a gateway waits for its own connections, on SIGTERM

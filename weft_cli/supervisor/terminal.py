@@ -13,14 +13,14 @@ from .child_process import signal_group
 
 
 class Terminal:
-    """The controlling terminal. Without one, nothing is lent."""
+    """The controlling terminal, if there is one."""
 
     def __init__(self, group: int) -> None:
         self._group = group
         self._is_wanted = False
 
     def lend(self) -> bool:
-        """Puts the application in the foreground, now or after the shell's next `fg`. Whether it is there."""
+        """Puts the application in the foreground. Returns False if that must wait for the shell's `fg`."""
         self._is_wanted = True
         _move(os.getpgrp(), self._group)
         return self._is_lent()
@@ -62,7 +62,7 @@ def is_interactive() -> bool:
 
 
 def _suspend(pid: int) -> None:
-    """Returns after SIGCONT. The kernel drops the signal where no shell could send that."""
+    """Stops until SIGCONT. The kernel ignores SIGTSTP if no shell could resume the process."""
     handler = signal.signal(signal.SIGTSTP, signal.SIG_DFL)
     os.kill(pid, signal.SIGTSTP)
     signal.signal(signal.SIGTSTP, handler)
@@ -86,7 +86,7 @@ def _foreground() -> int | None:
 
 
 def _move(holder: int, to: int) -> bool:
-    """Whether the group `holder` was in the foreground."""
+    """Passes the terminal from group `holder` to group `to`. Returns False if `holder` did not have it."""
     if _foreground() != holder:
         return False
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTTOU})  # we may be in the background

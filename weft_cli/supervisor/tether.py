@@ -27,7 +27,7 @@ def main(group: int, number: int, timeout_s: float) -> None:
 
 
 def _states(group: int) -> set[bytes]:
-    from pathlib import Path  # only now: the wait before should cost little memory
+    from pathlib import Path  # imported late, to save memory during the long wait
 
     states = set()
     for path in Path("/proc").glob("[0-9]*"):

@@ -14,13 +14,13 @@ NO_LISTENER = ":0"
 
 
 def unanswered(ready: Path) -> list[str]:
-    """Upstreams that nobody could answer, as the sidecar sees them."""
+    """Returns the upstreams for which the sidecar knows no healthy instance."""
     snapshot = page(ready, "/config").get("snapshot")
     return awaited(snapshot) if snapshot else []
 
 
 def public_port(ready: Path) -> int:
-    """Where other sidecars call this one; 0 if it does not tell."""
+    """Returns the sidecar's inbound port, or 0 if the sidecar does not respond."""
     snapshot = page(ready, "/config").get("snapshot")
     return int(snapshot["inbound"]["listen"].rpartition(":")[2]) if snapshot else 0
 
@@ -43,7 +43,7 @@ def awaited(snapshot: Mapping[str, Any]) -> list[str]:
     served = live | {name for name, it in targets.items() if live.intersection(it["failover"])}
     joined = {"", *(it["peer"] for it in snapshot.get("peers", {}).values())}
     possible = {name for name, it in targets.items() if it.get("peer", "") in joined}
-    # A transparent proxy has an upstream for all that it may call, and the application may need none of them.
+    # Skip the implicit upstreams of a transparent proxy: the application may need none of them.
     led_to = {
         name: _led_to(it) for name, it in snapshot["upstreams"].items() if it.get("listen") != NO_LISTENER
     }
@@ -51,5 +51,4 @@ def awaited(snapshot: Mapping[str, Any]) -> list[str]:
 
 
 def _led_to(upstream: Mapping[str, Any]) -> set[str]:
-    """The targets of its routes."""
     return {split["target"] for route in upstream["routes"] for split in route["splits"]}

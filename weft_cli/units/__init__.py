@@ -1,1 +1,1 @@
-"""The systemd units of this machine."""
+"""Installs, controls and inspects Weft's systemd units on this machine. Begin with `systemd.py`."""

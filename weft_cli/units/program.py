@@ -1,4 +1,4 @@
-"""Finds the program that a unit starts, and what would keep the unit from running it."""
+"""Finds the program that a unit starts, and checks that the unit can run it."""
 
 import os
 import re
@@ -15,19 +15,19 @@ from weft.kernel.errors import EnvironmentProblem
 USUAL = Path("/opt/weft/bin/weft")  # the link to the current version, which the units start
 HIDDEN = ("/root", "/home", "/run/user", "/tmp", "/var/tmp")  # by ProtectHome= and PrivateTmp=
 _EXEC_START = re.compile(r'^ExecStart=("[^"\n]+/weft"|/\S+/weft) ', re.MULTILINE)
-_LINKS_MAX = 40  # as the kernel has it
+_LINKS_MAX = 40  # the kernel's limit
 _REINSTALL = (
     "install Weft in /opt/weft, from the Debian package or with the system's Python, and run it from there"
 )
 
 
 def is_current() -> bool:
-    """Whether USUAL links to this installation. What outlives an upgrade must name the link."""
+    """Whether USUAL links to this installation. Files that outlive an upgrade must name the link."""
     return USUAL.resolve() == Path(sys.prefix, "bin/weft").resolve()
 
 
 def ours() -> str:
-    """This program, as the first word of a command line of systemd.service(5). Raises EnvironmentProblem."""
+    """Returns this program's path, quoted for ExecStart=. Raises EnvironmentProblem."""
     places = (Path(sys.executable).parent / "weft", Path(sysconfig.get_path("scripts"), "weft"))
     program = next((it for it in places if it.exists()), None)
     path = str(USUAL if is_current() or not program else program)
@@ -40,7 +40,7 @@ def ours() -> str:
 
 
 def working_copy(unit: str) -> str:
-    """The text of a unit. If the unit could not run its program, it gets ours. Raises EnvironmentProblem."""
+    """Returns the unit's text, with our program if its own cannot run. Raises EnvironmentProblem."""
     word = _EXEC_START.search(unit)
     if word is None or not obstacle(_needed_by(Path(word[1].strip('"').replace("%%", "%")))):
         return unit
@@ -76,7 +76,7 @@ def _needed_by(program: Path) -> list[Path]:
 
 
 def _names(path: Path) -> Iterator[Path]:
-    """Each name on the way along symbolic links."""
+    """Yields each path in a chain of symbolic links."""
     for _ in range(_LINKS_MAX):
         yield path
         yield path.parent.resolve() / path.name

@@ -1,4 +1,4 @@
-"""The files and units that keep a service redirected across reboots. All of it raises EnvironmentProblem."""
+"""Manages the units that keep a service redirected across reboots. Failures raise EnvironmentProblem."""
 
 import re
 from collections.abc import Sequence
@@ -63,14 +63,14 @@ def check_application(unit: str, service: str) -> None:
 
 
 def uncaught(service: str) -> list[str]:
-    """The application's units that have run since before they were given the slice."""
+    """Returns the application's units that still run outside the slice, and so need a restart."""
     units = {it.parent.stem for it in _drop_ins(service)} - {unit_of(service), systemd.sidecar_unit(service)}
     cgroups = {unit: systemd.cgroups(unit) for unit in sorted(units)}
     return [unit for unit, found in cgroups.items() if found and f"/{slice_of(service)}/" not in found]
 
 
 def turn_on(service: str, wanted: dict[Path, str]) -> None:
-    """Restarts only what has new settings. A failure brings the earlier settings back."""
+    """Restarts only the units whose settings change. A failure restores the earlier settings."""
     systemd.require_runnable(TEMPLATE)
     before = _installed(service)
     try:
@@ -90,7 +90,7 @@ def turn_off(service: str, *, keeps_sidecar: bool = True) -> None:
     systemd.remove_with_folders(*_installed(service))
     systemd.remove(*last)
     try:
-        if keeps_sidecar:  # it ends the redirected connections while NAT still works
+        if keeps_sidecar:  # the restart closes redirected connections while NAT still works
             systemd.restart_unless_stopped(systemd.sidecar_unit(service))
     finally:
         nft.remove_guard(service)

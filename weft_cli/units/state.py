@@ -64,8 +64,8 @@ def state_of(unit: str) -> UnitState:
     entries = [_object(line) for line in journal.splitlines()]
     is_ready = shown["ActiveState"] == "active"
     restarts = int(shown.get("NRestarts") or 0)
-    # After a start by hand, the errors of earlier runs may be mended. A unit that systemd has just restarted
-    # has not said anything yet.
+    # Ignore earlier runs after a manual start, because their errors may be fixed. After an automatic restart,
+    # include the previous run, because the new run may have logged nothing yet.
     runs = [it for it in dict.fromkeys(map(_run_of, entries)) if it and it != shown["InvocationID"]]
     relevant = [shown["InvocationID"]] if shown["InvocationID"] else []
     if not relevant or (restarts and not is_ready):
@@ -93,7 +93,7 @@ def weft_units() -> list[str]:
 
 
 def last_error(entries: Iterable[Mapping[str, Any]]) -> str:
-    """The line that best explains one run: what ended it, else its last error or warning."""
+    """Returns the journal line that best explains a run: the fatal error, or the last logged problem."""
     endings: list[str] = []
     logged = ""
     for entry in entries:

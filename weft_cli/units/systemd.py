@@ -20,11 +20,11 @@ UNITS = Path("/etc/systemd/system")
 PACKAGED = Path("/usr/lib/systemd/system")
 BOOTED = Path("/run/systemd/system")
 SIDECAR = "weft-service@.service"
-LOOK_S = 3.0  # between two looks at a unit that is starting
+LOOK_S = 3.0
 
 
 def require() -> None:
-    """Raises EnvironmentProblem where we cannot start units."""
+    """Raises EnvironmentProblem if this process cannot start units."""
     if not BOOTED.exists():
         raise EnvironmentProblem(
             "this machine was not booted with systemd: run `weft agent` and `weft sidecar --service NAME` "
@@ -41,8 +41,7 @@ def require_runnable(name: str = "weft-agent.service") -> None:
 
 
 def install(name: str) -> None:
-    """Writes a unit, with the path of this program. A unit of that name stays if it can run its own program.
-    Raises EnvironmentProblem."""
+    """Writes a unit that starts this program, unless a runnable unit exists. Raises EnvironmentProblem."""
     text = _text_of(name)
     if text != _installed(name):
         write(UNITS / name, text, 0o644)
@@ -73,7 +72,7 @@ def environment_file(variables: Mapping[str, str]) -> str:
 
 
 def write(path: Path, text: str, mode: int = 0o600) -> None:
-    """Whole or not at all. Raises EnvironmentProblem."""
+    """Writes the file atomically. Raises EnvironmentProblem."""
     from weft.kernel.files import write_private
 
     try:
@@ -85,17 +84,14 @@ def write(path: Path, text: str, mode: int = 0o600) -> None:
 
 
 def start(unit: str, until_working: Callable[[], None] = lambda: None) -> None:
-    """Now and at each boot; returns once it is ready, and `until_working` has returned.
-
-    Raises EnvironmentProblem, with what the unit says.
-    """
+    """Enables and restarts the unit, and waits until it is ready. Raises EnvironmentProblem."""
     _systemctl("enable", "--quiet", unit)
     _restart(unit)
     until_working()
 
 
 def stop(*units: str) -> None:
-    """Now and for good; also those that are not there, or whose file is gone."""
+    """Stops and disables the units. A missing unit or unit file is not an error."""
     steps = [("disable", "--no-reload", it) for it in units] + [("stop", *units), ("reset-failed", *units)]
     for words in steps if units else ():
         subprocess.run(["systemctl", "--quiet", *words], check=False, stderr=subprocess.DEVNULL)
@@ -131,7 +127,7 @@ def show(unit: str, name: str) -> str:
 
 
 def cgroups(unit: str) -> str:
-    """Those of the unit's main process, as /proc lists them; "" if it does not run."""
+    """Returns /proc/PID/cgroup of the unit's main process, or "" if the unit does not run."""
     try:
         return Path(f"/proc/{show(unit, 'MainPID')}/cgroup").read_text()
     except OSError:
@@ -139,7 +135,7 @@ def cgroups(unit: str) -> str:
 
 
 def remove_state(path: Path) -> None:
-    """A directory, or the link that systemd makes to a private one."""
+    """Removes a state directory, or systemd's link to a private state directory."""
     if path.is_symlink():
         path.unlink()
     else:
@@ -176,6 +172,6 @@ def sidecar_unit(service: str) -> str:
 
 
 def sidecar_files(service: str) -> tuple[Path, Path]:
-    """Settings and token."""
+    """Returns the paths of the settings file and the token file."""
     folder = SETTINGS / "services"
     return folder / f"{service}.env", folder / f"{service}.token"

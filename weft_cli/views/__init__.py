@@ -1,1 +1,1 @@
-"""What commands print: tables, figures and graphs."""
+"""Formats the output of commands: tables, figures and graphs. Begin with `output.py`."""

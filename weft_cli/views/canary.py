@@ -10,12 +10,12 @@ from rich.text import Text
 
 BAR_CELLS = 40
 HISTORY_LINES = 12
-_STYLES = {"running": "cyan", "paused": "yellow", "promoted": "green"}  # else red
+_STYLES = {"running": "cyan", "paused": "yellow", "promoted": "green"}  # other phases are red
 Row = dict[str, Any]
 
 
 def drawn(rows: Iterator[Row]) -> Row:
-    """Draws each in place of the one before. Returns the last."""
+    """Redraws the screen for each row. Returns the last row."""
     row = next(rows)
     with Live(picture(row), console=Console(), auto_refresh=False) as live:
         for row in rows:
@@ -24,7 +24,7 @@ def drawn(rows: Iterator[Row]) -> Row:
 
 
 def picture(row: Row) -> Group:
-    """Its weight as a bar, what is measured now, and what happened."""
+    """Renders the canary's weight as a bar, its current figures and its history."""
     state = row.get("Status", {})
     phase, style = state.get("Phase", ""), _STYLES.get(state.get("Phase", ""), "red")
     head = Text.assemble(
@@ -36,7 +36,7 @@ def picture(row: Row) -> Group:
 
 
 def _bar(row: Row, style: str) -> Text:
-    """Marks are the steps."""
+    """Draws the weight, with a tick for each step that is still ahead."""
     full = round(row["Weight"] / 100 * BAR_CELLS)
     marks = {max(1, round(step / 100 * BAR_CELLS)) - 1 for step in row["Steps"]}
     bar = Text()

@@ -6,15 +6,16 @@ from typing import Any
 
 from weft.kernel.durations import format_duration
 
-LINE_CHARS_MAX = 200  # of an output; the rest is in --format json
+LINE_CHARS_MAX = 200  # --format json shows a check's whole output
 Row = Mapping[str, Any]
 
 
 def ailments(
     entries: Iterable[Row], passed: Mapping[tuple[str, str], datetime], now: datetime
 ) -> Iterator[str]:
-    """A line for each check that does not pass, of entries as health/service has them. `passed`: (node, check
-    id) -> when it passed last, where somebody knows."""
+    """Yields a line for each failing check in a response of /v1/health/service.
+    `passed` maps (node, check id) to the time of the last pass, if that is known.
+    """
     for entry in entries:
         for check in entry["Checks"]:
             if check["Status"] != "passing":
@@ -26,7 +27,7 @@ def is_maintenance(check: Row) -> bool:
 
 
 def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
-    """Of agent/checks."""
+    """`checks` is the response of /v1/agent/checks."""
     return {
         (row["Node"], row["CheckID"]): datetime.fromisoformat(row["LastPassing"])
         for row in checks.values()
@@ -35,7 +36,7 @@ def last_passed(checks: Mapping[str, Row]) -> dict[tuple[str, str], datetime]:
 
 
 def with_latest(entries: Iterable[Row], checks: Mapping[str, Row]) -> Iterator[Row]:
-    """With the outputs of agent/checks. The catalog gets a new output late, unless the status changes too."""
+    """Merges in the agent's check outputs. The catalog gets a new output late unless the status changes."""
     latest = {(it["Node"], it["CheckID"], it["Status"]): {"Output": it["Output"]} for it in checks.values()}
     for entry in entries:
         own = [{**it, **latest.get((it["Node"], it["CheckID"], it["Status"]), {})} for it in entry["Checks"]]

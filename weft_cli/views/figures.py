@@ -18,7 +18,7 @@ STATE_COLOURS = {  # worst first
 _RANKS = {state: at for at, state in enumerate(STATE_COLOURS)}
 HOSTS_MAX = 10  # lines about refused egress hosts
 Figures = dict[str, Any]  # of a service, an edge, a target, an instance, a route or a method
-Graph = dict[str, Any]  # as /v1/mesh/graph answers
+Graph = dict[str, Any]  # the response of /v1/mesh/graph
 
 
 def is_sick(figures: Figures) -> bool:
@@ -26,7 +26,7 @@ def is_sick(figures: Figures) -> bool:
 
 
 def rank(figures: Figures) -> int:
-    """Worst first. A state of a newer server comes before all."""
+    """Sorts the worst state first. An unknown state, from a newer server, counts as the worst."""
     return _RANKS.get(figures["State"], -1)
 
 
@@ -36,7 +36,7 @@ def bad_rate(figures: Figures) -> float:
 
 
 def cells(figures: Figures) -> dict[str, str]:
-    """By the heading of their column. Refusals alone say nothing about the speed of a service."""
+    """Returns the table cells by column heading. Latency is omitted if every call was refused."""
     if not figures["Requests"]:
         return {}
     is_timed = figures.get("Refused") != figures["Requests"]
@@ -51,7 +51,7 @@ def cells(figures: Figures) -> dict[str, str]:
 
 
 def activity(figures: Figures) -> str:
-    """What has no column, as in "5 open, 1.2 kB sent, 30.1 kB received"."""
+    """Formats the figures that have no column, as in "5 open, 1.2 kB sent, 30.1 kB received"."""
     parts = []
     if figures.get("Open"):
         waiting = f" ({figures['Waiting']:,} waiting)" if figures.get("Waiting") else ""
@@ -103,7 +103,7 @@ def refused_hosts(graph: Graph) -> list[str]:
 
 
 def window(graph: Graph) -> str:
-    """The server writes an hour as 3600s."""
+    """Formats the window as "1h" instead of the server's "3600s"."""
     text = format_duration(parse_duration_s(graph["Window"]))
     return text.replace("m0s", "m").replace("h0m", "h")
 
@@ -113,14 +113,14 @@ def counted(count: int, one: str, many: str) -> str:
 
 
 def rate(per_second: float) -> str:
-    """A few calls in a long window are not none."""
+    """Never rounds a low rate down to zero."""
     if 0 < per_second < 0.05:
         return "<0.1/s"
     return f"{per_second / 1000:.1f}k/s" if per_second >= 1000 else f"{per_second:.1f}/s"
 
 
 def share(part: float) -> str:
-    """As percent, with as many digits as tell it from none."""
+    """Formats a percentage, with a second decimal below 1 %."""
     return "0 %" if not part else f"{part * 100:.2f} %" if part < 0.01 else f"{part * 100:.1f} %"
 
 

@@ -14,7 +14,7 @@ GAP = "  "
 
 
 class Page(NamedTuple):
-    """A pipe has a width too, but its lines do not wrap, so that `grep` finds them whole."""
+    """The output's width. Lines wrap only on a terminal, so that `grep` sees whole lines in a pipe."""
 
     width: int = 80
     wraps: bool = False
@@ -63,7 +63,7 @@ def _span(widths: Sequence[int]) -> int:
 
 
 def _fitted(names: Sequence[Sequence[str]], room: int) -> list[int]:
-    """The widths of columns that hold the shortest names, as many as fit."""
+    """Returns column widths within `room` that hold as many names as possible, shortest first."""
     widths = [0] * len(names[0])
     for needed in sorted(([*map(cell_len, it)] for it in names), key=sum):
         if _span(wider := [*map(max, widths, needed)]) <= room:

@@ -28,8 +28,8 @@ from .figures import (
 from .figures_table import Page, Row, joined, table
 
 BAR_CELLS = 8
-WARN, BAD = 0.01, 0.05  # shares of the calls from which a figure is yellow, and red
-_BAR = ""  # the heading of its column
+WARN, BAD = 0.01, 0.05  # the failure rates at which a figure turns yellow and red
+_BAR = ""  # the bar's column has an empty heading
 _COLUMNS = ("requests", "errors", "given up", "p50", "p99", _BAR)
 Edge = dict[str, Any]
 
@@ -47,7 +47,7 @@ class Line:
 
 @dataclass(slots=True)
 class _Walk:
-    """From who is called by nobody, along the calls; a service is unfolded once."""
+    """Walks the call graph depth first, from services without callers. It expands each service once."""
 
     services: dict[str, dict[str, Any]]
     outgoing: dict[str, list[Edge]]
@@ -79,7 +79,7 @@ class _Walk:
         yield from self.below(name, inner)
 
     def _parts(self, edge: Edge, prefix: str) -> Iterator[Line]:
-        """Where more than one set of instances took the calls, or one that has a name."""
+        """Yields a line for each target, if the edge has several targets, a subset or a failover."""
         targets = edge["Targets"]
         if len(targets) < 2 and not any(it["Subset"] or _failed_over(edge, it) for it in targets):
             return
@@ -103,7 +103,7 @@ def _up(service: dict[str, Any] | None) -> str:
 
 
 def lines(graph: Graph) -> list[Line]:
-    """All services, each with what it calls beneath it."""
+    """Returns the tree of all services, with callees below their callers."""
     outgoing: dict[str, list[Edge]] = {}
     for edge in graph["Edges"]:
         outgoing.setdefault(edge["Source"], []).append(edge)
@@ -116,7 +116,7 @@ def lines(graph: Graph) -> list[Line]:
     callers = [name for name in services if name in outgoing and name not in called]
     found = [line for name in callers for line in walk.service(name)]
     circular = [name for name in outgoing if name not in walk.seen]
-    for name in circular:  # of services that call each other in a circle, nobody is first
+    for name in circular:  # a cycle of calls has no root
         if name not in walk.seen:
             found += walk.service(name)
     idle = [name for name in services if name not in outgoing and name not in called]
@@ -126,7 +126,7 @@ def lines(graph: Graph) -> list[Line]:
 
 
 def picture(graph: Graph, page: Page) -> Text:
-    """What `weft graph` shows: the tree, why edges are not ok, and what the figures lack."""
+    """Renders the call tree, the reasons for unhealthy edges, and the server's notes."""
     title = f"{window(graph)} at {graph['At']}" if "At" in graph else f"calls of the last {window(graph)}"
     tree = table(page, [title], _COLUMNS, [_row(it) for it in lines(graph)], spare=_BAR)
     sick = sorted(filter(is_sick, graph["Edges"]), key=rank)
@@ -155,18 +155,17 @@ def _row(line: Line) -> Row:
 
 
 def _refusal(figures: Figures) -> str:
-    """The state of calls that sidecars do not let through; "" for others."""
     state: str = figures.get("State", "")
     return state if state in ("denied", "refused") else ""
 
 
 def severity(part: float) -> str:
-    """Colour of a share of the calls; the number stands beside it."""
+    """Returns the colour for a failure rate."""
     return "red" if part >= BAD else "yellow" if part >= WARN else "green"
 
 
 def _colour(figures: Figures) -> str:
-    """Calls that hang make an edge sick before any of them has ended."""
+    """The state overrides the failure rate, because calls that hang have not failed yet."""
     return STATE_COLOURS.get(figures["State"], "red") if is_sick(figures) else severity(bad_rate(figures))
 
 

@@ -7,9 +7,9 @@ from weft.kernel.escape import printable
 
 from .figures import bad_rate, rate, share
 
-NAME_CHARS_MAX = 20  # that fit into a box
+NAME_CHARS_MAX = 20  # a longer name does not fit its box
 LABELS_MAX = 40  # with more edges, only the sick ones get a label
-LABEL_WIDTH, LABEL_HEIGHT = 96, 34  # the room that the layout gives
+LABEL_WIDTH, LABEL_HEIGHT = 96, 34  # the space that the layout reserves
 CHAR_WIDTH = 7.3  # of the monospace font
 _PLAIN = ("#57606a", "none")
 _STYLES = {  # colour and dashes

@@ -9,8 +9,8 @@ import orjson
 
 from weft.kernel.escape import printable, printable_json
 
-ASKED = "weft.api"  # in a command's context: the Api that it asks
-TEXT_ALIASES = ("table", "tree", "graph")  # what released versions call `--format text`
+ASKED = "weft.api"  # the key of the command's ApiClient in click's `context.meta`
+TEXT_ALIASES = ("table", "tree", "graph")  # older names of `--format text`
 F = TypeVar("F", bound=Callable[..., Any])
 
 
@@ -37,7 +37,7 @@ def prints_json(function: F) -> F:
 
 
 def say(*lines: str, err: bool = False) -> None:
-    """Prints each as one line, whatever it holds."""
+    """Prints each argument as one line, with control characters escaped."""
     click.echo("\n".join(map(printable, lines)), err=err)
 
 
@@ -46,7 +46,7 @@ def show_json(document: object) -> None:
 
 
 def show_text(value: str | bytes) -> None:
-    """A value of many lines. A pipe or a file gets it as it is."""
+    """Prints a multi-line value. It is escaped for a terminal, and unchanged for a pipe or a file."""
     if sys.stdout.isatty():
         text = value if isinstance(value, str) else value.decode(errors="backslashreplace")
         value = printable(text, keeps_lines=True)
@@ -54,7 +54,6 @@ def show_text(value: str | bytes) -> None:
 
 
 def show_result(form: str, document: object, *lines: str) -> None:
-    """What a command did: a sentence for people, the document for programs."""
     if form == "json":
         show_json(document)
     else:
@@ -64,8 +63,7 @@ def show_result(form: str, document: object, *lines: str) -> None:
 def show(
     form: str, document: object, columns: Sequence[str], rows: Sequence[Sequence[object]], none: str = ""
 ) -> None:
-    """Prints the document as JSON, or the rows under their columns. `none` says that there are no rows, as
-    "no services"."""
+    """Prints the document as JSON, or the rows as a table. `none` is the message for an empty table."""
     if form == "json":
         show_json(document)
     elif rows:
@@ -75,7 +73,7 @@ def show(
 
 
 def tell_hidden(*, is_empty: bool) -> bool:
-    """Says on stderr, once, that access control may have hidden rows. Answers whether it did."""
+    """Warns once that ACLs may have hidden rows. Returns whether it warned."""
     context = click.get_current_context(silent=True)
     api = context.meta.get(ASKED) if context else None
     if context is None or api is None or not (why := api.why_missing(is_empty=is_empty)):

@@ -37,7 +37,7 @@ _FIGURES = ("requests", "errors", "given up", "refused", "p50", "p99")
 
 
 class _Kind(NamedTuple):
-    """What the rows of one table are."""
+    """The columns that identify the rows of one table."""
 
     headings: tuple[str, ...]
     names: Callable[[Figures], tuple[str, ...]]
@@ -50,7 +50,7 @@ def _subset(route: Figures) -> str:
 
 _EDGES = _Kind(("source", "destination"), lambda it: (it["Source"], it["Destination"]))
 _SERVICES = _Kind(("name",), lambda it: (it["Name"],))
-_PARTS = {  # of one service
+_PARTS = {  # the tables for a single service
     "Instances": _Kind(("instance", "node"), lambda it: (it["ID"], it["Node"])),
     "Routes": _Kind(("route",), lambda it: (f"{it['Source']}: {it['Route'] or '-'} ▶ {_subset(it) or '-'}",)),
     "Methods": _Kind(("method",), lambda it: (it["Method"],)),
@@ -60,7 +60,7 @@ _PARTS = {  # of one service
 class _Section(NamedTuple):
     header: Block
     blocks: list[Block]
-    total: int  # also of the rows without a block
+    total: int  # includes the rows that were not rendered
 
     def lines(self, height: int) -> Block:
         """As many rows as fit, and at least one."""
@@ -79,7 +79,7 @@ def print_once(graph: Graph, sort: str, by_service: bool) -> None:
 
 
 def screen(graph: Graph, sort: str, by_service: bool, height: int, page: Page, trouble: str = "") -> Text:
-    """As many rows as fit into `height` lines. `graph["Service"]` is what /v1/mesh/service answers."""
+    """Renders as many rows as fit `height`. `graph["Service"]` is the response of /v1/mesh/service."""
     rows, service = graph["Services" if by_service else "Edges"], graph.get("Service", {})
     states = Counter(row["State"] for row in sorted(rows, key=rank))
     counts = ", ".join(f"{count} {state}" for state, count in states.items()) or "no calls"
@@ -99,8 +99,8 @@ def screen(graph: Graph, sort: str, by_service: bool, height: int, page: Page, t
 
 
 def _shared(sections: Sequence[_Section], height: int) -> Iterator[Text]:
-    """Each section gets an equal part of the height, and leaves what it does not need to the longer ones."""
-    height -= len(sections) - 1  # empty lines part them
+    """Divides the height equally among the sections. Longer sections get the unused lines."""
+    height -= len(sections) - 1  # a blank line separates two sections
     drawn = {}
     for done, at in enumerate(
         sorted(range(len(sections)), key=lambda it: sum(map(len, sections[it].blocks)))

@@ -1,4 +1,4 @@
-"""Tells which processes run an older version of Weft than the others."""
+"""Reports the processes that run an older version of Weft than the others."""
 
 import math
 import re
@@ -8,7 +8,7 @@ from weft import __version__
 
 from .output import say
 
-NAMES_MAX = 10  # in one line; the table has all
+NAMES_MAX = 10  # the warning names at most this many processes
 _VERSION = re.compile(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})(?:\.dev(\d{1,20}))?")
 
 
@@ -19,7 +19,7 @@ def rank(version: str) -> tuple[float, ...]:
 
 
 def tell_behind(versions: Sequence[tuple[str, str]]) -> None:
-    """Takes names with their versions. This program counts too, as it is new before any process restarts."""
+    """Takes (name, version) pairs. Our own version counts too: an upgrade replaces this program first."""
     newest = max([__version__, *(version for _, version in versions)], key=rank)
     behind = [name for name, version in versions if rank(version) < rank(newest)]
     if behind:
