@@ -10,7 +10,7 @@ from .settings import ServerSettings
 
 
 def authenticator_of(settings: ServerSettings, secrets: Secrets, clock: Clock) -> Authenticator | None:
-    """None: every program on this machine may do everything."""
+    """Returns None if access control is off."""
     if settings.acl is None:
         return None
     return Authenticator(

@@ -1,7 +1,7 @@
-"""The composition root of a registry process: every room made, wired and started in order.
+"""The composition root of a server: the order in which it starts, listens and stops.
 
-`weft dev` is a cluster of one on loopback; `weft server` a member of a cluster. They differ in where proof
-comes from (keys in the data directory, certificate files) and in when there is a leader (at once, later).
+`weft dev` is a cluster of one on loopback. It keeps its keys in the data directory, and leads at once. `weft
+server` is a member of a cluster. It has certificate files, and listens before there is a leader.
 """
 
 import asyncio
@@ -137,8 +137,8 @@ class Registry:
 
     @classmethod
     async def start(cls, settings: ServerSettings) -> Self:
-        """Everything listens. Alone, it is also ready; a member of a cluster becomes ready once there is a
-        leader. Raises DataDirProblem, KeyUnusable, PortTaken, ConfigError."""
+        """Returns once all ports listen. A cluster member becomes ready only later, when there is a leader.
+        Raises DataDirProblem, KeyUnusable, PortTaken, ConfigError."""
         registry = cls(await open_log(settings), settings)
         try:
             await registry._start()
@@ -164,7 +164,7 @@ class Registry:
         adopted = FileKey(keys.adopted) if keys.adopted else None
         self.rotation = Rotation(self.log, self._writer, signing, os.urandom, adopted, self.audit)
         if settings.cluster is None:
-            # Before anything listens: a key that does not fit must leave the catalog as it was.
+            # This comes before any port listens, so that a wrong key leaves the catalog unchanged.
             await ensure_cluster(self._writer, settings)
             await self.rotation.ensure(settings.leaf_ttl)
             keys.forget_adopted()
@@ -184,23 +184,23 @@ class Registry:
                 await token.write()
             await begin_addressing(self._writer)
             await self.definitions.load()
-        except DiskFull as error:  # reads need no space, and the work that begins tries again
+        except DiskFull as error:  # reads need no space, and the background tasks retry the writes
             log.warning("started without space for writes", reason=str(error))
         await self._listen(parts, server)  # last: the first request may be a write
         self._begin_work(self_registration, parts.runner)
 
     @property
     def _members(self) -> Membership | None:
-        """None where the consensus engine keeps its own."""
+        """None with etcd, which manages its own members."""
         return self.log.membership if isinstance(self.log, Replica) else None
 
     def _other_servers(self) -> tuple[str, ...]:
-        """Where their gRPC listeners are."""
+        """Returns the gRPC addresses of the other servers."""
         rows = others(self.log.view(), self.log.status().server_id)
         return tuple(row.address(GRPC_META) for row in rows)
 
     async def _serve(self, node: Node, keys: Keys) -> tuple[Parts, GrpcServer]:
-        """Makes the rooms that take calls, and takes the ports of gRPC."""
+        """Builds the components that handle requests, and binds the gRPC ports."""
         self.agent = agent = LocalServices(self._writer, node, port_free, self.settings.scripts)
         draw = random.SystemRandom().random
         prober = Prober(self.settings.scripts)
@@ -211,7 +211,7 @@ class Registry:
         self._closers.append(runner.close)
         paths = self.settings.definitions
         self.definitions = DefinitionFiles(paths, agent, runner, self.settings.data_dir)
-        self.definitions.read()  # where all files are wrong, that ends the start
+        self.definitions.read()  # fails the start if all files are invalid
         to_leader = self._to_leader()
         certificate_keys = CertificateKeys(keys.operator, os.urandom)
         compiler = ProxyCompiler(CompileSettings(self.settings.default_allow))
@@ -309,7 +309,7 @@ class Registry:
         return Peering(self.peer_links)
 
     def _owner(self, state: State, accessor_id: str) -> Caller | None:
-        """Who has a token that a row names; None where it is gone."""
+        """Returns the caller that owns the token, or None if the token is gone."""
         return self.authenticator.by_accessor(state, accessor_id) if self.authenticator else EVERYBODY
 
     def _to_leader(self) -> LeaderClient | None:
@@ -360,7 +360,8 @@ class Registry:
         await server.start()
         await self._port.start()
         self._closers.append(self.xds.close)
-        await self.xds.start(parts, self.settings.xds_port)  # last: its default yields to all other ports
+        # xDS binds last, so that its default port cannot displace another listener.
+        await self.xds.start(parts, self.settings.xds_port)
 
     def _dns_resolver(self, settings: DnsSettings) -> DnsResolver:
         return resolver_of(
@@ -405,7 +406,7 @@ class Registry:
     async def _join_in(
         self, self_registration: SelfRegistration, runner: CheckRunner, signing: SigningKey
     ) -> None:
-        """From a server that knows nobody to a member that does its part."""
+        """Forms or joins the cluster, registers this server, and starts the background tasks."""
         await self._formation.run(self._writer)
         await self.secrets.settle()
         await self_registration.begin()
@@ -435,7 +436,7 @@ class Registry:
         self.tasks.spawn(self._port.lives.run(), "lives of agents")
 
     def _watch(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:
-        """Runs what the process must not go on without."""
+        """Starts a task whose failure ends the process."""
 
         async def watched() -> None:
             try:
@@ -467,12 +468,12 @@ class Registry:
 
     @property
     def trust_domain(self) -> str:
-        """ "" until the cluster is named."""
+        """Empty until the cluster is named."""
         cluster = self.log.view().cluster
         return cluster.trust_domain if cluster else ""
 
     def told(self) -> dict[str, str]:
-        """Where to connect, for the ready file."""
+        """Returns the content of the ready file."""
         return {
             "http": self.http,
             "https": self.https,
@@ -489,7 +490,7 @@ class Registry:
         }
 
     async def close(self) -> None:
-        """Ends streams, stops listening, closes the log; what was answered is durable already."""
+        """Ends the streams, the listeners and the log. Acknowledged writes are already durable."""
         await self.tasks.close()
         for closer in reversed(self._closers):
             ending = closer()

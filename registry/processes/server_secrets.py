@@ -1,4 +1,4 @@
-"""The life cycle of a server's secrets, wired: what is in force, the log's row, and the files."""
+"""Wires a server's secrets, and keeps them equal in memory, in the log and in the files."""
 
 import asyncio
 from collections.abc import Callable
@@ -33,8 +33,8 @@ log = structlog.get_logger(__name__)
 LOOK_S = 1.0
 RETRY_S = 0.2
 FOUNDING_S = 60.0  # a founder needs nobody else, so only a fault takes this long
-REFOUNDING_S = 20.0  # it listens for its old cluster first, which may be there without a leader
-JOINING_S = 5.0  # the others may not run yet
+REFOUNDING_S = 20.0  # the server first waits for its old cluster, which may lack a leader
+JOINING_S = 5.0  # the other servers may not run yet
 
 
 class ServerSecrets:
@@ -69,12 +69,12 @@ class ServerSecrets:
         self._kept: asyncio.Future[object] = asyncio.get_running_loop().create_future()
 
     def meta(self) -> dict[str, str]:
-        """What this server's entry in the catalog tells the others."""
+        """Returns metadata for this server's catalog entry."""
         code = self.authenticator.management_code if self.authenticator else ""
         return {TOKEN_META: code, SECRETS_META: "shared" if self._own else ""}
 
     async def settle(self) -> None:
-        """Catches up with the cluster's secrets. Raises ConfigError where they do not admit this server."""
+        """Catches up with the cluster's secrets. Raises ConfigError if the join file is stale."""
         while True:
             try:
                 await self._log.read_index()
@@ -83,21 +83,22 @@ class ServerSecrets:
                 log.debug("the cluster's secrets are not known yet", reason=str(error))
                 await asyncio.sleep(RETRY_S)
         state, own = self._log.view(), self._own
-        # With Raft, the others were asked before this server became a member.
+        # With Raft, `Bootstrap` made this check before the server became a member.
         if own and own.is_joining and self._members is None and own.generation < state[SECRETS].admits_from:
             raise ConfigError(STALE_JOIN_FILE)
         await self._prove()
         self._tell_of_stale_files()
 
     def check_keys(self) -> None:
-        """Raises KeyUnusable. A new key counts only beside one of this cluster: alone, it is a mistake."""
+        """Raises KeyUnusable. A new operator key is accepted only together with a key of this cluster."""
         state, held, given = self._log.view(), self._held.rotating(), self._held.given_keys
         is_alone = held and self._held.new_key() and not any(map(held.knows, given.keys))
         if read_authority(state).rows.key is not None:
             SigningKey(given if is_alone else self.keyring).of(state)
 
     async def _prove(self) -> None:
-        """Lets a new server's token work. While older servers run, the log cannot replace a stale one."""
+        """Enables a new server's management token unless it is stale. While older servers run, the log cannot
+        replace a stale token."""
         own, held, token = self._own, self._held.rotating(), self._held.given_token
         if not (own and own.is_joining and held and token):
             return
@@ -117,7 +118,7 @@ class ServerSecrets:
             log.info("the given operator key was replaced, and seals nothing", fingerprint=key.fingerprint)
 
     async def run(self) -> None:
-        """For ever, on a member of a cluster."""
+        """Runs until cancelled, and only on a cluster member."""
         said = ""
         while True:
             index, trouble = self._log.view().index, ""

@@ -57,7 +57,7 @@ from .wal import Recovered
 
 log = structlog.get_logger(__name__)
 
-DEFAULT_ADDRESS = "127.0.0.1:8300"  # where a server of one would listen for others
+DEFAULT_ADDRESS = "127.0.0.1:8300"  # the nominal address of a cluster of one
 CLOSE_S = 2.0  # for writes under way, and for handing leadership over
 
 
@@ -124,7 +124,7 @@ class Replica:
         self._asking = LeaderRetry(self)
         self.membership = Membership(lambda: self._driver.node.status(), tick_s, self._leading, self._asking)
         if meta.config.members and not meta.index and not home.cluster_id:
-            home.enter(cluster_id_of(meta.config.voters))  # a crash came between the two
+            home.enter(cluster_id_of(meta.config.voters))  # completes a bootstrap that crashed
         self._writer = self._tasks.spawn(self._driver.run(), "log")
 
     @classmethod
@@ -140,7 +140,7 @@ class Replica:
         address: str = DEFAULT_ADDRESS,
         snapshot_after_bytes: int = limits.SNAPSHOT_AFTER_BYTES,
     ) -> Self:
-        """A durable cluster of one. When this returns it leads, and has applied all that it ever answered.
+        """Opens a durable cluster of one. On return, it leads and has applied all acknowledged writes.
 
         Raises DataDirProblem (LogCorrupt included) or UnknownCommand.
         """
@@ -197,12 +197,12 @@ class Replica:
         self._tasks.spawn(work, "membership")
 
     async def _lead(self) -> None:
-        """Elects the only voter without waiting for a clock."""
+        """Elects the only voter without waiting for the election timeout."""
         self._driver.node.campaign()
         await self._unless_stopped(self.read_index(consistent=True))
 
     async def _unless_stopped(self, progress: Awaitable[object]) -> None:
-        """Waits for a step of the start. Raises what stopped the log."""
+        """Waits for a step of the start. If the log fails meanwhile, raises the cause."""
         self._driver.poke()
         try:
             await progress
@@ -211,7 +211,7 @@ class Replica:
                 raise self._failure.result() from None
             raise
 
-    # Before and at the beginning of a cluster
+    # Forming and joining a cluster
 
     @property
     def server_id(self) -> str:
@@ -219,17 +219,17 @@ class Replica:
 
     @property
     def cluster_id(self) -> str:
-        """ "" until this server belongs to a cluster."""
+        """Empty until this server belongs to a cluster."""
         return self._home.cluster_id
 
     @property
     def address(self) -> str:
-        """Where the other servers find this one."""
+        """The address that this server advertises to the others."""
         return self._transport.address if self._transport else DEFAULT_ADDRESS
 
     @property
     def initialised(self) -> bool:
-        """It has a log: it took part in a bootstrap, or got the log of a cluster."""
+        """Whether this server has a log, from a bootstrap or from a leader."""
         entries = self._driver.entries
         return entries.last_index() > 0 or bool(entries.snapshot().config.members)
 
@@ -238,9 +238,9 @@ class Replica:
         return (it.data for it in self._driver.entries.newest_first() if it.kind is EntryKind.NORMAL)
 
     async def bootstrap(self, members: Sequence[Member]) -> None:
-        """Begins a cluster of these voters. Every one of them must be given the same list, once.
+        """Founds a cluster of these voters. Each voter must call this once, with the same list.
 
-        Raises ChangeRefused when this server already belongs to a cluster or is not among them.
+        Raises ChangeRefused if this server already belongs to a cluster or is not in the list.
         """
         config = Config(tuple(sorted(members, key=lambda member: member.id)))
         if self.initialised or self.cluster_id:
@@ -253,7 +253,7 @@ class Replica:
         self._driver.begin(beginning)
 
     async def join(self, address: str) -> None:
-        """Asks the server at `address` to take this one in; it is promoted once it has caught up.
+        """Joins as a learner through the server at `address`. The leader promotes the learner later.
 
         Raises ChangeRefused, PeerRefused or NotReady.
         """
@@ -266,7 +266,7 @@ class Replica:
         self._home.enter(cluster_id)
 
     async def identify(self, address: str) -> pb.Identity:
-        """Who answers at `address`. Raises NotReady, PeerRefused."""
+        """Returns the identity of the server at `address`. Raises NotReady, PeerRefused."""
         return await self._network().identify(address)
 
     def _network(self) -> Transport:
@@ -275,10 +275,10 @@ class Replica:
         return self._transport
 
     def take_strangers(self) -> set[str]:
-        """The addresses of the servers of other clusters that have called since the last time."""
+        """Returns and forgets the addresses of callers that belong to other clusters."""
         return self._transport.take_strangers() if self._transport else set()
 
-    # The port
+    # The `port.Log` interface
 
     async def propose(self, command: Command) -> Result:
         ensure_known(command)
@@ -317,7 +317,7 @@ class Replica:
         except TimeoutError:
             raise late from None
 
-    # The way to the leader
+    # The `LeaderTracker` interface
 
     def check(self) -> None:
         if self._closing or self._failure.done():
@@ -343,7 +343,7 @@ class Replica:
         return answer
 
     async def turned(self, timeout_s: float) -> None:
-        """Returns when role, term or leader have changed, or the time is out."""
+        """Waits until the role, the term or the leader changes, or until the timeout."""
         await asyncio.wait((self._turn,), timeout=timeout_s)
 
     def view(self) -> State:
@@ -372,7 +372,7 @@ class Replica:
 
     @property
     def longest_stall_s(self) -> float:
-        """How late the event loop, which is the election timer, has been at worst."""
+        """The longest stall of the event loop so far. A stall delays heartbeats and elections."""
         return self._ticker.longest_stall_s
 
     async def wait(self, keys: Collection[WatchKey], after_index: int, timeout_s: float) -> None:
@@ -401,7 +401,7 @@ class Replica:
         self._home.close()
 
     async def _hand_over(self) -> None:
-        """A leader that leaves names its successor, so that nobody waits for an election."""
+        """Transfers leadership before shutdown, which saves the cluster an election timeout."""
         node = self._driver.node
         if self._failure.done() or node.role is not Role.LEADER:
             return
@@ -419,7 +419,7 @@ class Replica:
             return NotReady(f"this server had to stop: {self._failure.result()}")
         return NotReady("this server is shutting down; ask another or retry later")
 
-    # What the driver tells
+    # The `DriverEvents` interface
 
     def send(self, message: Message) -> None:
         if self._transport:
@@ -444,7 +444,7 @@ class Replica:
         self._snapshots.cancel()
 
     def failed_with(self, error: BaseException) -> None:
-        """The log has to stop: whatever it is, going on could make it wrong."""
+        """Stops the log, because continuing after an error could corrupt it."""
         if self._failure.done():
             return
         log.critical("the log has to stop", error=repr(error))
@@ -466,7 +466,7 @@ class Replica:
         self._driver.entries.compact(meta)
         return self._driver.node.snapshots_in_use()
 
-    # What the listener asks and tells
+    # The `listener.Host` interface
 
     def known(self) -> LocalInfo:
         members = (member.id for member in self._driver.node.config.members)
