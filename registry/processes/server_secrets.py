@@ -1,6 +1,7 @@
 """Wires a server's secrets, and keeps them equal in memory, in the log and in the files."""
 
 import asyncio
+import os
 from collections.abc import Callable
 from dataclasses import replace
 
@@ -19,12 +20,13 @@ from ..cluster.secrets_keeper import SecretsKeeper
 from ..cluster.servers import SECRETS_META, TOKEN_META, Members, registered
 from ..errors import Conflict
 from ..host import join
+from ..identity.authenticator import Authenticator, Secrets
+from ..identity.bootstrap_reset import written_index
 from ..identity.cluster_secrets import STALE_JOIN_FILE, ClusterSecrets, Rotating
 from ..identity.held_secrets import HeldSecrets
 from ..identity.signing_key import SigningKey
 from ..replica.port import Log
 from ..replica.writer import Writer
-from .access import authenticator_of
 from .join_files import JoinFiles
 from .settings import ServerSettings
 
@@ -60,7 +62,7 @@ class ServerSecrets:
             is_unproven=bool(own and own.is_joining),
         )
         self.keyring = held.keyring
-        self.authenticator = acl = authenticator_of(settings, held, clock)
+        self.authenticator = acl = _authenticator(settings, held, clock)
         ended = held.revoke if settings.cluster else None
         self.token = OperatorToken(replica, writer, members, acl, ended) if acl else None
         self.keeper = SecretsKeeper(replica, writer, held, acl, self.token, self._document, self._store)
@@ -164,3 +166,17 @@ class ServerSecrets:
         await asyncio.wait((self._kept, failure), timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
         if failure.done():
             raise failure.result()
+
+
+def _authenticator(settings: ServerSettings, secrets: Secrets, clock: Clock) -> Authenticator | None:
+    """Returns None if access control is off."""
+    if settings.acl is None:
+        return None
+    return Authenticator(
+        secrets=secrets,
+        datacenter=settings.datacenter,
+        default_allow=settings.acl.default_allow,
+        now_ms=lambda: int(clock.wall() * 1000),
+        entropy=os.urandom,
+        reset_index=lambda: written_index(settings.data_dir),
+    )

@@ -1,0 +1,294 @@
+"""Builds the components of a server and wires them together. `server.py` starts and stops them."""
+
+import asyncio
+import os
+import random
+from collections.abc import Callable
+from dataclasses import replace
+
+from ca.provider import FileKey
+from weft.kernel.aio import Tasks
+from weft.kernel.clock import SystemClock
+from weft.kernel.peers import server_name
+
+from ..acl.caller import EVERYBODY, Caller
+from ..ads.listener import XdsListener
+from ..api.http.handling import Parts, ServerParts
+from ..audit.log import Audit
+from ..backup.restore import Restorer
+from ..backup.snapshot_saver import saver
+from ..catalog.state import State
+from ..catalog.tables.nodes import Node
+from ..cluster.agents import ReportsToLeader
+from ..cluster.forward import LeaderClient
+from ..cluster.servers import GRPC_META, grpc_addresses, others
+from ..cluster.session_timers import SessionTimers
+from ..dns.resolver import DnsResolver
+from ..dns.settings import NO_DNS, DnsSettings
+from ..host import LOOPBACK, join, port_free
+from ..identity.admission import Admission
+from ..identity.authenticator import Authenticator, caller_of
+from ..identity.certificate_keys import CertificateKeys
+from ..identity.credentials import Credentials
+from ..identity.issuer import Issuer
+from ..identity.key_sets import KeySets
+from ..identity.rotation import Rotation
+from ..identity.server_proof import ServerProof
+from ..identity.server_tls import ServerTls
+from ..identity.service_leaves import ServiceLeaves
+from ..identity.signing_key import SigningKey
+from ..limits.guard import Limits
+from ..local_services.alias_rights import by_accessor
+from ..local_services.definitions import DefinitionFiles
+from ..local_services.last_run import LastRun
+from ..local_services.probes import Prober
+from ..local_services.registrations import LocalServices
+from ..local_services.runner import CheckRunner
+from ..measurements.reporter import is_in_mesh
+from ..mesh.compile import ProxyCompiler
+from ..mesh.compile import Settings as CompileSettings
+from ..observe.aggregator import Aggregator
+from ..observe.canaries import Canaries
+from ..observe.proxies import Proxies
+from ..observe.taps import TapHub
+from ..peering.links import PeerLinks
+from ..peering.parts import PeeringParts
+from ..replica.etcd.engine import EtcdLog
+from ..replica.membership import Membership
+from ..replica.replica import Replica
+from ..replica.writer import Writer
+from ..rpc.drains import Drains
+from ..rpc.interceptor import Interceptor
+from ..rpc.mesh import Compiler, Mesh
+from ..rpc.peering import Peering
+from ..rpc.registration import Registration
+from ..rpc.server import GrpcServer
+from ..rpc.servers import Servers
+from ..ui.prometheus import Prometheus
+from .agents_port import AgentsPort, AgentsPortParts
+from .data_keys import Keys, keys_of, server_tls_of
+from .peering_port import PeeringPort
+from .server_secrets import ServerSecrets
+from .settings import ServerSettings
+
+
+class ServerComponents:
+    """The base of `Registry`, which calls the `_build` methods, and at the end `_closers` in reverse."""
+
+    def __init__(self, replica: Replica | EtcdLog, settings: ServerSettings) -> None:
+        self.log = replica
+        self.settings = settings
+        self.tasks = Tasks()
+        self.leaving = asyncio.Event()
+        self.agent: LocalServices
+        self.mesh: Mesh
+        self.issuer: Issuer
+        self.rotation: Rotation
+        self.identity: ServerTls
+        self.leaves: ServiceLeaves
+        self.authenticator: Authenticator | None
+        self.secrets: ServerSecrets
+        self.aggregator: Aggregator
+        self.canaries: Canaries
+        self.proxies: Proxies
+        self.peer_links: PeerLinks
+        self.audit: Audit
+        self._port: AgentsPort
+        self._peering_port: PeeringPort
+        self.definitions: DefinitionFiles
+        self.limits = Limits(settings.limits, SystemClock().monotonic)
+        self.http = ""  # host:port
+        self.https = ""
+        self.grpc = ""
+        self.dns = ""
+        self.agents = ""  # host:port for agents
+        self.xds = XdsListener(settings.data_dir, lambda: grpc_addresses(replica.view(), self.grpc))
+        self.node = ""
+        self._clock = replica.clock
+        self._writer = Writer(replica, self._clock, os.urandom)
+        self._closers: list[Callable[[], object]] = []
+
+    @property
+    def _members(self) -> Membership | None:
+        """None with etcd, which manages its own members."""
+        return self.log.membership if isinstance(self.log, Replica) else None
+
+    def _other_servers(self) -> tuple[str, ...]:
+        """Returns the gRPC addresses of the other servers."""
+        rows = others(self.log.view(), self.log.status().server_id)
+        return tuple(row.address(GRPC_META) for row in rows)
+
+    def _build_identity(self, state: State) -> tuple[Keys, SigningKey]:
+        """Loads the keys, and builds the server's TLS identity, access control and the CA."""
+        settings = self.settings
+        keys = keys_of(settings, state)
+        self.identity = server_tls_of(settings, keys, self._clock)
+        mine = (self.log, self._writer, self._members, keys.operator)
+        self.secrets = ServerSecrets(settings, *mine, lambda: self.identity.root_pem, self._clock)
+        self.authenticator, keys = self.secrets.authenticator, replace(keys, operator=self.secrets.keyring)
+        signing = SigningKey(keys.operator)
+        self.issuer = Issuer(self.log, self._writer, signing, self._clock, os.urandom)
+        adopted = FileKey(keys.adopted) if keys.adopted else None
+        self.rotation = Rotation(self.log, self._writer, signing, os.urandom, adopted, self.audit)
+        return keys, signing
+
+    def _build_services(self, node: Node, keys: Keys) -> tuple[Parts, GrpcServer]:
+        """Builds the components that handle requests, and binds the gRPC ports."""
+        self.agent = agent = LocalServices(self._writer, node, port_free, self.settings.scripts)
+        draw = random.SystemRandom().random
+        prober = Prober(self.settings.scripts)
+        last_run = LastRun(self.settings.data_dir, self._clock)
+        self.tasks.spawn(last_run.run(), "time of the last run")
+        rights = by_accessor(self.log.view, self._owner)
+        runner = CheckRunner(self.log, agent, prober, self._clock, draw, rights, away_s=last_run.away_s)
+        self._closers.append(runner.close)
+        paths = self.settings.definitions
+        self.definitions = DefinitionFiles(paths, agent, runner, self.settings.data_dir)
+        self.definitions.read()  # fails the start if all files are invalid
+        to_leader = self._to_leader()
+        certificate_keys = CertificateKeys(keys.operator, os.urandom)
+        compiler = ProxyCompiler(CompileSettings(self.settings.default_allow))
+        proof = ServerProof(keys.operator, self.log.view)
+        self.aggregator = Aggregator(
+            self._clock.monotonic,
+            to_leader,
+            proof,
+            self.settings.default_allow,
+            lambda it: is_in_mesh(self.log.view(), it),
+        )
+        self._closers.append(self.aggregator.finish)  # after the sidecars' streams have ended
+        compiled, drains = (
+            Compiler(certificate_keys.adding_to(compiler.resources), compiler.depends),
+            Drains(self._writer),
+        )
+        monotonic = self._clock.monotonic
+        self.canaries = Canaries(self.log, self._writer, self.aggregator, self.audit, monotonic)
+        tap_hub = TapHub(to_leader, proof, self._other_servers)
+        self.proxies = Proxies(self.log, to_leader, proof, node.name, self._writer.now_ms)
+        told = (self.aggregator, drains, tap_hub, self.proxies)
+        admission = Admission(self.log, monotonic)
+        self.tasks.spawn(admission.watch(), "contact with the leader")
+        self.mesh = Mesh(self.log, admission, self.issuer, compiled, *told, to_leader)
+        credentials = Credentials(
+            self._writer,
+            os.urandom,
+            lambda: self.identity.root_pem,
+            lambda state: grpc_addresses(state, self.grpc),
+            self._owner,
+        )
+        registration = Registration(agent, runner, credentials, self.log, self.authenticator)
+        gate = Interceptor(self.audit, self.limits)
+        self._port = port = AgentsPort(self._agents_port_parts(keys, to_leader, proof, gate))
+        self._closers.append(port.close)
+        servers = Servers(self.aggregator, self.proxies, port.lives, tap_hub, proof)
+        server = GrpcServer(self.mesh, registration, servers, self._peering(keys, draw), gate)
+        self._closers.append(server.close)
+        self._bind(server)
+        self._bind_agents(port)
+        self.session_timers = SessionTimers(self.log, self._clock.monotonic)
+        self.leaves = ServiceLeaves(self.log, self._writer, self.issuer, self._clock)
+        role = ServerParts(
+            tls=self.identity,
+            admission=admission,
+            leaves=self.leaves,
+            certificate_keys=certificate_keys,
+            session_timers=self.session_timers,
+            aggregator=self.aggregator,
+            tap_hub=tap_hub,
+            canaries=self.canaries,
+            proxies=self.proxies,
+            peer_links=self.peer_links,
+            restorer=Restorer(self.log, self._writer, keys.operator, os.urandom),
+            enroller=port.enroller,
+            secrets=self.secrets.keeper,
+            cluster_info=port.cluster_info,
+            dns=self._dns_resolver(replace(self.settings.dns or NO_DNS, recursors=())),
+            key_sets=KeySets(monotonic),
+            members=self._members,
+            authenticator=self.authenticator,
+            to_leader=to_leader,
+            saver=saver(self.log, self.settings.snapshots, self._clock, self.tasks),
+            prometheus=Prometheus(url, monotonic) if (url := self.settings.ui.prometheus_url) else None,
+            data_dir=self.settings.data_dir,
+        )
+        parts = Parts(
+            role=role,
+            log=self.log,
+            writer=self._writer,
+            agent=agent,
+            runner=runner,
+            credentials=credentials,
+            definitions=self.definitions,
+            clock=self._clock,
+            draw=draw,
+            entropy=os.urandom,
+            default_allow=self.settings.default_allow,
+            audit=self.audit,
+            limits=self.limits,
+            leaving=self.leaving,
+            xds_port=lambda: self.xds.port,
+            listeners=lambda: {"http": self.http, "https": self.https, "dns": self.dns},
+            key_list_policy=bool(self.settings.acl and self.settings.acl.key_list_policy),
+        )
+        return parts, server
+
+    def _peering(self, keys: Keys, draw: Callable[[], float]) -> Peering:
+        basics = (self.log, self._writer, self._clock, os.urandom, draw)
+        self.peer_links = PeerLinks(
+            PeeringParts(*basics, keys.operator, self.identity, self.settings.peering)
+        )
+        self._peering_port = PeeringPort(self.peer_links, self.settings, self.audit)
+        self._closers.append(self._peering_port.close)
+        return Peering(self.peer_links)
+
+    def _owner(self, state: State, accessor_id: str) -> Caller | None:
+        """Returns the caller that owns the token, or None if the token is gone."""
+        return self.authenticator.by_accessor(state, accessor_id) if self.authenticator else EVERYBODY
+
+    def _to_leader(self) -> LeaderClient | None:
+        cluster = self.settings.cluster
+        if cluster is None:
+            return None
+        found = LeaderClient(self.log, cluster.files.current, server_name(self.settings.datacenter))
+        self._closers.append(found.close)
+        return found
+
+    def _agents_port_parts(
+        self, keys: Keys, to_leader: LeaderClient | None, proof: ServerProof, gate: Interceptor
+    ) -> AgentsPortParts:
+        return AgentsPortParts(
+            log=self.log,
+            writer=self._writer,
+            issuer=self.issuer,
+            keyring=keys.operator,
+            authenticator=self.authenticator,
+            face=self.identity,
+            leader=ReportsToLeader(to_leader, proof) if to_leader else None,
+            clock=self._clock,
+            agent_timeouts=self.settings.agent_timeouts,
+            gate=gate,
+            own=lambda: (self.agents, self.grpc, self.https),
+        )
+
+    def _bind_agents(self, port: AgentsPort) -> None:
+        cluster = self.settings.cluster
+        bound = port.bind(cluster.client_address if cluster else LOOPBACK, self.settings.agent_port)
+        self.agents = join(cluster.advertise if cluster else LOOPBACK, bound)
+
+    def _bind(self, server: GrpcServer) -> None:
+        cluster = self.settings.cluster
+        host = cluster.client_address if cluster else LOOPBACK
+        port = server.bind(host, self.settings.grpc_port, self.identity.credentials())
+        self.grpc = join(cluster.advertise if cluster else LOOPBACK, port)
+
+    def _dns_resolver(self, settings: DnsSettings) -> DnsResolver:
+        return DnsResolver(
+            settings.choices,
+            self.log.view,
+            lambda state: caller_of(self.authenticator, state, settings.token),
+            self._owner,
+            self._clock.wall,
+            random.Random(os.urandom(16)).random,  # the order of records is no secret: saves system calls
+            recursion=bool(settings.recursors),
+            node=self.node,
+        )
