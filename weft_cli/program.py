@@ -150,7 +150,7 @@ def root() -> None:
 def run(arguments: Sequence[str]) -> int:
     """Runs one command line and returns its exit code. An expected error is one line on stderr."""
     try:
-        _take_in(arguments)
+        _check_input(arguments)
         result = root.main(list(arguments), prog_name="weft", standalone_mode=False)
     except click.exceptions.NoArgsIsHelpError as error:
         click.echo(error.format_message(), err=True)
@@ -169,7 +169,7 @@ def run(arguments: Sequence[str]) -> int:
     return result if isinstance(result, int) else 0
 
 
-def _take_in(arguments: Sequence[str]) -> None:
+def _check_input(arguments: Sequence[str]) -> None:
     """Trims the WEFT_ variables, because Docker keeps the CR of an environment file.
     Raises UsageError for an argument that is not UTF-8, unless it names a file or follows `--`.
     """

@@ -22,7 +22,7 @@ from weft.kernel.files import read_token
 from weft.kernel.text import token_text, trimmed
 from weft.kernel.tls import trust_file
 
-from ..views.output import ASKED, say
+from ..views.output import CLIENT_KEY, say
 from . import login_store
 from .connecting import HttpConnection, HttpsConnection, is_loopback
 
@@ -82,7 +82,7 @@ class ApiClient:
         )
         self._headers = {"X-Consul-Token": self.token} if self.token else {}
         self._awaits_start = is_local(self.registry)
-        self._is_sifted = False  # ACLs have removed rows from a response
+        self._is_filtered = False  # ACLs have removed rows from a response
         self.denies = False  # the default ACL policy is deny
         self.date = ""  # the Date header of the last response
         self.answer_headers: dict[str, str] = {}  # of the last response; names are in title case
@@ -93,8 +93,10 @@ class ApiClient:
 
     def environment(self) -> dict[str, str]:
         """Returns the variables that give a child command the same registry and token."""
-        said = {ADDRESS_VARIABLES[0]: self.registry, ROOT_VARIABLES[0]: self._ca_file}
-        return {name: value for name, value in (said | {TOKEN_VARIABLES[0]: self.token}).items() if value}
+        variables = {ADDRESS_VARIABLES[0]: self.registry, ROOT_VARIABLES[0]: self._ca_file}
+        return {
+            name: value for name, value in (variables | {TOKEN_VARIABLES[0]: self.token}).items() if value
+        }
 
     def anew(self, timeout_s: float) -> "ApiClient":
         """Returns a copy with this timeout and without the state of earlier responses."""
@@ -111,9 +113,9 @@ class ApiClient:
     def why_missing(self, *, is_empty: bool) -> str:
         """Returns why responses may have lacked rows, or "". The registry reports filtered rows only to
         callers with a token. Without a token, any empty response may have been filtered."""
-        if self._is_sifted and self.token:
+        if self._is_filtered and self.token:
             return ROWS_HIDDEN
-        return NO_TOKEN if self._is_sifted or (is_empty and self.denies and not self.token) else ""
+        return NO_TOKEN if self._is_filtered or (is_empty and self.denies and not self.token) else ""
 
     def get(self, path: str, **query: str | tuple[str, ...]) -> Any:
         return self.call("GET", path, query)
@@ -189,7 +191,7 @@ class ApiClient:
 
     def _checked(self, answer: http.client.HTTPResponse) -> http.client.HTTPResponse:
         """Raises ApiError."""
-        self._is_sifted |= answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
+        self._is_filtered |= answer.headers.get("X-Consul-Results-Filtered-By-ACLs") == "true"
         self.denies = answer.headers.get("X-Consul-Default-ACL-Policy") == "deny"
         self.date = answer.headers.get("Date", "")
         self.answer_headers = {name.title(): value for name, value in answer.headers.items()}
@@ -201,17 +203,17 @@ class ApiClient:
 
     def _await_start(self, connection: http.client.HTTPConnection) -> None:
         """Retries the connection, because scripts start a registry in the background and use it at once."""
-        ends, is_told = time.monotonic() + START_S, False
+        ends, has_warned = time.monotonic() + START_S, False
         while True:
             try:
                 return connection.connect()
             except (ConnectionRefusedError, FileNotFoundError):
                 if time.monotonic() >= ends:
                     raise
-            if not is_told:
+            if not has_warned:
                 waiting = f"waiting up to {START_S:g} s for one"
                 say(f"no registry answers at {self._address} yet: {waiting}", err=True)
-                is_told = True
+                has_warned = True
             time.sleep(START_PAUSE_S)
 
     def _connection(self, timeout_s: float) -> http.client.HTTPConnection:
@@ -273,13 +275,13 @@ def may_take_address(function: F) -> F:
 
 
 def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiClient]], Any]) -> F:
-    def found(context: click.Context, _option: click.Parameter, value: str | None) -> Any:
+    def resolve(context: click.Context, _option: click.Parameter, value: str | None) -> Any:
         def make() -> ApiClient:
             try:
-                given = value or _former_address(context, name)
-                address = given or _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
+                explicit = value or _former_address(context, name)
+                address = explicit or _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
                 root = context.meta.get("ca_file") or _from_environment(ROOT_VARIABLES)
-                context.meta[ASKED] = api = ApiClient(address, _token(context), root)
+                context.meta[CLIENT_KEY] = api = ApiClient(address, _token(context), root)
                 return api
             except WeftError as error:
                 raise click.UsageError(str(error)) from None
@@ -301,7 +303,7 @@ def _registry_options(function: F, name: str, give: Callable[[Callable[[], ApiCl
         click.option(
             "--http-addr",
             name,
-            callback=found,
+            callback=resolve,
             allow_from_autoenv=False,  # that variable would be named after the argument, not the flag
             metavar="HOST:PORT",
             help="The registry's HTTP API, or https://HOST:PORT, or unix://PATH.  "
@@ -331,9 +333,9 @@ def _remembered(
     def remember(context: click.Context, _option: click.Parameter, value: str | None) -> None:
         context.meta[name] = value or ""
 
-    told = f"{help_text}  [env: {', '.join(variables)}]"
+    full_help = f"{help_text}  [env: {', '.join(variables)}]"
     return click.option(
-        flag, callback=remember, expose_value=False, is_eager=True, metavar=metavar, help=told
+        flag, callback=remember, expose_value=False, is_eager=True, metavar=metavar, help=full_help
     )
 
 
@@ -346,15 +348,15 @@ def is_address_given(context: click.Context) -> bool:
 def from_environment(*, timeout_s: float = TIMEOUT_S) -> ApiClient:
     """Builds a client from environment variables alone. Raises ConfigError."""
     address = _from_environment(ADDRESS_VARIABLES) or ADDRESS_DEFAULT
-    return ApiClient(address, _given("", ""), _from_environment(ROOT_VARIABLES), timeout_s=timeout_s)
+    return ApiClient(address, _resolve_token("", ""), _from_environment(ROOT_VARIABLES), timeout_s=timeout_s)
 
 
 def _token(context: click.Context) -> str:
     """Tries --token, --token-file, and then their variables. Raises ConfigError."""
-    return _given(context.meta.get("token", ""), context.meta.get("token_file", ""))
+    return _resolve_token(context.meta.get("token", ""), context.meta.get("token_file", ""))
 
 
-def _given(token: str, file: str) -> str:
+def _resolve_token(token: str, file: str) -> str:
     if token:
         return token_text(token, "--token")
     if file:

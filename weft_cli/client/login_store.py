@@ -42,12 +42,12 @@ def _tokens() -> dict[str, str]:
     if not path.exists():
         return {}
     try:
-        found = orjson.loads(read_private(path, "login"))
+        tokens = orjson.loads(read_private(path, "login"))
     except orjson.JSONDecodeError:
-        found = None
-    if not isinstance(found, dict) or not all(isinstance(value, str) for value in found.values()):
+        tokens = None
+    if not isinstance(tokens, dict) or not all(isinstance(value, str) for value in tokens.values()):
         raise ConfigError(f"login file {path}: is not what `weft login` wrote; remove it and log in again")
-    return found
+    return tokens
 
 
 def _write(tokens: dict[str, str]) -> None:

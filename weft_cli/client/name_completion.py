@@ -21,7 +21,7 @@ def instances(_context: click.Context, _parameter: click.Parameter, incomplete: 
 
 def _beginning(incomplete: str, path: str) -> list[str]:
     try:
-        found: Iterable[str] = from_environment(timeout_s=PATIENCE_S).get(path)
+        names: Iterable[str] = from_environment(timeout_s=PATIENCE_S).get(path)
     except (WeftError, click.ClickException, ValueError):
         return []
-    return sorted(name for name in found if name.startswith(incomplete))
+    return sorted(name for name in names if name.startswith(incomplete))

@@ -20,31 +20,31 @@ def warn_of_unknown(api: ApiClient, *names: str | None, only_near: bool = False)
     own = [it for it in dict.fromkeys(names) if it and it != "*" and not split_qualified(it)[1]]
     if not own:
         return
-    asked = api.anew(PATIENCE_S)
+    client = api.anew(PATIENCE_S)
     try:
-        known: Iterable[str] = asked.get("/v1/catalog/services")
+        existing: Iterable[str] = client.get("/v1/catalog/services")
     except WeftError:
         return
-    hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
+    hides = " that this token may read" if client.why_missing(is_empty=not existing) else ""
     for name in own:
-        if name not in known and (hint(name, known) or not only_near):
-            say(f"warning: no service {name} is registered{hides}{hint(name, known)}", err=True)
+        if name not in existing and (hint(name, existing) or not only_near):
+            say(f"warning: no service {name} is registered{hides}{hint(name, existing)}", err=True)
 
 
 def warn_of_unknown_group(api: ApiClient, group: str) -> None:
     """Never fails: a sameness group may be written later."""
-    asked = api.anew(PATIENCE_S)
+    client = api.anew(PATIENCE_S)
     try:
-        known = [it["Name"] for it in asked.get("/v1/config/sameness-group")]
+        existing = [it["Name"] for it in client.get("/v1/config/sameness-group")]
     except WeftError:
         return
-    if group not in known:
-        hides = " that this token may read" if asked.why_missing(is_empty=not known) else ""
-        say(f"warning: there is no sameness group {group}{hides}{hint(group, known)}", err=True)
+    if group not in existing:
+        hides = " that this token may read" if client.why_missing(is_empty=not existing) else ""
+        say(f"warning: there is no sameness group {group}{hides}{hint(group, existing)}", err=True)
 
 
-def hint(name: str, known: Iterable[str]) -> str:
+def hint(name: str, existing: Iterable[str]) -> str:
     """Returns "; did you mean NAME?", or "" if the name exists or no name is similar."""
-    by_folded = {it.casefold(): it for it in known if not it.endswith(SIDECAR)}
+    by_folded = {it.casefold(): it for it in existing if not it.endswith(SIDECAR)}
     near = [by_folded[it] for it in get_close_matches(name.casefold(), by_folded, 1)]
-    return f"; did you mean {near[0]}?" if near and name not in known else ""
+    return f"; did you mean {near[0]}?" if near and name not in existing else ""

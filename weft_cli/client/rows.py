@@ -14,8 +14,8 @@ def with_sidecars(api: ApiClient, service_id: str) -> list[str]:
     """Returns the instance's id, followed by the ids of its proxies. Raises ApiError."""
     services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
     if service_id not in services:
-        known = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
-        message = f'no instance "{service_id}" on this node that the token may read; found: {known or "none"}'
+        ids = ", ".join(sorted(key for key, row in services.items() if not row.get("Kind"))[:10])
+        message = f'no instance "{service_id}" on this node that the token may read; found: {ids or "none"}'
         raise ApiError(404, message)
     own = services[service_id]["Service"], service_id  # another team's proxy may name this id too
     proxies = (key for key, row in services.items() if _stands_for(row) == own)

@@ -122,10 +122,10 @@ def token_delete(api: ApiClient, form: str, accessor: str, revokes: bool) -> Non
     its token to report health, so give those instances a new token first.
     """
     api.call("DELETE", f"/v1/acl/token/{accessor}", {"credentials": "revoke"} if revokes else None)
-    held = holders.from_headers(api.answer_headers)
-    if held is None and revokes:
+    credentials = holders.from_headers(api.answer_headers)
+    if credentials is None and revokes:
         raise Unavailable("the token is deleted, but this server cannot revoke by token: upgrade the servers")
-    total, names, unlinked = held or (0, [], 0)
+    total, names, unlinked = credentials or (0, [], 0)
     lines = [f"Deleted: token {accessor}"]
     if total:
         lines.append(
@@ -228,9 +228,9 @@ def policy_update(
 @takes_format
 def policy_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the policy NAME. Its tokens lose its permissions."""
-    found = named(api, "policy", name)
-    api.call("DELETE", f"/v1/acl/policy/{found['ID']}")
-    show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: policy {name}")
+    row = named(api, "policy", name)
+    api.call("DELETE", f"/v1/acl/policy/{row['ID']}")
+    show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: policy {name}")
 
 
 def _show_token(form: str, row: dict[str, Any]) -> None:

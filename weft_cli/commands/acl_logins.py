@@ -52,7 +52,7 @@ def role_create(
         "Policies": [{"Name": policy} for policy in policies],
         "ServiceIdentities": [{"ServiceName": service} for service in services],
     }
-    _made(form, "role", api.call("PUT", "/v1/acl/role", None, body))
+    _show_created(form, "role", api.call("PUT", "/v1/acl/role", None, body))
 
 
 @role.command("list")
@@ -60,9 +60,9 @@ def role_create(
 @takes_format
 def role_list(api: ApiClient, form: str) -> None:
     """List all roles."""
-    found: list[Row] = api.get("/v1/acl/roles")
-    rows = [(row["Name"], _names(row.get("Policies")), row["Description"], row["ID"]) for row in found]
-    show(form, found, ("Name", "Policies", "Description", "ID"), rows, "no roles")
+    response: list[Row] = api.get("/v1/acl/roles")
+    rows = [(row["Name"], _names(row.get("Policies")), row["Description"], row["ID"]) for row in response]
+    show(form, response, ("Name", "Policies", "Description", "ID"), rows, "no roles")
 
 
 @role.command("read")
@@ -95,9 +95,9 @@ def role_update(
 @takes_format
 def role_delete(api: ApiClient, form: str, name: str) -> None:
     """Delete the role NAME. Its tokens lose its permissions."""
-    found = named(api, "role", name)
-    api.call("DELETE", f"/v1/acl/role/{found['ID']}")
-    show_result(form, {"ID": found["ID"], "Name": name}, f"Deleted: role {name}")
+    row = named(api, "role", name)
+    api.call("DELETE", f"/v1/acl/role/{row['ID']}")
+    show_result(form, {"ID": row["ID"], "Name": name}, f"Deleted: role {name}")
 
 
 METHOD_EPILOG = """
@@ -139,7 +139,7 @@ def method_create(
     body: Row = {"Name": name, "Type": kind, "Description": description, "Config": _read(config)}
     if ttl:
         body["MaxTokenTTL"] = ttl
-    _made(form, "auth method", api.call("PUT", "/v1/acl/auth-method", None, body))
+    _show_created(form, "auth method", api.call("PUT", "/v1/acl/auth-method", None, body))
 
 
 def _read(name: str) -> Any:
@@ -152,9 +152,9 @@ def _read(name: str) -> Any:
 @takes_format
 def method_list(api: ApiClient, form: str) -> None:
     """List all auth methods."""
-    found: list[Row] = api.get("/v1/acl/auth-methods")
-    rows = [(row["Name"], row["Type"], row.get("Description", "")) for row in found]
-    show(form, found, ("Name", "Type", "Description"), rows, "no auth methods")
+    response: list[Row] = api.get("/v1/acl/auth-methods")
+    rows = [(row["Name"], row["Type"], row.get("Description", "")) for row in response]
+    show(form, response, ("Name", "Type", "Description"), rows, "no auth methods")
 
 
 @auth_method.command("read")
@@ -227,7 +227,7 @@ def rule_create(
         "Selector": selector,
         "Description": description,
     }
-    _made(form, "binding rule", api.call("PUT", "/v1/acl/binding-rule", None, body))
+    _show_created(form, "binding rule", api.call("PUT", "/v1/acl/binding-rule", None, body))
 
 
 @binding_rule.command("list")
@@ -237,12 +237,12 @@ def rule_create(
 def rule_list(api: ApiClient, form: str, method: str) -> None:
     """List all binding rules."""
     query = {"authmethod": method} if method else {}
-    found: list[Row] = api.call("GET", "/v1/acl/binding-rules", query)
+    response: list[Row] = api.call("GET", "/v1/acl/binding-rules", query)
     rows = [
         (row["AuthMethod"], row["BindType"], row["BindName"], row.get("Selector", ""), row["ID"])
-        for row in found
+        for row in response
     ]
-    show(form, found, ("Method", "Type", "Name", "Selector", "ID"), rows, "no binding rules")
+    show(form, response, ("Method", "Type", "Name", "Selector", "ID"), rows, "no binding rules")
 
 
 @binding_rule.command("read")
@@ -262,10 +262,10 @@ def rule_read(api: ApiClient, form: str, rule_id: str) -> None:
 @new_description
 @takes_address
 @takes_format
-def rule_update(api: ApiClient, form: str, rule_id: str, **given: str | None) -> None:
+def rule_update(api: ApiClient, form: str, rule_id: str, **params: str | None) -> None:
     """Change the given fields of a binding rule, and keep the others. Existing tokens do not change."""
-    fields: Row = {name.title().replace("_", ""): value for name, value in given.items()}
-    if given["bind_type"] not in (None, "templated-policy"):
+    fields: Row = {name.title().replace("_", ""): value for name, value in params.items()}
+    if params["bind_type"] not in (None, "templated-policy"):
         fields["BindVars"] = {}  # only a templated policy has them
     _show_fields(form, "Binding rule", update(api, "binding-rule", rule_id, fields))
 
@@ -280,7 +280,7 @@ def rule_delete(api: ApiClient, form: str, rule_id: str) -> None:
     show_result(form, {"ID": rule_id}, f"Deleted: binding rule {rule_id}")
 
 
-def _made(form: str, what: str, row: Row) -> None:
+def _show_created(form: str, what: str, row: Row) -> None:
     show_result(form, row, f"Created: {what} {row.get('Name') or row.get('ID')}")
 
 

@@ -75,10 +75,12 @@ def update(
     for name, grant in _GRANTS.items():
         replacing, added = grants.get(name, ()), grants.get(f"append_{name}", ())
         if replacing or added:
-            held = old[grant.field]  # a grant that is named again keeps its limits
-            kept = [it for it in held if not replacing or it[grant.key] in (*replacing, *added)]
-            known = {"", *(it[grant.key] for it in kept)}
-            changes[grant.field] = kept + [{grant.key: it} for it in (*replacing, *added) if it not in known]
+            current = old[grant.field]  # a grant that is named again keeps its limits
+            retained = [it for it in current if not replacing or it[grant.key] in (*replacing, *added)]
+            names = {"", *(it[grant.key] for it in retained)}
+            changes[grant.field] = retained + [
+                {grant.key: it} for it in (*replacing, *added) if it not in names
+            ]
     body = {name: value for name, value in old.items() if name not in _KEPT_BY_THE_SERVER} | changes
     key = old.get("AccessorID") or old.get("ID") or old["Name"]
     new: Row = api.call("PUT", f"/v1/acl/{kind}/{key}", None, body)

@@ -191,7 +191,7 @@ def _server(text: str) -> str:
     help="Write the agent's addresses to FILE as JSON once it listens.",
 )
 @log_level_option()
-def command(**given: Any) -> None:
+def command(**params: Any) -> None:
     """Run the agent of one machine.
 
     The agent stores this machine's services and runs their health checks. It forwards other requests to the
@@ -204,73 +204,73 @@ def command(**given: Any) -> None:
 
     from ..supervisor.daemon import serve
 
-    settings = settings_of(given)
-    logs.configure(given["log_level"])
-    serve(lambda: AgentProcess.start(settings), _tell, given["ready_file"])
+    settings = settings_of(params)
+    logs.configure(params["log_level"])
+    serve(lambda: AgentProcess.start(settings), _announce, params["ready_file"])
 
 
-def settings_of(given: dict[str, Any]) -> "AgentSettings":
+def settings_of(params: dict[str, Any]) -> "AgentSettings":
     """Raises ConfigError for conflicting options."""
     from registry.agent_sync.callers import DownPolicy
     from registry.agent_sync.server_client import Trust
     from registry.processes.agent import AgentSettings
 
     return AgentSettings(
-        data_dir=given["data_dir"],
-        servers=given["servers"],
-        trust=Trust(given["tls_ca"], ""),
-        datacenter=given["datacenter"],
-        node_name=given["node_name"],
-        advertise=given["advertise"],
-        client_address=given["client_address"] or "127.0.0.1",
-        http_port=given["http_port"],
-        xds_port=xds_port(given["xds_port"], given["http_port"]),
-        https=_https(given),
-        dns=dns_settings(given),
-        ui=ui_settings(given),
-        listeners=listener_settings(given),
-        sync_interval_s=given["sync_interval"],
-        scripts=script_policy(given),
-        definitions=definition_paths(given),
-        join_token=_join_token(given),
-        join_token_file=given["join_token_file"],
-        down_policy=DownPolicy(given["acl_down_policy"]),
-        tokens=_tokens(given),
+        data_dir=params["data_dir"],
+        servers=params["servers"],
+        trust=Trust(params["tls_ca"], ""),
+        datacenter=params["datacenter"],
+        node_name=params["node_name"],
+        advertise=params["advertise"],
+        client_address=params["client_address"] or "127.0.0.1",
+        http_port=params["http_port"],
+        xds_port=xds_port(params["xds_port"], params["http_port"]),
+        https=_https(params),
+        dns=dns_settings(params),
+        ui=ui_settings(params),
+        listeners=listener_settings(params),
+        sync_interval_s=params["sync_interval"],
+        scripts=script_policy(params),
+        definitions=definition_paths(params),
+        join_token=_join_token(params),
+        join_token_file=params["join_token_file"],
+        down_policy=DownPolicy(params["acl_down_policy"]),
+        tokens=_tokens(params),
     )
 
 
-def _join_token(given: dict[str, Any]) -> str:
+def _join_token(params: dict[str, Any]) -> str:
     """Raises ConfigError."""
     from registry.agent_join.files import FILE
 
-    text, file = given["join_token"], given["join_token_file"]
+    text, file = params["join_token"], params["join_token_file"]
     if text and file:
         raise ConfigError("give one of --join-token-file and --join-token, not both")
     if not file:
         return token_text(text or "", "--join-token")
     # An agent that has joined starts without a join token, and reports it if it needs one later.
-    return "" if (given["data_dir"] / FILE).exists() else read_token(file)
+    return "" if (params["data_dir"] / FILE).exists() else read_token(file)
 
 
-def _https(given: dict[str, Any]) -> "HttpsSettings | None":
+def _https(params: dict[str, Any]) -> "HttpsSettings | None":
     from registry.processes.agent import HttpsSettings
 
-    certificate, key = given["tls_cert"], given["tls_key"]
+    certificate, key = params["tls_cert"], params["tls_key"]
     if (certificate is None) != (key is None):
         raise ConfigError("--tls-cert and --tls-key go together: give both, or neither")
-    return HttpsSettings(given["https_port"], certificate, key) if certificate else None
+    return HttpsSettings(params["https_port"], certificate, key) if certificate else None
 
 
-def _tokens(given: dict[str, Any]) -> dict[str, str]:
+def _tokens(params: dict[str, Any]) -> dict[str, str]:
     files = {
-        "agent": given["agent_token_file"],
-        "default": given["default_token_file"],
-        "config_file_service_registration": given["definitions_token_file"],
+        "agent": params["agent_token_file"],
+        "default": params["default_token_file"],
+        "config_file_service_registration": params["definitions_token_file"],
     }
     return {kind: read_token(file) for kind, file in files.items() if file}
 
 
-def _tell(process: "AgentProcess") -> None:
+def _announce(process: "AgentProcess") -> None:
     settings = process.settings
     https, dns = process.https or "off", process.dns or "off"
     say(

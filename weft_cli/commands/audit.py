@@ -67,16 +67,16 @@ def audit_options(command: FC) -> FC:
     return command
 
 
-def audit_settings(given: Mapping[str, Any], default: Path | None) -> "AuditSettings | None":
+def audit_settings(params: Mapping[str, Any], default: Path | None) -> "AuditSettings | None":
     """Returns None if the audit log is off. `default` is the path to use without --audit-log."""
     from registry.audit.settings import AuditSettings
 
-    named = given["audit_log"]
+    named = params["audit_log"]
     path = Path(named) if named else default
     if named == OFF or path is None:
         return None
     return AuditSettings(
-        path, given["audit_log_mib"] * MIB, given["audit_log_files"], given["audit_on_failure"] == "refuse"
+        path, params["audit_log_mib"] * MIB, params["audit_log_files"], params["audit_on_failure"] == "refuse"
     )
 
 
@@ -116,19 +116,19 @@ def verify(form: str, files: tuple[Path, ...], head: "Head | None") -> None:
     if not logs:
         raise ConfigError("give the audit log's files, and not only its .head file")
     heads = {path: noted(path) for path in files if path.suffix == ".head"}
-    found = read(_lines(logs), head or next((it for it in heads.values() if it), None))
+    result = read(_lines(logs), head or next((it for it in heads.values() if it), None))
     document = {
-        "Lines": found.lines,
-        "First": found.first_seq,
-        "Head": str(found.head),
-        "Wrong": found.wrong,
-        "At": str(found.place or ""),
+        "Lines": result.lines,
+        "First": result.first_seq,
+        "Head": str(result.head),
+        "Wrong": result.wrong,
+        "At": str(result.place or ""),
     }
-    if form == "json" or not found.wrong:
+    if form == "json" or not result.wrong:
         show(form, document, ("Audit log", ""), [(key, it) for key, it in document.items() if it])
-    if found.wrong:
+    if result.wrong:
         raise EnvironmentProblem(
-            f"{found.place}: {found.wrong}; the {found.lines} lines before it are intact"
+            f"{result.place}: {result.wrong}; the {result.lines} lines before it are intact"
         )
 
 

@@ -70,8 +70,8 @@ def command(
         "Created": created,
     }
     done = "Verified" if verb else "Saved and verified"
-    said = f"{done}: {files.snapshot} and {files.keys}: {meta.datacenter}, index {meta.index}, {created}"
-    show_result(form, document, said)
+    message = f"{done}: {files.snapshot} and {files.keys}: {meta.datacenter}, index {meta.index}, {created}"
+    show_result(form, document, message)
 
 
 def _verify(files: "BackupFiles") -> "Saved":
@@ -107,9 +107,9 @@ def _write(api: ApiClient, files: "BackupFiles") -> "Saved":
     with files.locked():
         archive, saved, keys, is_stale = _fetch(api)
         _refuse_loss(files, saved, is_stale=is_stale)
-        kept = files.replace(archive, keys)
-    if kept:
-        say(f"the operator key has changed; {kept} opens older snapshots", err=True)
+        old_keys = files.replace(archive, keys)
+    if old_keys:
+        say(f"the operator key has changed; {old_keys} opens older snapshots", err=True)
     if (beside := files.directory / KEYS_FILE).exists() and not beside.samefile(files.keys):
         say(f"warning: the keys of an earlier backup are still in {beside}; move them away", err=True)
     if closed := unopened(saved, keys.keyring):

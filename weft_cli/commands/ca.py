@@ -25,12 +25,12 @@ def command() -> None:
 @takes_format
 def roots(api: ApiClient, form: str) -> None:
     """List the roots that the mesh trusts. The active root signs new certificates."""
-    found: dict[str, Any] = api.get(ROOTS)
+    response: dict[str, Any] = api.get(ROOTS)
     rows = [
         ("yes" if row["Active"] else "", row["ID"][:11], row["Name"], row["NotAfter"])
-        for row in found["Roots"]
+        for row in response["Roots"]
     ]
-    show(form, found, ("Active", "ID", "Name", "NotAfter"), rows)
+    show(form, response, ("Active", "ID", "Name", "NotAfter"), rows)
 
 
 @command.command("get-config")
@@ -57,17 +57,17 @@ def set_config(
     api: ApiClient, form: str, leaf_ttl: str | None, root_ttl: str | None, csr_per_second: int | None
 ) -> None:
     """Change the given settings and keep the others. Then show all settings."""
-    given = {"LeafCertTTL": leaf_ttl, "RootCertTTL": root_ttl, "CSRMaxPerSecond": csr_per_second}
-    changes = {name: value for name, value in given.items() if value is not None}
+    settings = {"LeafCertTTL": leaf_ttl, "RootCertTTL": root_ttl, "CSRMaxPerSecond": csr_per_second}
+    changes = {name: value for name, value in settings.items() if value is not None}
     if changes:
         api.call("PUT", CONFIGURATION, body={"Config": changes})
     _show_config(api, form)
 
 
 def _show_config(api: ApiClient, form: str) -> None:
-    found: dict[str, Any] = api.get(CONFIGURATION)
-    rows = [*found["Config"].items(), *found["State"].items()]
-    show(form, found, ("Setting", "Value"), rows)
+    response: dict[str, Any] = api.get(CONFIGURATION)
+    rows = [*response["Config"].items(), *response["State"].items()]
+    show(form, response, ("Setting", "Value"), rows)
 
 
 @command.command()

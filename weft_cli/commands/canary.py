@@ -15,11 +15,11 @@ from ..client.api import ApiClient, ApiError, takes_address
 from ..client.near_names import PATIENCE_S, warn_of_unknown
 from ..options.aliases import command_alias, flag_alias
 from ..options.basic import percent
-from ..views.output import say, show, show_json, show_result, takes_format, tell_hidden
+from ..views.output import say, show, show_json, show_result, takes_format, warn_of_hidden
 from .chaos import watched_by
 
 KIND = "service-canary"
-LOOK_S = 1.0  # the registry evaluates canaries at the same interval
+POLL_S = 1.0  # the registry evaluates canaries at the same interval
 OUTAGE_S = 120.0  # how long a watch outlasts a registry without a leader
 PROGRESS_S = 30.0  # the interval of progress lines while no event occurs
 ACTIVE = ("running", "paused")
@@ -191,7 +191,7 @@ def start(
         entry["Max4xxPercent"] = client_errors
     entry |= {key: value for key, value in (("NoCompare", no_compare), ("StopIf", conditions)) if value}
     warn_of_unknown(api, service, *watched_by(conditions))
-    _asked(service, lambda: api.call("PUT", "/v1/config", {}, entry))
+    _call(service, lambda: api.call("PUT", "/v1/config", {}, entry))
     shares = ", ".join(f"{step:g} %" for step in steps)
     text = f"Started a canary of {service}. {subset} gets these shares of the calls in turn: {shares}."
     if not (watch and form == "json"):
@@ -231,7 +231,7 @@ def needs(rate: float | None, steps: list[float], min_requests: int, interval: s
     return f"{note} and {later}; a step that is too small gives way to the next"
 
 
-def _asked(service: str, ask: Any) -> Any:
+def _call(service: str, ask: Any) -> Any:
     try:
         return ask()
     except ApiError as refusal:
@@ -256,11 +256,11 @@ def status(api: ApiClient, form: str, service: str, watch: bool) -> None:
     if watch:
         _watch(api, service, form)
         return
-    found = _canaries(api, service)
-    show(form, found, COLUMNS, [_cells(row) for row in found], "no canaries")
+    rows = _canaries(api, service)
+    show(form, rows, COLUMNS, [_cells(row) for row in rows], "no canaries")
     if service and form == "text":
         say("")
-        show(form, found, ("Time", "Event", "Weight", "Reason"), [_event(it) for it in _history(found[0])])
+        show(form, rows, ("Time", "Event", "Weight", "Reason"), [_event(it) for it in _history(rows[0])])
 
 
 @command.command("list")
@@ -274,11 +274,11 @@ def list_all(context: click.Context, api: ApiClient, form: str) -> None:
 
 def _canaries(api: ApiClient, service: str) -> list[Row]:
     query = {"service": service} if service else {}
-    found: list[Row] = api.call("GET", "/v1/mesh/canaries", query)
-    if service and not found:
-        tell_hidden(is_empty=True)
+    rows: list[Row] = api.call("GET", "/v1/mesh/canaries", query)
+    if service and not rows:
+        warn_of_hidden(is_empty=True)
         raise click.ClickException(f"no canary of {service}; see: weft canary status")
-    return found
+    return rows
 
 
 def _cells(row: Row) -> tuple[str, ...]:
@@ -298,8 +298,8 @@ def _cells(row: Row) -> tuple[str, ...]:
 
 
 def _history(row: Row) -> list[Row]:
-    found: list[Row] = row.get("Status", {}).get("History", [])
-    return found
+    events: list[Row] = row.get("Status", {}).get("History", [])
+    return events
 
 
 def _event(event: Row) -> tuple[str, ...]:
@@ -308,7 +308,7 @@ def _event(event: Row) -> tuple[str, ...]:
 
 def _watch(api: ApiClient, service: str, form: str) -> None:
     """Shows the canary until it ends. Raises ClickException unless it was promoted."""
-    rows = _looks(api, service)
+    rows = _poll(api, service)
     if form == "json":
         row = _logged(rows, err=True)
         show_json(row)
@@ -322,12 +322,12 @@ def _watch(api: ApiClient, service: str, form: str) -> None:
         raise click.ClickException(f"canary of {service} {phase}: {_history(row)[-1].get('Reason', '')}")
 
 
-def _looks(api: ApiClient, service: str) -> Iterator[Row]:
+def _poll(api: ApiClient, service: str) -> Iterator[Row]:
     """Yields the canary each second until it ends. Tolerates an election or a restart of the registry."""
     row, answered_at = _canaries(api, service)[0], time.monotonic()
     yield row
     while row.get("Status", {}).get("Phase") in ACTIVE:
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)
         try:
             row, answered_at = _canaries(api, service)[0], time.monotonic()
         except (Unavailable, ApiError) as error:
@@ -341,15 +341,15 @@ def _looks(api: ApiClient, service: str) -> Iterator[Row]:
 def _logged(rows: Iterator[Row], *, err: bool) -> Row:
     """Prints each event and periodic progress as plain lines, for a CI log. Returns the last row."""
     row: Row = {}
-    told: list[Row] = []
-    told_at = time.monotonic()
+    printed: list[Row] = []
+    printed_at = time.monotonic()
     for row in rows:
-        lines = ["  ".join(_event(it)) for it in _history(row) if it not in told]
-        if not lines and "Live" in row and time.monotonic() - told_at >= PROGRESS_S:
+        lines = ["  ".join(_event(it)) for it in _history(row) if it not in printed]
+        if not lines and "Live" in row and time.monotonic() - printed_at >= PROGRESS_S:
             lines = [f"  at {row['Weight']:g} %: {row['Live']['Next']}"]
         if lines:
             say(*lines, err=err)
-            told, told_at = _history(row), time.monotonic()
+            printed, printed_at = _history(row), time.monotonic()
     return row
 
 
@@ -375,11 +375,11 @@ def rollback(api: ApiClient, form: str, service: str, reason: str, only: str, fo
             show_result(form, {}, f"Nothing to roll back: {service} has no canary of {only}")
             return
     body = {"Reason": reason, "Force": force}
-    found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body))
-    show_result(form, found, f"Rolled back the canary of {service}. {found['ServiceSubset']} gets no calls.")
+    entry = _call(service, lambda: api.call("PUT", f"/v1/mesh/canary/rollback/{service}", {}, body))
+    show_result(form, entry, f"Rolled back the canary of {service}. {entry['ServiceSubset']} gets no calls.")
 
 
-def _says(verb: str, done: str, help_text: str) -> None:
+def _add_verb(verb: str, done: str, help_text: str) -> None:
     @command.command(verb, help=help_text)
     @click.argument("service", shell_complete=name_completion.services)
     @click.option("--reason", default="", metavar="TEXT", help="A note for the canary's history.")
@@ -387,19 +387,19 @@ def _says(verb: str, done: str, help_text: str) -> None:
     @takes_format
     def run(api: ApiClient, form: str, service: str, reason: str) -> None:
         body = {"Reason": reason} if reason else None
-        found = _asked(service, lambda: api.call("PUT", f"/v1/mesh/canary/{verb}/{service}", {}, body))
-        weight = found["Status"]["History"][-1].get("Weight", 0)
-        share = f"{found['ServiceSubset']} gets {weight:g} % of the calls"
-        show_result(form, found, f"{done.capitalize()} the canary of {service}. {share}.")
+        entry = _call(service, lambda: api.call("PUT", f"/v1/mesh/canary/{verb}/{service}", {}, body))
+        weight = entry["Status"]["History"][-1].get("Weight", 0)
+        share = f"{entry['ServiceSubset']} gets {weight:g} % of the calls"
+        show_result(form, entry, f"{done.capitalize()} the canary of {service}. {share}.")
 
 
-_says("abort", "aborted", "Stop the canary of SERVICE and restore the original splitter.")
+_add_verb("abort", "aborted", "Stop the canary of SERVICE and restore the original splitter.")
 command_alias(command, "stop")(command.commands["abort"])
-_says(
+_add_verb(
     "pause", "paused", "Hold the canary of SERVICE at its current step. A paused canary does not roll back."
 )
-_says("resume", "resumed", "Resume the canary of SERVICE. Its current step starts over.")
-_says(
+_add_verb("resume", "resumed", "Resume the canary of SERVICE. Its current step starts over.")
+_add_verb(
     "promote",
     "promoted",
     "Promote the canary of SERVICE now. It moves to its last step without further checks, and ends.",

@@ -11,7 +11,7 @@ from weft.kernel.peers import split_qualified
 
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
-from ..views.failing_checks import ailments, last_passed, with_latest
+from ..views.failing_checks import failure_lines, last_passed, with_latest
 from ..views.figures import Figures, bad_rate, share
 from ..views.output import say, show, takes_format
 
@@ -30,9 +30,9 @@ def command() -> None:
 @_takes_peer
 def services(api: ApiClient, form: str, peer: str) -> None:
     """List service names and their tags."""
-    found: dict[str, list[str]] = _get(api, "/v1/catalog/services", peer)
-    rows = [(name, ",".join(tags)) for name, tags in sorted(found.items())]
-    show(form, found, ("Service", "Tags"), rows, _nothing("services", peer))
+    response: dict[str, list[str]] = _get(api, "/v1/catalog/services", peer)
+    rows = [(name, ",".join(tags)) for name, tags in sorted(response.items())]
+    show(form, response, ("Service", "Tags"), rows, _nothing("services", peer))
 
 
 @command.command()
@@ -41,9 +41,9 @@ def services(api: ApiClient, form: str, peer: str) -> None:
 @_takes_peer
 def nodes(api: ApiClient, form: str, peer: str) -> None:
     """List nodes and their addresses."""
-    found: list[dict[str, Any]] = _get(api, "/v1/catalog/nodes", peer)
-    rows = [(row["Node"], row["ID"][:8], row["Address"], row["Datacenter"]) for row in found]
-    show(form, found, ("Node", "ID", "Address", "DC"), rows, _nothing("nodes", peer))
+    response: list[dict[str, Any]] = _get(api, "/v1/catalog/nodes", peer)
+    rows = [(row["Node"], row["ID"][:8], row["Address"], row["Datacenter"]) for row in response]
+    show(form, response, ("Node", "ID", "Address", "DC"), rows, _nothing("nodes", peer))
 
 
 @command.command()
@@ -51,8 +51,8 @@ def nodes(api: ApiClient, form: str, peer: str) -> None:
 @takes_format
 def datacenters(api: ApiClient, form: str) -> None:
     """List the datacenters that the registry knows."""
-    found: list[str] = api.get("/v1/catalog/datacenters")
-    show(form, found, ("Datacenter",), [(name,) for name in found])
+    response: list[str] = api.get("/v1/catalog/datacenters")
+    show(form, response, ("Datacenter",), [(name,) for name in response])
 
 
 @command.command()
@@ -64,39 +64,39 @@ def instances(api: ApiClient, form: str, service: str) -> None:
 
     If an instance fails calls, or callers have ejected it, the column Calls says so.
     """
-    found: list[dict[str, Any]] = api.get(f"/v1/health/service/{service}")
+    response: list[dict[str, Any]] = api.get(f"/v1/health/service/{service}")
     peer = ""
-    if not found and "@" in service:  # a local service outside the mesh may have @ in its name
+    if not response and "@" in service:  # a local service outside the mesh may have @ in its name
         service, peer = split_qualified(service)
-        found = _get(api, f"/v1/health/service/{service}", peer)
-    columns, rows = ["Instance", "Node", "Address", "Status", "Checks"], [_instance(row) for row in found]
+        response = _get(api, f"/v1/health/service/{service}", peer)
+    columns, rows = ["Instance", "Node", "Address", "Status", "Checks"], [_instance(row) for row in response]
     troubles = _troubles(api, service) if rows and form == "text" and not peer else {}
     if any(row[:2] in troubles for row in rows):
         columns.append("Calls")
         rows = [(*row, troubles.get(row[:2], "")) for row in rows]
-    show(form, found, columns, rows, _nothing(f"instances of {service}", peer))
+    show(form, response, columns, rows, _nothing(f"instances of {service}", peer))
     if form == "text" and not peer:
-        own = _agent_checks(api, found)
-        for line in ailments(with_latest(found, own), last_passed(own), utc_now()):
+        own = _agent_checks(api, response)
+        for line in failure_lines(with_latest(response, own), last_passed(own), utc_now()):
             say(line)
 
 
 def _get(api: ApiClient, path: str, peer: str) -> Any:
-    found = api.get(path, peer=peer) if peer else api.get(path)
+    response = api.get(path, peer=peer) if peer else api.get(path)
     age = api.answer_headers.get("X-Weft-Peer-Age", "")
     if age.isdecimal() and (age_ms := int(age)):
         age = format_duration(max(1, age_ms // 1000))
         say(f"the link to {peer} is down, and this list is {age} old; see: weft peering status", err=True)
-    return found
+    return response
 
 
 def _nothing(what: str, peer: str) -> str:
     return f"no {what} imported from {peer}; see: weft peering status" if peer else f"no {what}"
 
 
-def _agent_checks(api: ApiClient, found: list[dict[str, Any]]) -> Any:
+def _agent_checks(api: ApiClient, response: list[dict[str, Any]]) -> Any:
     """Only the agent knows a check's last pass and newest output. Returns {} if the agent refuses."""
-    if all(check["Status"] == "passing" for row in found for check in row["Checks"]):
+    if all(check["Status"] == "passing" for row in response for check in row["Checks"]):
         return {}
     try:
         return api.get("/v1/agent/checks")
@@ -112,7 +112,7 @@ def _troubles(api: ApiClient, service: str) -> dict[tuple[str, ...], str]:
         if not (isinstance(error, ApiError) and error.status in (403, 404)):  # no right, or an older server
             say("failed calls and ejections are not shown: the leader does not answer", err=True)
         return {}
-    return {(it["ID"], it["Node"]): told for it in measured if (told := _trouble(it))}
+    return {(it["ID"], it["Node"]): text for it in measured if (text := _trouble(it))}
 
 
 def _trouble(instance: Figures) -> str:
@@ -127,5 +127,5 @@ def _instance(row: dict[str, Any]) -> tuple[str, ...]:
     on, of, checks = row["Node"], row["Service"], row["Checks"]
     failing = [check["CheckID"] for check in checks if check["Status"] != "passing"]
     worst = next((s for s in ("critical", "warning") if any(c["Status"] == s for c in checks)), "passing")
-    told = ", ".join(failing) if failing else f"{len(checks)} passing"
-    return of["ID"], on["Node"], f"{of['Address'] or on['Address']}:{of['Port']}", worst, told
+    text = ", ".join(failing) if failing else f"{len(checks)} passing"
+    return of["ID"], on["Node"], f"{of['Address'] or on['Address']}:{of['Port']}", worst, text

@@ -15,7 +15,7 @@ from ..client import name_completion
 from ..client.api import ApiClient, takes_address
 from ..client.near_names import warn_of_unknown
 from ..options.basic import pair, percent
-from ..views.output import say, show, show_json, show_result, takes_format, tell_hidden
+from ..views.output import say, show, show_json, show_result, takes_format, warn_of_hidden
 
 EXPERIMENT = "/v1/mesh/chaos/experiment"
 EXPERIMENTS = "/v1/mesh/chaos/experiments"
@@ -93,7 +93,7 @@ def start(
     name: str | None,
     duration: str,
     conditions: tuple[str, ...],
-    **asked: Any,
+    **params: Any,
 ) -> None:
     """Start an experiment on requests to SERVICE.
 
@@ -111,17 +111,17 @@ def start(
         "Service": service,
         "Duration": duration,
         "StopIf": list(conditions),
-        "Fault": _fault(**asked),
+        "Fault": _fault(**params),
     }
-    made: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
-    warn_of_unknown(api, service, *asked["sources"], *watched_by(conditions))
-    text = f"Started the experiment {made['Name']} on {service}. It ends at {made['EndsAt']}."
-    show_result(form, made, text, f"Stop it with: weft chaos stop {made['Name']}")
+    experiment: dict[str, Any] = api.call("PUT", EXPERIMENT, body=body)
+    warn_of_unknown(api, service, *params["sources"], *watched_by(conditions))
+    text = f"Started the experiment {experiment['Name']} on {service}. It ends at {experiment['EndsAt']}."
+    show_result(form, experiment, text, f"Stop it with: weft chaos stop {experiment['Name']}")
 
 
 def watched_by(conditions: tuple[str, ...]) -> list[str]:
     """The services that stop conditions name."""
-    return [found[1] for it in conditions if (found := WATCHED.match(it))]
+    return [match[1] for it in conditions if (match := WATCHED.match(it))]
 
 
 def _fault(
@@ -152,8 +152,8 @@ def _fault(
         "Methods": list(methods),
         "Header": [dict(zip(("Name", "Exact"), pair(it, "--header"), strict=True)) for it in headers],
     }
-    said = {key: value for key, value in rules.items() if value}
-    match: dict[str, Any] = {"HTTP": said} if said else {}
+    http = {key: value for key, value in rules.items() if value}
+    match: dict[str, Any] = {"HTTP": http} if http else {}
     if grpc:
         match["GRPC"] = _grpc(grpc)
     if sources:
@@ -181,18 +181,18 @@ _DELAYS = (
 def delay_of(text: str) -> dict[str, str]:
     """Parses --delay into the Delay of a service-faults entry. The registry validates the durations."""
     for pattern, distribution in _DELAYS:
-        if found := pattern.fullmatch(text.strip()):
-            return {"Distribution": distribution, **found.groupdict()}
+        if match := pattern.fullmatch(text.strip()):
+            return {"Distribution": distribution, **match.groupdict()}
     raise click.BadParameter(
         f"{text[:40]!r}: write 200ms, 100ms..2s, 200ms+-50ms or ~200ms", param_hint="--delay"
     )
 
 
 def _bytes(text: str) -> int:
-    found = re.fullmatch(r"(\d{1,10})([km]i?)?b?", text.lower())
-    if not found:
+    match = re.fullmatch(r"(\d{1,10})([km]i?)?b?", text.lower())
+    if not match:
         raise click.BadParameter(f"{text[:40]!r}: write bytes per second, as 64k", param_hint="--bandwidth")
-    return int(found[1]) * UNITS[found[2] or ""]
+    return int(match[1]) * UNITS[match[2] or ""]
 
 
 def _grpc(text: str) -> dict[str, str]:
@@ -208,10 +208,10 @@ def _grpc(text: str) -> dict[str, str]:
 @takes_format
 def list_all(api: ApiClient, form: str, ended: bool) -> None:
     """List running experiments."""
-    found: list[dict[str, Any]] = api.get(EXPERIMENTS)
-    shown = [it for it in found if ended or it["Status"] == "running"]
+    experiments: list[dict[str, Any]] = api.get(EXPERIMENTS)
+    shown = [it for it in experiments if ended or it["Status"] == "running"]
     rows = [
-        (it["Name"], it["Service"], it["Status"], told(it["Fault"]), it["EndsAt"], it["Reason"])
+        (it["Name"], it["Service"], it["Status"], describe(it["Fault"]), it["EndsAt"], it["Reason"])
         for it in shown
     ]
     show(
@@ -236,23 +236,23 @@ def status(context: click.Context, api: ApiClient, form: str, name: str | None) 
     if name is None:
         context.invoke(list_all, api=api, form=form, ended=True)
         return
-    found = next((it for it in api.get(EXPERIMENTS) if it["Name"] == name), None)
-    if found is None:
-        tell_hidden(is_empty=True)
+    experiment = next((it for it in api.get(EXPERIMENTS) if it["Name"] == name), None)
+    if experiment is None:
+        warn_of_hidden(is_empty=True)
         raise click.ClickException(f"no experiment {name}; see: weft chaos list --all")
     if form == "json":
-        show_json(found)
+        show_json(experiment)
         return
-    subject = f"The experiment {name} on {found['Service']}"
-    if found["Status"] == "running":
-        say(f"{subject} is running until {found['EndsAt']}.")
+    subject = f"The experiment {name} on {experiment['Service']}"
+    if experiment["Status"] == "running":
+        say(f"{subject} is running until {experiment['EndsAt']}.")
     else:
         # Until the leader records the end, only the time limit says that it is over.
-        reason = found["Reason"] or "its time was up"
-        say(f"{subject} ended at {found['EndedAt'] or found['EndsAt']}. Reason: {reason}.")
-    owner = f" by {found['Owner']}" if found["Owner"] else ""
-    say(f"It was started at {found['StartedAt']}{owner}.", f"Its fault {told(found['Fault'])}.")
-    for it in found["Observed"]:
+        reason = experiment["Reason"] or "its time was up"
+        say(f"{subject} ended at {experiment['EndedAt'] or experiment['EndsAt']}. Reason: {reason}.")
+    owner = f" by {experiment['Owner']}" if experiment["Owner"] else ""
+    say(f"It was started at {experiment['StartedAt']}{owner}.", f"Its fault {describe(experiment['Fault'])}.")
+    for it in experiment["Observed"]:
         say(f"It stops if {it['Condition']}. Now: {it['Told']}.")
 
 
@@ -264,7 +264,7 @@ _DELAY_WORDS = {
 }
 
 
-def told(fault: dict[str, Any]) -> str:
+def describe(fault: dict[str, Any]) -> str:
     """Describes a fault, as in "delays 10 % of the requests by 5s"."""
     effects = []
     if delay := fault.get("Delay"):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from registry.processes.cluster_init import OwnKeys
     from registry.processes.server import Registry
 
-RENEW_LOOK_S = 5.0  # a clock may jump at any time
+RENEW_POLL_S = 5.0  # a clock may jump at any time
 TLS_FILES = ("tls_ca", "tls_cert", "tls_key")
 MAY_BE_BLANK = (*TLS_FILES, "join_file")
 BLANK = "\n"  # the systemd units pass this content in place of a missing file
@@ -51,16 +51,16 @@ def founding_options(function: FC) -> FC:
     return init(join(share(function)))
 
 
-def with_own_keys(given: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | None]":
+def with_own_keys(params: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | None]":
     """Completes the options with the keys in the data directory, which it creates if needed.
     Raises UsageError, and the errors of `own_keys`.
     """
-    given = {**given, **{name: None for name in MAY_BE_BLANK if _is_blank(given[name])}}
-    if given["share_dir"] and not given["init"]:
+    params = {**params, **{name: None for name in MAY_BE_BLANK if _is_blank(params[name])}}
+    if params["share_dir"] and not params["init"]:
         raise click.UsageError("--share-dir needs --init: give both")
-    lacking = [f"--{name.replace('_', '-')}" for name in TLS_FILES if given[name] is None]
+    lacking = [f"--{name.replace('_', '-')}" for name in TLS_FILES if params[name] is None]
     if len(lacking) < len(TLS_FILES):
-        if given["init"] or given["join_file"]:
+        if params["init"] or params["join_file"]:
             raise click.UsageError(
                 "--init and --join-file make the certificate: leave out --tls-ca, --tls-cert and --tls-key"
             )
@@ -68,28 +68,31 @@ def with_own_keys(given: dict[str, Any]) -> "tuple[dict[str, Any], OwnKeys | Non
             raise click.UsageError(
                 f"Missing option {' and '.join(lacking)}: a server needs all three TLS files"
             )
-        return {**given, "datacenter": given["datacenter"] or _certified_datacenter(given["tls_cert"])}, None
-    own = _own_keys(given)
+        return {
+            **params,
+            "datacenter": params["datacenter"] or _certified_datacenter(params["tls_cert"]),
+        }, None
+    own = _own_keys(params)
     if own is None:
         raise click.UsageError(
             "give --init for a new cluster, --join-file for an existing one, or --tls-ca, --tls-cert and "
             "--tls-key"
         )
-    if given["share_dir"]:
-        own.share(given["share_dir"])
-    made = {"tls_ca": own.root, "tls_cert": own.certificate, "tls_key": own.key}
-    if given["operator_key_file"] is None:
-        made["operator_key_file"] = own.operator
-    if given["management_token"] is None and given["management_token_file"] is None:
-        made["management_token_file"] = own.management
-    found = {**given, **made, "datacenter": own.shared.datacenter}
-    if given["consensus"]:  # servers find each other through etcd
-        return found, own
-    found["retry_join"] = given["retry_join"] or own.shared.servers
+    if params["share_dir"]:
+        own.share(params["share_dir"])
+    paths = {"tls_ca": own.root, "tls_cert": own.certificate, "tls_key": own.key}
+    if params["operator_key_file"] is None:
+        paths["operator_key_file"] = own.operator
+    if params["management_token"] is None and params["management_token_file"] is None:
+        paths["management_token_file"] = own.management
+    completed = {**params, **paths, "datacenter": own.shared.datacenter}
+    if params["consensus"]:  # servers find each other through etcd
+        return completed, own
+    completed["retry_join"] = params["retry_join"] or own.shared.servers
     if own.may_found:
-        found["retry_join"] = tuple(dict.fromkeys((*given["retry_join"], *own.shared.servers)))
-        found["bootstrap_expect"] = given["bootstrap_expect"] or 1
-    return found, own
+        completed["retry_join"] = tuple(dict.fromkeys((*params["retry_join"], *own.shared.servers)))
+        completed["bootstrap_expect"] = params["bootstrap_expect"] or 1
+    return completed, own
 
 
 def _certified_datacenter(certificate: Path) -> str:
@@ -112,51 +115,51 @@ def _is_blank(path: Path | None) -> bool:
     return path is not None and path.is_file() and path.stat().st_size <= len(BLANK)
 
 
-def _own_keys(given: Mapping[str, Any]) -> "OwnKeys | None":
+def _own_keys(params: Mapping[str, Any]) -> "OwnKeys | None":
     import ipaddress
 
     from registry.host import machine_name
     from registry.processes.cluster_init import own_keys
 
-    reached = given["advertise"] or given["bind"]
+    reached = params["advertise"] or params["bind"]
     shown = f"[{reached}]" if ":" in reached else reached
-    hosts = [it for it in (reached, given["client_address"], machine_name()) if it]
+    hosts = [it for it in (reached, params["client_address"], machine_name()) if it]
     anywhere = {str(ipaddress.IPv4Address(0)), str(ipaddress.IPv6Address(0))}
     return own_keys(
-        given["data_dir"],
-        given["datacenter"],
-        f"{shown}:{given['server_port']}",
+        params["data_dir"],
+        params["datacenter"],
+        f"{shown}:{params['server_port']}",
         [host for host in hosts if host not in anywhere],
-        init=given["init"],
-        join_file=given["join_file"],
+        init=params["init"],
+        join_file=params["join_file"],
     )
 
 
-def tend(own: "OwnKeys", tell: "Callable[[Registry], None]") -> "Callable[[Registry], None]":
+def tend(own: "OwnKeys", announce: "Callable[[Registry], None]") -> "Callable[[Registry], None]":
     """Wraps `announce` so that it also starts certificate renewal, and lists a new cluster's files."""
 
-    def told(registry: "Registry") -> None:
-        tell(registry)
+    def on_start(registry: "Registry") -> None:
+        announce(registry)
         registry.tasks.spawn(_renew(own), "the server's certificate")
         if files := registry.secrets.files:
-            registry.tasks.spawn(_tell_of_files(own, files.is_founded), "the files of a new cluster")
+            registry.tasks.spawn(_announce_files(own, files.is_founded), "the files of a new cluster")
 
-    return told
+    return on_start
 
 
 async def _renew(own: "OwnKeys") -> None:
-    said = ""
+    last_error = ""
     while True:
-        await asyncio.sleep(RENEW_LOOK_S)
+        await asyncio.sleep(RENEW_POLL_S)
         try:
             await asyncio.to_thread(own.renew, utc_now())
         except WeftError as error:
-            if said != str(error):
+            if last_error != str(error):
                 log.error("the server's certificate is not renewed", reason=str(error))
-            said = str(error)
+            last_error = str(error)
 
 
-async def _tell_of_files(own: "OwnKeys", is_founded: asyncio.Event) -> None:
+async def _announce_files(own: "OwnKeys", is_founded: asyncio.Event) -> None:
     await is_founded.wait()
     say(
         f"this cluster is new: {own.management} has all permissions, {own.servers_file} lets "

@@ -24,9 +24,9 @@ def command(shell: str) -> None:
 
     from ..program import root
 
-    found = get_completion_class(shell)
-    assert found is not None
-    show_text(_source(found(root, {}, "weft", VARIABLE)))
+    completer = get_completion_class(shell)
+    assert completer is not None
+    show_text(_source(completer(root, {}, "weft", VARIABLE)))
 
 
 def _source(complete: "click.shell_completion.ShellComplete") -> str:

@@ -82,7 +82,7 @@ def _get(entry: dict[str, Any], key: str) -> str:
 @prints_json
 def read(api: ApiClient, kind: str, name: str) -> None:
     """Show the entry NAME of a KIND, such as service-router, as JSON."""
-    show_json(_found(api, kind, name))
+    show_json(_fetch(api, kind, name))
 
 
 @flag_alias("--kind", of="KIND")
@@ -100,12 +100,12 @@ def read(api: ApiClient, kind: str, name: str) -> None:
 def list_all(api: ApiClient, form: str, kind: str, expression: str) -> None:
     """List all entries, or those of one KIND, such as service-router."""
     query = {"filter": expression} if expression else {}
-    found = api.call("GET", f"/v1/config/{kind}", query) if kind else _of_all_kinds(api, query)
+    entries = api.call("GET", f"/v1/config/{kind}", query) if kind else _of_all_kinds(api, query)
     show(
         form,
-        found,
+        entries,
         ("Kind", "Name", "ModifyIndex"),
-        [(it["Kind"], it["Name"], it["ModifyIndex"]) for it in found],
+        [(it["Kind"], it["Name"], it["ModifyIndex"]) for it in entries],
         f"no {'such ' if expression else ''}entries" + (f" of kind {kind}" if kind else ""),
     )
 
@@ -114,14 +114,14 @@ def _of_all_kinds(api: ApiClient, query: dict[str, str]) -> list[dict[str, Any]]
     """Skips the kinds that an older server lacks. Raises ApiError."""
     from registry.config_entries.kinds import KINDS
 
-    found = []
+    entries = []
     for kind in sorted(KINDS):
         try:
-            found += api.call("GET", f"/v1/config/{kind}", query)
+            entries += api.call("GET", f"/v1/config/{kind}", query)
         except ApiError as refusal:
             if not any(it in refusal.text for it in ("invalid config entry kind", "is not supported yet")):
                 raise
-    return found
+    return entries
 
 
 @command.command("check-upgrade")
@@ -137,13 +137,13 @@ def check_upgrade(api: ApiClient, form: str) -> None:
     """
     from registry.config_entries.inverted import KINDS, changed
 
-    found = [it for kind in KINDS for entry in api.get(f"/v1/config/{kind}") for it in changed(entry)]
+    changes = [it for kind in KINDS for entry in api.get(f"/v1/config/{kind}") for it in changed(entry)]
     columns = ("Kind", "Name", "Place", "Header", "Without")
-    documents = [dict(zip(columns, it, strict=True)) for it in found]
-    if not found and (why := api.why_missing(is_empty=True)):
+    documents = [dict(zip(columns, it, strict=True)) for it in changes]
+    if not changes and (why := api.why_missing(is_empty=True)):
         raise click.ClickException(f"cannot check every entry, because {why}")
-    if found or form == "json":
-        show(form, documents, (*columns[:-1], "Requests without the header"), found)
+    if changes or form == "json":
+        show(form, documents, (*columns[:-1], "Requests without the header"), changes)
     else:
         say("Nothing changes: no entry has such a condition.")
 
@@ -161,14 +161,14 @@ def check_upgrade(api: ApiClient, form: str) -> None:
 @takes_format
 def delete(api: ApiClient, form: str, kind: str, name: str, cas: bool, modify_index: int) -> None:
     """Delete the entry NAME of a KIND, such as service-router."""
-    _found(api, kind, name)
+    _fetch(api, kind, name)
     deleted = api.call("DELETE", f"/v1/config/{kind}/{name}", {"cas": str(modify_index)} if cas else {})
     if deleted is False:
         raise click.ClickException(f"{kind}/{name} is not at index {modify_index}: read it again")
     show_result(form, {"Kind": kind, "Name": name}, f"Config entry deleted: {kind}/{name}")
 
 
-def _found(api: ApiClient, kind: str, name: str) -> Any:
+def _fetch(api: ApiClient, kind: str, name: str) -> Any:
     try:
         return api.get(f"/v1/config/{kind}/{name}")
     except ApiError as refusal:

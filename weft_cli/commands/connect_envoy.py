@@ -99,7 +99,7 @@ For a registered instance `web` that has a SidecarService:
 @click.option("--address", hidden=True, expose_value=False)  # Nomad passes this gateway flag to sidecars too
 @takes_address
 @click.argument("arguments", nargs=-1, metavar="[-- ENVOY_ARGUMENTS]")
-def envoy(api: ApiClient, arguments: tuple[str, ...], **given: Any) -> None:
+def envoy(api: ApiClient, arguments: tuple[str, ...], **params: Any) -> None:
     """Run Envoy as the sidecar of a registered instance.
 
     The command builds Envoy's bootstrap and then becomes Envoy. Envoy gets its configuration and certificates
@@ -107,27 +107,27 @@ def envoy(api: ApiClient, arguments: tuple[str, ...], **given: Any) -> None:
     """
     from registry.ads.bootstrap import envoy_bootstrap
 
-    if given["gateway"]:
+    if params["gateway"]:
         raise click.UsageError("Envoy serves only as a sidecar: run `weft gateway` for a gateway")
-    if not given["sidecar_for"] and not given["proxy_id"]:
+    if not params["sidecar_for"] and not params["proxy_id"]:
         raise click.UsageError("give --sidecar-for or --proxy-id")
-    program = "" if given["bootstrap"] else _find(given["envoy_binary"])
-    if not given["ignore_envoy_compatibility"] and (program or given["envoy_version"]):
-        _check_version(given["envoy_version"] or _version_of(program))
-    sidecar = find_sidecar(api, given["sidecar_for"], given["proxy_id"])
-    if given["node_name"] not in ("", sidecar.node):
-        raise ConfigError(f"--node-name: the agent is node {sidecar.node}; run this on {given['node_name']}")
-    document = envoy_bootstrap(_options(api, sidecar, given))
+    program = "" if params["bootstrap"] else _find(params["envoy_binary"])
+    if not params["ignore_envoy_compatibility"] and (program or params["envoy_version"]):
+        _check_version(params["envoy_version"] or _version_of(program))
+    sidecar = find_sidecar(api, params["sidecar_for"], params["proxy_id"])
+    if params["node_name"] not in ("", sidecar.node):
+        raise ConfigError(f"--node-name: the agent is node {sidecar.node}; run this on {params['node_name']}")
+    document = envoy_bootstrap(_options(api, sidecar, params))
     if program:
         _become(program, orjson.dumps(document), arguments)
     else:
         show_json(document)
 
 
-def _options(api: ApiClient, sidecar: Sidecar, given: Mapping[str, Any]) -> "EnvoyOptions":
+def _options(api: ApiClient, sidecar: Sidecar, params: Mapping[str, Any]) -> "EnvoyOptions":
     from registry.ads.bootstrap import EnvoyOptions
 
-    config = ({} if given["no_central_config"] else _proxy_defaults(api)) | sidecar.config
+    config = ({} if params["no_central_config"] else _proxy_defaults(api)) | sidecar.config
     keys = (READY_KEY, PROMETHEUS_KEY)
     if unused := sorted(key for key in config if key.startswith("envoy_") and key not in (*keys, TAGS_KEY)):
         say(f"weft: ignoring {', '.join(unused)}; extend the bootstrap with -- --config-yaml", err=True)
@@ -135,39 +135,41 @@ def _options(api: ApiClient, sidecar: Sidecar, given: Mapping[str, Any]) -> "Env
     return EnvoyOptions(
         proxy_id=sidecar.id,
         service=sidecar.service,
-        agent=xds_address(api, sidecar, given["grpc_addr"]),
-        admin=parse_address(given["admin_bind"], "--admin-bind"),
+        agent=xds_address(api, sidecar, params["grpc_addr"]),
+        admin=parse_address(params["admin_bind"], "--admin-bind"),
         token=api.token,
-        agent_ca_pem=_root(given["grpc_ca_file"]) if given["grpc_addr"].startswith("https://") else "",
-        admin_access_log=given["admin_access_log_path"],
+        agent_ca_pem=_root(params["grpc_ca_file"]) if params["grpc_addr"].startswith("https://") else "",
+        admin_access_log=params["admin_access_log_path"],
         ready=ready,
         prometheus=prometheus,
-        prometheus_path=given["prometheus_scrape_path"],
-        prometheus_backend_port=given["prometheus_backend_port"],
+        prometheus_path=params["prometheus_scrape_path"],
+        prometheus_backend_port=params["prometheus_backend_port"],
         exposed=[_exposed(it, config.get("bind_address") or sidecar.address) for it in sidecar.exposed],
         stats_tags=_stats_tags(config.get(TAGS_KEY) or []),
     )
 
 
-def _exposed(given: Mapping[str, Any], host: str) -> "ExposedPath":
+def _exposed(fields: Mapping[str, Any], host: str) -> "ExposedPath":
     """Parses an exposed path, by which the agent checks an isolated Nomad job. Raises ConfigError."""
     from registry.ads.bootstrap import ExposedPath
 
-    label, path, protocol = "Proxy.Expose.Paths", given.get("path"), given.get("protocol") or "http"
+    label, path, protocol = "Proxy.Expose.Paths", fields.get("path"), fields.get("protocol") or "http"
     if not isinstance(path, str) or not path.startswith("/") or protocol not in ("http", "http2", "grpc"):
         raise ConfigError(f"{label}: give a Path that begins with /, and the Protocol http or http2")
     host = f"[{host}]" if ":" in host else host or "0.0.0.0"
     return ExposedPath(
-        listener=parse_address(f"{host}:{given.get('listenerport') or ''}", f"{label}: ListenerPort"),
+        listener=parse_address(f"{host}:{fields.get('listenerport') or ''}", f"{label}: ListenerPort"),
         path=path.partition("?")[0],
-        application=parse_address(f"127.0.0.1:{given.get('localpathport') or ''}", f"{label}: LocalPathPort"),
+        application=parse_address(
+            f"127.0.0.1:{fields.get('localpathport') or ''}", f"{label}: LocalPathPort"
+        ),
         is_http2=protocol != "http",
     )
 
 
-def _stats_tags(given: object) -> dict[str, str]:
+def _stats_tags(tags: object) -> dict[str, str]:
     """Parses NAME=VALUE tags. As in Consul, a name alone has the value 1."""
-    pairs = (str(it).partition("=") for it in (given if isinstance(given, list) else [given]))
+    pairs = (str(it).partition("=") for it in (tags if isinstance(tags, list) else [tags]))
     return {
         name.lower(): value if equals else "1"
         for name, equals, value in pairs
@@ -205,8 +207,8 @@ def _version_of(program: str) -> str:
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise EnvironmentProblem(f"{program} does not run ({error}): give --envoy-binary") from error
-    if found := re.search(rb"version: \w*/([\w.-]+)/", done.stdout):
-        return found[1].decode()
+    if match := re.search(rb"version: \w*/([\w.-]+)/", done.stdout):
+        return match[1].decode()
     raise ConfigError(f"{program} --version names no Envoy version: give --envoy-binary or --envoy-version")
 
 

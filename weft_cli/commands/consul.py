@@ -90,12 +90,12 @@ def _run(context: click.Context, words: Sequence[str]) -> None:
 
 
 def _of_weft(context: click.Context, words: str) -> click.Command:
-    found: click.Command | None = root
+    target: click.Command | None = root
     for word in words.split():
-        assert isinstance(found, click.Group)
-        found = found.get_command(context, word)
-    assert found
-    return found
+        assert isinstance(target, click.Group)
+        target = target.get_command(context, word)
+    assert target
+    return target
 
 
 def _require_datacenter(api: ApiClient, datacenter: str) -> None:

@@ -10,7 +10,7 @@ from weft import __version__
 
 from ..client.api import ApiClient, ApiError, takes_address
 from ..options.basic import description_option
-from ..views.output import say, show, show_json, show_text, takes_format, tell_hidden
+from ..views.output import say, show, show_json, show_text, takes_format, warn_of_hidden
 from . import acl, acl_logins, kv, services
 
 _takes_node_meta = click.option("--node-meta", multiple=True, metavar="KEY=VALUE")
@@ -57,14 +57,14 @@ def _datacenters(api: ApiClient) -> None:
 @takes_address
 def _services(api: ApiClient, tags: bool, node: str, node_meta: tuple[str, ...]) -> None:
     """List the names of services."""
-    found: dict[str, list[str]] = {}
+    tags_of: dict[str, list[str]] = {}
     if node:
         for row in ((api.get(f"/v1/catalog/node/{node}") or {}).get("Services") or {}).values():
-            found.setdefault(row["Service"], []).extend(row["Tags"])
+            tags_of.setdefault(row["Service"], []).extend(row["Tags"])
     else:
-        found = api.call("GET", "/v1/catalog/services", _meta_query(node_meta))
-    width = max(map(len, found), default=0) + 6
-    listed = {name: ",".join(sorted(set(found[name]))) if tags else "" for name in sorted(found)}
+        tags_of = api.call("GET", "/v1/catalog/services", _meta_query(node_meta))
+    width = max(map(len, tags_of), default=0) + 6
+    listed = {name: ",".join(sorted(set(tags_of[name]))) if tags else "" for name in sorted(tags_of)}
     _lines([f"{name:{width}}{text}".rstrip() for name, text in listed.items()])
 
 
@@ -76,9 +76,11 @@ def _services(api: ApiClient, tags: bool, node: str, node_meta: tuple[str, ...])
 def _nodes(api: ApiClient, service: str, expression: str, node_meta: tuple[str, ...]) -> None:
     """List nodes."""
     path = f"/v1/catalog/service/{service}" if service else "/v1/catalog/nodes"
-    found = api.call("GET", path, _meta_query(node_meta) | ({"filter": [expression]} if expression else {}))
-    rows = [(it["Node"], it["ID"][:8], it["Address"], it["Datacenter"]) for it in found]
-    show("text", found, ("Node", "ID", "Address", "DC"), rows, "no nodes")
+    response = api.call(
+        "GET", path, _meta_query(node_meta) | ({"filter": [expression]} if expression else {})
+    )
+    rows = [(it["Node"], it["ID"][:8], it["Address"], it["Datacenter"]) for it in response]
+    show("text", response, ("Node", "ID", "Address", "DC"), rows, "no nodes")
 
 
 def _meta_query(pairs: tuple[str, ...]) -> dict[str, list[str]]:
@@ -91,8 +93,8 @@ def _meta_query(pairs: tuple[str, ...]) -> dict[str, list[str]]:
 @takes_address
 def _entries(api: ApiClient, kind: str, expression: str) -> None:
     """List the names of the config entries of one kind."""
-    found = api.call("GET", f"/v1/config/{kind}", {"filter": expression} if expression else {})
-    _lines([it["Name"] for it in found])
+    response = api.call("GET", f"/v1/config/{kind}", {"filter": expression} if expression else {})
+    _lines([it["Name"] for it in response])
 
 
 @click.command()
@@ -104,20 +106,22 @@ def _entries(api: ApiClient, kind: str, expression: str) -> None:
 @click.option("--separator", default="/", show_default=True, metavar="TEXT")
 @takes_address
 @click.pass_context
-def _get(context: click.Context, /, api: ApiClient, key: str, separator: str, **asked: bool) -> None:
+def _get(context: click.Context, /, api: ApiClient, key: str, separator: str, **switches: bool) -> None:
     """Print the value of KEY."""
-    key, keys, recurse = key.removeprefix("/"), asked.pop("keys"), asked.pop("recurse")
+    key, keys, recurse = key.removeprefix("/"), switches.pop("keys"), switches.pop("recurse")
     if keys:
         _lines(_under(api, key, keys="", **({"separator": separator} if separator else {})))
-    elif recurse and not asked["detailed"]:
+    elif recurse and not switches["detailed"]:
         for row in _under(api, key, recurse=""):
             value = (row["Value"] or "").encode()
-            show_text(row["Key"].encode() + b":" + (value if asked["encoded"] else base64.b64decode(value)))
+            show_text(
+                row["Key"].encode() + b":" + (value if switches["encoded"] else base64.b64decode(value))
+            )
     elif not key and not recurse:
         raise click.UsageError("give a KEY")
     else:
         for each in _under(api, key, keys="") if recurse else [key]:
-            context.invoke(kv.get, api=api, key=each, **asked)
+            context.invoke(kv.get, api=api, key=each, **switches)
 
 
 def _under(api: ApiClient, prefix: str, **query: str) -> list[Any]:
@@ -149,11 +153,11 @@ def _deregister(context: click.Context, api: ApiClient, files: tuple[Path, ...],
 @takes_address
 @takes_format
 @click.pass_context
-def _create_policy(context: click.Context, /, rules: str, **given: Any) -> None:
+def _create_policy(context: click.Context, /, rules: str, **params: Any) -> None:
     """Create a policy."""
     is_file = rules == "-" or rules.startswith("@")
     source = {"rules_file": rules.removeprefix("@")} if is_file else {"rules": rules}
-    context.invoke(acl.policy_create, **given, **source)
+    context.invoke(acl.policy_create, **params, **source)
 
 
 def _by_id_or_name(kind: str, target: click.Command) -> click.Command:
@@ -177,7 +181,7 @@ def _by_id_or_name(kind: str, target: click.Command) -> click.Command:
 def _lines(lines: list[str]) -> None:
     if lines:
         say(*lines)
-    tell_hidden(is_empty=not lines)
+    warn_of_hidden(is_empty=not lines)
 
 
 OWN = {

@@ -133,19 +133,19 @@ def _flags(
     words: list[str], spelling: Spelling, switches: Mapping[str, bool]
 ) -> Iterator[tuple[str, str | None]]:
     """Takes the flags off `words` as Go does, up to the first argument. A switch that is on has no value."""
-    known = dict.fromkeys((*_NO_EFFECT, *_TENANTS, "datacenter", "http-addr", ARGUMENT), False)
-    known |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)  # a fresh read satisfies -stale
-    known |= {flag.removeprefix("--"): is_switch for flag, is_switch in switches.items()}
+    flags = dict.fromkeys((*_NO_EFFECT, *_TENANTS, "datacenter", "http-addr", ARGUMENT), False)
+    flags |= dict.fromkeys((*spelling.idle, "stale", "h", "help"), True)  # a fresh read satisfies -stale
+    flags |= {flag.removeprefix("--"): is_switch for flag, is_switch in switches.items()}
     while words and words[0].startswith("-") and words[0] != "-" and (word := words.pop(0)) != "--":
-        given, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
-        flag = spelling.renamed.get(given, given)
-        if flag not in known or given == ARGUMENT:
-            raise click.UsageError(f"Weft's command has no flag -{given[:40]}")
-        if not known[flag]:
+        name, equals, value = word.removeprefix("-").removeprefix("-").partition("=")
+        flag = spelling.renamed.get(name, name)
+        if flag not in flags or name == ARGUMENT:
+            raise click.UsageError(f"Weft's command has no flag -{name[:40]}")
+        if not flags[flag]:
             if not equals and not words:
-                raise click.UsageError(f"-{given} needs a value")
+                raise click.UsageError(f"-{name} needs a value")
             yield flag, value if equals else words.pop(0)
         elif equals and value.lower() not in _BOOLEANS:
-            raise click.UsageError(f"-{given} is true or false")
+            raise click.UsageError(f"-{name} is true or false")
         elif not equals or _BOOLEANS[value.lower()]:
             yield flag, None

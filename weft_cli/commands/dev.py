@@ -10,7 +10,7 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 
 from ..client.connecting import is_loopback
-from ..options.agent_timeouts import agent_timeouts, patience_options
+from ..options.agent_timeouts import agent_timeout_options, agent_timeouts
 from ..options.basic import (
     consensus_option,
     datacenter_name,
@@ -160,7 +160,7 @@ def _ttl(_context: click.Context, _option: click.Parameter, text: str | None) ->
     help="Port on which agents renew their leases (mTLS); 0 picks a free port.",
 )
 @xds_port_option
-@patience_options
+@agent_timeout_options
 @host_option("--client-address", "Another loopback address for HTTP and DNS, such as 127.0.0.2.")
 @click.option("--node-id", type=click.UUID, help="The id of this node.  [default: a new one]")
 @click.option(
@@ -242,14 +242,14 @@ def command(
         cluster_id=str(others["cluster_id"] or ""),
     )
     logs.configure(log_level)
-    serve(lambda: Registry.start(settings), _tell, ready_file)
+    serve(lambda: Registry.start(settings), _announce, ready_file)
 
 
-def _tell(registry: "Registry") -> None:
+def _announce(registry: "Registry") -> None:
     settings = registry.settings
-    kept = f"data in {settings.data_dir}" if settings.data_dir else "nothing is kept"
+    storage = f"data in {settings.data_dir}" if settings.data_dir else "nothing is kept"
     say(
         f"weft dev is ready: HTTP http://{registry.http}, gRPC {registry.grpc} (TLS), "
         f"DNS {registry.dns or 'off'}, "
-        f"datacenter {settings.datacenter}, node {registry.node}, {kept}"
+        f"datacenter {settings.datacenter}, node {registry.node}, {storage}"
     )

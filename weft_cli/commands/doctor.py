@@ -53,9 +53,9 @@ def command(context: click.Context, api: ApiClient, form: str, credential_path: 
     machine = read()
     is_given, shares_token = is_address_given(context), not context.meta.get("token")
     mesh = examine(machine, api, _flags(context, api), is_given=is_given, shares_token=shares_token)
-    found = [*_findings(machine.name, credential_path), *mesh]
-    show_result(form, [_document(it) for it in found], *(line for it in found for line in _lines(it)))
-    problems = sum(it.level == "problem" for it in found)
+    findings = [*_findings(machine.name, credential_path), *mesh]
+    show_result(form, [_document(it) for it in findings], *(line for it in findings for line in _lines(it)))
+    problems = sum(it.level == "problem" for it in findings)
     if problems:
         raise EnvironmentProblem(
             f"doctor found {problems} problem{'s' * (problems > 1)}; fix what is marked above"

@@ -103,8 +103,8 @@ class _Progress(NamedTuple):
     begun: int
 
     def __str__(self) -> str:
-        told = "1 request is open" if self.open == 1 else f"{self.open} requests are open"
-        return told + (f"; {self.begun} began during the drain" if self.begun else "")
+        text = "1 request is open" if self.open == 1 else f"{self.open} requests are open"
+        return text + (f"; {self.begun} began during the drain" if self.begun else "")
 
 
 _UNKNOWN = _Progress(-1, -1)
@@ -138,6 +138,6 @@ def _progress(api: ApiClient, sidecar: str) -> _Progress | None:
     if own is None:
         return None
     query = f'CheckID == "{check_id}" and Node == "{own["Node"]}"'
-    found: list[dict[str, Any]] = api.get(f"/v1/health/checks/{own['ServiceName']}", filter=query)
-    told = [_PROGRESS.fullmatch(row["Output"]) for row in found]
-    return next((_Progress(int(it[1]), int(it[2])) for it in told if it), None)
+    checks: list[dict[str, Any]] = api.get(f"/v1/health/checks/{own['ServiceName']}", filter=query)
+    matches = [_PROGRESS.fullmatch(row["Output"]) for row in checks]
+    return next((_Progress(int(it[1]), int(it[2])) for it in matches if it), None)

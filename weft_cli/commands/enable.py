@@ -48,7 +48,7 @@ orders listens on port 9001 and calls billing at 127.0.0.1:9002:
 @check_options
 @may_take_address
 def command(
-    service: str, upstream: tuple[str, ...], connect: "Callable[[], ApiClient]", **given: Any
+    service: str, upstream: tuple[str, ...], connect: "Callable[[], ApiClient]", **params: Any
 ) -> None:
     """Run the sidecar of the service NAME as a systemd unit. You start the program yourself.
 
@@ -60,8 +60,8 @@ def command(
     service_name(service, "NAME")
     upstream = tuple(one_word(it, "--upstream") for it in upstream)  # spaces divide WEFT_UPSTREAM
     api = connect()
-    said = _variables(given) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
-    instance = instance_of(api, service, given | {"upstream": upstream, "id": "", "address": ""})
+    variables = _variables(params) | {"WEFT_UPSTREAM": " ".join(upstream), "WEFT_HTTP_ADDR": api.registry}
+    instance = instance_of(api, service, params | {"upstream": upstream, "id": "", "address": ""})
     for name in (part for it in instance.upstreams for part in it.service.split("@")):
         service_name(name, "--upstream")
     systemd.require()
@@ -75,7 +75,7 @@ def command(
         _require_rights(api.as_token(secret), service)
         _require_ports([it.port for it in instance.upstreams], before.get(environment, ""))
     try:
-        _start(service, {environment: systemd.environment_file(said), token: f"{secret}\n"})
+        _start(service, {environment: systemd.environment_file(variables), token: f"{secret}\n"})
     except EnvironmentProblem as error:
         raise EnvironmentProblem(f"{error}; {_undo(service, before)}") from None
     say(f"Enabled: {service}, as {instance.id}")
@@ -139,17 +139,17 @@ def _undo(service: str, before: dict[Path, str]) -> str:
     return f"{service} keeps its earlier settings and token"
 
 
-def _variables(given: dict[str, Any]) -> dict[str, str]:
+def _variables(params: dict[str, Any]) -> dict[str, str]:
     """Raises UsageError for values that the unit would reject or misread."""
-    checks_of(given)
-    meta = shlex.join(f"{key}={value}" for key, value in given["meta"].items())
+    checks_of(params)
+    meta = shlex.join(f"{key}={value}" for key, value in params["meta"].items())
     if not meta.isprintable():
         raise click.BadParameter("write it without line breaks and control characters", param_hint="--meta")
-    grpc = given["check_grpc"]
+    grpc = params["check_grpc"]
     return {
-        "WEFT_PORT": str(given["port"] or ""),
-        "WEFT_TAG": " ".join(one_word(it, "--tag") for it in given["tag"]),
+        "WEFT_PORT": str(params["port"] or ""),
+        "WEFT_TAG": " ".join(one_word(it, "--tag") for it in params["tag"]),
         "WEFT_META": meta,
-        "WEFT_CHECK_HTTP": given["check_http"] or "",
+        "WEFT_CHECK_HTTP": params["check_http"] or "",
         "WEFT_CHECK_GRPC": "" if grpc is None else one_word(grpc, "--check-grpc") or "*",
     }

@@ -104,20 +104,20 @@ def _view(api: ApiClient, service: str, instance: str, without: str) -> "ProxyVi
 
     query = {name: value for name, value in (("instance", instance), ("without", without)) if value}
     try:
-        said = api.get(f"/v1/mesh/proxy/{service}", **query)
+        response = api.get(f"/v1/mesh/proxy/{service}", **query)
     except ApiError as refusal:
         raise Unexplained(refusal.text or str(refusal)) from None
-    return ProxyView(said, (ParseDict(it, mesh_pb2.Resource()) for it in said["Resources"]))
+    return ProxyView(response, (ParseDict(it, mesh_pb2.Resource()) for it in response["Resources"]))
 
 
 def _gaps(api: ApiClient, services: set[str]) -> dict[str, list[str]]:
     """Maps each setting that an xDS client cannot carry out to the affected instances."""
-    found: dict[str, list[str]] = {}
+    instances: dict[str, list[str]] = {}
     for service in sorted(services):
         for row in api.get("/v1/mesh/proxies", service=service)["Proxies"]:
             for gap in row.get("Gaps", ()):
-                found.setdefault(gap, []).append(row["Instance"])
-    return found
+                instances.setdefault(gap, []).append(row["Instance"])
+    return instances
 
 
 def _is_old(api: ApiClient, view: "ProxyView") -> bool:

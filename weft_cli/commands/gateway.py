@@ -79,7 +79,7 @@ def _role(function: Callable[..., Any]) -> click.Command:
     help="Where the outside listener binds.  [default: --wan-address if this machine has it, else its port "
     "on the inside listener's address]",
 )
-def mesh(api: "ApiClient", wan_address: str, wan_bind: str, **given: Any) -> int:
+def mesh(api: "ApiClient", wan_address: str, wan_bind: str, **params: Any) -> int:
     """Carry calls between peered clusters.
 
     The gateway routes by SNI and never decrypts. Its inside listener leads only to peers. Its outside
@@ -87,13 +87,13 @@ def mesh(api: "ApiClient", wan_address: str, wan_bind: str, **given: Any) -> int
     """
     from ..supervisor.gateway_instance import gateway_of, with_outside
 
-    gateway = with_outside(gateway_of(api, "mesh-gateway", given), wan_address, wan_bind, OUTSIDE_PORT)
-    return supervise(api, gateway, (), given)
+    gateway = with_outside(gateway_of(api, "mesh-gateway", params), wan_address, wan_bind, OUTSIDE_PORT)
+    return supervise(api, gateway, (), params)
 
 
 @_role
 @click.option("--api", "is_api", is_flag=True, envvar="WEFT_API", help="Obey an api-gateway entry instead.")
-def ingress(api: "ApiClient", is_api: bool, **given: Any) -> int:
+def ingress(api: "ApiClient", is_api: bool, **params: Any) -> int:
     """Take calls from outside into the mesh.
 
     The ingress-gateway entry with the gateway's name sets listeners, hosts and certificates. The gateway
@@ -101,12 +101,12 @@ def ingress(api: "ApiClient", is_api: bool, **given: Any) -> int:
     """
     from ..supervisor.gateway_instance import gateway_of
 
-    return supervise(api, gateway_of(api, "api-gateway" if is_api else "ingress-gateway", given), (), given)
+    return supervise(api, gateway_of(api, "api-gateway" if is_api else "ingress-gateway", params), (), params)
 
 
 @_role
 @port_option("The port for sidecars.", default=[EGRESS_PORT], show_default=True)
-def egress(api: "ApiClient", **given: Any) -> int:
+def egress(api: "ApiClient", **params: Any) -> int:
     """Carry calls to services outside the mesh.
 
     The terminating-gateway entry with the gateway's name lists the services, each with its CA and server
@@ -114,4 +114,4 @@ def egress(api: "ApiClient", **given: Any) -> int:
     """
     from ..supervisor.gateway_instance import gateway_of
 
-    return supervise(api, gateway_of(api, "terminating-gateway", given), (), given)
+    return supervise(api, gateway_of(api, "terminating-gateway", params), (), params)

@@ -46,17 +46,17 @@ def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out:
     about = f"{role} gateway {service}"
     name = f"gateway-{role}-{service.replace('.', '_')}"[:_POLICY_NAME_CHARS_MAX]
     _ensure_policy(api, name, about, f'{mesh}service "{service}" {{ policy = "write" }}\n{_READS}')
-    made = api.call("PUT", "/v1/acl/token", None, {"Description": about, "Policies": [{"Name": name}]})
+    row = api.call("PUT", "/v1/acl/token", None, {"Description": about, "Policies": [{"Name": name}]})
     if out is None:
-        show_result(form, {it: made[it] for it in ("AccessorID", "SecretID")}, made["SecretID"])
+        show_result(form, {it: row[it] for it in ("AccessorID", "SecretID")}, row["SecretID"])
         return
     try:
-        write_private(out, f"{made['SecretID']}\n".encode())
+        write_private(out, f"{row['SecretID']}\n".encode())
     except EnvironmentProblem:
-        api.call("DELETE", f"/v1/acl/token/{made['AccessorID']}")
+        api.call("DELETE", f"/v1/acl/token/{row['AccessorID']}")
         raise
-    told = f"Wrote {out}: token {made['AccessorID']} for the {about}"
-    show_result(form, {"AccessorID": made["AccessorID"], "File": str(out)}, told)
+    message = f"Wrote {out}: token {row['AccessorID']} for the {about}"
+    show_result(form, {"AccessorID": row["AccessorID"], "File": str(out)}, message)
 
 
 def _ensure_policy(api: ApiClient, name: str, about: str, rules: str) -> None:

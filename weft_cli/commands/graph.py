@@ -13,9 +13,9 @@ from ..client import name_completion
 from ..client.api import ApiClient, takes_address
 from ..client.near_names import warn_of_unknown
 from ..options.moments import as_rfc3339
-from ..views.output import format_option, say, show_json, show_text, tell_hidden
+from ..views.output import format_option, say, show_json, show_text, warn_of_hidden
 
-LOOK_S = 2.0  # the refresh interval of --watch
+POLL_S = 2.0  # the refresh interval of --watch
 
 
 def span_options(function: Callable[..., None]) -> Callable[..., None]:
@@ -74,55 +74,55 @@ def command(api: ApiClient, service: str, window: str, at: str, watch: bool, for
     query = {name: it for name, it in (("window", window), (key, service), ("at", at)) if it}
 
     def look() -> dict[str, Any]:
-        found: dict[str, Any] = api.call("GET", path, query)
-        if at and "Until" not in found:
+        graph: dict[str, Any] = api.call("GET", path, query)
+        if at and "Until" not in graph:
             raise click.ClickException("the leader keeps no history; upgrade it, or leave out --at")
-        return found
+        return graph
 
     if watch and form != "text":
         raise click.UsageError("--watch works only with the text format; leave out --format")
     if watch and at:
         raise click.UsageError("the past does not change; leave out --watch or --at")
-    found = look()
-    if not found["Edges"]:
+    graph = look()
+    if not graph["Edges"]:
         warn_of_unknown(api, service)
     if watch:
-        _watch(found, look)
+        _watch(graph, look)
     else:
-        _show(found | ({"At": at} if at and form == "text" else {}), form)
+        _show(graph | ({"At": at} if at and form == "text" else {}), form)
 
 
-def _show(found: dict[str, Any], form: str) -> None:
+def _show(graph: dict[str, Any], form: str) -> None:
     if form == "json":
-        show_json(found)
+        show_json(graph)
     elif form == "dot":
         from ..views.graph import dot
 
-        show_text(dot(found))
+        show_text(dot(graph))
     elif form == "svg":
         from ..views.graph_svg import svg
 
-        show_text(svg(found))
-    elif found["Services"]:
-        _draw(found)
-    for note in found.get("Notes", ()) if form in ("dot", "svg") else ():
+        show_text(svg(graph))
+    elif graph["Services"]:
+        _draw(graph)
+    for note in graph.get("Notes", ()) if form in ("dot", "svg") else ():
         say(note, err=True)
-    is_empty = not found["Boxes" if form == "svg" else "Services"]
-    if not tell_hidden(is_empty=is_empty) and is_empty and form == "text":
+    is_empty = not graph["Boxes" if form == "svg" else "Services"]
+    if not warn_of_hidden(is_empty=is_empty) and is_empty and form == "text":
         say("no services in the mesh", err=True)
 
 
-def _draw(found: dict[str, Any]) -> None:
+def _draw(graph: dict[str, Any]) -> None:
     from rich.console import Console
 
     from ..views.figures_table import Page
     from ..views.graph import picture
 
     console = Console()
-    console.print(picture(found, Page.of(console)), soft_wrap=True)
+    console.print(picture(graph, Page.of(console)), soft_wrap=True)
 
 
-def _watch(found: dict[str, Any], look: Callable[[], dict[str, Any]]) -> None:
+def _watch(graph: dict[str, Any], look: Callable[[], dict[str, Any]]) -> None:
     from rich.live import Live
 
     from ..views.figures_table import Page
@@ -130,6 +130,6 @@ def _watch(found: dict[str, Any], look: Callable[[], dict[str, Any]]) -> None:
 
     with Live(auto_refresh=False) as live:
         while True:
-            live.update(picture(found, Page.of(live.console)), refresh=True)
-            time.sleep(LOOK_S)
-            found = look()
+            live.update(picture(graph, Page.of(live.console)), refresh=True)
+            time.sleep(POLL_S)
+            graph = look()

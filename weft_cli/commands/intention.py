@@ -77,10 +77,10 @@ def delete(api: ApiClient, form: str, source: str, destination: str) -> None:
 @takes_format
 def read(api: ApiClient, form: str, source: str, destination: str) -> None:
     """Show the intention from SOURCE to DESTINATION."""
-    found = _find(api, source, destination)
-    if found is None:
+    row = _find(api, source, destination)
+    if row is None:
         raise click.ClickException(f"no intention {source} => {destination}; see: weft intention list")
-    show(form, found, _COLUMNS, [_row(found)])
+    show(form, row, _COLUMNS, [_row(row)])
 
 
 @command.command("list")
@@ -88,8 +88,8 @@ def read(api: ApiClient, form: str, source: str, destination: str) -> None:
 @takes_format
 def list_all(api: ApiClient, form: str) -> None:
     """List all intentions, highest precedence first."""
-    found: list[dict[str, Any]] = api.get("/v1/connect/intentions")
-    show(form, found, _COLUMNS, [_row(row) for row in found], "no intentions")
+    rows: list[dict[str, Any]] = api.get("/v1/connect/intentions")
+    show(form, rows, _COLUMNS, [_row(row) for row in rows], "no intentions")
 
 
 @command.command()
@@ -118,9 +118,9 @@ def check(context: click.Context, api: ApiClient, form: str, source: str, destin
 @takes_format
 def match(api: ApiClient, form: str, service: str, by: str) -> None:
     """List the intentions that apply to calls from or to SERVICE."""
-    found: list[dict[str, Any]] = api.get(MATCH, by=by, name=service)[service]
+    rows: list[dict[str, Any]] = api.get(MATCH, by=by, name=service)[service]
     calls = f"calls {'of' if by == 'source' else 'to'} {service}"
-    show(form, found, _COLUMNS, [_row(row) for row in found], f"no intentions for {calls}")
+    show(form, rows, _COLUMNS, [_row(row) for row in rows], f"no intentions for {calls}")
 
 
 def _denied(api: ApiClient, source: str, destination: str) -> str:
@@ -128,18 +128,18 @@ def _denied(api: ApiClient, source: str, destination: str) -> str:
     A token that may run the check may still lack the right to read the intention.
     """
     try:
-        found = api.get(MATCH, by="destination", name=destination)[destination]
+        rows = api.get(MATCH, by="destination", name=destination)[destination]
         matching = {source, qualified("*", split_qualified(source)[1])}
-        if any("SourceSamenessGroup" in row for row in found):
+        if any("SourceSamenessGroup" in row for row in rows):
             matching.update(map(source_in, api.get(MATCH, by="source", name=source)[source]))
     except ApiError as refusal:
         if refusal.status != 403:
             raise
         return "Denied"
-    first: dict[str, Any] = next((row for row in found if source_in(row) in matching), {})
+    first: dict[str, Any] = next((row for row in rows if source_in(row) in matching), {})
     if not first.get("Permissions"):
         return "Denied"
-    for it in found if "SourceSamenessGroup" in first else ():
+    for it in rows if "SourceSamenessGroup" in first else ():
         is_rival = source_in(it) in matching and it["Precedence"] == first["Precedence"]
         if is_rival and it.get("Permissions") and it["Permissions"] != first["Permissions"]:
             return (
@@ -165,9 +165,9 @@ def _row(row: dict[str, Any]) -> tuple[object, ...]:
 
 def _find(api: ApiClient, source: str, destination: str) -> dict[str, Any] | None:
     try:
-        found: dict[str, Any] = api.get(EXACT, source=source, destination=destination)
+        row: dict[str, Any] = api.get(EXACT, source=source, destination=destination)
     except ApiError as refusal:
         if refusal.status == 404:
             return None
         raise
-    return found
+    return row

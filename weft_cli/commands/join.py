@@ -35,7 +35,7 @@ After a restore at new addresses:
 AGENT = "weft-agent.service"
 TOKEN_FILE, SETTINGS_FILE = systemd.SETTINGS / "join-token", systemd.SETTINGS / "agent.toml"
 ALIVE_S = 30.0  # the servers wait about 8 s before they believe that a node has moved
-LOOK_S = 0.25
+POLL_S = 0.25
 HTTP_PORT = 8500
 _NEEDS_OPERATOR = ("expired", "removed", "clone")  # states of `GET /v1/agent/membership`
 _GIVEN_HERE = ("server", "servers", "node_name", "datacenter")  # the agent remembers the last two by itself
@@ -145,12 +145,12 @@ def _write(files: dict[Path, str]) -> None:
 def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
     """Only a cloned machine may change its name without leaving first."""
     try:
-        found = agent.without_waiting().get("/v1/agent/membership")
+        row = agent.without_waiting().get("/v1/agent/membership")
     except WeftError:
         return
-    if found["State"] == "joined" and found["Node"] != node_name:
+    if row["State"] == "joined" and row["Node"] != node_name:
         raise ConfigError(
-            f"--node-name {node_name}: this machine has joined as {found['Node']}; to rename it, first run: "
+            f"--node-name {node_name}: this machine has joined as {row['Node']}; to rename it, first run: "
             "weft leave"
         )
 
@@ -158,13 +158,13 @@ def _refuse_new_name(agent: ApiClient, node_name: str) -> None:
 def _other_settings(file: Path) -> dict[str, Any]:
     """Returns the settings that an operator has added to the file. Raises ConfigError."""
     try:
-        found = tomllib.loads(file.read_text(encoding="utf-8"))
-        json.dumps(found)
+        settings = tomllib.loads(file.read_text(encoding="utf-8"))
+        json.dumps(settings)
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError) as error:
         raise ConfigError(f"{file}: cannot be read ({error}); mend it, or move it aside") from None
-    return {key: it for key, it in found.items() if key not in _GIVEN_HERE}
+    return {key: it for key, it in settings.items() if key not in _GIVEN_HERE}
 
 
 def until_alive(agent: ApiClient) -> None:
@@ -172,12 +172,12 @@ def until_alive(agent: ApiClient) -> None:
     ends = time.monotonic() + ALIVE_S
     while True:
         try:
-            found = agent.get("/v1/agent/membership")
+            row = agent.get("/v1/agent/membership")
         except WeftError as error:
-            found = {"State": "", "Reason": str(error), "Remedy": "see `systemctl status weft-agent`"}
-        if found["State"] == "joined":
+            row = {"State": "", "Reason": str(error), "Remedy": "see `systemctl status weft-agent`"}
+        if row["State"] == "joined":
             return
-        if found["State"] in _NEEDS_OPERATOR or time.monotonic() >= ends:
-            why = "; ".join(filter(None, (found["Reason"], found["Remedy"])))
+        if row["State"] in _NEEDS_OPERATOR or time.monotonic() >= ends:
+            why = "; ".join(filter(None, (row["Reason"], row["Remedy"])))
             raise Unavailable(f"this machine has not joined: {why}")
-        time.sleep(LOOK_S)
+        time.sleep(POLL_S)

@@ -70,13 +70,13 @@ def create(
         "ExpirationTTL": ttl,
         "Description": description,
     }
-    made = api.call("PUT", "/v1/join-token", None, {key: value for key, value in body.items() if value})
+    token = api.call("PUT", "/v1/join-token", None, {key: value for key, value in body.items() if value})
     if form == "json":
-        show_result(form, made, "")
+        show_result(form, token, "")
         return
-    say(made["Token"])
+    say(token["Token"])
     often = "any number of times" if reusable else "once"
-    say(f"Join token {made['ID']} admits {_whom(made)} {often}, until {made['ExpirationTime']}.", err=True)
+    say(f"Join token {token['ID']} admits {_whom(token)} {often}, until {token['ExpirationTime']}.", err=True)
 
 
 @command.command("list")
@@ -102,9 +102,9 @@ def delete(api: ApiClient, form: str, token_id: str) -> None:
 
     Agents that joined with it stay members. To remove one, use: weft operator remove-agent
     """
-    known = {row["ID"] for row in api.get("/v1/join-tokens", consistent="")}
+    ids = {row["ID"] for row in api.get("/v1/join-tokens", consistent="")}
     api.call("DELETE", f"/v1/join-token/{token_id}")
-    if token_id not in known:
+    if token_id not in ids:
         raise click.ClickException(f"there was no join token {token_id}; see: weft join-token list")
     show_result(form, {"ID": token_id}, f"Deleted: join token {token_id}")
 

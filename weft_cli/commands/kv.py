@@ -21,7 +21,7 @@ from ..views.output import (
     show_result,
     show_text,
     takes_format,
-    tell_hidden,
+    warn_of_hidden,
 )
 
 DATA_BYTES_MAX = 512 * 1024  # the registry's limit
@@ -54,8 +54,8 @@ def get(api: ApiClient, form: str, key: str, encoded: bool, detailed: bool) -> N
     """Print the raw value of KEY."""
     row = _rows(api, key)[0]
     if detailed or form == "json":
-        told = {**row, "Value": _value(row).decode(errors="replace")} if not encoded else row
-        show(form, row, ("Key", ""), list(told.items()))
+        fields = {**row, "Value": _value(row).decode(errors="replace")} if not encoded else row
+        show(form, row, ("Key", ""), list(fields.items()))
         return
     show_text(row["Value"] or "" if encoded else _value(row))
 
@@ -156,7 +156,7 @@ def list_all(api: ApiClient, form: str, prefix: str, separator: str) -> None:
         return
     for key in keys:
         say(key)
-    tell_hidden(is_empty=False)
+    warn_of_hidden(is_empty=False)
 
 
 @command.command("export")
@@ -166,9 +166,9 @@ def list_all(api: ApiClient, form: str, prefix: str, separator: str) -> None:
 def export(api: ApiClient, prefix: str) -> None:
     """Print the keys under PREFIX as JSON. `weft kv import` and `consul kv import` read this format."""
     rows = _rows(api, prefix, recurse=True)
-    told = [{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows]
-    show_json(told)
-    tell_hidden(is_empty=False)
+    pairs = [{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows]
+    show_json(pairs)
+    warn_of_hidden(is_empty=False)
 
 
 @command.command("import")
@@ -203,7 +203,7 @@ def _rows(api: ApiClient, key: str, *, recurse: bool = False) -> list[dict[str, 
     except ApiError as refusal:
         if refusal.status != 404:
             raise
-        tell_hidden(is_empty=recurse)
+        warn_of_hidden(is_empty=recurse)
         hint = f"no key {'begins with' if recurse else 'is named'} {key!r}; see: weft kv list"
         raise click.ClickException(hint) from None
     return rows

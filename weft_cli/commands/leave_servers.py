@@ -93,19 +93,19 @@ class Departure:
 
 def _elsewhere(api: ApiClient, node: str) -> str:
     """The node's address in the catalog, unless this machine has it."""
-    found = api.get(f"/v1/catalog/node/{node}")
-    if not found or found["Node"]["Node"].lower() != node.lower():
+    document = api.get(f"/v1/catalog/node/{node}")
+    if not document or document["Node"]["Node"].lower() != node.lower():
         return ""  # catalog/node also reads a name such as `db` as the start of another node's id
-    return "" if local_ip(found["Node"]["Address"]) else str(found["Node"]["Address"])
+    return "" if local_ip(document["Node"]["Address"]) else str(document["Node"]["Address"])
 
 
 def _read(name: str, *needed: str) -> dict[str, Any]:
     """One of the agent's files. It is empty if the file is missing or damaged."""
     try:
-        found = json.loads((DATA_DIR / name).read_bytes())
+        document = json.loads((DATA_DIR / name).read_bytes())
     except (OSError, ValueError):
         return {}
-    return found if isinstance(found, dict) and set(needed) <= found.keys() else {}
+    return document if isinstance(document, dict) and set(needed) <= document.keys() else {}
 
 
 def _node_name() -> str:

@@ -73,9 +73,9 @@ def command(
         login_store.remember(api.registry, token["SecretID"])
         _end(api, before)
     until = f", until {token['ExpirationTime']}" if token.get("ExpirationTime") else ""
-    told = {key: token.get(key) for key in ("AccessorID", "AuthMethod", "ExpirationTime")}
+    fields = {key: token.get(key) for key in ("AccessorID", "AuthMethod", "ExpirationTime")}
     text = f"Logged in to {api.registry} as token {token['AccessorID']}{until}"
-    show_result(form, told | {"Registry": api.registry}, text)
+    show_result(form, fields | {"Registry": api.registry}, text)
 
 
 def _bearer(name: str) -> str:

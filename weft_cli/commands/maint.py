@@ -48,6 +48,6 @@ def command(api: ApiClient, enable: bool | None, service: str, reason: str, form
 
 def _list(api: ApiClient, form: str) -> None:
     checks: dict[str, dict[str, Any]] = api.get("/v1/agent/checks")
-    found = [row for key, row in checks.items() if key == NODE or key.startswith(SERVICE)]
-    rows = [(row["Node"], row["ServiceID"] or "(the node)", row["Notes"], row["Output"]) for row in found]
-    show(form, found, ("Node", "Service", "Reason", "Open"), rows, "nothing is in maintenance")
+    active = [row for key, row in checks.items() if key == NODE or key.startswith(SERVICE)]
+    rows = [(row["Node"], row["ServiceID"] or "(the node)", row["Notes"], row["Output"]) for row in active]
+    show(form, active, ("Node", "Service", "Reason", "Open"), rows, "nothing is in maintenance")

@@ -6,7 +6,7 @@ import click
 
 from ..client.api import ApiClient, takes_address
 from ..views.output import show, takes_format
-from ..views.versions import tell_behind
+from ..views.versions import warn_of_older
 
 STATUSES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # Serf's numbers, as Consul's API has them
 
@@ -16,11 +16,11 @@ STATUSES = {1: "alive", 2: "leaving", 3: "left", 4: "failed"}  # Serf's numbers,
 @takes_format
 def command(api: ApiClient, form: str) -> None:
     """List the members of the cluster, and name those that run an older version."""
-    found: list[dict[str, Any]] = api.get("/v1/agent/members")
+    members: list[dict[str, Any]] = api.get("/v1/agent/members")
     columns = ("Node", "Address", "Status", "Type", "Build", "DC")
-    show(form, found, columns, [_row(row) for row in found], "no members")
+    show(form, members, columns, [_row(row) for row in members], "no members")
     if form != "json":
-        tell_behind([(it["Name"], it["Tags"].get("build", "")) for it in found])
+        warn_of_older([(it["Name"], it["Tags"].get("build", "")) for it in members])
 
 
 def _row(row: dict[str, Any]) -> tuple[str, ...]:

@@ -52,7 +52,7 @@ command.add_command(bridge)
     help="Do not add the two retries that App Mesh gives to a route without a policy.",
 )
 @plan_options
-def appmesh(paths: Sequence[str], mesh: str, parameter: Sequence[str], **given: Any) -> int:
+def appmesh(paths: Sequence[str], mesh: str, parameter: Sequence[str], **params: Any) -> int:
     """Move a mesh of AWS App Mesh.
 
     Each PATH is a file, a directory, or "-" for standard input. The files hold answers of `aws appmesh
@@ -62,8 +62,8 @@ def appmesh(paths: Sequence[str], mesh: str, parameter: Sequence[str], **given: 
     from ..translators.appmesh.translate import Options, translate
 
     parameters = dict(pair(it, "--parameter") for it in parameter)
-    options = Options(mesh, parameters, not given["no_redirect"], not given["no_default_retries"])
-    migration = Migration(given)
+    options = Options(mesh, parameters, not params["no_redirect"], not params["no_default_retries"])
+    migration = Migration(params)
     return migration.run(translate(_documents(paths), options, migration.target()))
 
 
@@ -103,7 +103,7 @@ def appmesh(paths: Sequence[str], mesh: str, parameter: Sequence[str], **given: 
     help="Carry injected faults over, and end them at this date or time in UTC.",
 )
 @plan_options
-def istio(paths: Sequence[str], identity: Sequence[str], faults_until: datetime | None, **given: Any) -> int:
+def istio(paths: Sequence[str], identity: Sequence[str], faults_until: datetime | None, **params: Any) -> int:
     """Move the resources of Istio.
 
     Each PATH is a file, a directory, or "-" for standard input. Give Services and workloads too: they say
@@ -113,13 +113,13 @@ def istio(paths: Sequence[str], identity: Sequence[str], faults_until: datetime 
     from ..translators.istio.translate import translate
 
     options = Options(
-        namespace=given["namespace"],
-        root_namespace=given["root_namespace"],
-        trust_domain=given["trust_domain"],
+        namespace=params["namespace"],
+        root_namespace=params["root_namespace"],
+        trust_domain=params["trust_domain"],
         identities=[pair(it, "--identity", "NAMESPACE/ACCOUNT=SERVICE") for it in identity],
         faults_until=f"{faults_until.isoformat()}Z" if faults_until else "",
     )
-    migration = Migration(given)
+    migration = Migration(params)
     return migration.run(translate(_documents(paths), options, migration.target()))
 
 
@@ -139,7 +139,7 @@ def istio(paths: Sequence[str], identity: Sequence[str], faults_until: datetime 
     help="A file or directory with an agent's service definitions. May be repeated.",
 )
 @plan_options
-def consul(only: Sequence[str], agent: Sequence[str], definitions: Sequence[str], **given: Any) -> int:
+def consul(only: Sequence[str], agent: Sequence[str], definitions: Sequence[str], **params: Any) -> int:
     """Move a running Consul datacenter.
 
     The command copies ACLs, config entries, intentions, keys, prepared queries and external services.
@@ -147,8 +147,8 @@ def consul(only: Sequence[str], agent: Sequence[str], definitions: Sequence[str]
     """
     from ..translators.consul.translate import translate
 
-    migration = Migration(given)
-    source, *agents = (connect(given, migration.weft, it) for it in ("", *agent))
+    migration = Migration(params)
+    source, *agents = (connect(params, migration.weft, it) for it in ("", *agent))
     dump = read_dump(source, only or PARTS, agents, _files(definitions, (".hcl", ".json")))
     return migration.run(translate(dump, migration.target(dump.settings.datacenter)), dump.kinds)
 
@@ -162,14 +162,14 @@ def _documents(paths: Sequence[str]) -> "list[Document]":
 
 def _files(paths: Sequence[str], suffixes: Sequence[str]) -> list[Path]:
     """Expands directories recursively, and skips hidden files."""
-    found = []
+    files = []
     for path in map(Path, paths):
         if not path.is_dir():
-            found.append(path)
+            files.append(path)
             continue
         fitting = (it for it in path.rglob("*") if it.suffix.lower() in suffixes and not it.is_dir())
         within = sorted(it for it in fitting if "/." not in f"/{it.relative_to(path)}")
         if not within:
             raise UsageError(f"{path}: has no file that ends in {', '.join(suffixes)}")
-        found += within
-    return list(dict.fromkeys(found))
+        files += within
+    return list(dict.fromkeys(files))

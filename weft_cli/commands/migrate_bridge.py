@@ -51,7 +51,7 @@ WIDER = (
     help="The pause between two comparisons of the registries.",
 )
 @takes_address
-def bridge(api: ApiClient, apply: bool, remove: bool, **given: Any) -> int:
+def bridge(api: ApiClient, apply: bool, remove: bool, **params: Any) -> int:
     """Let services of Consul and Weft find and call each other.
 
     Run it on a machine of its own, with an agent of each. The bridge copies the names of each registry to
@@ -62,20 +62,20 @@ def bridge(api: ApiClient, apply: bool, remove: bool, **given: Any) -> int:
     from ..migrate.bridge_process import BridgeProcess, Reconciler
 
     weft = Registry(api, "Weft")
-    reconciler = Reconciler(connect(given, weft), weft, given["first_port"])
+    reconciler = Reconciler(connect(params, weft), weft, params["first_port"])
     if remove:
         return reconciler.remove(apply=apply)
-    found = reconciler.plan()
-    for mesh, lanes in (("Consul", found.to_consul), ("Weft", found.to_weft)):
+    plan = reconciler.plan()
+    for mesh, lanes in (("Consul", plan.to_consul), ("Weft", plan.to_weft)):
         say(f"Lanes to {mesh}: {len(lanes)}", *(f"  {it.service} {it.subset}".rstrip() for it in lanes))
     say("Wider access than before:", *(f"  {it}" for it in (*WIDER, *reconciler.differences())))
     if not apply:
         say("Run the bridge with --apply --accept-wider-access.")
         return 0
-    if not given["accept_wider_access"]:
+    if not params["accept_wider_access"]:
         raise UsageError("nothing was written: the bridge widens access, which needs --accept-wider-access")
-    process = BridgeProcess(reconciler, _words(given["consul_proxy"]), given["consul_ca_file"])
-    asyncio.run(process.run(given["interval"]))
+    process = BridgeProcess(reconciler, _words(params["consul_proxy"]), params["consul_ca_file"])
+    asyncio.run(process.run(params["interval"]))
     return 0
 
 

@@ -33,7 +33,7 @@ def raft() -> None:
 @takes_format
 def list_peers(api: ApiClient, form: str, stale: bool) -> None:
     """List the servers with their role and last log index."""
-    found: dict[str, Any] = api.call("GET", CONFIGURATION, {"stale": ""} if stale else {})
+    response: dict[str, Any] = api.call("GET", CONFIGURATION, {"stale": ""} if stale else {})
     rows = [
         (
             row["Node"],
@@ -43,9 +43,9 @@ def list_peers(api: ApiClient, form: str, stale: bool) -> None:
             "true" if row["Voter"] else "false",
             row["LastIndex"] or "-",
         )
-        for row in found["Servers"]
+        for row in response["Servers"]
     ]
-    show(form, found, ("Node", "ID", "Address", "State", "Voter", "Last index"), rows)
+    show(form, response, ("Node", "ID", "Address", "State", "Voter", "Last index"), rows)
 
 
 @raft.command("remove-peer")
@@ -87,14 +87,14 @@ raft.add_command(recover)
 def agents(api: ApiClient, form: str) -> None:
     """List the agents that have joined. The list shows when each certificate expires and when an agent fell
     silent."""
-    found = api.get("/v1/operator/agents")
+    response = api.get("/v1/operator/agents")
     rows = [
         (row["Node"], row["Joined"], row["CertificateEnds"], row["SilentSince"] or "-", row["JoinToken"])
-        for row in found
+        for row in response
     ]
     show(
         form,
-        found,
+        response,
         ("Node", "Joined", "Certified until", "Silent since", "Join token"),
         rows,
         "no agent has joined",
@@ -111,9 +111,9 @@ def remove_agent(api: ApiClient, form: str, node: str) -> None:
     The servers revoke its certificates and its token, and deregister the node at once. Use this when a
     machine is compromised or permanently gone. To come back, the machine must join again.
     """
-    known = {row["Node"] for row in api.get("/v1/operator/agents", consistent="")}
+    nodes = {row["Node"] for row in api.get("/v1/operator/agents", consistent="")}
     api.call("DELETE", f"/v1/operator/agent/{node}")
-    if node not in known:
+    if node not in nodes:
         raise click.ClickException(f"no agent had joined as {node}; see: weft operator agents")
     show_result(form, {"Node": node}, f"Removed: {node}")
 
@@ -128,9 +128,9 @@ def autopilot() -> None:
 @takes_format
 def get_config(api: ApiClient, form: str) -> None:
     """Show the autopilot settings."""
-    found: dict[str, Any] = api.get(AUTOPILOT)
-    rows = [(name, value) for name, value in found.items() if not name.endswith("Index")]
-    show(form, found, ("Setting", "Value"), rows)
+    response: dict[str, Any] = api.get(AUTOPILOT)
+    rows = [(name, value) for name, value in response.items() if not name.endswith("Index")]
+    show(form, response, ("Setting", "Value"), rows)
 
 
 @autopilot.command("set-config")
@@ -161,22 +161,22 @@ def get_config(api: ApiClient, form: str) -> None:
 )
 @takes_address
 @takes_format
-def set_config(api: ApiClient, form: str, **given: Any) -> None:
+def set_config(api: ApiClient, form: str, **params: Any) -> None:
     """Change the given settings and keep the others."""
     changes = {
         "".join(part.capitalize() for part in name.split("_")): value
-        for name, value in given.items()
+        for name, value in params.items()
         if value is not None
     }
     if not changes:
         raise click.UsageError("give at least one setting; see: weft operator autopilot get-config")
-    found: dict[str, Any] = api.get(AUTOPILOT)
-    query = {"cas": str(found["ModifyIndex"])}
-    if not api.call("PUT", AUTOPILOT, query, found | changes):
+    response: dict[str, Any] = api.get(AUTOPILOT)
+    query = {"cas": str(response["ModifyIndex"])}
+    if not api.call("PUT", AUTOPILOT, query, response | changes):
         raise click.ClickException(
             "another client changed the settings at the same time: check them and try again"
         )
-    show_result(form, found | changes, "Configuration updated")
+    show_result(form, response | changes, "Configuration updated")
 
 
 @autopilot.command("state")
@@ -184,7 +184,7 @@ def set_config(api: ApiClient, form: str, **given: Any) -> None:
 @takes_format
 def state(api: ApiClient, form: str) -> None:
     """Show each server's health and the failure tolerance."""
-    found: dict[str, Any] = api.get("/v1/operator/autopilot/state")
+    response: dict[str, Any] = api.get("/v1/operator/autopilot/state")
     rows = [
         (
             row["Name"],
@@ -193,8 +193,8 @@ def state(api: ApiClient, form: str) -> None:
             "healthy" if row["Healthy"] else "unhealthy",
             row["LastContact"],
         )
-        for row in found["Servers"].values()
+        for row in response["Servers"].values()
     ]
-    show(form, found, ("Node", "Address", "Role", "Health", "Last contact"), rows)
+    show(form, response, ("Node", "Address", "Role", "Health", "Last contact"), rows)
     if form == "text":
-        say(f"The cluster survives the loss of {found['FailureTolerance']} more of its servers.")
+        say(f"The cluster survives the loss of {response['FailureTolerance']} more of its servers.")

@@ -12,7 +12,7 @@ from weft.kernel.files import read_text
 
 from ..client.api import ApiClient, ApiError, takes_address
 from ..options.aliases import command_alias
-from ..views.output import say, show, show_result, takes_format, tell_hidden
+from ..views.output import say, show, show_result, takes_format, warn_of_hidden
 
 ACTIVE_WAIT_S = 30.0  # the first sync of a large cluster takes seconds
 NAMES_SHOWN_MAX = 20  # `--format json` has all
@@ -52,9 +52,9 @@ def invite(api: ApiClient, form: str, name: str, addresses: tuple[str, ...], ttl
     The token is a secret, and works once. A new token voids an unused one and leaves a running peering alone.
     """
     body = {"PeerName": name, "ServerExternalAddresses": addresses, "ExpirationTTL": ttl}
-    made = _post(api, "/v1/peering/token", None, body)
-    _warn(made)
-    show_result(form, made, made["PeeringToken"])
+    response = _post(api, "/v1/peering/token", None, body)
+    _warn(response)
+    show_result(form, response, response["PeeringToken"])
     if form != "json":
         say(f"The token works once, within {ttl}. In {name}, run: weft peering accept FILE", err=True)
 
@@ -163,7 +163,7 @@ def status(api: ApiClient, form: str, name: str) -> None:
         show_result(
             form, row, *(f"{label + ':':<23}{text}" for label, text in _details(row) + _problems(row))
         )
-        tell_hidden(is_empty=False)
+        warn_of_hidden(is_empty=False)
         return
     rows = api.get("/v1/peerings")
     columns = ("Peer", "State", "Age", "Last change", "Waiting", "Imported", "Exported")

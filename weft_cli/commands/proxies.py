@@ -7,7 +7,7 @@ import click
 from ..client import name_completion
 from ..client.api import ApiClient, takes_address
 from ..views.output import say, show, takes_format
-from ..views.versions import tell_behind
+from ..views.versions import warn_of_older
 
 
 @click.command()
@@ -34,7 +34,7 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
     weft proxies --state refused
     """
     query = {name: value for name, value in (("service", service), ("state", state)) if value}
-    found: dict[str, Any] = api.call("GET", "/v1/mesh/proxies", query)
+    response: dict[str, Any] = api.call("GET", "/v1/mesh/proxies", query)
     rows = [
         (
             row["Instance"],
@@ -45,16 +45,16 @@ def command(api: ApiClient, form: str, service: str, state: str | None) -> None:
             row["Index"],
             row["Refused"],
         )
-        for row in found["Proxies"]
+        for row in response["Proxies"]
     ]
     columns = ("Instance", "Service", "Server", "Version", "State", "Index", "Reason")
-    show(form, found, columns, rows, "no such sidecars" if query else "no sidecars")
+    show(form, response, columns, rows, "no such sidecars" if query else "no sidecars")
     if form != "json":
-        for row in found["Proxies"]:
-            _tell_problems(row)
-        sidecars = [it for it in found["Proxies"] if it["Version"] and not _is_xds(it)]
-        tell_behind([(it["Instance"], it["Version"]) for it in sidecars])
-    for server in found["Silent"]:
+        for row in response["Proxies"]:
+            _show_problems(row)
+        sidecars = [it for it in response["Proxies"] if it["Version"] and not _is_xds(it)]
+        warn_of_older([(it["Instance"], it["Version"]) for it in sidecars])
+    for server in response["Silent"]:
         say(f"server {server} does not answer: its sidecars are not shown", err=True)
 
 
@@ -68,7 +68,7 @@ def _version(row: dict[str, Any]) -> str:
     )
 
 
-def _tell_problems(row: dict[str, Any]) -> None:
+def _show_problems(row: dict[str, Any]) -> None:
     from registry.xds.contract import REFUSAL_REMEDY
 
     if _is_xds(row) and row["Refused"]:

@@ -40,11 +40,11 @@ def recover(data_dir: Path, yes: bool) -> None:
 
     from registry.backup import recovery
 
-    found = recovery.recover(data_dir, os.urandom) if yes else recovery.standing(data_dir)
-    members = ", ".join(f"{it.id} ({it.address})" for it in found.members)
+    state = recovery.recover(data_dir, os.urandom) if yes else recovery.standing(data_dir)
+    members = ", ".join(f"{it.id} ({it.address})" for it in state.members)
     say(
-        f"server {found.server_id}: log ends at term {found.term}, index {found.index}; "
-        f"cluster {found.cluster_id} of {members or 'nobody'}"
+        f"server {state.server_id}: log ends at term {state.term}, index {state.index}; "
+        f"cluster {state.cluster_id} of {members or 'nobody'}"
     )
     if yes:
         say(

@@ -75,18 +75,18 @@ command.add_command(redirect_names.command)
 @listener_options
 @fail_open_option
 @dry_run_option
-def on(service: str, unit: tuple[str, ...], dry_run: bool, **given: Any) -> None:
+def on(service: str, unit: tuple[str, ...], dry_run: bool, **params: Any) -> None:
     """Redirect an enabled service, now and at each boot.
 
     The command restarts the sidecar in transparent mode, and starts weft-redirect@SERVICE.
     """
-    if unit and given["user"]:
+    if unit and params["user"]:
         raise click.UsageError("give either --unit or --user")
-    units = [] if given["user"] else [_unit_name(it) for it in unit or (service,)]
+    units = [] if params["user"] else [_unit_name(it) for it in unit or (service,)]
     ports = redirects.configured()
-    port = given["redirect_port"] or ports.get(service) or machine.free_port(ports.values())
-    redirect = redirect_of(service, port, given, redirects.slice_of(service) if units else "")
-    catch = [f"{address}={name}" for address, name in caught_addresses(given["catch"]).items()]
+    port = params["redirect_port"] or ports.get(service) or machine.free_port(ports.values())
+    redirect = redirect_of(service, port, params, redirects.slice_of(service) if units else "")
+    catch = [f"{address}={name}" for address, name in caught_addresses(params["catch"]).items()]
     files = redirects.files(redirect, catch, units)
     if dry_run:
         for path, text in files.items():
@@ -118,11 +118,11 @@ def on(service: str, unit: tuple[str, ...], dry_run: bool, **given: Any) -> None
 @click.argument("service", callback=_checked_name)
 def off(service: str) -> None:
     """Remove a service's redirect, or what is left of it."""
-    found = next((it for it in nft.loaded() if it.service == service), None)
+    loaded = next((it for it in nft.loaded() if it.service == service), None)
     if service in redirects.configured():
         systemd_units.require()
         redirects.turn_off(service)
-    elif found and found.is_held:
+    elif loaded and loaded.is_held:
         raise EnvironmentProblem(f"`weft run` or `weft redirect hold` redirects {service}; stop it first")
     else:
         nft.remove_guard(service)
@@ -160,25 +160,25 @@ def list_all(form: str) -> None:
 @listener_options
 @fail_open_option
 @dry_run_option
-def hold(service: str, sidecar_user: str, dry_run: bool, **given: Any) -> None:
+def hold(service: str, sidecar_user: str, dry_run: bool, **params: Any) -> None:
     """Hold the rules in the foreground, for a sidecar that you run yourself.
 
     The sidecar's registration needs Proxy.Mode "transparent". The guard stays until `weft redirect off`.
     """
-    if bool(given["user"]) == bool(given["slice"]):
+    if bool(params["user"]) == bool(params["slice"]):
         raise click.UsageError("give either --slice or --user")
-    if given["slice"] and not re.fullmatch(r"[\w.:]+\.slice", given["slice"], re.ASCII):
+    if params["slice"] and not re.fullmatch(r"[\w.:]+\.slice", params["slice"], re.ASCII):
         raise click.BadParameter("give a name without dashes, such as shop.slice", param_hint="--slice")
-    redirect = redirect_of(service, given["redirect_port"] or LISTENER_PORT, given, given["slice"])
+    redirect = redirect_of(service, params["redirect_port"] or LISTENER_PORT, params, params["slice"])
     if dry_run:
         say(*rules.script(redirect))
         return
     logs.configure("info")
-    with contextlib.closing(holder.Holder(redirect, _uid_of(sidecar_user))) as held:
-        asyncio.run(_hold(held))
+    with contextlib.closing(holder.Holder(redirect, _uid_of(sidecar_user))) as rule_holder:
+        asyncio.run(_hold(rule_holder))
 
 
-async def _hold(held: holder.Holder) -> None:
+async def _hold(rule_holder: holder.Holder) -> None:
     tasks, loop, stopped = Tasks(), asyncio.get_running_loop(), asyncio.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         loop.add_signal_handler(number, stopped.set)
@@ -186,7 +186,7 @@ async def _hold(held: holder.Holder) -> None:
     is_ready, ready_by = False, loop.time() + SIDECAR_WAIT_S
     try:
         while not stopped.is_set():
-            if (held.update() or loop.time() > ready_by) and not is_ready:
+            if (rule_holder.update() or loop.time() > ready_by) and not is_ready:
                 systemd.notify("READY=1")
                 is_ready = True
             await asyncio.sleep(holder.POLL_S)

@@ -32,20 +32,20 @@ def rotate_key(api: ApiClient, form: str) -> None:
     The command returns when the new key encrypts every secret in the log. Tokens, join tokens and older
     backups keep working. A server that is down gets the key when it returns.
     """
-    found = _post(api, "/v1/operator/rotate-key", None)
+    status = _post(api, "/v1/operator/rotate-key", None)
     ends = time.monotonic() + STALL_S
-    while left := found["SealedByOlderKeys"]:
+    while left := status["SealedByOlderKeys"]:
         if time.monotonic() >= ends:
             raise click.ClickException(
-                f"the operator key is now {found['OperatorKey']}, but older keys still encrypt {left} "
+                f"the operator key is now {status['OperatorKey']}, but older keys still encrypt {left} "
                 "secrets. The leader keeps trying, and its log names the cause"
             )
         time.sleep(POLL_S)
         with suppress(ApiError, Unavailable):
-            found = api.get(STATUS)
-        if found["SealedByOlderKeys"] < left:
+            status = api.get(STATUS)
+        if status["SealedByOlderKeys"] < left:
             ends = time.monotonic() + STALL_S
-    show_result(form, found, f"The operator key is now {found['OperatorKey']}. {NEXT}")
+    show_result(form, status, f"The operator key is now {status['OperatorKey']}. {NEXT}")
 
 
 @click.command("rotate-management-token")
@@ -66,12 +66,12 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
     """
     out = out.resolve()
     pending = out.with_name(f"{out.name}.new")
-    found = _resumed(api, pending) if pending.exists() else None
-    if found is None:
+    status = _resumed(api, pending) if pending.exists() else None
+    if status is None:
         token = str(uuid.UUID(bytes=os.urandom(16), version=4))
         _write(pending, token, like=out)
         try:
-            found = _rotate_to(api, token)
+            status = _rotate_to(api, token)
         except WeftError as error:
             if isinstance(error, ApiError) and error.status < HTTPStatus.INTERNAL_SERVER_ERROR:
                 pending.unlink()
@@ -81,8 +81,8 @@ def rotate_management_token(api: ApiClient, form: str, out: Path) -> None:
             ) from None
     _write(out, read_token(pending), like=out)
     pending.unlink()
-    told = f"The management token is now {found['ManagementAccessorID']}, and its secret is in {out}."
-    show_result(form, found, f"{told} {NEXT}")
+    message = f"The management token is now {status['ManagementAccessorID']}, and its secret is in {out}."
+    show_result(form, status, f"{message} {NEXT}")
 
 
 def _resumed(api: ApiClient, pending: Path) -> Any:

@@ -40,10 +40,10 @@ def _signal(_context: click.Context, _option: click.Parameter, text: str) -> int
 
 
 def _timeout(context: click.Context, option: click.Parameter, text: str) -> float:
-    found_s = timeout_seconds(context, option, text)
-    if not 0 < found_s < math.inf:
+    timeout_s = timeout_seconds(context, option, text)
+    if not 0 < timeout_s < math.inf:
         raise click.BadParameter("must be more than 0")
-    return found_s
+    return timeout_s
 
 
 @click.command(
@@ -86,7 +86,7 @@ def _timeout(context: click.Context, option: click.Parameter, text: str) -> floa
 @sidecar_options
 @takes_address
 @click.argument("application", nargs=-1, required=True, metavar="-- COMMAND...", type=click.UNPROCESSED)
-def command(api: "ApiClient", service: str | None, application: tuple[str, ...], **given: Any) -> int:
+def command(api: "ApiClient", service: str | None, application: tuple[str, ...], **params: Any) -> int:
     """Run an application with its sidecar, as an instance of a service.
 
     The command registers the instance with the local registry, or with the one at --http-addr. It then starts
@@ -99,33 +99,33 @@ def command(api: "ApiClient", service: str | None, application: tuple[str, ...],
     """
     if not service:
         raise click.UsageError("give --service NAME")
-    if given["redirect"]:
-        return _run_redirected(api, service, application, given)
-    if given["fail_open"]:
+    if params["redirect"]:
+        return _run_redirected(api, service, application, params)
+    if params["fail_open"]:
         raise click.UsageError("--fail-open goes with --redirect")
-    return supervise(api, instance_of(api, service, given), application, given, _user(given["user"]))
+    return supervise(api, instance_of(api, service, params), application, params, _user(params["user"]))
 
 
 def _run_redirected(
-    api: "ApiClient", service: str, application: tuple[str, ...], given: dict[str, Any]
+    api: "ApiClient", service: str, application: tuple[str, ...], params: dict[str, Any]
 ) -> int:
     from ..redirect import machine, nft
     from ..redirect.holder import Holder
 
-    user = _user(given["user"])
+    user = _user(params["user"])
     if user is None:
         raise click.UsageError("--redirect needs --user: the rules catch all processes of one user")
     while True:
-        port = given["redirect_port"] or machine.free_port({it.port for it in nft.loaded() if it.is_held})
+        port = params["redirect_port"] or machine.free_port({it.port for it in nft.loaded() if it.is_held})
         try:
-            holder = Holder(redirect_of(service, port, given), os.geteuid)
+            holder = Holder(redirect_of(service, port, params), os.geteuid)
             break
         except PortTaken:  # by a redirect that started at the same time
-            if given["redirect_port"]:
+            if params["redirect_port"]:
                 raise
     try:
-        instance = instance_of(api, service, given | {"redirect_port": port})
-        return supervise(api, instance, application, given, user, holder)
+        instance = instance_of(api, service, params | {"redirect_port": port})
+        return supervise(api, instance, application, params, user, holder)
     finally:
         holder.remove()
 

@@ -11,7 +11,7 @@ from weft.kernel.errors import ConfigError
 from weft.kernel.files import read_token
 from weft.kernel.text import token_text
 
-from ..options.agent_timeouts import agent_timeouts, patience_options
+from ..options.agent_timeouts import agent_timeout_options, agent_timeouts
 from ..options.basic import (
     HOST,
     consensus_option,
@@ -207,7 +207,7 @@ def _address(text: str) -> str:
     show_default=True,
     help="The action for calls that match no intention. Use the same value on every server.",
 )
-@patience_options
+@agent_timeout_options
 @snapshot_options
 @script_options
 @consensus_option
@@ -218,7 +218,7 @@ def _address(text: str) -> str:
     help="Write the server's addresses to FILE as JSON once it listens.",
 )
 @log_level_option()
-def command(**given: Any) -> None:
+def command(**params: Any) -> None:
     """Run one server of a registry cluster. The cluster loses no data while a majority survives.
 
     SIGINT and SIGTERM stop the server. A leader transfers leadership first.
@@ -231,66 +231,66 @@ def command(**given: Any) -> None:
 
     from ..supervisor.daemon import serve
 
-    given, own = with_own_keys(given)
-    settings = settings_of(given, own)
-    logs.configure(given["log_level"])
-    tell = tend(own, _tell) if own else _tell
-    serve(lambda: Registry.start(settings), tell, given["ready_file"])
+    params, own = with_own_keys(params)
+    settings = settings_of(params, own)
+    logs.configure(params["log_level"])
+    announce = tend(own, _announce) if own else _announce
+    serve(lambda: Registry.start(settings), announce, params["ready_file"])
 
 
-def settings_of(given: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerSettings":
+def settings_of(params: dict[str, Any], own: "OwnKeys | None" = None) -> "ServerSettings":
     """Raises ConfigError for conflicting options."""
     from registry.processes.settings import ServerSettings
 
     return ServerSettings(
-        data_dir=given["data_dir"],
-        http_port=given["http_port"],
-        grpc_port=given["grpc_port"],
-        datacenter=given["datacenter"],
-        node_name=given["node_name"],
+        data_dir=params["data_dir"],
+        http_port=params["http_port"],
+        grpc_port=params["grpc_port"],
+        datacenter=params["datacenter"],
+        node_name=params["node_name"],
         leaf_ttl=None,
-        default_allow=given["default_intention"] == "allow",
-        operator_key_file=given["operator_key_file"],
-        cluster=_cluster(given, own),
-        agent_port=given["agent_port"],
-        xds_port=xds_port(given["xds_port"], given["http_port"]),
-        agent_timeouts=agent_timeouts(given),
-        dns=dns_settings(given),
-        ui=ui_settings(given),
-        listeners=listener_settings(given),
-        acl=_acl(given),
-        scripts=script_policy(given),
-        consensus=given["consensus"],
-        definitions=definition_paths(given),
-        audit=audit_settings(given, given["data_dir"] / "audit.log"),
-        limits=limit_settings(given),
-        snapshots=schedule(given),
-        peering=not given["no_peering"],
-        peering_port=given["peering_port"],
+        default_allow=params["default_intention"] == "allow",
+        operator_key_file=params["operator_key_file"],
+        cluster=_cluster(params, own),
+        agent_port=params["agent_port"],
+        xds_port=xds_port(params["xds_port"], params["http_port"]),
+        agent_timeouts=agent_timeouts(params),
+        dns=dns_settings(params),
+        ui=ui_settings(params),
+        listeners=listener_settings(params),
+        acl=_acl(params),
+        scripts=script_policy(params),
+        consensus=params["consensus"],
+        definitions=definition_paths(params),
+        audit=audit_settings(params, params["data_dir"] / "audit.log"),
+        limits=limit_settings(params),
+        snapshots=schedule(params),
+        peering=not params["no_peering"],
+        peering_port=params["peering_port"],
     )
 
 
-def _cluster(given: dict[str, Any], own: "OwnKeys | None") -> "ClusterSettings":
+def _cluster(params: dict[str, Any], own: "OwnKeys | None") -> "ClusterSettings":
     from registry.identity.server_files import ServerFiles
     from registry.processes.settings import ClusterSettings
     from weft.kernel.clock import SystemClock
     from weft.kernel.peers import server_name
 
     return ClusterSettings(
-        bind=given["bind"],
-        server_port=given["server_port"],
-        advertise=_advertised(given["bind"], given["advertise"]),
-        client_address=given["client_address"] or given["bind"],
-        https_port=given["https_port"],
+        bind=params["bind"],
+        server_port=params["server_port"],
+        advertise=_advertised(params["bind"], params["advertise"]),
+        client_address=params["client_address"] or params["bind"],
+        https_port=params["https_port"],
         files=ServerFiles(
-            given["tls_ca"],
-            given["tls_cert"],
-            given["tls_key"],
-            server_name(given["datacenter"]),
+            params["tls_ca"],
+            params["tls_cert"],
+            params["tls_key"],
+            server_name(params["datacenter"]),
             SystemClock(),
         ),
-        bootstrap_expect=given["bootstrap_expect"],
-        retry_join=given["retry_join"],
+        bootstrap_expect=params["bootstrap_expect"],
+        retry_join=params["retry_join"],
         own=own,
     )
 
@@ -304,24 +304,24 @@ def _advertised(bind: str, advertise: str) -> str:
     return advertise or bind
 
 
-def _acl(given: dict[str, Any]) -> "AclSettings":
+def _acl(params: dict[str, Any]) -> "AclSettings":
     from registry.identity.management import ManagementToken
     from registry.processes.settings import AclSettings
 
-    token, file = given["management_token"], given["management_token_file"]
+    token, file = params["management_token"], params["management_token_file"]
     if token and file:
         raise ConfigError("give one of --management-token-file and --management-token, not both")
     secret = read_token(file) if file else token_text(token or "", "--management-token")
     if token is not None and not secret:
         raise ConfigError("--management-token: is empty; give a token, or leave the option out")
     return AclSettings(
-        default_allow=given["acl_default_policy"] == "allow",
+        default_allow=params["acl_default_policy"] == "allow",
         management=ManagementToken(secret) if secret else None,
-        key_list_policy=given["key_list_policy"],
+        key_list_policy=params["key_list_policy"],
     )
 
 
-def _tell(registry: "Registry") -> None:
+def _announce(registry: "Registry") -> None:
     settings = registry.settings
     say(
         f"weft server listens: servers {registry.log.address}, HTTPS https://{registry.https}, HTTP "

@@ -73,10 +73,10 @@ def register(
         "Checks": _checks(address or "127.0.0.1", port, check_http, check_grpc),
         "Connect": {"SidecarService": {}} if sidecar else None,
     }
-    given = {key: value for key, value in options.items() if value}
-    if bool(file) == bool(given):
+    definition = {key: value for key, value in options.items() if value}
+    if bool(file) == bool(definition):
         raise click.UsageError("give either FILE or --name and other options")
-    services, checks = _read(file, api) if file else ([given], [])
+    services, checks = _read(file, api) if file else ([definition], [])
     if credential and len(services) != 1:
         raise click.UsageError(f"--credential needs exactly one service, and {file} has {len(services)}")
     done: list[Body] = []
@@ -164,9 +164,9 @@ def deregister(api: ApiClient, form: str, service_id: str) -> None:
 @takes_format
 def list_all(api: ApiClient, form: str) -> None:
     """List the instances registered on this node."""
-    found: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
+    services: dict[str, dict[str, Any]] = api.get("/v1/agent/services")
     rows = [
         (row["ID"], row["Service"], row.get("Kind", ""), row["Port"], ",".join(row["Tags"]))
-        for row in found.values()
+        for row in services.values()
     ]
-    show(form, found, ("ID", "Service", "Kind", "Port", "Tags"), rows, "no services on this node")
+    show(form, services, ("ID", "Service", "Kind", "Port", "Tags"), rows, "no services on this node")

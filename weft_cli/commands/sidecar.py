@@ -68,7 +68,7 @@ def command(
     reload: bool,
     service: str | None,
     connect: "Callable[[], ApiClient]",
-    **given: Any,
+    **params: Any,
 ) -> int:
     """Run the sidecar of one service instance.
 
@@ -84,13 +84,13 @@ def command(
     if service is not None:
         if takeover or reload:
             raise click.UsageError("--takeover and --reload go with --credential, not with --service")
-        return run_instance(connect(), service, (), given)
-    if of_service := [name.replace("_", "-") for name in INSTANCE_OPTIONS if given[name]]:
+        return run_instance(connect(), service, (), params)
+    if of_service := [name.replace("_", "-") for name in INSTANCE_OPTIONS if params[name]]:
         raise click.UsageError(
             f"--{of_service[0]} goes with --service; with --credential, the registration sets it"
         )
     assert credential is not None
-    config = _config(credential, takeover, given)
+    config = _config(credential, takeover, params)
     # gRPC's C core writes failed connections to stderr on its own; we log them.
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     if reload:
@@ -100,22 +100,22 @@ def command(
     return 0
 
 
-def _config(credential: Path, takeover: bool, given: Mapping[str, Any]) -> "SidecarConfig":
+def _config(credential: Path, takeover: bool, params: Mapping[str, Any]) -> "SidecarConfig":
     from sidecar.config.options import SidecarConfig, parse_admin_address, parse_registry
 
-    admin_host, admin_port = parse_admin_address(given["admin_address"])
+    admin_host, admin_port = parse_admin_address(params["admin_address"])
     return SidecarConfig(
         credential=credential,
-        registry=tuple(parse_registry(address) for address in given["registry"]),
+        registry=tuple(parse_registry(address) for address in params["registry"]),
         admin_host=admin_host,
         admin_port=admin_port,
-        state_dir=given["state_dir"],
+        state_dir=params["state_dir"],
         takeover=takeover,
-        workers=given["workers"],
-        log_level=given["log_level"],
-        log_format=given["log_format"],
-        ready_file=given["ready_file"],
-        drain_timeout_s=given["drain_timeout"],
+        workers=params["workers"],
+        log_level=params["log_level"],
+        log_format=params["log_format"],
+        ready_file=params["ready_file"],
+        drain_timeout_s=params["drain_timeout"],
     )
 
 

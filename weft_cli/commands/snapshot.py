@@ -49,8 +49,8 @@ def save(api: ApiClient, form: str, file: Path, stale: bool) -> None:
                 refusal.status, f"{refusal.text}; add --stale to save this server's state"
             ) from None
         out.seek(0)
-        with read_archive(out, in_memory=True) as found:
-            meta = found.meta
+        with read_archive(out, in_memory=True) as archive:
+            meta = archive.meta
     if is_stale(api) and not stale:
         say(STALE_WARNING, err=True)
     document = {"File": str(file), "Index": meta.index}
@@ -76,9 +76,8 @@ def restore(api: ApiClient, form: str, file: Path, replace_cluster: bool) -> Non
     query = {"report": "", **({"replace-cluster": ""} if replace_cluster else {})}
     with _opened(file) as content:
         archive = content.read()
-    report = (
-        api.anew(TRANSFER_TIMEOUT_S).call("PUT", PATH, query, raw=archive) or {}
-    )  # older servers send no report
+    # Older servers send no report.
+    report = api.anew(TRANSFER_TIMEOUT_S).call("PUT", PATH, query, raw=archive) or {}
     show_result(form, {"File": str(file), **report}, f"Restored: {file}")
     say(*_warning(report), err=True)
 
@@ -111,8 +110,8 @@ def inspect(form: str, file: Path) -> None:
     from registry.backup.archive import read_archive
     from registry.catalog.snapshot import count_rows
 
-    with _opened(file) as content, read_archive(content) as found:
-        meta, kinds = found.meta, count_rows(found.records())
+    with _opened(file) as content, read_archive(content) as archive:
+        meta, kinds = archive.meta, count_rows(archive.records())
     document = {
         "Index": meta.index,
         "Term": meta.term,

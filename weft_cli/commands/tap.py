@@ -87,17 +87,17 @@ def command(
         "rate": f"{rate:g}",
         "seconds": f"{seconds(duration, '--for'):g}",
     }
-    said = {name: value for name, value in query.items() if value is not None}
-    parse_tap(urlencode(said))
+    filters = {name: value for name, value in query.items() if value is not None}
+    parse_tap(urlencode(filters))
     warn_of_unknown(api, service, source, destination)
-    show = _Shown(service, form)
-    for line in api.lines(f"/v1/mesh/tap/{service}", {**said, "limit": str(limit)}):
+    show = _Printer(service, form)
+    for line in api.lines(f"/v1/mesh/tap/{service}", {**filters, "limit": str(limit)}):
         if line.strip():
             show(orjson.loads(line))
     show.end()
 
 
-class _Shown:
+class _Printer:
     """Prints requests to stdout, and notes about the tap itself to stderr."""
 
     def __init__(self, service: str, form: str) -> None:
@@ -105,12 +105,12 @@ class _Shown:
         self._form = form
         self._count = self._lost = 0
 
-    def __call__(self, told: dict[str, Any]) -> None:
-        if about := told.get("tap"):
+    def __call__(self, event: dict[str, Any]) -> None:
+        if about := event.get("tap"):
             self._about(about)
             return
         self._count += 1
-        say(printable_json(orjson.dumps(told)) if self._form == "json" else _line(told))
+        say(printable_json(orjson.dumps(event)) if self._form == "json" else _line(event))
         sys.stdout.flush()
 
     def _about(self, about: dict[str, Any]) -> None:
@@ -127,33 +127,33 @@ class _Shown:
         say(f"{counted(self._count, 'request', 'requests')}{lost}", err=True)
 
 
-def _unusual_end(told: dict[str, Any], grpc_status: str) -> str:
+def _unusual_end(event: dict[str, Any], grpc_status: str) -> str:
     """Returns the outcome if the status codes do not show it, else ""."""
-    outcome = told.get("outcome")
+    outcome = event.get("outcome")
     if outcome == "given_up":
         return "given up"
     if outcome == "cancelled" and not grpc_status:
         return "cancelled"
-    has_no_error = grpc_status in ("", "CANCELLED") and told.get("http_status", 0) < 500
+    has_no_error = grpc_status in ("", "CANCELLED") and event.get("http_status", 0) < 500
     return "cut off" if outcome == "failed" and has_no_error else ""
 
 
-def _line(told: dict[str, Any]) -> str:
+def _line(event: dict[str, Any]) -> str:
     from weft.kernel.grpc_status import STATUSES
 
-    when = float(told.get("time", 0.0))
+    when = float(event.get("time", 0.0))
     clock = time.strftime("%H:%M:%S", time.gmtime(when)) + f"{when % 1:.3f}"[1:]
-    grpc = told.get("grpc_status")
+    grpc = event.get("grpc_status")
     status = STATUSES[grpc] if isinstance(grpc, int) and 0 <= grpc < len(STATUSES) else ""
     words = (
         clock,
-        f"{told.get('source', '?')} -> {told.get('destination', '?')}",
-        f"{told.get('method', '')} {told.get('path', '')}",
-        f"{told.get('http_status') or '-'}",
+        f"{event.get('source', '?')} -> {event.get('destination', '?')}",
+        f"{event.get('method', '')} {event.get('path', '')}",
+        f"{event.get('http_status') or '-'}",
         status,
-        _unusual_end(told, status),
-        f"{told.get('duration_ms', 0)}ms",
-        f"({told['reason']})" if told.get("reason") else "",
-        f"at {told.get('sidecar', '').rpartition('/')[2]}",
+        _unusual_end(event, status),
+        f"{event.get('duration_ms', 0)}ms",
+        f"({event['reason']})" if event.get("reason") else "",
+        f"at {event.get('sidecar', '').rpartition('/')[2]}",
     )
     return "  ".join(filter(None, words))

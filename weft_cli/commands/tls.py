@@ -155,15 +155,15 @@ def create_certificate(
     root, root_key = _load(ca_path or directory / CA_CERTIFICATE, key_path or directory / CA_KEY)
     hosts = dict.fromkeys((server_name(datacenter), *ALWAYS_NAMED, *addresses))
     key = _new_key()
-    made = issue_server(
+    issued = issue_server(
         root, root_key, key.public_key(), list(hosts), _serial(), utc_now(), timedelta(days=days)
     )
     base = f"{datacenter}-server-{node}" if node else _free_name(directory, f"{datacenter}-server")
     _write_new(directory / f"{base}-key.pem", private_pem(key))
-    _write_new(directory / f"{base}.pem", chain_to_pem([made.leaf_der]))
+    _write_new(directory / f"{base}.pem", chain_to_pem([issued.leaf_der]))
     say(
         f"Made {directory / base}.pem and {directory / base}-key.pem for {', '.join(hosts)}; "
-        f"valid until {made.not_after:%Y-%m-%d}"
+        f"valid until {issued.not_after:%Y-%m-%d}"
     )
 
 
@@ -211,10 +211,10 @@ def _new_key() -> "ec.EllipticCurvePrivateKey":
     return ec.generate_private_key(ec.SECP256R1())
 
 
-def _pem(found: "x509.Certificate") -> bytes:
+def _pem(cert: "x509.Certificate") -> bytes:
     from cryptography.hazmat.primitives.serialization import Encoding
 
-    return found.public_bytes(Encoding.PEM)
+    return cert.public_bytes(Encoding.PEM)
 
 
 def _serial() -> int:

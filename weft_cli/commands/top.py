@@ -12,8 +12,8 @@ from weft.kernel.errors import WeftError
 from ..client import name_completion
 from ..client.api import ApiClient, ApiError, takes_address
 from ..client.near_names import warn_of_unknown
-from ..views.output import show_json, takes_format, tell_hidden
-from .graph import LOOK_S, span_options
+from ..views.output import show_json, takes_format, warn_of_hidden
+from .graph import POLL_S, span_options
 
 ORDERS = ("state", "requests", "errors", "given-up", "refused", "p99", "name")
 
@@ -49,12 +49,12 @@ def command(
     query = span | ({"service": service} if service else {}) | ({"edges": "false"} if by_service else {})
 
     def look() -> dict[str, Any]:
-        found: dict[str, Any] = api.call("GET", "/v1/mesh/graph", query)
-        if "Notes" not in found:
+        response: dict[str, Any] = api.call("GET", "/v1/mesh/graph", query)
+        if "Notes" not in response:
             raise click.ClickException(
                 "the leader is too old for this command; upgrade it, or use weft graph"
             )
-        return _with_service(api, found, service, span) if service else found
+        return _with_service(api, response, service, span) if service else response
 
     graph = look()
     if not any(it["Requests"] for it in graph["Services"]):
@@ -63,7 +63,7 @@ def command(
         show_json(graph)
     elif once or at or not sys.stdout.isatty():
         print_once(graph | ({"At": at} if at else {}), sort, by_service)
-        tell_hidden(is_empty=not graph["Services"])
+        warn_of_hidden(is_empty=not graph["Services"])
     else:
         _watch(graph, look, sort, by_service)
 
@@ -87,12 +87,12 @@ def _watch(graph: dict[str, Any], look: Callable[[], dict[str, Any]], sort: str,
     from ..views.top import screen
 
     trouble = ""
-    tell_hidden(is_empty=not graph["Services"])
+    warn_of_hidden(is_empty=not graph["Services"])
     with Live(auto_refresh=False, vertical_overflow="crop") as live:
         while True:
             page, height = Page.of(live.console), live.console.height - 1
             live.update(screen(graph, sort, by_service, height, page, trouble), refresh=True)
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
             try:
                 graph, trouble = look(), ""
             except WeftError as error:

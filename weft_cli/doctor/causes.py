@@ -34,12 +34,12 @@ def examine(
     """
     examination = _Examination(machine, api, flags, shares_token)
     examination.run(is_given=is_given)
-    return examination.found
+    return examination.findings
 
 
 class _Examination:
     def __init__(self, machine: Machine, api: ApiClient, flags: str, shares_token: bool) -> None:
-        self.found: list[Finding] = []
+        self.findings: list[Finding] = []
         self._explained: set[str] = set()
         self._machine, self._api = machine, api
         self._questions = Questions(api)
@@ -49,7 +49,7 @@ class _Examination:
         self._silence = ""
         self._membership: Row = {}
         self._condition: Row = {}
-        self._asked = Server(api.registry.partition("://")[2], "the registry")
+        self._registry = Server(api.registry.partition("://")[2], "the registry")
         self._shares_token, self._is_operator = shares_token, False
         self._ask_registry()
         self._servers = self._ask_servers()
@@ -74,14 +74,14 @@ class _Examination:
             self._add(cluster.log_time(self._ours, self._now(), remedies))
             self._add(self._certificates())
         is_led = any(it.leader for it in self._ours) or bool(self._leader)
-        if self._membership and (is_led or not has_problem(self.found)):
+        if self._membership and (is_led or not has_problem(self.findings)):
             has_address = is_own(self._membership["Address"])
             self._add(
                 units.membership(self._membership, socket.gethostname(), remedies, has_address=has_address)
             )
         if self._leader:
             self._add(self._refused_tokens())
-        if is_led or not has_problem(self.found):
+        if is_led or not has_problem(self.findings):
             others = [
                 it for it in machine.units if it.startswith(("weft-service", "weft-sidecar", "weft-gateway"))
             ]
@@ -89,31 +89,31 @@ class _Examination:
             self._add(units.waiting(machine, remedies))
         if self._leader:
             self._mesh()
-        elif not self._is_own or not has_problem(self.found):
+        elif not self._is_own or not has_problem(self.findings):
             self._add(self._no_registry(is_given=is_given))
         # A later problem overrules a note.
-        self.found = [
-            it for it in self.found if it.level == "problem" or not is_consequence(it, self._explained)
+        self.findings = [
+            it for it in self.findings if it.level == "problem" or not is_consequence(it, self._explained)
         ]
 
-    def _add(self, found: Iterable[Finding], *, is_cause: bool = False) -> None:
-        for it in found:
+    def _add(self, findings: Iterable[Finding], *, is_cause: bool = False) -> None:
+        for it in findings:
             if is_cause or not is_consequence(it, self._explained):
-                self.found.append(it)
+                self.findings.append(it)
                 self._explained.update(it.explains if it.level == "problem" else ())
 
     def _ask_registry(self) -> None:
         questions = self._questions
         try:
-            if is_loopback(self._asked.host):
+            if is_loopback(self._registry.host):
                 self._membership = self._quietly("/v1/agent/membership") or {}
             self._leader = questions.get("/v1/status/leader", "the leader")
-            if questions.asked.date:
-                ahead = parsedate_to_datetime(questions.asked.date) - utc_now()
-                self._asked = replace(self._asked, ahead_s=round(ahead.total_seconds() + 0.5))
-            if ends := questions.asked.certificate_ends:
+            if questions.last_client.date:
+                ahead = parsedate_to_datetime(questions.last_client.date) - utc_now()
+                self._registry = replace(self._registry, ahead_s=round(ahead.total_seconds() + 0.5))
+            if ends := questions.last_client.certificate_ends:
                 moment = datetime.fromtimestamp(ssl.cert_time_to_seconds(ends), UTC)
-                self._asked = replace(self._asked, certificate_ends=moment)
+                self._registry = replace(self._registry, certificate_ends=moment)
             if self._leader is not None:
                 self._condition = questions.get("/v1/agent/condition", "the servers' disks and logs") or {}
             if self._leader and self._shares_token:
@@ -136,36 +136,36 @@ class _Examination:
 
     def _ask_servers(self) -> list[Server]:
         machine = self._machine if self._is_own else Machine(self._machine.name)
-        known = self._membership.get("Servers", {})
+        of_agent = self._membership.get("Servers", {})
         addresses = [it["Address"] for it in self._condition.get("Servers", ())]
-        addresses += [*known.get("HTTPS", ()), *known.get("Foreign", ()), *machine.servers]
+        addresses += [*of_agent.get("HTTPS", ()), *of_agent.get("Foreign", ()), *machine.servers]
         root = machine.root_pem or self._condition.get("ServerCAPEM", "")
         servers = ask_all(list(dict.fromkeys(addresses)), root, self._api.token)
         hosts = {it.host for it in servers}
-        told = {it["Address"]: it for each in servers for it in each.condition.get("Servers", ())}
-        more = [it for it in told if host_of(it) not in hosts]
+        reported = {it["Address"]: it for each in servers for it in each.condition.get("Servers", ())}
+        more = [it for it in reported if host_of(it) not in hosts]
         # Without a token, only the voters are public. Their HTTPS port is a guess.
-        voters = {it for each in servers for it in each.voters if not told and host_of(it) not in hosts}
+        voters = {it for each in servers for it in each.voters if not reported and host_of(it) not in hosts}
         guessed = {with_port(host_of(it), machine.https_port): it for it in sorted(voters)}
         for it in ask_all([*more, *guessed], root, self._api.token):
             is_missed = it.reach is Reach.REFUSES and it.address in guessed
             servers.append(replace(it, is_heard=is_missed and listens(guessed[it.address])))
         # The view of the leader's cluster is merged last, so it wins.
         for rows in (*(it.condition for it in reversed(cluster.split(servers)[0])), self._condition):
-            told |= {it["Address"]: it for it in rows.get("Servers", ())}
-        return [self._named(it, told.get(it.address), machine) for it in servers]
+            reported |= {it["Address"]: it for it in rows.get("Servers", ())}
+        return [self._named(it, reported.get(it.address), machine) for it in servers]
 
-    def _named(self, server: Server, told: Row | None, machine: Machine) -> Server:
-        if told:
-            is_heard = told["Alive"] and server.reach is not Reach.ANSWERS
-            server = replace(server, name=told["Node"], is_heard=is_heard)
+    def _named(self, server: Server, row: Row | None, machine: Machine) -> Server:
+        if row:
+            is_heard = row["Alive"] and server.reach is not Reach.ANSWERS
+            server = replace(server, name=row["Node"], is_heard=is_heard)
         if server.address == machine.own_server or (server.is_here and machine.own_server):
             return replace(server, name=machine.name, is_here=True)
         return server
 
     def _remedies_for(self, flags: str) -> Remedies:
         working = sorted((it for it in self._ours if it.leader), key=lambda it: not it.is_here)
-        told = (it.condition["HasOwnKeys"] for it in self._ours if it.condition)
+        own_keys = (it.condition["HasOwnKeys"] for it in self._ours if it.condition)
         return Remedies(
             here=self._machine.name,
             flags=flags,
@@ -175,31 +175,31 @@ class _Examination:
             units=tuple(self._machine.units),
             has_units=self._is_own or any(it.data_dir == DATA_DIR for it in self._servers),
             own_host=self._membership.get("Address") or host_of(self._machine.own_server),
-            has_own_keys=next(told, self._machine.has_own_keys),
+            has_own_keys=next(own_keys, self._machine.has_own_keys),
         )
 
     def _clocks(self) -> bool:
         """Returns whether the clocks agree."""
-        others = self._ours or ([] if self._leader is None else [self._asked])
-        found = list(cluster.clocks(self._remedies.here, others)) if others else []
-        self._add(found, is_cause=True)
-        return not has_problem(found)
+        others = self._ours or ([] if self._leader is None else [self._registry])
+        findings = list(cluster.clocks(self._remedies.here, others)) if others else []
+        self._add(findings, is_cause=True)
+        return not has_problem(findings)
 
     def _now(self) -> datetime:
         """Uses the servers' median time, so that a wrong local clock causes no false findings."""
-        ahead = sorted(it.ahead_s for it in self._ours or [self._asked])
+        ahead = sorted(it.ahead_s for it in self._ours or [self._registry])
         return utc_now() + timedelta(seconds=ahead[len(ahead) // 2])
 
     def _certificates(self) -> Iterator[Finding]:
-        servers: Sequence[Server] = self._ours or [replace(self._asked, name=self._asked.host)]
+        servers: Sequence[Server] = self._ours or [replace(self._registry, name=self._registry.host)]
         datacenter = self._condition.get("Datacenter") or self._membership.get("Datacenter")
         datacenter = datacenter or self._machine.settings.get("datacenter", "dc1")
         ending = sorted((it.certificate_ends, it.name, it.host) for it in servers if it.certificate_ends)
-        found = [
+        findings = [
             checks.server_certificate(ends, self._now(), name, host, datacenter)
             for ends, name, host in ending
         ]
-        yield from [it for it in found if it.level != "ok"] or found[:1]
+        yield from [it for it in findings if it.level != "ok"] or findings[:1]
 
     def _refused_tokens(self) -> Iterator[Finding]:
         for unit, token in self._machine.tokens.items() if self._is_own else ():
@@ -214,7 +214,7 @@ class _Examination:
         return False
 
     def _mesh(self) -> None:
-        self.found.append(
+        self.findings.append(
             Finding("ok", f"the registry at {self._api.registry} answers, and {self._leader} leads")
         )
         try:
@@ -225,7 +225,7 @@ class _Examination:
                 self._add([checks.backup(last, self._now(), self._remedies, changed)])
             self._add(queries.look(self._questions, self._now(), self._explained, self._remedies))
         except Unavailable as error:
-            if not has_problem(self.found):
+            if not has_problem(self.findings):
                 self._add([problem(f"the registry stopped answering: {error}")])
         self._add(queries.gaps(self._api, self._questions))
 
@@ -238,11 +238,11 @@ class _Examination:
                 yield problem(text, remedies.local(f"systemctl restart {unit}"))
             else:
                 yield problem(self._silence) if is_given else note(self._silence)
-        elif has_problem(self.found):
+        elif has_problem(self.findings):
             return
         elif self._leader is None:
-            told = "; ".join(self._questions.failed) or "it refuses to name the leader"
-            yield problem(f"{registry} reports no cluster ({told}): see its log", *steps)
+            reason = "; ".join(self._questions.failed) or "it refuses to name the leader"
+            yield problem(f"{registry} reports no cluster ({reason}): see its log", *steps)
         else:
             yield problem(
                 f"the registry at {registry} has no leader: start its servers that are missing", *steps

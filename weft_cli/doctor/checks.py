@@ -10,7 +10,7 @@ from weft.kernel.timestamps import rfc3339
 
 from ..client.connecting import is_loopback
 from ..client.rows import source_in
-from ..views.failing_checks import ailments, is_maintenance
+from ..views.failing_checks import failure_lines, is_maintenance
 from .cluster import span
 from .finding import Finding, Step, bounded, listed, note, problem
 from .remedies import BACKUPS, Remedies, looked_at
@@ -69,9 +69,8 @@ def health(checks: Sequence[Row], explained: Collection[str], remedies: Remedies
     """`checks` come from /v1/health/state/critical."""
     if not checks:
         yield Finding("ok", "no check of a node or service is critical")
-    failing = {
-        (it["Node"], it["ServiceID"] + SIDECAR) for it in checks
-    }  # a sidecar's check follows its service
+    # A sidecar's check follows its service.
+    failing = {(it["Node"], it["ServiceID"] + SIDECAR) for it in checks}
     own = (it for it in checks if (it["Node"], it["ServiceID"]) not in failing)
     left = (it for it in own if not _is_explained(it["Node"], it["ServiceName"], explained))
     yield from bounded((_unwell(it, remedies) for it in left), remedies.reader("catalog services"))
@@ -84,7 +83,7 @@ def _is_explained(node: str, service: str, explained: Collection[str]) -> bool:
 def _unwell(check: Row, remedies: Remedies) -> Finding:
     node, instance = check["Node"], check["ServiceID"]
     name = f"{instance} on {node}" if instance else node
-    (line,) = ailments([{"Service": {"ID": name}, "Checks": [check]}], {}, datetime.min)
+    (line,) = failure_lines([{"Service": {"ID": name}, "Checks": [check]}], {}, datetime.min)
     if is_maintenance(check):
         words = "maint --disable" + (f" --service {quote(instance)}" if instance else "")
         return note(line, remedies.reader(words) if node == remedies.here else Step(node, f"weft {words}"))
@@ -94,9 +93,9 @@ def _unwell(check: Row, remedies: Remedies) -> Finding:
     return problem(f"{line}; start or mend the application", step)
 
 
-def connections(found: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
+def connections(response: Row, explained: Collection[str], remedies: Remedies) -> Iterator[Finding]:
     """`response` comes from /v1/mesh/proxies."""
-    rows: Sequence[Row] = found["Proxies"]
+    rows: Sequence[Row] = response["Proxies"]
     wrong = [row for row in rows if row["State"] in ("absent", "refused")]
     if wrong:
         left = (it for it in wrong if not _is_explained(_node_of(it), it["Service"], explained))
@@ -105,7 +104,7 @@ def connections(found: Row, explained: Collection[str], remedies: Remedies) -> I
         yield Finding("ok", f"sidecars are connected to the registry ({len(rows)})")
     else:
         yield note("there are no sidecars; weft enable and weft run start one for a service")
-    for name in found["Silent"]:
+    for name in response["Silent"]:
         yield problem(f"the server {name} did not report its sidecars", looked_at(name), explains=[name])
 
 
@@ -156,20 +155,20 @@ def root(roots: Iterable[Row], now: datetime, remedies: Remedies) -> Finding:
         text = "the CA has no root yet, which the leader makes"
         return problem(text, remedies.log_of(remedies.server or remedies.here, is_server=True))
     begins, ends = (datetime.fromisoformat(active[name]) for name in ("NotBefore", "NotAfter"))
-    told = f"the CA's root lasts until {active['NotAfter']}"
+    expiry = f"the CA's root lasts until {active['NotAfter']}"
     if ends - now > min(ROOT_LEFT, (ends - begins) / 10):
-        return Finding("ok", told)
-    return problem(f"{told}, and should have been replaced by now", remedies.operator("ca rotate"))
+        return Finding("ok", expiry)
+    return problem(f"{expiry}, and should have been replaced by now", remedies.operator("ca rotate"))
 
 
 def server_certificate(ends: datetime, now: datetime, name: str, host: str, datacenter: str) -> Finding:
     """Checks a server's HTTPS certificate. A server with its own keys renews long before SERVER_LEFT."""
-    told = f"the certificate of the server {name} lasts until {rfc3339(ends)}"
+    text = f"the certificate of the server {name} lasts until {rfc3339(ends)}"
     if ends - now > SERVER_LEFT:
-        return Finding("ok", told)
+        return Finding("ok", text)
     flags = f"--node {quote(name)} --address {quote(host)} --datacenter {quote(datacenter)}"
     step = Step("the machine that has weft-server-ca-key.pem", f"weft tls cert create {flags}")
-    return problem(f"{told}; create a new one, and replace the server's two files with it", step)
+    return problem(f"{text}; create a new one, and replace the server's two files with it", step)
 
 
 def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0) -> Finding:
@@ -180,12 +179,12 @@ def backup(last: Row, now: datetime, remedies: Remedies, secrets_index: int = 0)
     age = now - datetime.fromisoformat(last["Time"])
     if age.total_seconds() < -CLOCK_SKEW_S:
         return note("the age of the last backup is unknown, because a fast clock has dated it", step)
-    told = f"the last good backup is {span(max(age.total_seconds(), 0))} old"
+    text = f"the last good backup is {span(max(age.total_seconds(), 0))} old"
     if age > BACKUP_AGE:
-        return problem(told, step)
+        return problem(text, step)
     if last["Index"] < secrets_index:
-        return note(f"{told}, and the cluster's secrets have changed since", step)
-    return Finding("ok", told)
+        return note(f"{text}, and the cluster's secrets have changed since", step)
+    return Finding("ok", text)
 
 
 def uncalled(services: Iterable[str], intentions: Iterable[Row], *, default_allow: bool) -> Finding:

@@ -164,8 +164,8 @@ def disk(machine: str, path: str, space: Space) -> Finding:
 
 def disks(servers: Sequence[Server]) -> Iterator[Finding]:
     for it in servers:
-        if told := it.condition.get("Disk"):
-            yield disk(it.name, told["Path"], Space(told["Free"], told["Total"]))
+        if usage := it.condition.get("Disk"):
+            yield disk(it.name, usage["Path"], Space(usage["Free"], usage["Total"]))
 
 
 def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
@@ -197,9 +197,9 @@ def strays(ours: Sequence[Server], others: Sequence[Server], remedies: Remedies)
 
 def management_tokens(ours: Sequence[Server], remedies: Remedies) -> Iterator[Finding]:
     """Finds servers that missed a manual token rotation. The newest token counts as correct."""
-    made = [(index, it) for it in ours if (index := it.condition.get("ManagementTokenIndex"))]
-    last, newest = max(made, key=lambda it: it[0], default=(0, None))
-    behind = [it.name for index, it in made if index < last]
+    indexed = [(index, it) for it in ours if (index := it.condition.get("ManagementTokenIndex"))]
+    last, newest = max(indexed, key=lambda it: it[0], default=(0, None))
+    behind = [it.name for index, it in indexed if index < last]
     if newest and behind:
         yield problem(
             f"the old management token still works, because of {listed(behind)}; put the token of "

@@ -23,34 +23,36 @@ Row = Mapping[str, Any]
 
 def warn_of_dead_ends(api: ApiClient, entries: Iterable[tuple[str, str]]) -> None:
     """`entries` are (kind, name) pairs. Errors are ignored, because older servers lack the endpoint."""
-    asked, warnings = api.anew(PATIENCE_S), dict[str, None]()
+    client, warnings = api.anew(PATIENCE_S), dict[str, None]()
     with suppress(WeftError):
         for kind, name in entries:
-            rows = asked.get(PATH, kind=kind, name=name) if kind in ROUTING_KINDS else ()
-            known = asked.get("/v1/catalog/services") if rows else ()
+            rows = client.get(PATH, kind=kind, name=name) if kind in ROUTING_KINDS else ()
+            registered = client.get("/v1/catalog/services") if rows else ()
             for row in rows:
                 mends = [f"; try: weft {_allowing(it, row)}" for it in row["Callers"][:1] if _is_denied(row)]
-                warnings[_sentence(row, known) + "".join(mends)] = None
+                warnings[_sentence(row, registered) + "".join(mends)] = None
     for warning in warnings:
         say(f"warning: {warning}", err=True)
 
 
-def findings(rows: list[Row], known: Iterable[str], remedies: Remedies) -> Iterator[Finding]:
+def findings(rows: list[Row], registered: Iterable[str], remedies: Remedies) -> Iterator[Finding]:
     if not rows:
         yield Finding("ok", "each route leads to instances that its callers may call")
-    found = (
-        Finding("problem" if row["FailsCalls"] else "note", _sentence(row, known), _remedy(row, remedies))
+    results = (
+        Finding(
+            "problem" if row["FailsCalls"] else "note", _sentence(row, registered), _remedy(row, remedies)
+        )
         for row in sorted(rows, key=lambda it: not it["FailsCalls"])
     )
-    yield from bounded(found, remedies.reader("graph"))
+    yield from bounded(results, remedies.reader("graph"))
 
 
-def misspelt(services: Iterable[Row], known: Iterable[str]) -> Iterator[Finding]:
+def misspelt(services: Iterable[Row], registered: Iterable[str]) -> Iterator[Finding]:
     """Finds likely typos in upstreams. These are only notes, because a service may exist only as a route."""
     for proxy in (it.get("Proxy") or {} for it in services):
         for upstream in proxy.get("Upstreams") or ():
             name, caller = upstream["DestinationName"], proxy["DestinationServiceName"]
-            if not upstream.get("DestinationPeer") and (near := hint(name, known)):
+            if not upstream.get("DestinationPeer") and (near := hint(name, registered)):
                 yield Finding("note", f"{caller} has the upstream {name}, which is not registered{near}")
 
 
@@ -68,10 +70,10 @@ def _allowing(caller: str, row: Row) -> str:
     return f"intention create {quote(caller)} {quote(row['Target'])}"
 
 
-def _sentence(row: Row, known: Iterable[str]) -> str:
+def _sentence(row: Row, registered: Iterable[str]) -> str:
     service, target = row["Service"], row["Target"]
     place = f"subset {row['Subset']} of {target}" if row["Subset"] else target
     route = f"a route of {service} leads to {place}, but " if place != service else ""
     if _is_denied(row):
         return f"{route}no intention lets {listed(row['Callers']) or 'its callers'} call {target}"
-    return f"{route}{'it' if route else place} has no instance in the mesh{hint(target, known)}"
+    return f"{route}{'it' if route else place} has no instance in the mesh{hint(target, registered)}"

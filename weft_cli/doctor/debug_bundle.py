@@ -68,9 +68,9 @@ class Bundle:
 
     def _read(self, path: str, **query: str) -> Any:
         with self._part(f"{path}.json") as name:
-            found = self._client().get(f"/v1/{path}", **query)
+            response = self._client().get(f"/v1/{path}", **query)
             # These two responses are keyed by id, but the redactor judges values by their keys.
-            rows = list(found.values()) if path in ("agent/services", "agent/checks") else found
+            rows = list(response.values()) if path in ("agent/services", "agent/checks") else response
             self._add(name, orjson.dumps(self._redactor.document(rows), option=orjson.OPT_INDENT_2))
             return rows
         return None
@@ -94,15 +94,15 @@ class Bundle:
 
     def _log(self, name: str, lines: Iterable[bytes]) -> None:
         """Keeps Weft's own lines, which are JSON, also if the log breaks off."""
-        kept = []
+        redacted = []
         try:
             for line in islice(lines, LINES_MAX):
                 with suppress(orjson.JSONDecodeError):
                     if isinstance(event := orjson.loads(line), dict) and {"event", "@message"} & event.keys():
-                        kept.append(orjson.dumps(self._redactor.document(event)) + b"\n")
+                        redacted.append(orjson.dumps(self._redactor.document(event)) + b"\n")
         finally:
-            if kept:
-                self._add(name, b"".join(kept))
+            if redacted:
+                self._add(name, b"".join(redacted))
 
     def _client(self) -> ApiClient:
         if self._failures >= FAILURES_MAX:

@@ -27,8 +27,8 @@ _JWT = re.compile(r"\beyJ[\w.-]{16,}")
 class Redactor:
     """`token` is the command's own token, which is redacted in any text."""
 
-    def __init__(self, known: str) -> None:
-        self._known = known
+    def __init__(self, token: str) -> None:
+        self._token = token
 
     def document(self, value: Any, key: str = "") -> Any:
         """Returns a copy of the JSON in which only safe keys keep their text."""
@@ -46,16 +46,15 @@ class Redactor:
 
     def _field(self, owner: dict[str, Any], name: str) -> Any:
         value = owner[name]
-        if (
-            name == "Config" and isinstance(value, dict) and "DebugConfig" not in owner
-        ):  # a proxy's Config is free-form
+        # A proxy's Config is free-form.
+        if name == "Config" and isinstance(value, dict) and "DebugConfig" not in owner:
             return {key: it if key == "protocol" else _hidden(it) for key, it in value.items()}
         return self.document(value, name.lower())
 
     def text(self, text: str) -> str:
         """Redacts recognisable tokens and keys, and cuts URLs down to scheme and host."""
-        if self._known:
-            text = text.replace(self._known, REDACTED)
+        if self._token:
+            text = text.replace(self._token, REDACTED)
         return _JWT.sub(REDACTED, _URL.sub(r"\1", without_secrets(text)))
 
 

@@ -45,13 +45,13 @@ def is_consequence(finding: Finding, explained: Collection[str]) -> bool:
     )
 
 
-def has_problem(found: Iterable[Finding]) -> bool:
-    return any(it.level == "problem" for it in found)
+def has_problem(findings: Iterable[Finding]) -> bool:
+    return any(it.level == "problem" for it in findings)
 
 
-def bounded(found: Iterable[Finding], rest: Step) -> Iterator[Finding]:
+def bounded(findings: Iterable[Finding], rest: Step) -> Iterator[Finding]:
     """Yields the first SHOWN_MAX findings, then a count of the others. The command `rest` shows all."""
-    rows = iter(found)
+    rows = iter(findings)
     yield from islice(rows, SHOWN_MAX)
     if more := [it.level for it in rows]:
         level = "problem" if "problem" in more else more[0]

@@ -140,24 +140,24 @@ def token_file(unit: str) -> Path:
 
 
 def _tokens(units: Mapping[str, UnitState]) -> dict[str, str]:
-    found = {}
+    tokens = {}
     for unit in (it for it in units if it.partition("@")[0] in TOKEN_FOLDERS):
         try:
-            found[unit] = token_file(unit).read_text(errors="replace").strip()
+            tokens[unit] = token_file(unit).read_text(errors="replace").strip()
         except FileNotFoundError:
-            found[unit] = ""
+            tokens[unit] = ""
         except OSError:
             continue
-    return found
+    return tokens
 
 
 def _disks(units: Mapping[str, UnitState]) -> dict[str, Space]:
     """One entry for each file system. A user without root sees only the state directories' parent."""
-    found: dict[int, tuple[str, Space]] = {}
+    by_device: dict[int, tuple[str, Space]] = {}
     for path in [STATE / unit.partition("@")[0] for unit in units] + [STATE]:
         if space := space_at(path):
-            found.setdefault(path.stat().st_dev, (str(path), space))
-    return dict(found.values())
+            by_device.setdefault(path.stat().st_dev, (str(path), space))
+    return dict(by_device.values())
 
 
 def _as_given(server: object) -> str:
@@ -174,10 +174,10 @@ def _list(value: object) -> list[object]:
 def _parsed(path: Path) -> Row:
     """A damaged file counts as empty. The unit's last error names it."""
     try:
-        found = tomllib.loads(_text(path)) if path.suffix == ".toml" else json.loads(_text(path))
+        document = tomllib.loads(_text(path)) if path.suffix == ".toml" else json.loads(_text(path))
     except ValueError:
         return {}
-    return found if isinstance(found, dict) else {}
+    return document if isinstance(document, dict) else {}
 
 
 def _text(path: Path) -> str:

@@ -55,8 +55,8 @@ def crossings(views: list[Row]) -> Iterator[Finding]:
             target = qualified(row["Service"], row["Peer"])
             if row["Trouble"]:
                 yield Finding("problem", f"{view['Service']} cannot call {target}: {row['Trouble']}")
-            elif found := _endpoints_of(view, row["Target"]):
-                well = next((it for one in found for it in one if it.get("healthy")), None)
+            elif endpoints := _endpoints_of(view, row["Target"]):
+                well = next((it for one in endpoints for it in one if it.get("healthy")), None)
                 if well is None:
                     step = looked_at(f"a server of {row['Peer']}")
                     yield problem(f"{target} has no healthy instance", step)

@@ -23,7 +23,7 @@ class Questions:
     def __init__(self, api: ApiClient) -> None:
         self._api = api
         self._left_s = PATIENCE_WHOLE_S
-        self.asked = api
+        self.last_client = api
         self.forbidden: dict[str, str] = {}  # with the registry's reason
         self.failed: list[str] = []
         self.why_missing = ""
@@ -31,9 +31,9 @@ class Questions:
     def get(self, path: str, about: str, **query: str) -> Any:
         """Returns None if the registry refuses. `about` names the topic for users. Raises Unavailable."""
         began = time.monotonic()
-        self.asked = self._api.anew(max(min(PATIENCE_S, self._left_s), LEAST_S))
+        self.last_client = self._api.anew(max(min(PATIENCE_S, self._left_s), LEAST_S))
         try:
-            found = self.asked.get(path, **query)
+            response = self.last_client.get(path, **query)
         except ApiError as refusal:
             if refusal.status == FORBIDDEN:
                 self.forbidden[about] = refusal.text
@@ -42,34 +42,36 @@ class Questions:
             return None
         finally:
             self._left_s -= time.monotonic() - began
-        self.why_missing = self.asked.why_missing(is_empty=False) or self.why_missing
-        return found
+        self.why_missing = self.last_client.why_missing(is_empty=False) or self.why_missing
+        return response
 
 
 def look(
     questions: Questions, now: datetime, explained: Collection[str], remedies: Remedies
 ) -> Iterator[Finding]:
     """Checks a registry that has a leader. The caller extends `explained` while it iterates."""
-    if found := questions.get("/v1/connect/ca/roots", "the CA"):
-        yield mesh.root(found["Roots"], now, remedies)
+    if response := questions.get("/v1/connect/ca/roots", "the CA"):
+        yield mesh.root(response["Roots"], now, remedies)
     if nodes := questions.get("/v1/catalog/nodes", "nodes"):
         services = questions.get("/v1/agent/services", "services") or {}
         members = questions.get("/v1/agent/members", "members")
-        is_whole = members is not None and not questions.asked.why_missing(is_empty=not members)
-        if found := questions.get("/v1/agent/self", "the agent"):
-            node = found["Member"]
+        is_whole = members is not None and not questions.last_client.why_missing(is_empty=not members)
+        if response := questions.get("/v1/agent/self", "the agent"):
+            node = response["Member"]
             is_listed = any(it["Name"] == node["Name"] for it in members or ())
             if (is_whole or is_listed) and node["Name"] not in explained:
                 yield from mesh.member(node["Name"], members, remedies)
             yield from mesh.out_of_reach(services.values(), node["Addr"], [it["Address"] for it in nodes])
         yield from _mesh(questions, members or [], explained, remedies)
         if (rows := questions.get(dead_ends.PATH, "routes")) is not None:
-            known = questions.get("/v1/catalog/services", "services") if rows or services else None
-            yield from dead_ends.findings(rows, known or (), remedies)
-            yield from bounded(dead_ends.misspelt(services.values(), known or ()), remedies.reader("graph"))
+            registered = questions.get("/v1/catalog/services", "services") if rows or services else None
+            yield from dead_ends.findings(rows, registered or (), remedies)
+            yield from bounded(
+                dead_ends.misspelt(services.values(), registered or ()), remedies.reader("graph")
+            )
         yield from _peers(questions, services, remedies)
     else:
-        questions.why_missing = questions.asked.why_missing(is_empty=True)
+        questions.why_missing = questions.last_client.why_missing(is_empty=True)
 
 
 def _mesh(
@@ -79,21 +81,21 @@ def _mesh(
     checks = questions.get("/v1/health/state/critical", "checks")
     silent = mesh.silent([it for it in checks or () if it["Node"] not in explained], members, remedies)
     yield from bounded((it for it in silent if not is_consequence(it, explained)), remedies.reader("members"))
-    found = questions.get("/v1/mesh/proxies", "sidecars")
-    if found is not None:
-        yield from mesh.connections(found, explained, remedies)
+    proxies = questions.get("/v1/mesh/proxies", "sidecars")
+    if proxies is not None:
+        yield from mesh.connections(proxies, explained, remedies)
     if checks is not None:
         yield from mesh.health(
             [it for it in checks if it["CheckID"] != mesh.AGENT_CHECK], explained, remedies
         )
-    if found is None:
+    if proxies is None:
         return
     intentions = questions.get("/v1/connect/intentions", "intentions")
-    if not found["Proxies"] or intentions is None or questions.asked.why_missing(is_empty=False):
+    if not proxies["Proxies"] or intentions is None or questions.last_client.why_missing(is_empty=False):
         return
     check = questions.get("/v1/connect/intentions/check", "intentions", source=NOBODY, destination=NOBODY)
     if check is not None:
-        services = [row["Service"] for row in found["Proxies"] if "Kind" not in row]  # no gateways
+        services = [row["Service"] for row in proxies["Proxies"] if "Kind" not in row]  # no gateways
         yield mesh.uncalled(services, intentions, default_allow=check["Allowed"])
 
 
@@ -116,7 +118,7 @@ def _peers(questions: Questions, services: dict[str, Any], remedies: Remedies) -
 
 def gaps(api: ApiClient, questions: Questions) -> Iterator[Finding]:
     """Reports the checks that doctor could not run."""
-    yield from (note(f"could not check {told}") for told in questions.failed)
+    yield from (note(f"could not check {failure}") for failure in questions.failed)
     yield _rights(api, questions)
 
 

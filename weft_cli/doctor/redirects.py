@@ -49,20 +49,20 @@ def states() -> Iterator[tuple[Loaded, State]]:
 
 def findings(here: str) -> Iterator[Finding]:
     try:
-        found = list(states())
+        entries = list(states())
     except EnvironmentProblem as error:
         if redirects.configured():
             yield Finding("note", f"redirects were not checked: {error}")
         return
-    for it, state in found:
+    for it, state in entries:
         if state is State.ON:
             yield from _of_running(it, here)
         else:
             text, command = (each.format(service=it.service, port=it.port) for each in _PROBLEMS[state])
             has_unit = state is not State.NO_SIDECAR or systemd.sidecar_files(it.service)[0].exists()
             yield problem(text, *([Step(here, command)] if has_unit else []))
-    if found:
-        yield from _machine_problems(here, found[0][0].service)
+    if entries:
+        yield from _machine_problems(here, entries[0][0].service)
 
 
 def name_problems(service: str) -> Iterator[str]:

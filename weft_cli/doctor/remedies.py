@@ -56,13 +56,13 @@ class Remedies:
     def delivered(self, words: str, machine: str, path: str, cut: str = "") -> tuple[Step, ...]:
         """Puts the secret that an operator's command prints into a file of `machine`. `cut` filters it."""
         maker = self.operator(words)
-        made = f"/root/{path.rpartition('/')[2]}"
-        steps = [Step(maker.machine, f"(umask 077; {maker.command}{cut} > {quote(made)})")]
+        staged = f"/root/{path.rpartition('/')[2]}"
+        steps = [Step(maker.machine, f"(umask 077; {maker.command}{cut} > {quote(staged)})")]
         if maker.machine != machine:
             source = (self.own_host or self.here) if maker.machine == self.here else host_of(self.address)
-            steps.append(_fetched(machine, source, made))
-        if path != made:
-            steps.append(Step(machine, f"install -D -m 600 {quote(made)} {quote(path)}"))
+            steps.append(_fetched(machine, source, staged))
+        if path != staged:
+            steps.append(Step(machine, f"install -D -m 600 {quote(staged)} {quote(path)}"))
         return tuple(steps)
 
     def agent_joins(self, node: str, flags: str = "") -> tuple[Step, ...]:
@@ -108,8 +108,12 @@ class Remedies:
         """Copies the management token to `machine` from the server at `source`."""
         if not (self.has_units and self.has_own_keys):
             return ()
-        kept = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # keeps the owner
-        return _fetched(machine, source, MANAGEMENT_TOKEN), kept, Step(machine, f"systemctl restart {SERVER}")
+        overwrite = Step(machine, f"cat /root/management.token > {MANAGEMENT_TOKEN}")  # keeps the owner
+        return (
+            _fetched(machine, source, MANAGEMENT_TOKEN),
+            overwrite,
+            Step(machine, f"systemctl restart {SERVER}"),
+        )
 
     def recovered(self, data_dir: str) -> tuple[Step, ...]:
         """`server`, which is stopped, becomes a cluster of one."""

@@ -41,18 +41,18 @@ def listens(address: str) -> bool:
 
 
 def _ask(address: str, root_pem: str, token: str) -> Server:
-    found = Server(address, host_of(address), is_here=is_own(host_of(address)))
+    server = Server(address, host_of(address), is_here=is_own(host_of(address)))
     try:
         if root_pem:
             try:
-                return _told(found, _context(root_pem), token)
+                return _read_state(server, _context(root_pem), token)
             except ssl.SSLCertVerificationError as error:
-                found = replace(found, is_stranger=error.verify_code not in _OUT_OF_DATE)
-        return _told(found, _context(""), "")
+                server = replace(server, is_stranger=error.verify_code not in _OUT_OF_DATE)
+        return _read_state(server, _context(""), "")
     except ConnectionRefusedError:
-        return replace(found, reach=Reach.REFUSES)
+        return replace(server, reach=Reach.REFUSES)
     except (OSError, ValueError, http.client.HTTPException):
-        return replace(found, reach=Reach.SILENT)
+        return replace(server, reach=Reach.SILENT)
 
 
 def _context(root_pem: str) -> ssl.SSLContext:
@@ -66,7 +66,7 @@ def _context(root_pem: str) -> ssl.SSLContext:
     return context
 
 
-def _told(server: Server, context: ssl.SSLContext, token: str) -> Server:
+def _read_state(server: Server, context: ssl.SSLContext, token: str) -> Server:
     """Reads the server's state. Every version serves the first three endpoints without a token."""
     with closing(HttpsConnection(server.address, timeout=CONNECT_S, context=context)) as line:
         line.connect()
@@ -81,9 +81,8 @@ def _told(server: Server, context: ssl.SSLContext, token: str) -> Server:
             return json.loads(body) if answer.status == 200 else None, answer.headers.get("Date", "")
 
         leader, date = get("/v1/status/leader", {})
-        ahead_s = round(
-            (parsedate_to_datetime(date) - utc_now()).total_seconds() + 0.5
-        )  # Date is rounded down
+        # Date is rounded down.
+        ahead_s = round((parsedate_to_datetime(date) - utc_now()).total_seconds() + 0.5)
         voters, _ = get("/v1/status/peers", {})
         if not isinstance(leader, str) or not isinstance(voters, list):
             raise ValueError("it is no registry")

@@ -150,7 +150,7 @@ def membership(row: Row, host_name: str, remedies: Remedies, *, has_address: boo
         text = f"the agent of {node} {_STATES[state]}: {reason}"
         if not remedies.units or state == "foreign cluster":
             text += f"; {row['Remedy']}"
-        yield problem(text, *_return(row, host_name, remedies), explains=[remedies.here, node])
+        yield problem(text, *_rejoin_steps(row, host_name, remedies), explains=[remedies.here, node])
 
 
 _STATES = {
@@ -163,7 +163,7 @@ _STATES = {
 }
 
 
-def _return(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
+def _rejoin_steps(row: Row, host_name: str, remedies: Remedies) -> tuple[Step, ...]:
     node, state = row["Node"], row["State"]
     if state == "wrong clock":
         return (clock_set(remedies.here),)

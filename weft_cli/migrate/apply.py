@@ -45,12 +45,12 @@ def plan_options(function: FC) -> FC:
 class Migration:
     """One run, with the options of `plan_options`. Each method raises WeftError."""
 
-    def __init__(self, given: Mapping[str, Any]) -> None:
-        if sum(given[it] for it in ("apply", "check", "offline")) > 1:
+    def __init__(self, params: Mapping[str, Any]) -> None:
+        if sum(params[it] for it in ("apply", "check", "offline")) > 1:
             raise UsageError("give only one of --apply, --check and --offline")
-        self._given = given
-        self._is_text = given["form"] != "json"
-        self.weft = None if given["offline"] else Registry(given["connect"](), "Weft")
+        self._params = params
+        self._is_text = params["form"] != "json"
+        self.weft = None if params["offline"] else Registry(params["connect"](), "Weft")
 
     def target(self, datacenter: str = "dc1") -> "Target":
         from ..translators.plan import Target
@@ -63,48 +63,48 @@ class Migration:
         from ..translators.consul.rows import comparable
 
         check_definitions(plan, lambda it: _admit(it, plan.target.datacenter))
-        given, kinds = self._given, {*kinds, *(it.kind for it in plan.items)}
+        params, kinds = self._params, {*kinds, *(it.kind for it in plan.items)}
         rows = self.weft.rows(kinds) if self.weft else {}
-        found = report(plan, comparable(rows))
+        summary = report(plan, comparable(rows))
         try:
-            if self._is_text and not given["check"]:
-                show_plan(found)
-            if given["apply"]:
-                self._require_consent(found)
-            if given["out"]:
-                _save(given["out"], plan, found, may_replace=given["replace"])
-            if given["apply"] and self.weft:
-                written = _apply(self.weft, plan, found, rows)
-                found = report(plan, comparable(self.weft.rows(kinds))) | {"Written": written}
+            if self._is_text and not params["check"]:
+                show_plan(summary)
+            if params["apply"]:
+                self._require_consent(summary)
+            if params["out"]:
+                _save(params["out"], plan, summary, may_replace=params["replace"])
+            if params["apply"] and self.weft:
+                written = _apply(self.weft, plan, summary, rows)
+                summary = report(plan, comparable(self.weft.rows(kinds))) | {"Written": written}
         finally:
             if not self._is_text:
-                show_json(found)
+                show_json(summary)
         if self._is_text:
-            self._conclude(found)
-        return int(bool(found["Changes"]) and (given["apply"] or given["check"]))
+            self._conclude(summary)
+        return int(bool(summary["Changes"]) and (params["apply"] or params["check"]))
 
-    def _require_consent(self, found: "Json") -> None:
+    def _require_consent(self, summary: "Json") -> None:
         needs = []
-        if any(it["Level"] == "wider" for it in found["Notes"]) and not self._given["accept_wider_access"]:
+        if any(it["Level"] == "wider" for it in summary["Notes"]) and not self._params["accept_wider_access"]:
             needs.append("the plan widens access, which needs --accept-wider-access")
-        if any(it["Action"] == "replace" for it in found["Changes"]) and not self._given["replace"]:
+        if any(it["Action"] == "replace" for it in summary["Changes"]) and not self._params["replace"]:
             needs.append("the plan overwrites items in Weft, which needs --replace")
         if needs:
             raise UsageError(f"nothing was written: {'; '.join(needs)}")
 
-    def _conclude(self, found: "Json") -> None:
-        given, count = self._given, len(found["Changes"])
-        if given["apply"] or given["check"]:
-            show_check(found, with_read=given["check"])
+    def _conclude(self, summary: "Json") -> None:
+        params, count = self._params, len(summary["Changes"])
+        if params["apply"] or params["check"]:
+            show_check(summary, with_read=params["check"])
             verdict = f"Items that differ: {count}." if count else "Weft matches the plan."
-            if any(it["Level"] == "dropped" for it in found["Notes"]):
+            if any(it["Level"] == "dropped" for it in summary["Notes"]):
                 verdict += ' The plan lacks what "Not carried over" lists.'
-            say("", f"Items written: {found['Written']}. {verdict}" if given["apply"] else verdict)
+            say("", f"Items written: {summary['Written']}. {verdict}" if params["apply"] else verdict)
         else:
             say("", f"Items to write: {count}. Write them with --apply." if count else "Nothing to write.")
-        if found["Definitions"] and not given["check"]:
-            where = f"They are in {given['out']}/services." if given["out"] else "Save them with --out DIR."
-            say(f"Service definitions: {len(found['Definitions'])}. {where}")
+        if summary["Definitions"] and not params["check"]:
+            where = f"They are in {params['out']}/services." if params["out"] else "Save them with --out DIR."
+            say(f"Service definitions: {len(summary['Definitions'])}. {where}")
 
 
 def _admit(definition: "Json", datacenter: str) -> None:
@@ -116,25 +116,25 @@ def _admit(definition: "Json", datacenter: str) -> None:
     from registry.local_services.sidecar_service import expand
 
     node, address, sidecar_port = "node", "192.0.2.1", 21_255
-    asked = parse_service(orjson.dumps(definition), NodeRef(node, datacenter))
-    for it in (asked, *([expand(asked, sidecar_port, address)] if asked.sidecar else ())):
+    parsed = parse_service(orjson.dumps(definition), NodeRef(node, datacenter))
+    for it in (parsed, *([expand(parsed, sidecar_port, address)] if parsed.sidecar else ())):
         validate_service(it.service, is_wide=True)
         check_service(it.service, address)
         for check in it.checks:
             validate_check(check, is_wide=True)
 
 
-def _apply(weft: Registry, plan: "Plan", found: "Json", rows: "Mapping[Key, Json]") -> int:
+def _apply(weft: Registry, plan: "Plan", summary: "Json", rows: "Mapping[Key, Json]") -> int:
     from ..translators.plan import Key
 
-    keys = [Key(it["Kind"], it["Name"]) for it in found["Changes"]]
+    keys = [Key(it["Kind"], it["Name"]) for it in summary["Changes"]]
     refused = weft.write({it: plan.items[it] for it in keys}, rows)
     for key, reason in refused.items():
         say(f"{key}: {reason}", err=True)
     return len(keys) - len(refused)
 
 
-def _save(folder: Path, plan: "Plan", found: "Json", *, may_replace: bool) -> None:
+def _save(folder: Path, plan: "Plan", summary: "Json", *, may_replace: bool) -> None:
     """Writes the plan to files. Tokens, key/value data and private keys are left out."""
     from ..translators import external
     from ..translators.admission import file_name
@@ -148,13 +148,13 @@ def _save(folder: Path, plan: "Plan", found: "Json", *, may_replace: bool) -> No
     files = {folder / name: _pretty(it) for name, it in documents.items()}
     if plan.aliases:
         files[folder / "aliases.txt"] = "".join(
-            f"{host}={it}\n" for host, it in found["Aliases"].items()
+            f"{host}={it}\n" for host, it in summary["Aliases"].items()
         ).encode()
     try:
         new = {path: it for path, it in files.items() if not path.exists() or path.read_bytes() != it}
         if not may_replace and (edited := next(filter(Path.exists, new), None)):
             raise UsageError(f"nothing was written: {edited} differs from the plan; give --replace")
-        new[folder / "report.json"] = _pretty({it: found[it] for it in ("Read", "Notes")})
+        new[folder / "report.json"] = _pretty({it: summary[it] for it in ("Read", "Notes")})
         for path, content in new.items():
             path.parent.mkdir(parents=True, exist_ok=True)
             write_private(path, content)

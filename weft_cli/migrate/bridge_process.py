@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from ..translators.plan import Json
 
 STOP_S = 35.0  # for a proxy to drain before it is killed
-SIDECAR_START_S, LOOK_S = 60.0, 0.05
+SIDECAR_START_S, POLL_S = 60.0, 0.05
 
 
 class Reconciler:
@@ -54,10 +54,10 @@ class Reconciler:
         from ..translators.consul.bridge import Bridge
 
         self._read()
-        found = Bridge(self._sides[self.consul], self._sides[self.weft], self.port)
-        for it in found.problems:
+        bridge = Bridge(self._sides[self.consul], self._sides[self.weft], self.port)
+        for it in bridge.problems:
             self._warn(it)
-        return found
+        return bridge
 
     def differences(self) -> Iterator[str]:
         """Describes how the two meshes authorise calls differently, as of the last plan."""
@@ -79,10 +79,10 @@ class Reconciler:
                 raise UsageError(f"a bridge is running on {node}; stop it first")
 
     def sync(self) -> "Bridge":
-        found = self.plan()
-        self._carry_out(self.weft, found.in_weft)
-        self._carry_out(self.consul, found.in_consul)
-        return found
+        bridge = self.plan()
+        self._carry_out(self.weft, bridge.in_weft)
+        self._carry_out(self.consul, bridge.in_consul)
+        return bridge
 
     def remove(self, *, apply: bool) -> int:
         """Returns the exit code."""
@@ -134,12 +134,12 @@ class BridgeProcess:
             name: it for name, it in os.environ.items() if not name.startswith(("WEFT_", "CONSUL_HTTP_TOKEN"))
         }
         api = reconciler.consul.api
-        told = {
+        variables = {
             "CONSUL_HTTP_ADDR": api.registry,
             "CONSUL_HTTP_TOKEN": api.token,
             "CONSUL_CACERT": consul_ca_file,
         }
-        self._for_consul = self._environment | {name: it for name, it in told.items() if it}
+        self._for_consul = self._environment | {name: it for name, it in variables.items() if it}
 
     async def run(self, interval_s: float) -> None:
         """Returns on a signal. Raises WeftError only at the start: later, the proxies outlast an outage."""
@@ -162,16 +162,16 @@ class BridgeProcess:
     async def _round(self, folder: Path) -> None:
         """Weft's proxies start first, so that the path to Weft works by the time Consul sees it."""
         consul, weft = self._reconciler.consul, self._reconciler.weft
-        found = await asyncio.to_thread(self._reconciler.sync)
-        for name, proxy in found.in_weft.proxies.items():
+        bridge = await asyncio.to_thread(self._reconciler.sync)
+        for name, proxy in bridge.in_weft.proxies.items():
             if (weft, name) not in self._children:
                 await self._start_sidecar(name, proxy, folder)
-        for name in found.in_consul.proxies:
+        for name in bridge.in_consul.proxies:
             if (consul, name) not in self._children:
                 port = str(self._reconciler.port(f"{name} admin"))
                 command = [it.replace("{port}", port).replace("{id}", name) for it in self._consul_proxy]
                 self._watch(consul, name, Child(command, self._for_consul))
-        needed = {*found.in_consul.proxies, *(it.name for it in found.closing)}
+        needed = {*bridge.in_consul.proxies, *(it.name for it in bridge.closing)}
         for (registry, name), child in self._children.items():
             if registry is consul and name not in needed:
                 child.signal(signal.SIGTERM)
@@ -209,10 +209,10 @@ class BridgeProcess:
 
 
 async def _comes_true(condition: Callable[[], bool], seconds: float) -> bool:
-    for _ in range(round(seconds / LOOK_S)):
+    for _ in range(round(seconds / POLL_S)):
         if condition():
             break
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return condition()
 
 

@@ -47,12 +47,12 @@ def consul_options(function: FC) -> FC:
     return function
 
 
-def connect(given: Mapping[str, Any], weft: Registry | None, address: str = "") -> Registry:
+def connect(params: Mapping[str, Any], weft: Registry | None, address: str = "") -> Registry:
     """Raises WeftError."""
-    token = read_token(given["consul_token_file"]) if given["consul_token_file"] else ""
-    address = address or given["consul_addr"]
+    token = read_token(params["consul_token_file"]) if params["consul_token_file"] else ""
+    address = address or params["consul_addr"]
     try:
-        consul = Registry(ApiClient(address, token, given["consul_ca_file"]), "Consul")
+        consul = Registry(ApiClient(address, token, params["consul_ca_file"]), "Consul")
     except ConfigError:
         raise ConfigError(f"Consul's address {address!r}: write host:port or https://host:port") from None
     if weft and consul.agent["Config"] == weft.agent["Config"]:

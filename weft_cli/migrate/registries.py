@@ -31,18 +31,18 @@ class Registry:
 
     @cached_property
     def agent(self) -> "Json":
-        found = self.get("/v1/agent/self")
-        if not isinstance(found, dict) or "Config" not in found:
+        response = self.get("/v1/agent/self")
+        if not isinstance(response, dict) or "Config" not in response:
             raise UsageError(f"the server at {self.api.registry} is not {self.name}")
-        if self.name == "Weft" and "WeftVersion" not in found["Config"]:
+        if self.name == "Weft" and "WeftVersion" not in response["Config"]:
             raise UsageError(f"{self.api.registry} is Consul; name Weft with --http-addr or WEFT_HTTP_ADDR")
-        return found
+        return response
 
     @cached_property
     def token(self) -> "Json | None":
         """None if the registry has ACLs turned off."""
-        found: Json | None = self.optional("/v1/acl/token/self", 401)
-        return found
+        response: Json | None = self.optional("/v1/acl/token/self", 401)
+        return response
 
     @cached_property
     def settings(self) -> "Target":
@@ -66,16 +66,16 @@ class Registry:
                     raise UsageError(f"{self.name} has over {ANSWER_BYTES_MAX} bytes at {path}; see --only")
         self._require_whole()
         try:
-            found = orjson.loads(body)
+            response = orjson.loads(body)
         except orjson.JSONDecodeError:
             raise Unavailable(
                 f"{self.api.registry}{path} is not JSON; is {self.name} at that address?"
             ) from None
-        if is_too_deep([found]):
+        if is_too_deep([response]):
             raise UsageError(
                 f"{self.name}'s {path} nests more than {DEPTH_MAX} levels deep; flatten that entry"
             )
-        return found
+        return response
 
     def optional(self, path: str, *absent: int, **query: str) -> Any:
         """None for the statuses in `absent`."""
@@ -136,13 +136,13 @@ class Registry:
         checks = defaultdict(list)
         for it in self.get("/v1/health/state/any"):  # read last, so that no new instance lacks its checks
             checks[it["Node"], it["ServiceID"]].append(it)
-        found = []
+        entries = []
         for each in filter(None, nodes):
             node = each["Node"]
             for name, service in sorted((each["Services"] or {}).items()):
                 own = checks[node["Node"], ""] + checks[node["Node"], name]
-                found.append({"Node": node, "Service": service, "Checks": own})
-        return found
+                entries.append({"Node": node, "Service": service, "Checks": own})
+        return entries
 
     def write(self, items: "Mapping[Key, Json]", stored: "Mapping[Key, Json]") -> "dict[Key, str]":
         """Writes the items in order, and returns the refusals. Retries refused items while that makes

@@ -55,41 +55,41 @@ def report(plan: "Plan", stored: "Mapping[Key, Json]") -> "Json":
     }
 
 
-def show_plan(found: "Json") -> None:
-    _show_read(found)
+def show_plan(summary: "Json") -> None:
+    _show_read(summary)
     for level, heading in _HEADINGS.items():
         places = defaultdict(list)
-        for it in (it for it in found["Notes"] if it["Level"] == level):
+        for it in (it for it in summary["Notes"] if it["Level"] == level):
             places[it["Text"]].append(f"{it['Resource']} {it['Field']}".strip())
         if places:
             say("", f"{heading}:")
         for text, names in places.items():
             say(f"  {text}", *(f"      {it}" for it in names if it))
-    _show_changes(found, "To create", "To replace")
+    _show_changes(summary, "To create", "To replace")
 
 
-def show_check(found: "Json", *, with_read: bool) -> None:
+def show_check(summary: "Json", *, with_read: bool) -> None:
     if with_read:
-        _show_read(found)
+        _show_read(summary)
     say("")
     columns = ("Kind", "Planned", "In Weft", "Planned hash", "Hash in Weft")
-    show("table", None, columns, [list(it.values()) for it in found["Balances"]])
-    _show_changes(found, "Missing in Weft", "Different in Weft")
-    _show_names("Only in Weft", found["OnlyInWeft"])
+    show("table", None, columns, [list(it.values()) for it in summary["Balances"]])
+    _show_changes(summary, "Missing in Weft", "Different in Weft")
+    _show_names("Only in Weft", summary["OnlyInWeft"])
 
 
-def _show_read(found: "Json") -> None:
+def _show_read(summary: "Json") -> None:
     show(
         "table",
         None,
         ("Kind", "Read", "Whole", "Partial", "Left out"),
-        [list(it.values()) for it in found["Read"]],
+        [list(it.values()) for it in summary["Read"]],
     )
 
 
-def _show_changes(found: "Json", new: str, different: str) -> None:
+def _show_changes(summary: "Json", new: str, different: str) -> None:
     for action, heading in (("create", new), ("replace", different)):
-        _show_names(heading, [it for it in found["Changes"] if it["Action"] == action])
+        _show_names(heading, [it for it in summary["Changes"] if it["Action"] == action])
 
 
 def _show_names(heading: str, items: "Sequence[Json]") -> None:

@@ -15,7 +15,7 @@ LOST_AFTER_S_MIN, LOST_AFTER_S_MAX = 1.0, 3600.0
 GONE_AFTER_S_MIN, GONE_AFTER_S_MAX = 10.0, 366 * 24 * 3600.0
 
 
-def patience_options(function: F) -> F:
+def agent_timeout_options(function: F) -> F:
     options = (
         click.option(
             "--agent-lost-after",
@@ -41,7 +41,7 @@ def patience_options(function: F) -> F:
     return function
 
 
-def agent_timeouts(given: Mapping[str, Any]) -> "AgentTimeouts":
+def agent_timeouts(params: Mapping[str, Any]) -> "AgentTimeouts":
     from registry.liveness.limits import AgentTimeouts
 
-    return AgentTimeouts(given["agent_lost_after"], given["reconnect_timeout"])
+    return AgentTimeouts(params["agent_lost_after"], params["reconnect_timeout"])

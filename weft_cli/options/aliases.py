@@ -48,11 +48,11 @@ def flag_alias(flag: str, of: str) -> Callable[[click.Command], click.Command]:
         alias, run = FlagAlias(flag, target), command.callback
         assert run
 
-        def run_unless_both(**given: Any) -> Any:
+        def run_unless_both(**params: Any) -> Any:
             source_of = click.get_current_context().get_parameter_source
             if all(source_of(str(it.name)) is ParameterSource.COMMANDLINE for it in (alias, target)):
                 raise click.UsageError(f"{flag} is another spelling of {of}; give only {of}")
-            return run(**given)
+            return run(**params)
 
         command.params.append(alias)
         command.callback = run_unless_both

@@ -69,10 +69,10 @@ def seconds_between(least: float, most: float) -> Callable[[click.Context, click
     """The callback of an option that is a duration."""
 
     def parse(_context: click.Context, _option: click.Parameter, text: str) -> float:
-        found_s = seconds(text)
-        if not least <= found_s <= most:
+        duration_s = seconds(text)
+        if not least <= duration_s <= most:
             raise click.BadParameter(f"must be between {format_duration(least)} and {format_duration(most)}")
-        return found_s
+        return duration_s
 
     return parse
 
@@ -88,8 +88,8 @@ def timeout_seconds(_context: click.Context, _option: click.Parameter, text: str
 def percent(text: str) -> float:
     """Parses a percentage, with or without "%". Raises BadParameter."""
     with suppress(ValueError):
-        if 0 <= (found := float(text.strip().removesuffix("%"))) <= 100:
-            return found
+        if 0 <= (value := float(text.strip().removesuffix("%"))) <= 100:
+            return value
     raise click.BadParameter(f"{text[:40]!r}: write a percentage, such as 1% or 0.5%")
 
 
@@ -142,9 +142,9 @@ xds_port_option = click.option(
 )
 
 
-def xds_port(given: int | None, http_port: int) -> int | None:
+def xds_port(port: int | None, http_port: int) -> int | None:
     """None lets the process pick."""
-    return 0 if given is None and http_port == 0 else given
+    return 0 if port is None and http_port == 0 else port
 
 
 consensus_option = click.option(
@@ -172,12 +172,12 @@ def script_options(command: FC) -> FC:
     return anywhere(local(command))
 
 
-def script_policy(given: Mapping[str, Any]) -> "ScriptPolicy":
+def script_policy(params: Mapping[str, Any]) -> "ScriptPolicy":
     from registry.local_services.scripts import ScriptPolicy
 
-    if given["enable_script_checks"]:
+    if params["enable_script_checks"]:
         return ScriptPolicy.ALL
-    return ScriptPolicy.LOCAL if given["enable_local_script_checks"] else ScriptPolicy.OFF
+    return ScriptPolicy.LOCAL if params["enable_local_script_checks"] else ScriptPolicy.OFF
 
 
 def datacenter_name(_context: click.Context, _option: click.Parameter, text: str) -> str:

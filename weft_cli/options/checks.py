@@ -35,10 +35,10 @@ def port_option(what: str, **more: Any) -> Callable[[FC], FC]:
 
 def http_target(text: str) -> tuple[str, int]:
     """The path and the port of --check-http; port 0 is the application's. Raises BadParameter."""
-    found = _HTTP.fullmatch(text)
-    if not text or not found or not 0 < int(found[1] or 1) < 65536:
+    match = _HTTP.fullmatch(text)
+    if not text or not match or not 0 < int(match[1] or 1) < 65536:
         raise click.BadParameter(f"{text[:80]!r}: write /PATH, or :PORT/PATH", param_hint="--check-http")
-    return found[2] or "/", int(found[1] or 0)
+    return match[2] or "/", int(match[1] or 0)
 
 
 def grpc_service(text: str) -> str:

@@ -57,10 +57,10 @@ def config_file(secrets: frozenset[str] = frozenset()) -> Callable[[FC], FC]:
     return lambda command: files(folders(command))
 
 
-def definition_paths(given: Mapping[str, Any]) -> "DefinitionPaths":
+def definition_paths(params: Mapping[str, Any]) -> "DefinitionPaths":
     from registry.local_services.definitions import DefinitionPaths
 
-    return DefinitionPaths(given[OPTION], given[FOLDERS])
+    return DefinitionPaths(params[OPTION], params[FOLDERS])
 
 
 def _values(context: click.Context, path: Path, secrets: frozenset[str]) -> dict[str, Any]:
@@ -68,26 +68,28 @@ def _values(context: click.Context, path: Path, secrets: frozenset[str]) -> dict
     values = _parse(path, read_secret(path, "configuration", FILE_BYTES_MAX, _MAY_BE_READ))
     if secrets & values.keys():
         read_private(path, "configuration", FILE_BYTES_MAX)  # only to check the file's mode
-    known = _keys(context.command)
-    found: dict[str, Any] = {}
+    options = _keys(context.command)
+    defaults: dict[str, Any] = {}
     for key, value in values.items():
-        if key not in known:
+        if key not in options:
             from registry.local_services.consul_keys import mend_for
 
             if mend := mend_for(key):
                 raise ConfigError(f"{path}: {key} is a key of Consul; set {mend}")
-            close = difflib.get_close_matches(key, known, 1)
+            close = difflib.get_close_matches(key, options, 1)
             raise ConfigError(f"{path}: there is no setting {key!r}{f'; is it {close[0]}?' if close else ''}")
-        option = known[key]
+        option = options[key]
         if isinstance(value, list) != option.multiple or isinstance(value, dict):
             raise ConfigError(f"{path}: {key} must be {'a list' if option.multiple else 'one value'}")
         name = str(option.name)
-        if name in found:
-            raise ConfigError(f"{path}: {key} is there twice, once as {_other(values, known, key)}: keep one")
+        if name in defaults:
+            raise ConfigError(
+                f"{path}: {key} is there twice, once as {_other(values, options, key)}: keep one"
+            )
         if not context.resilient_parsing:
             _check_type(context, option, value, f"{path}: {key} ({option.opts[0]})")
-        found[name] = value
-    return found
+        defaults[name] = value
+    return defaults
 
 
 def _check_type(context: click.Context, option: click.Option, value: object, label: str) -> None:
@@ -111,8 +113,8 @@ def _keys(command: click.Command) -> dict[str, click.Option]:
     return {**{str(it.name): it for it in options}, **flags}
 
 
-def _other(values: Mapping[str, Any], known: Mapping[str, click.Option], key: str) -> str:
-    return next(it for it in values if it != key and known.get(it) is known[key])
+def _other(values: Mapping[str, Any], options: Mapping[str, click.Option], key: str) -> str:
+    return next(it for it in values if it != key and options.get(it) is options[key])
 
 
 def _parse(path: Path, text: str) -> dict[str, Any]:

@@ -84,31 +84,33 @@ def find_sidecar(api: ApiClient, service_id: str, proxy_id: str = "") -> Sidecar
     return Sidecar(row["ID"], service, config, xds["Node"], xds["Port"], row["Address"], exposed)
 
 
-def _folded(given: object) -> dict[str, Any]:
+def _folded(block: object) -> dict[str, Any]:
     """Normalises `Expose`. The agent echoes keys as they were written, and HCL wraps a block in a list."""
-    pairs = given[0] if isinstance(given, list) and given else given
+    pairs = block[0] if isinstance(block, list) and block else block
     return {canonical(key): it for key, it in pairs.items()} if isinstance(pairs, dict) else {}
 
 
 def _sidecar_of(api: ApiClient, service: str) -> str:
     """`service` is an instance's id, or the name of a service that has one instance here."""
-    known = api.get("/v1/agent/services")
-    rows = [it for it in known.values() if it.get("Kind") == "connect-proxy"]
-    if service in known:  # another team's proxy may name this id too
-        rows = [it for it in rows if it["Proxy"].get("DestinationServiceName") == known[service]["Service"]]
+    services = api.get("/v1/agent/services")
+    rows = [it for it in services.values() if it.get("Kind") == "connect-proxy"]
+    if service in services:  # another team's proxy may name this id too
+        rows = [
+            it for it in rows if it["Proxy"].get("DestinationServiceName") == services[service]["Service"]
+        ]
     for key in ("DestinationServiceID", "DestinationServiceName"):
-        found = sorted(str(it["ID"]) for it in rows if it["Proxy"].get(key) == service)
-        if len(found) > 1:
-            raise ConfigError(f"{service} has several sidecars ({', '.join(found[:10])}): give --proxy-id")
-        if found:
-            return found[0]
+        ids = sorted(str(it["ID"]) for it in rows if it["Proxy"].get(key) == service)
+        if len(ids) > 1:
+            raise ConfigError(f"{service} has several sidecars ({', '.join(ids[:10])}): give --proxy-id")
+        if ids:
+            return ids[0]
     return f"{service}-sidecar-proxy"  # the agent then says whether it is missing or hidden
 
 
-def xds_address(api: ApiClient, sidecar: Sidecar, given: str) -> "Address":
+def xds_address(api: ApiClient, sidecar: Sidecar, address: str) -> "Address":
     """Raises ConfigError."""
-    if given:
-        return parse_address(given, "--grpc-addr")
+    if address:
+        return parse_address(address, "--grpc-addr")
     if not is_local(api.registry):
         raise ConfigError(
             f"{api.registry} serves xDS only on its own loopback: run `weft agent` on this machine, and name "
@@ -127,8 +129,8 @@ def parse_address(text: str, label: str) -> "Address":
     try:
         parts = urlsplit(text if "://" in text else f"//{text}")
         if parts.hostname and parts.port is not None:
-            found = socket.getaddrinfo(parts.hostname, None, type=socket.SOCK_STREAM)
-            return str(min(found, key=lambda it: it[0])[4][0]), parts.port
+            addresses = socket.getaddrinfo(parts.hostname, None, type=socket.SOCK_STREAM)
+            return str(min(addresses, key=lambda it: it[0])[4][0]), parts.port
     except (ValueError, OSError):
         pass
     raise ConfigError(f"{label} {text[:80]!r}: write HOST:PORT with a known host, or unix://PATH")

@@ -57,15 +57,15 @@ def read_aliases(texts: Sequence[str], flag: str) -> "Aliases":
 
     aliases: dict[dns.name.Name, dns.name.Name] = {}
     for text in texts:
-        found = _ALIAS.fullmatch(text)
-        if not found:
+        match = _ALIAS.fullmatch(text)
+        if not match:
             raise click.BadParameter(f"{text[:80]!r}: write HOST=SERVICE", param_hint=flag)
         try:
-            host, virtual = dns.name.from_text(found[1]), virtual_name(found[2] or found[1])
+            host, virtual = dns.name.from_text(match[1]), virtual_name(match[2] or match[1])
         except dns.exception.DNSException as error:
             raise click.BadParameter(f"{text[:80]!r}: {error}", param_hint=flag) from None
         if aliases.setdefault(host, virtual) != virtual:
-            raise click.BadParameter(f"{found[1]} names two services; keep one", param_hint=flag)
+            raise click.BadParameter(f"{match[1]} names two services; keep one", param_hint=flag)
     return aliases
 
 
@@ -147,13 +147,13 @@ def _added(options: Sequence[Callable[[FC], FC]], command: FC) -> FC:
     return command
 
 
-def dns_settings(given: Mapping[str, Any]) -> "DnsSettings | None":
+def dns_settings(params: Mapping[str, Any]) -> "DnsSettings | None":
     """Returns None if DNS is off. Raises ConfigError for conflicting options."""
     from registry.dns.answer import AnswerOptions
     from registry.dns.settings import DnsSettings, Recursor
 
-    port, file = given["dns_port"], given["dns_token_file"]
-    recursors = tuple(Recursor(*it) for it in given["dns_recursor"])
+    port, file = params["dns_port"], params["dns_token_file"]
+    recursors = tuple(Recursor(*it) for it in params["dns_recursor"])
     if port == OFF:
         return None
     if any(it.port == port and ipaddress.ip_address(it.host).is_loopback for it in recursors):
@@ -161,10 +161,10 @@ def dns_settings(given: Mapping[str, Any]) -> "DnsSettings | None":
     return DnsSettings(
         port=port,
         choices=AnswerOptions(
-            only_passing=given.get("dns_only_passing", False),
-            node_ttl_s=given.get("dns_node_ttl", 0),
-            service_ttl_s=given.get("dns_service_ttl", 0),
-            aliases=read_aliases(given.get("dns_alias", ()), "--dns-alias"),
+            only_passing=params.get("dns_only_passing", False),
+            node_ttl_s=params.get("dns_node_ttl", 0),
+            service_ttl_s=params.get("dns_service_ttl", 0),
+            aliases=read_aliases(params.get("dns_alias", ()), "--dns-alias"),
         ),
         recursors=recursors,
         token=read_token(file) if file else "",

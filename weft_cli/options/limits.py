@@ -55,13 +55,13 @@ def limit_options(command: FC) -> FC:
     return command
 
 
-def limit_settings(given: Mapping[str, Any]) -> "LimitSettings":
+def limit_settings(params: Mapping[str, Any]) -> "LimitSettings":
     from registry.limits.settings import UNLIMITED, LimitSettings, Mode, RequestRates
 
-    rates = [given[f"request_limits_{name.replace('-', '_')}_rate"] or UNLIMITED for name in NAMES]
+    rates = [params[f"request_limits_{name.replace('-', '_')}_rate"] or UNLIMITED for name in NAMES]
     return LimitSettings(
-        rates=RequestRates(Mode(given["request_limits_mode"]), *rates),
-        http_connections_per_source=given["http_max_conns_per_client"],
-        watches_per_token=given["max_watches_per_token"],
-        watches_per_source=given["max_watches_per_client"],
+        rates=RequestRates(Mode(params["request_limits_mode"]), *rates),
+        http_connections_per_source=params["http_max_conns_per_client"],
+        watches_per_token=params["max_watches_per_token"],
+        watches_per_source=params["max_watches_per_client"],
     )

@@ -25,10 +25,10 @@ _ID_MAX = 2**32 - 2
 
 def _address(text: str, port: int) -> tuple[str, int]:
     """`IP`, `IP:PORT` or `[v6]:PORT`. Raises ConfigError."""
-    found = _ADDRESS.fullmatch(trimmed(text))
+    match = _ADDRESS.fullmatch(trimmed(text))
     try:
-        if found and int(found[4] or 0) <= 65535:
-            return str(ipaddress.ip_address(found[1] or found[2] or found[3])), int(found[4] or port)
+        if match and int(match[4] or 0) <= 65535:
+            return str(ipaddress.ip_address(match[1] or match[2] or match[3])), int(match[4] or port)
     except ValueError:
         pass
     raise ConfigError(
@@ -95,27 +95,31 @@ def listener_options(command: FC) -> FC:
     return address(host(socket_options(command)))
 
 
-def listener_settings(given: Mapping[str, Any]) -> "ListenerSettings":
+def listener_settings(params: Mapping[str, Any]) -> "ListenerSettings":
     """Raises ConfigError."""
     from registry.processes.settings import ListenerSettings
 
-    plain = dict.fromkeys(_address(it, given["http_port"]) for it in given.get("plain_http_address", ()))
-    hosts = tuple(map(_name, given.get("plain_http_host", ())))
+    plain = dict.fromkeys(_address(it, params["http_port"]) for it in params.get("plain_http_address", ()))
+    hosts = tuple(map(_name, params.get("plain_http_host", ())))
     if hosts and not plain:
         raise ConfigError("--plain-http-host: give --plain-http-address too")
     for policy in ("acl_default_policy", "acl_down_policy"):
-        if plain and given.get(policy) == "allow":
+        if plain and params.get(policy) == "allow":
             raise ConfigError(
                 "--plain-http-address needs ACLs that deny by default: "
                 f"leave out --{policy.replace('_', '-')} allow, or use HTTPS"
             )
-    return ListenerSettings(tuple(plain), hosts, _socket(given))
+    return ListenerSettings(tuple(plain), hosts, _socket(params))
 
 
-def _socket(given: Mapping[str, Any]) -> "SocketSettings | None":
+def _socket(params: Mapping[str, Any]) -> "SocketSettings | None":
     from registry.processes.settings import SocketSettings
 
-    path, mode, owner = given["http_socket"], trimmed(given["http_socket_mode"]), given["http_socket_owner"]
+    path, mode, owner = (
+        params["http_socket"],
+        trimmed(params["http_socket_mode"]),
+        params["http_socket_owner"],
+    )
     if not re.fullmatch("0?[0-7]{3}", mode):
         raise ConfigError(f"--http-socket-mode {mode[:80]!r}: give octal digits, such as {SOCKET_MODE}")
     if path is None:

@@ -52,7 +52,7 @@ def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
 
     if len(texts) > ADDRESSES_MAX:
         raise click.BadParameter(f"give at most {ADDRESSES_MAX}", param_hint="--catch")
-    found: dict[str, str] = {}
+    services: dict[str, str] = {}
     for text in texts:
         address, service = pair(text, "--catch", "IP:PORT=NAME")
         try:
@@ -61,25 +61,25 @@ def caught_addresses(texts: Sequence[str]) -> dict[str, str]:
             raise click.BadParameter(f"{text[:80]!r}: {error}", param_hint="--catch") from None
         for part in service.split("@", 1):
             service_name(part, "--catch")
-        if found.setdefault(address, service) != service:
+        if services.setdefault(address, service) != service:
             raise click.BadParameter(f"{address} names two services; keep one", param_hint="--catch")
-    return found
+    return services
 
 
-def redirect_of(service: str, port: int, given: Mapping[str, Any], slice_name: str = "") -> "Redirect":
+def redirect_of(service: str, port: int, params: Mapping[str, Any], slice_name: str = "") -> "Redirect":
     """Builds a redirect for the slice, or else for `--user`. Raises click's or Weft's UsageError."""
     from weft.kernel.transparent import real_address
 
     from ..redirect import machine
     from ..redirect.rules import Redirect
 
-    if given["fail_open"] and not given["catch"]:
+    if params["fail_open"] and not params["catch"]:
         raise click.UsageError("--fail-open needs --catch: only a sidecar can reach a virtual address")
     return Redirect(
         service_name(service),
         port,
-        uid=0 if slice_name else machine.account(given["user"]).pw_uid,
+        uid=0 if slice_name else machine.account(params["user"]).pw_uid,
         cgroup=machine.cgroup_of(slice_name) if slice_name else "",
-        addresses=tuple(map(real_address, caught_addresses(given["catch"]))),
-        fail_open=given["fail_open"],
+        addresses=tuple(map(real_address, caught_addresses(params["catch"]))),
+        fail_open=params["fail_open"],
     )

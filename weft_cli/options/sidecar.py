@@ -74,10 +74,10 @@ def sidecar_options(function: FC) -> FC:
     return function
 
 
-def sidecar_flags(given: Mapping[str, Any]) -> Iterator[str]:
+def sidecar_flags(params: Mapping[str, Any]) -> Iterator[str]:
     """Turns the sidecar options back into flags, except --ready-file and --state-dir."""
-    for address in given["registry"]:
+    for address in params["registry"]:
         yield f"--registry={address}"
     for name in ("admin_address", "workers", "drain_timeout", "log_level", "log_format"):
-        if given[name] is not None:
-            yield f"--{name.replace('_', '-')}={given[name]}"
+        if params[name] is not None:
+            yield f"--{name.replace('_', '-')}={params[name]}"

@@ -45,9 +45,9 @@ def snapshot_options(function: F) -> F:
     return function
 
 
-def schedule(given: Mapping[str, Any]) -> "Schedule | None":
+def schedule(params: Mapping[str, Any]) -> "Schedule | None":
     from registry.backup.snapshot_saver import Schedule
 
-    if given["snapshot_dir"] is None:
+    if params["snapshot_dir"] is None:
         return None
-    return Schedule(given["snapshot_dir"], given["snapshot_interval"], given["snapshot_retain"])
+    return Schedule(params["snapshot_dir"], params["snapshot_interval"], params["snapshot_retain"])

@@ -34,10 +34,10 @@ def ui_options(function: F) -> F:
     return agent_ui_options(_PROMETHEUS(function))
 
 
-def ui_settings(given: Mapping[str, Any]) -> "UiSettings":
+def ui_settings(params: Mapping[str, Any]) -> "UiSettings":
     """Raises ConfigError."""
     from registry.ui.settings import UiSettings, http_url, public_address
 
-    text = given.get("ui_prometheus_url")
+    text = params.get("ui_prometheus_url")
     prometheus = str(http_url(text, "--ui-prometheus-url", "http://127.0.0.1:9090")) if text else ""
-    return UiSettings(not given["no_ui"], tuple(map(public_address, given["ui_origin"])), prometheus)
+    return UiSettings(not params["no_ui"], tuple(map(public_address, params["ui_origin"])), prometheus)

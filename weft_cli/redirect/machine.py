@@ -29,8 +29,8 @@ _REPLY = struct.Struct("=IH10x8x4s52xI")  # length, type, local address, uid
 
 def program(name: str) -> str:
     """Raises EnvironmentProblem."""
-    if found := shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin"):
-        return found
+    if path := shutil.which(name) or shutil.which(name, path="/usr/sbin:/sbin"):
+        return path
     raise EnvironmentProblem(f"a redirect needs the program {name}; install the package {_PACKAGES[name]}")
 
 

@@ -68,7 +68,7 @@ def run(commands: Sequence[str]) -> None:
 
 def loaded() -> list[Loaded]:
     """Returns one entry for each service, from its redirect table or else from its guard table."""
-    found = {}
+    by_service = {}
     for prefix, service in sorted(_OURS.findall(_nft("list tables"))):
         try:
             text = _nft(f"list table inet {prefix}{service}")
@@ -77,8 +77,10 @@ def loaded() -> list[Loaded]:
         comment = re.search(r'comment "port ([0-9]+) for (.*)"', text)
         caught, port = (comment[2], int(comment[1])) if comment else ("", 0)
         counts = [int(it) for it in re.findall(r"packets ([0-9]+) bytes [0-9]+ redirect", text)]
-        found[service] = Loaded(service, caught, port, prefix == REDIRECT_PREFIX, bool(counts), sum(counts))
-    return sorted(found.values())
+        by_service[service] = Loaded(
+            service, caught, port, prefix == REDIRECT_PREFIX, bool(counts), sum(counts)
+        )
+    return sorted(by_service.values())
 
 
 def remove_guard(service: str) -> None:

@@ -24,7 +24,7 @@ from . import process_tree
 from .child_process import SIGNALLED, Child, own_groups, reap, signal_each, signal_group, start
 from .terminal import Terminal, is_interactive
 
-LOOK_S = 0.05
+POLL_S = 0.05
 FOLLOW_S = 0.5  # for a filter such as tee to write the last output
 TRAP_S = 5.0  # for a script's trap to stop its server, before we signal the server too
 KILLED_S = 5.0  # the wait after SIGKILL; a process that is blocked on a dead disk never exits
@@ -72,7 +72,7 @@ class Application:
         self._is_killed = False
         self._is_gone = False
 
-    def start(self, *, is_job: bool, held: Sequence[int] = ()) -> None:
+    def start(self, *, is_job: bool, locks: Sequence[int] = ()) -> None:
         """A job gets the terminal at once. A service gets it at its first read; until then, Ctrl-C drains.
         The descriptors `locks` stay open while the application outlives a killed supervisor. Raises
         EnvironmentProblem.
@@ -92,14 +92,14 @@ class Application:
         self._terminal = Terminal(self._process.pid)
         if is_job and is_interactive():
             self._terminal.lend()
-        loop.add_signal_handler(signal.SIGCHLD, self._notice)
+        loop.add_signal_handler(signal.SIGCHLD, self._reap)
         loop.add_signal_handler(signal.SIGTSTP, self._terminal.suspend)
         loop.add_signal_handler(signal.SIGCONT, self._terminal.resume)
-        loop.call_soon(self._notice)
+        loop.call_soon(self._reap)
         if os.getpid() != 1:  # the kernel ends a container with its first process
             words = (self._process.pid, int(program.stop_signal), program.stop_timeout_s)
             command = (sys.executable, "-IS", str(Path(__file__).with_name("tether.py")), *map(str, words))
-            self._tether = Child(command, os.environ, stdin=subprocess.PIPE, pass_fds=held)
+            self._tether = Child(command, os.environ, stdin=subprocess.PIPE, pass_fds=locks)
 
     def forward(self, number: int) -> None:
         """Sends the signal to the topmost processes that handle it, or else to the first process."""
@@ -120,13 +120,13 @@ class Application:
         """Returns the names of the processes that outlive the first process. A job's own group gets the whole
         stop timeout to exit, because a shell does not wait for `>(gzip > out)`."""
         begun = time.monotonic()
-        while found := self._processes():
+        while processes := self._processes():
             is_awaited = is_job and self._process.returncode < SIGNALLED
-            is_awaited &= any(it.group == self._process.pid for it in found)
+            is_awaited &= any(it.group == self._process.pid for it in processes)
             if time.monotonic() - begun >= max(FOLLOW_S, self._program.stop_timeout_s if is_awaited else 0):
                 break
-            await asyncio.sleep(LOOK_S)
-        return sorted({it.name for it in found})
+            await asyncio.sleep(POLL_S)
+        return sorted({it.name for it in processes})
 
     def interrupt(self) -> None:
         """Makes `stop` send SIGINT, unless the user has chosen a stop signal."""
@@ -141,9 +141,9 @@ class Application:
             self.is_cut_short = self._process.returncode == 0
         self._kill_at = min(self._kill_at, time.monotonic() + self._program.stop_timeout_s)
         while not self._is_gone and time.monotonic() < self._kill_at + KILLED_S:
-            self._is_gone = not self._press()
+            self._is_gone = not self._advance_stop()
             if not self._is_gone:
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
         if self._terminal.take_back() and self._process.returncode == SIGNALLED + signal.SIGINT:
             self.is_interrupted = True
         if self._tether is not None:
@@ -160,51 +160,53 @@ class Application:
         if self._kill_at < math.inf:
             self._kill_at = min(self._kill_at, time.monotonic())
 
-    def _press(self) -> bool:
+    def _advance_stop(self) -> bool:
         """Advances the stop by one step. Returns whether any process is left."""
-        self._notice()
-        found = self._processes()
-        self._orphans |= {it.pid for it in process_tree.flattened(found)}
+        self._reap()
+        processes = self._processes()
+        self._orphans |= {it.pid for it in process_tree.flattened(processes)}
         # A live process stops the groups that it created, as PostgreSQL does with its backends.
-        groups = {it for it in (self._process.pid, *(it.group for it in found)) if signal_group(it, 0)}
-        self._ask(groups, found)
+        groups = {it for it in (self._process.pid, *(it.group for it in processes)) if signal_group(it, 0)}
+        self._send_stop(groups, processes)
         if groups and time.monotonic() >= self._kill_at:
             if not self._is_killed:
                 log.warning(
                     "killed, as it does not end; --stop-timeout gives it more time", program=self.name
                 )
             self._is_killed = True
-            for group in groups | ({it.group for it in process_tree.flattened(found)} - own_groups()):
+            for group in groups | ({it.group for it in process_tree.flattened(processes)} - own_groups()):
                 signal_group(group, signal.SIGKILL)
         return bool(groups) or not self._exited.is_set()
 
-    def _ask(self, groups: set[int], found: Sequence[process_tree.Process]) -> None:
+    def _send_stop(self, groups: set[int], processes: Sequence[process_tree.Process]) -> None:
         """Sends the stop signal to the processes that have not received it."""
         number = self._program.stop_signal
         if self._spared and (self._exited.is_set() or time.monotonic() >= self._spared_until):
-            signal_each(self._spared & {it.pid for it in process_tree.flattened(found)}, number)
+            signal_each(self._spared & {it.pid for it in process_tree.flattened(processes)}, number)
             self._spared = set()
         for group in groups - self._signalled:
             if self._interrupted is not None:
                 signal_group(group, signal.SIGINT)
-            elif not self._ask_trap(group, found):
+            elif not self._signal_script(group, processes):
                 signal_group(group, number)
             signal_group(group, signal.SIGCONT)
         self._signalled |= groups
         if self._interrupted is not None:  # a script's background commands ignore SIGINT
-            deaf = {it.pid for it in found if process_tree.ignores(it.pid, signal.SIGINT)}
+            deaf = {it.pid for it in processes if process_tree.ignores(it.pid, signal.SIGINT)}
             signal_each(deaf - self._interrupted, number)
             self._interrupted |= deaf
 
-    def _ask_trap(self, group: int, found: Sequence[process_tree.Process]) -> bool:
+    def _signal_script(self, group: int, processes: Sequence[process_tree.Process]) -> bool:
         """Signals a start script that has a trap, and spares its server for now. The trap may forward the
         signal, and many servers quit at once on a second signal. Returns False if there is no such script."""
         program = self._program
-        script = next((it for it in found if it.pid == group == self._process.pid), None)
+        script = next((it for it in processes if it.pid == group == self._process.pid), None)
         if script is None or not (spared := process_tree.behind_trap(script, program.stop_signal)):
             return False
         self._spared, self._spared_until = spared, time.monotonic() + min(TRAP_S, program.stop_timeout_s / 2)
-        others = (it for it in process_tree.flattened(found) if it.group == group and it.pid not in spared)
+        others = (
+            it for it in process_tree.flattened(processes) if it.group == group and it.pid not in spared
+        )
         signal_each((it.pid for it in others), program.stop_signal)
         return True
 
@@ -212,7 +214,7 @@ class Application:
         others = self._foreign | own_groups()
         return [it for it in process_tree.children() if it.group not in others]
 
-    def _notice(self) -> None:
+    def _reap(self) -> None:
         """Takes note of children that have ended or stopped."""
         for pid, code in reap().items():
             if pid == self._process.pid:

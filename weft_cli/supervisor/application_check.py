@@ -104,9 +104,9 @@ async def _ask_http(host: str, port: int, path: str) -> Verdict:
                 writer.write(f"GET {path} HTTP/1.1\r\n{fields}\r\n\r\n".encode())
                 while status is None or status < 200:
                     head = await reader.readuntil(b"\r\n\r\n")
-                    if not (found := re.match(rb"HTTP/1\.[01] ([0-9]{3})", head)):
+                    if not (match := re.match(rb"HTTP/1\.[01] ([0-9]{3})", head)):
                         return Verdict(False, f"GET {path}: the response is not HTTP/1.1", host)
-                    status = int(found[1])
+                    status = int(match[1])
                 # A server logs an error if its client leaves before the body is written.
                 length = re.search(rb"(?i)\ncontent-length: *([0-9]{1,6})\r", head)
                 await reader.readexactly(int(length[1]) if length else BODY_BYTES_MAX)

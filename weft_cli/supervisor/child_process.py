@@ -83,12 +83,12 @@ def reap() -> dict[int, int]:
     """Reaps all children that have exited. Returns exit codes by pid, except those of `Child` objects."""
     codes = {}
     with contextlib.suppress(ChildProcessError):
-        while found := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
-            if child := _running.get(found.si_pid):
+        while exited := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            if child := _running.get(exited.si_pid):
                 child.kill()
             else:
-                codes[found.si_pid] = _as_in_a_shell(
-                    os.waitstatus_to_exitcode(os.waitpid(found.si_pid, 0)[1])
+                codes[exited.si_pid] = _as_in_a_shell(
+                    os.waitstatus_to_exitcode(os.waitpid(exited.si_pid, 0)[1])
                 )
     return codes
 

@@ -24,7 +24,7 @@ from weft.kernel.listening import listeners
 from .instance import TTL_S, Instance, Registration
 from .local_lock import holder, lock
 
-LOOK_S = 0.1
+POLL_S = 0.1
 RELEASE_S = 3.0  # for the sidecar of a killed supervisor to close its ports, and for its check to notice
 EXPIRY_S = TTL_S + RELEASE_S  # after this, no check of a dead instance passes
 
@@ -58,14 +58,14 @@ class Claim:
         """Makes and holds the state directory. Raises DataDirProblem."""
         try:
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
-            held = os.open(path, os.O_RDONLY)
+            descriptor = os.open(path, os.O_RDONLY)
         except OSError as error:
             raise DataDirProblem(
                 f"state directory {path}: {error.strerror}; give another --state-dir"
             ) from error
-        self._locks.callback(os.close, held)
+        self._locks.callback(os.close, descriptor)
         try:
-            fcntl.flock(held, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             raise DataDirProblem(f"{path} is in use; give each instance its own --state-dir") from None
         except OSError:  # NFS cannot lock a directory
@@ -80,15 +80,16 @@ class Claim:
         name = self._registration.name
         if not self._lock(name):
             return f"as process {pid}" if (pid := holder(name)) else "on this machine"
-        begun, is_told = time.monotonic(), False
-        while not (held := self._lock(f"{name} application")):  # an earlier run's tether.py has the lock
-            if not is_told and time.monotonic() - begun > RELEASE_S:
+        begun, has_warned = time.monotonic(), False
+        # An earlier run's tether.py may still hold this lock.
+        while not (lock_socket := self._lock(f"{name} application")):
+            if not has_warned and time.monotonic() - begun > RELEASE_S:
                 if is_job:
                     return "without its supervisor"
                 log.warning("waiting for the application of a killed supervisor to stop")
-                is_told = True
-            await asyncio.sleep(LOOK_S)
-        self.for_application = (held.fileno(),)
+                has_warned = True
+            await asyncio.sleep(POLL_S)
+        self.for_application = (lock_socket.fileno(),)
         is_alive = self._registration.seems_alive
         if await _lasts(is_alive, RELEASE_S):
             if not is_job:
@@ -100,8 +101,8 @@ class Claim:
         return ""
 
     def _lock(self, name: str) -> socket.socket | None:
-        held = lock(name)
-        return held and self._locks.enter_context(held)
+        lock_socket = lock(name)
+        return lock_socket and self._locks.enter_context(lock_socket)
 
 
 async def _await_ports(instance: Instance, rival: str) -> None:
@@ -129,5 +130,5 @@ async def _lasts(condition: Callable[[], bool], duration_s: float) -> bool:
     while await asyncio.to_thread(condition):
         if time.monotonic() >= ends:
             return True
-        await asyncio.sleep(LOOK_S)
+        await asyncio.sleep(POLL_S)
     return False

@@ -59,9 +59,9 @@ class KeptCredential:
         """Writes the servers' current addresses into the file. The secret stays, and so does the sidecar's
         certificate. A wrong address gains nothing, because the sidecar verifies the pinned root."""
         with contextlib.suppress(WeftError):
-            addresses, kept = await asyncio.to_thread(self._registration.servers), self._kept()
-            if kept and addresses and set(addresses) != set(kept.registry_addresses):
-                replace(kept, registry_addresses=addresses).write(self.path)
+            addresses, saved = await asyncio.to_thread(self._registration.servers), self._load()
+            if saved and addresses and set(addresses) != set(saved.registry_addresses):
+                replace(saved, registry_addresses=addresses).write(self.path)
                 log.info("the servers have other addresses", addresses=addresses)
 
     async def give_up(self, *, is_outage: bool) -> None:
@@ -78,8 +78,8 @@ class KeptCredential:
 
     async def _renew(self) -> WeftError | None:
         """Tries to register once. Returns a transient error, and raises a permanent one as ApiError."""
-        registration, kept = self._registration, self._kept()
-        if kept and (outage := await asyncio.to_thread(registration.outage)):
+        registration, saved = self._registration, self._load()
+        if saved and (outage := await asyncio.to_thread(registration.outage)):
             return outage  # a registration would wait for much longer
         try:
             credential = await asyncio.to_thread(registration.make)
@@ -90,7 +90,7 @@ class KeptCredential:
                 return error
             if error.status != 403:
                 raise
-            if kept and await asyncio.to_thread(registration.trust_domain) not in ("", kept.trust_domain):
+            if saved and await asyncio.to_thread(registration.trust_domain) not in ("", saved.trust_domain):
                 return Unavailable("another cluster answers, or one that has not been restored yet")
             remedy = f"give a token that may register {registration.instance.service}"
             raise ApiError(error.status, f"{error.text.rstrip('.')}; {remedy}") from None
@@ -101,13 +101,13 @@ class KeptCredential:
 
     async def _is_usable(self) -> bool:
         """Whether the saved credential names this node. After a clone or a rename, it does not."""
-        kept, node = self._kept(), await self._node()
-        return kept is not None and node in ("", kept.instance_key.split("/")[1])
+        saved, node = self._load(), await self._node()
+        return saved is not None and node in ("", saved.instance_key.split("/")[1])
 
     async def _node(self) -> str | None:
         return await asyncio.to_thread(self._registration.node)
 
-    def _kept(self) -> Credential | None:
+    def _load(self) -> Credential | None:
         try:
             return load(self.path)
         except ConfigError:

@@ -39,7 +39,7 @@ class Process(Protocol):
     async def close(self) -> None: ...
 
 
-def serve(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], ready_file: Path | None) -> None:
+def serve(start: Callable[[], Awaitable[P]], announce: Callable[[P], None], ready_file: Path | None) -> None:
     """Calls `run` on uvloop, which needs a third of asyncio's time per message."""
     import uvloop
 
@@ -47,10 +47,12 @@ def serve(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], ready_fi
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_limit()
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        runner.run(run(start, tell, ready_file))
+        runner.run(run(start, announce, ready_file))
 
 
-async def run(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], ready_file: Path | None) -> None:
+async def run(
+    start: Callable[[], Awaitable[P]], announce: Callable[[P], None], ready_file: Path | None
+) -> None:
     """Runs until SIGINT or SIGTERM; SIGHUP reloads. Once all ports listen, calls `announce` and writes the
     ready file. Raises the errors of `start`, and any fatal error of the process."""
     stop = asyncio.Event()
@@ -61,7 +63,7 @@ async def run(start: Callable[[], Awaitable[P]], tell: Callable[[P], None], read
     settle()  # the objects that exist now are long-lived
     process.tasks.spawn(collector.run(), "garbage collection")
     try:
-        tell(process)
+        announce(process)
         if ready_file is not None:
             _write(process, ready_file)
         systemd.notify("READY=1", "STATUS=")

@@ -24,32 +24,32 @@ class Gateway(Instance):
     wan_bind: tuple[str, int] = ("", 0)
 
     def definition(self) -> dict[str, Any]:
-        said = Instance.definition(self) | {"Kind": self.kind, "Port": self.sidecar_port}
-        del said["Connect"]
-        said["Check"]["Name"] = "Gateway"
+        body = Instance.definition(self) | {"Kind": self.kind, "Port": self.sidecar_port}
+        del body["Connect"]
+        body["Check"]["Name"] = "Gateway"
         host, port = self.wan_bind
         config = {"bind_address": self.bind, "wan_bind_address": host, "wan_bind_port": port}
         if any(config.values()):
-            said["Proxy"] = {"Config": {key: value for key, value in config.items() if value}}
+            body["Proxy"] = {"Config": {key: value for key, value in config.items() if value}}
         if self.wan:
-            said["TaggedAddresses"] = {"wan": {"Address": self.wan[0], "Port": self.wan[1]}}
-        return said
+            body["TaggedAddresses"] = {"wan": {"Address": self.wan[0], "Port": self.wan[1]}}
+        return body
 
 
-def gateway_of(api: ApiClient, kind: str, given: Mapping[str, Any]) -> Gateway:
+def gateway_of(api: ApiClient, kind: str, params: Mapping[str, Any]) -> Gateway:
     """Raises WeftError."""
-    if given["address"] in _ANY:
-        raise UsageError(f"--address {given['address']}: nobody can dial that; give it as --bind")
-    service, port, address = given["service"] or kind, given.get("port", 0), own_address(api.registry)
+    if params["address"] in _ANY:
+        raise UsageError(f"--address {params['address']}: nobody can dial that; give it as --bind")
+    service, port, address = params["service"] or kind, params.get("port", 0), own_address(api.registry)
     parts = (service, socket.gethostname() if address else "", str(port or ""))
     return Gateway(
         service=service,
-        id=given["id"] or "-".join(filter(None, parts)),
-        address=given["address"] or address,
+        id=params["id"] or "-".join(filter(None, parts)),
+        address=params["address"] or address,
         sidecar_port=port,
-        tags=given["tag"],
+        tags=params["tag"],
         kind=kind,
-        bind=given["bind"] and _ip("--bind", given["bind"]),
+        bind=params["bind"] and _ip("--bind", params["bind"]),
     )
 
 

@@ -34,10 +34,10 @@ class Upstream:
 
     def document(self) -> dict[str, Any]:
         name, peer = split_qualified(self.service)
-        said = {"DestinationName": name} | ({"DestinationPeer": peer} if peer else {})
+        body = {"DestinationName": name} | ({"DestinationPeer": peer} if peer else {})
         if self.socket_path:
-            return {**said, "LocalBindSocketPath": self.socket_path}
-        return {**said, "LocalBindPort": self.port}
+            return {**body, "LocalBindSocketPath": self.socket_path}
+        return {**body, "LocalBindPort": self.port}
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +108,11 @@ class Registration:
         """Whether the registry's checks show that an instance of this id runs. False without an answer."""
         instance, api = self.instance, self._api.anew(ENDING_S)
         sidecar_id = f"service:{instance.id}-sidecar-proxy:1"
-        asked = " or ".join(
+        expression = " or ".join(
             f"CheckID == {orjson.dumps(it).decode()}" for it in (instance.check_id, sidecar_id)
         )
         try:
-            checks = api.get("/v1/agent/checks", filter=asked)
+            checks = api.get("/v1/agent/checks", filter=expression)
             own = checks.get(instance.check_id, {})
             if own.get("Type") != "ttl" or own["Output"] == EXPIRED:
                 return False
@@ -206,13 +206,13 @@ def own_address(registry: str) -> str:
     knows its node's address. Raises EnvironmentProblem."""
     if is_local(registry):
         return ""
-    found = towards(registry, races=True)
-    if isinstance(found, OSError):
-        host, why = urlsplit(registry).hostname, found.strerror or found
+    address = towards(registry, races=True)
+    if isinstance(address, OSError):
+        host, why = urlsplit(registry).hostname, address.strerror or address
         raise EnvironmentProblem(
             f"cannot reach the registry at {host} ({why}): give --http-addr, or --address"
         )
-    return found
+    return address
 
 
 def free_port(address: str) -> int:
@@ -225,8 +225,8 @@ def free_port(address: str) -> int:
                 probe.bind((address, port))
             except OSError:
                 continue
-        if held := lock(f"sidecar port {address} {port}"):  # another command may be starting too
-            held.detach()
+        if port_lock := lock(f"sidecar port {address} {port}"):  # another command may be starting too
+            port_lock.detach()
             return port
     first, last = SIDECAR_PORTS[0], SIDECAR_PORTS[-1]
     raise EnvironmentProblem(f"no port of {address} from {first} to {last} is free for the sidecar")

@@ -11,15 +11,15 @@ _PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
 
 def lock(name: str) -> socket.socket | None:
     """Returns None if the lock is taken. Closing the last descriptor frees it, even after SIGKILL."""
-    held = socket.socket(socket.AF_UNIX)
+    listener = socket.socket(socket.AF_UNIX)
     try:
-        held.bind(_address(name))
-        held.listen()
+        listener.bind(_address(name))
+        listener.listen()
     except OSError as error:
         if error.errno == errno.EADDRINUSE:
-            held.close()
+            listener.close()
             return None
-    return held  # if a sandbox forbids the bind, this socket locks nothing
+    return listener  # if a sandbox forbids the bind, this socket locks nothing
 
 
 def holder(name: str) -> int:

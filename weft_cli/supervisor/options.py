@@ -71,15 +71,17 @@ def instance_options(function: FC) -> FC:
     return function
 
 
-def run_instance(api: "ApiClient", service: str, application: Sequence[str], given: Mapping[str, Any]) -> int:
-    return supervise(api, instance_of(api, service, given), application, given)
+def run_instance(
+    api: "ApiClient", service: str, application: Sequence[str], params: Mapping[str, Any]
+) -> int:
+    return supervise(api, instance_of(api, service, params), application, params)
 
 
 def supervise(
     api: "ApiClient",
     instance: "Instance",
     application: Sequence[str],
-    given: Mapping[str, Any],
+    params: Mapping[str, Any],
     user: pwd.struct_passwd | None = None,
     holder: "Holder | None" = None,
 ) -> int:
@@ -99,24 +101,24 @@ def supervise(
     from .supervisor import InstanceSupervisor, SupervisorSettings
 
     linux.require()
-    logs.configure(given["log_level"], style=given["log_format"])
+    logs.configure(params["log_level"], style=params["log_format"])
     ours = {f"WEFT_{name.upper()}" for name in ("service", "ready_file", "state_dir", *INSTANCE_OPTIONS)}
     inherited = without_working_directory(below(os.environ))
-    for_application = _without_secrets(below(os.environ), given["pass_token"]) if user else below(os.environ)
+    for_application = _without_secrets(below(os.environ), params["pass_token"]) if user else below(os.environ)
     program = None
     if application:
         program = Program(
-            tuple(application), for_application, user, given["stop_signal"], given["stop_timeout"]
+            tuple(application), for_application, user, params["stop_signal"], params["stop_timeout"]
         )
     plan = SupervisorSettings(
-        sidecar=tuple(sidecar_flags(given)),
+        sidecar=tuple(sidecar_flags(params)),
         application=program,
         environment={name: value for name, value in inherited.items() if name not in ours},
         registry=api.environment(),
-        drain_s=given["drain_timeout"],
-        ready_file=given["ready_file"],
-        state_dir=given["state_dir"],
-        checks=checks_of(given),
+        drain_s=params["drain_timeout"],
+        ready_file=params["ready_file"],
+        state_dir=params["state_dir"],
+        checks=checks_of(params),
     )
     code = asyncio.run(InstanceSupervisor(Registration(api, instance), plan, holder).run())
     if code >= 0:
@@ -126,12 +128,12 @@ def supervise(
     return die_by(-code)
 
 
-def checks_of(given: Mapping[str, Any]) -> "Checks":
+def checks_of(params: Mapping[str, Any]) -> "Checks":
     """Raises UsageError."""
     from .application_check import Checks
 
-    http, grpc = given.get("check_http"), given.get("check_grpc")
-    require_port(given.get("port"), http, grpc)
+    http, grpc = params.get("check_http"), params.get("check_grpc")
+    require_port(params.get("port"), http, grpc)
     path, port = ("", 0) if http is None else http_target(http)
     return Checks(path, port, None if grpc is None else grpc_service(grpc))
 
@@ -141,33 +143,33 @@ def _without_secrets(environment: Mapping[str, str], passes_token: bool) -> dict
     return {name: it for name, it in environment.items() if name in passed or not _SECRET.fullmatch(name)}
 
 
-def instance_of(api: "ApiClient", service: str, given: Mapping[str, Any]) -> "Instance":
+def instance_of(api: "ApiClient", service: str, params: Mapping[str, Any]) -> "Instance":
     import socket
 
     from .instance import Instance, free_port, own_address
 
-    if given.get("catch") and not given["redirect_port"]:
+    if params.get("catch") and not params["redirect_port"]:
         raise click.UsageError("--catch needs --redirect-port, or --redirect of `weft run`")
-    upstreams = tuple(map(_upstream, given["upstream"]))
-    ports = [it for it in (given["port"], *(upstream.port for upstream in upstreams)) if it]
+    upstreams = tuple(map(_upstream, params["upstream"]))
+    ports = [it for it in (params["port"], *(upstream.port for upstream in upstreams)) if it]
     if twice := [it for it in ports if ports.count(it) > 1]:
         raise click.UsageError(
             f"port {twice[0]} is given twice; the application and each upstream need their own"
         )
     address = own_address(api.registry)
-    parts = (service, socket.gethostname() if address else "", str(given["port"] or ""))
-    address = given["address"] or address
+    parts = (service, socket.gethostname() if address else "", str(params["port"] or ""))
+    address = params["address"] or address
     return Instance(
         service=service,
-        id=given["id"] or "-".join(part for part in parts if part),
-        port=given["port"] or 0,
+        id=params["id"] or "-".join(part for part in parts if part),
+        port=params["port"] or 0,
         address=address,
-        sidecar_port=given.get("sidecar_port") or (free_port(address) if address else 0),
+        sidecar_port=params.get("sidecar_port") or (free_port(address) if address else 0),
         upstreams=upstreams,
-        tags=given["tag"],
-        meta=tuple(given.get("meta", {}).items()),
-        redirect_port=given.get("redirect_port") or 0,
-        caught=tuple(caught_addresses(given.get("catch", ())).items()),
+        tags=params["tag"],
+        meta=tuple(params.get("meta", {}).items()),
+        redirect_port=params.get("redirect_port") or 0,
+        caught=tuple(caught_addresses(params.get("catch", ())).items()),
     )
 
 
@@ -181,7 +183,7 @@ def _upstream(text: str) -> "Upstream":
         raise click.BadParameter(f"{text[:80]!r}: write NAME@PEER=PORT", param_hint="--upstream")
     if where.startswith("/"):
         return Upstream(name, socket_path=where)
-    found = _PORT.fullmatch(where)
-    if not found or not 0 < int(found[1]) < 65536:
+    match = _PORT.fullmatch(where)
+    if not match or not 0 < int(match[1]) < 65536:
         raise click.BadParameter(f"{text[:80]!r}: write NAME=PORT or NAME=/PATH", param_hint="--upstream")
-    return Upstream(name, port=int(found[1]))
+    return Upstream(name, port=int(match[1]))

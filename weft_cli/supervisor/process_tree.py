@@ -53,14 +53,14 @@ def flattened(processes: Sequence[Process]) -> Iterator[Process]:
 
 def handlers(processes: Sequence[Process], number: int) -> list[int]:
     """The topmost processes that handle the signal: a server, not its start script or its workers."""
-    found: list[int] = []
+    pids: list[int] = []
     for it in processes:
         handled = _handled(it.pid)
         below = handlers(it.children, number)
         # With a trap on EXIT, bash catches every fatal signal, only to run that trap and die.
         is_script = signal.SIGVTALRM in handled and _program(it.pid) == "bash"
-        found += [it.pid] if number in handled and not (is_script and below) else below
-    return found
+        pids += [it.pid] if number in handled and not (is_script and below) else below
+    return pids
 
 
 def behind_trap(script: Process, number: int) -> set[int]:

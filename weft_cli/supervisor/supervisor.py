@@ -41,7 +41,7 @@ from .upstream_readiness import page, public_port, unanswered
 if TYPE_CHECKING:
     from ..redirect.holder import Holder
 
-LOOK_S = 0.25  # the poll interval during the start
+POLL_S = 0.25  # the poll interval during the start
 WATCH_S = 1.0  # the check interval once the application listens
 REPORT_S = TTL_S / 3
 STARTS_MAX = 3  # attempts to start a sidecar that has never served
@@ -102,7 +102,7 @@ class InstanceSupervisor:
         loop = asyncio.get_running_loop()
         self._over: asyncio.Future[int | None] = loop.create_future()
         for number in (signal.SIGINT, signal.SIGTERM):
-            loop.add_signal_handler(number, self._asked, number)
+            loop.add_signal_handler(number, self._on_stop_signal, number)
         for forwarded in FORWARDED:
             loop.add_signal_handler(forwarded, self._forward, forwarded)
         if os.getpid() == 1:
@@ -116,7 +116,7 @@ class InstanceSupervisor:
             finally:
                 await self._leave()
 
-    def _asked(self, number: int) -> None:
+    def _on_stop_signal(self, number: int) -> None:
         """The first signal begins the shutdown. Each further signal skips the current wait."""
         if not self._over.done():
             self._signal = number
@@ -132,7 +132,7 @@ class InstanceSupervisor:
         if self._application is not None and self._application.is_started:
             self._application.forward(number)
         elif number == signal.SIGQUIT:
-            self._asked(number)
+            self._on_stop_signal(number)
         elif number in (signal.SIGUSR1, signal.SIGUSR2):
             log.warning("signal ignored: no application runs here", signal=signal.Signals(number).name)
 
@@ -167,7 +167,7 @@ class InstanceSupervisor:
         self._spawn(self._keep_sidecar(credential), "sidecar")
         self._spawn(self._keep_connected(credential), "servers")
         while not await asyncio.to_thread(self._ready.exists):  # noqa: ASYNC110 - another process makes it
-            await asyncio.sleep(LOOK_S / 5)
+            await asyncio.sleep(POLL_S / 5)
         self._has_served, self._must_resume = True, credential.is_old
         if self._holder is not None:
             self._holder.update()
@@ -178,11 +178,11 @@ class InstanceSupervisor:
                 return
             if port := self._registration.instance.port:
                 self._strangers = strangers_on(port)
-            self._application.start(is_job=self._is_job, held=self._claim.for_application)
+            self._application.start(is_job=self._is_job, locks=self._claim.for_application)
             self._spawn(self._watch_application(self._application), "application")
         else:
             if self._registration.instance.kind and not credential.is_old:
-                await self._is_told(Verdict(is_well=True))
+                await self._send_health(Verdict(is_well=True))
             self._announce()  # the application's own unit may be waiting for ours
         self._spawn(self._report(), "health")
 
@@ -244,7 +244,7 @@ class InstanceSupervisor:
             if time.monotonic() > ends:
                 log.warning("no healthy instance of what the application calls", upstreams=missing)
                 return
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     # --- while it runs ---
 
@@ -272,8 +272,8 @@ class InstanceSupervisor:
 
     async def _report(self) -> None:
         """Reports the application's health on each change, and often enough to renew the TTL check."""
-        told = seen = None
-        told_at, complain_at = 0.0, time.monotonic() + SILENT_S
+        reported = seen = None
+        reported_at, complain_at = 0.0, time.monotonic() + SILENT_S
         while True:
             verdict = await self._verdict()
             now = time.monotonic()
@@ -284,13 +284,13 @@ class InstanceSupervisor:
                     log.warning("the application is not ready", reason=verdict.note)
             if self._must_resume and verdict.is_well and not self._announced:
                 self._announce()  # callers still know the instance, and the outage may be long
-            if (verdict != told or now - told_at >= REPORT_S) and await self._is_told(verdict):
+            if (verdict != reported or now - reported_at >= REPORT_S) and await self._send_health(verdict):
                 if verdict.is_well and not self._announced:
                     self._announce()
-                told, told_at = verdict, now
-            await asyncio.sleep(WATCH_S if verdict.is_well or verdict.host else LOOK_S)
+                reported, reported_at = verdict, now
+            await asyncio.sleep(WATCH_S if verdict.is_well or verdict.host else POLL_S)
 
-    async def _is_told(self, verdict: Verdict) -> bool:
+    async def _send_health(self, verdict: Verdict) -> bool:
         registration = self._registration
         try:
             if self._must_resume:
@@ -341,7 +341,7 @@ class InstanceSupervisor:
         while instance.port and not instance.kind and not self._must_resume and time.monotonic() < ends:
             if await asyncio.to_thread(self._registration.seems_alive):
                 break
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
         if self._over.done():
             return
         log.info("in service", instance=instance.id)

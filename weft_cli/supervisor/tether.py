@@ -10,7 +10,7 @@ import signal
 import sys
 import time
 
-LOOK_S = 0.1
+POLL_S = 0.1
 
 
 def main(group: int, number: int, timeout_s: float) -> None:
@@ -21,7 +21,7 @@ def main(group: int, number: int, timeout_s: float) -> None:
         os.killpg(group, number)
         os.killpg(group, signal.SIGCONT)
         while time.monotonic() < ends and _states(group) != {b"Z"}:  # an init may be slow to reap
-            time.sleep(LOOK_S)
+            time.sleep(POLL_S)
             os.killpg(group, 0)
         os.killpg(group, signal.SIGKILL)
 

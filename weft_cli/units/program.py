@@ -34,8 +34,8 @@ def ours() -> str:
     if re.search(r"""["'\\]""", path) or not path.isprintable():
         raise EnvironmentProblem(f"systemd cannot start {path!r}: install Weft in a folder such as /opt/weft")
     modules = (os.__file__, click.__file__, __file__) if program else ()
-    if found := obstacle([*_needed_by(Path(path)), *map(Path, modules)]):
-        raise EnvironmentProblem(found)
+    if problem := obstacle([*_needed_by(Path(path)), *map(Path, modules)]):
+        raise EnvironmentProblem(problem)
     return (f'"{path}"' if " " in path else path).replace("%", "%%")
 
 
@@ -69,10 +69,10 @@ def _needed_by(program: Path) -> list[Path]:
     """A script and its interpreter."""
     try:
         with program.open("rb") as script:
-            found = re.match(rb"#!(/\S+)", script.readline(4096))
+            shebang = re.match(rb"#!(/\S+)", script.readline(4096))
     except OSError:
-        found = None
-    return [program, Path(os.fsdecode(found[1]))] if found else [program]
+        shebang = None
+    return [program, Path(os.fsdecode(shebang[1]))] if shebang else [program]
 
 
 def _names(path: Path) -> Iterator[Path]:

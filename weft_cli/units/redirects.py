@@ -34,7 +34,7 @@ def files(redirect: Redirect, catch: Sequence[str], applications: Sequence[str])
     service, unit, slice_name = redirect.service, unit_of(redirect.service), slice_of(redirect.service)
     shared = [f"WEFT_REDIRECT_PORT={redirect.port}", f"WEFT_CATCH={' '.join(catch)}"]
     caught = f"WEFT_SLICE={slice_name}" if applications else f"WEFT_USER={redirect.uid}"
-    made = {
+    contents = {
         _settings(service): [*shared, caught, f"WEFT_FAIL_OPEN={int(redirect.fail_open)}"],
         _drop_in(systemd.sidecar_unit(service), service): [
             "[Service]",
@@ -42,11 +42,11 @@ def files(redirect: Redirect, catch: Sequence[str], applications: Sequence[str])
         ],
     }
     if applications:
-        made[_drop_in(unit, service)] = ["[Unit]", f"Requires={slice_name}", f"After={slice_name}"]
+        contents[_drop_in(unit, service)] = ["[Unit]", f"Requires={slice_name}", f"After={slice_name}"]
     for application in applications:
         order = ["[Unit]", f"Wants={unit}", f"After={unit}"]
-        made[_drop_in(application, service)] = [*order, "[Service]", f"Slice={slice_name}"]
-    return {path: "\n".join(lines) + "\n" for path, lines in made.items()}
+        contents[_drop_in(application, service)] = [*order, "[Service]", f"Slice={slice_name}"]
+    return {path: "\n".join(lines) + "\n" for path, lines in contents.items()}
 
 
 def check_application(unit: str, service: str) -> None:
@@ -57,16 +57,16 @@ def check_application(unit: str, service: str) -> None:
     for other in configured().keys() - {service}:
         if _drop_in(unit, other).exists():
             raise EnvironmentProblem(f"{unit} already calls as {other}; turn that redirect off first")
-    found = systemd.show(unit, "Slice")
-    if not found.startswith(("system.", "system-", "weft_")):
-        raise EnvironmentProblem(f"{unit} would lose the limits of {found}; give --user instead")
+    slice_name = systemd.show(unit, "Slice")
+    if not slice_name.startswith(("system.", "system-", "weft_")):
+        raise EnvironmentProblem(f"{unit} would lose the limits of {slice_name}; give --user instead")
 
 
 def uncaught(service: str) -> list[str]:
     """Returns the application's units that still run outside the slice, and so need a restart."""
     units = {it.parent.stem for it in _drop_ins(service)} - {unit_of(service), systemd.sidecar_unit(service)}
     cgroups = {unit: systemd.cgroups(unit) for unit in sorted(units)}
-    return [unit for unit, found in cgroups.items() if found and f"/{slice_of(service)}/" not in found]
+    return [unit for unit, paths in cgroups.items() if paths and f"/{slice_of(service)}/" not in paths]
 
 
 def turn_on(service: str, wanted: dict[Path, str]) -> None:

@@ -20,7 +20,7 @@ UNITS = Path("/etc/systemd/system")
 PACKAGED = Path("/usr/lib/systemd/system")
 BOOTED = Path("/run/systemd/system")
 SIDECAR = "weft-service@.service"
-LOOK_S = 3.0
+POLL_S = 3.0
 
 
 def require() -> None:
@@ -144,17 +144,17 @@ def remove_state(path: Path) -> None:
 
 def _restart(unit: str) -> None:
     """A unit may wait for ever, so each new reason for the wait is printed."""
-    told = {""}
+    reported = {""}
     with subprocess.Popen(["systemctl", "restart", "--", unit], stderr=subprocess.PIPE, text=True) as job:
         while True:
             try:
-                _, complaint = job.communicate(timeout=LOOK_S)
+                _, complaint = job.communicate(timeout=POLL_S)
                 break
             except subprocess.TimeoutExpired:
                 state = state_of(unit)
             reason = state.status or state.last_error
-            if state.active == "activating" and not state.has_failed and reason not in told:
-                told.add(reason)
+            if state.active == "activating" and not state.has_failed and reason not in reported:
+                reported.add(reason)
                 say(f"{unit} waits: {reason}", err=True)
     if job.returncode:
         reason = state_of(unit).last_error or " ".join(complaint.split())

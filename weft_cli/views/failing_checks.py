@@ -10,7 +10,7 @@ LINE_CHARS_MAX = 200  # --format json shows a check's whole output
 Row = Mapping[str, Any]
 
 
-def ailments(
+def failure_lines(
     entries: Iterable[Row], passed: Mapping[tuple[str, str], datetime], now: datetime
 ) -> Iterator[str]:
     """Yields a line for each failing check in a response of /v1/health/service.
@@ -46,9 +46,9 @@ def with_latest(entries: Iterable[Row], checks: Mapping[str, Row]) -> Iterator[R
 def _line(instance: str, check: Row, passed: datetime | None, now: datetime) -> str:
     if is_maintenance(check):
         return f"{instance} is in maintenance: {_first(check['Notes'])}"
-    said = _first(check["Output"]) or f"check {check['Name']} has no output yet"
+    output = _first(check["Output"]) or f"check {check['Name']} has no output yet"
     since = f"; last passed {_ago(passed, now)} ago" if passed else ""
-    return f"{instance} is {check['Status']}: {said}{since}"
+    return f"{instance} is {check['Status']}: {output}{since}"
 
 
 def _first(text: str) -> str:

@@ -114,15 +114,15 @@ def lines(graph: Graph) -> list[Line]:
     walk = _Walk(services, outgoing, busiest)
     called = {edge["Destination"] for edge in graph["Edges"]}
     callers = [name for name in services if name in outgoing and name not in called]
-    found = [line for name in callers for line in walk.service(name)]
+    tree = [line for name in callers for line in walk.service(name)]
     circular = [name for name in outgoing if name not in walk.seen]
     for name in circular:  # a cycle of calls has no root
         if name not in walk.seen:
-            found += walk.service(name)
+            tree += walk.service(name)
     idle = [name for name in services if name not in outgoing and name not in called]
     if idle:
-        found.append(Line(f"no calls: {', '.join(idle)}", style="dim"))
-    return found
+        tree.append(Line(f"no calls: {', '.join(idle)}", style="dim"))
+    return tree
 
 
 def picture(graph: Graph, page: Page) -> Text:
@@ -144,14 +144,14 @@ def picture(graph: Graph, page: Page) -> Text:
 
 
 def _row(line: Line) -> Row:
-    found = line.rates
-    if found is None:
+    figures = line.rates
+    if figures is None:
         return Row([line.text], {}, line.style)
-    refusal, texts = _refusal(found), cells(found)
-    styles = {"errors": severity(found["ErrorRate"]), "given up": severity(found.get("GivenUpRate", 0.0))}
-    styles[_BAR] = STATE_COLOURS[refusal] if refusal else _colour(found)
+    refusal, texts = _refusal(figures), cells(figures)
+    styles = {"errors": severity(figures["ErrorRate"]), "given up": severity(figures.get("GivenUpRate", 0.0))}
+    styles[_BAR] = STATE_COLOURS[refusal] if refusal else _colour(figures)
     bar = {_BAR: refusal or "▇" * round(line.share * BAR_CELLS)} if texts else {}
-    return Row([line.text], texts | bar, line.style, [activity(found)], line.indent, styles)
+    return Row([line.text], texts | bar, line.style, [activity(figures)], line.indent, styles)
 
 
 def _refusal(figures: Figures) -> str:

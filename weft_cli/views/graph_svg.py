@@ -45,12 +45,14 @@ def svg(picture: dict[str, Any]) -> str:
 
 def _with_room(edges: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """The edges whose label would not cover that of an earlier edge. In a small mesh, these are all."""
-    found: list[dict[str, Any]] = []
+    labelled: list[dict[str, Any]] = []
     for edge in edges:
         x, y = edge["LabelX"], edge["LabelY"]
-        if all(abs(it["LabelX"] - x) >= LABEL_WIDTH or abs(it["LabelY"] - y) >= LABEL_HEIGHT for it in found):
-            found.append(edge)
-    return found
+        if all(
+            abs(it["LabelX"] - x) >= LABEL_WIDTH or abs(it["LabelY"] - y) >= LABEL_HEIGHT for it in labelled
+        ):
+            labelled.append(edge)
+    return labelled
 
 
 def _edge(canvas: Element, edge: dict[str, Any], *, is_faint: bool) -> None:
@@ -123,6 +125,6 @@ def _summary(box: dict[str, Any]) -> str:
 
 
 def _add(parent: Element, tag: str, text: str = "", **attributes: object) -> Element:
-    made = SubElement(parent, tag, {name.replace("_", "-"): str(it) for name, it in attributes.items()})
-    made.text = printable(text)
-    return made
+    element = SubElement(parent, tag, {name.replace("_", "-"): str(it) for name, it in attributes.items()})
+    element.text = printable(text)
+    return element

@@ -9,7 +9,7 @@ import orjson
 
 from weft.kernel.escape import printable, printable_json
 
-ASKED = "weft.api"  # the key of the command's ApiClient in click's `context.meta`
+CLIENT_KEY = "weft.api"  # the key of the command's ApiClient in click's `context.meta`
 TEXT_ALIASES = ("table", "tree", "graph")  # older names of `--format text`
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -68,18 +68,18 @@ def show(
         show_json(document)
     elif rows:
         _print([list(columns), *([printable(str(cell)) for cell in row] for row in rows)])
-    if not tell_hidden(is_empty=not rows) and not rows and none and form != "json":
+    if not warn_of_hidden(is_empty=not rows) and not rows and none and form != "json":
         say(none, err=True)
 
 
-def tell_hidden(*, is_empty: bool) -> bool:
+def warn_of_hidden(*, is_empty: bool) -> bool:
     """Warns once that ACLs may have hidden rows. Returns whether it warned."""
     context = click.get_current_context(silent=True)
-    api = context.meta.get(ASKED) if context else None
+    api = context.meta.get(CLIENT_KEY) if context else None
     if context is None or api is None or not (why := api.why_missing(is_empty=is_empty)):
         return False
     say(why, err=True)
-    del context.meta[ASKED]
+    del context.meta[CLIENT_KEY]
     return True
 
 

@@ -90,10 +90,10 @@ def screen(graph: Graph, sort: str, by_service: bool, height: int, page: Page, t
     tables = [(_SERVICES if by_service else _EDGES, rows)]
     tables += [(kind, service[key]) for key, kind in _PARTS.items() if key in service]
     sections = [_sentences(page, [*origins(graph)], "bold red")]
-    for kind, found in tables:
-        if found:
+    for kind, entries in tables:
+        if entries:
             order = kind.names if sort == "name" else _ORDERS[sort]
-            sections.append(_table(page, kind, sorted(found, key=order), graph, height))
+            sections.append(_table(page, kind, sorted(entries, key=order), graph, height))
     sections.append(_sentences(page, refused_hosts(graph), STATE_COLOURS["denied"]))
     return joined([*lines, *_shared([it for it in sections if it.total], height - len(lines))])
 
@@ -115,12 +115,12 @@ def _sentences(page: Page, texts: Sequence[str], style: str) -> _Section:
     return _Section([], [page.prose(it, style) for it in texts], len(texts))
 
 
-def _table(page: Page, kind: _Kind, found: Sequence[Figures], graph: Graph, height: int) -> _Section:
-    has_refusals = any(it["Refused"] for it in found)
+def _table(page: Page, kind: _Kind, entries: Sequence[Figures], graph: Graph, height: int) -> _Section:
+    has_refusals = any(it["Refused"] for it in entries)
     columns = [it for it in _FIGURES if has_refusals or it != "refused"]
-    rows = [_row(kind, it, graph) for it in found[: max(2, height)]]
+    rows = [_row(kind, it, graph) for it in entries[: max(2, height)]]
     header, *blocks = table(page, (*kind.headings, "state"), columns, rows, spare="p50")
-    return _Section(header, blocks, len(found))
+    return _Section(header, blocks, len(entries))
 
 
 def _row(kind: _Kind, figures: Figures, graph: Graph) -> Row:

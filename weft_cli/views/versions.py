@@ -18,7 +18,7 @@ def rank(version: str) -> tuple[float, ...]:
     return tuple(math.inf if it is None else int(it) for it in match.groups()) if match else ()
 
 
-def tell_behind(versions: Sequence[tuple[str, str]]) -> None:
+def warn_of_older(versions: Sequence[tuple[str, str]]) -> None:
     """Takes (name, version) pairs. Our own version counts too: an upgrade replaces this program first."""
     newest = max([__version__, *(version for _, version in versions)], key=rank)
     behind = [name for name, version in versions if rank(version) < rank(newest)]

@@ -111,7 +111,7 @@ def test_the_start_says_what_thin_traffic_needs() -> None:
 def test_a_watch_outlasts_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
     running, promoted = ([{"Status": {"Phase": it}}] for it in ("running", "promoted"))
     api = Mock(**{"call.side_effect": [running, ApiError(500, "No cluster leader"), promoted]})
-    monkeypatch.setattr(canary, "LOOK_S", 0)
+    monkeypatch.setattr(canary, "POLL_S", 0)
     assert list(canary._looks(api, "orders")) == running + promoted
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from weft_cli.commands.chaos import delay_of, told
+from weft_cli.commands.chaos import delay_of, describe
 from weft_cli.program import run
 
 
@@ -49,7 +49,7 @@ def test_a_fault_in_some_words() -> None:
         "Percent": 2.5,
         "Match": {"Sources": ["web"]},
     }
-    assert told(fault) == (
+    assert describe(fault) == (
         "delays 2.5 % of the requests by 1s to 2s and aborts them with UNAVAILABLE and slows them to "
         "64000 bytes/s, if the caller is web"
     )
@@ -57,7 +57,7 @@ def test_a_fault_in_some_words() -> None:
 
 def test_no_condition_of_a_fault_is_left_out() -> None:
     http = {"Methods": ["GET", "PUT"], "Header": [{"Name": "a", "Exact": "1"}], "PathRegex": "/x"}
-    assert told({"Delay": {"Fixed": "5s"}, "Match": {"HTTP": http}}) == (
+    assert describe({"Delay": {"Fixed": "5s"}, "Match": {"HTTP": http}}) == (
         "delays 100 % of the requests by 5s, if the method is GET or PUT and the header a is 1 and "
         'the request matches {"PathRegex":"/x"}'
     )

@@ -22,7 +22,7 @@ def answers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[dict[str, s
     monkeypatch.setattr(join, "TOKEN_FILE", tmp_path / "join-token")
     monkeypatch.setattr(join, "SETTINGS_FILE", tmp_path / "agent.toml")
     monkeypatch.setattr(join.join_server, "SETTINGS_FILE", tmp_path / "server.toml")
-    monkeypatch.setattr(join, "LOOK_S", 0)
+    monkeypatch.setattr(join, "POLL_S", 0)
     for name in ("require", "require_runnable", "install"):
         monkeypatch.setattr(systemd, name, lambda *_: None)
     monkeypatch.setattr(systemd, "start", lambda _, until_working=lambda: None: until_working())

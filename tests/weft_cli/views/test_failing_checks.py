@@ -9,7 +9,7 @@ import pytest
 from tests.support.dev import Dev, running_dev
 from tests.support.waiting import until
 from weft_cli.program import run
-from weft_cli.views.failing_checks import ailments
+from weft_cli.views.failing_checks import failure_lines
 
 NOW = datetime(2026, 3, 1, 12, tzinfo=UTC)
 
@@ -30,7 +30,7 @@ def said(output: str, ago_s: float | None, status: str = "critical", check_id: s
         "Notes": "disk",
     }
     passed = {} if ago_s is None else {("n", check_id): NOW - timedelta(seconds=ago_s)}
-    return list(ailments([{"Service": {"ID": "orders-1"}, "Checks": [check]}], passed, NOW))
+    return list(failure_lines([{"Service": {"ID": "orders-1"}, "Checks": [check]}], passed, NOW))
 
 
 def test_lines() -> None:
