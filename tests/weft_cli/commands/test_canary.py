@@ -112,7 +112,7 @@ def test_a_watch_outlasts_an_election(monkeypatch: pytest.MonkeyPatch) -> None:
     running, promoted = ([{"Status": {"Phase": it}}] for it in ("running", "promoted"))
     api = Mock(**{"call.side_effect": [running, ApiError(500, "No cluster leader"), promoted]})
     monkeypatch.setattr(canary, "POLL_S", 0)
-    assert list(canary._looks(api, "orders")) == running + promoted
+    assert list(canary._poll(api, "orders")) == running + promoted
 
 
 @pytest.mark.parametrize(
