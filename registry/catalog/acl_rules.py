@@ -1,4 +1,4 @@
-"""What the five ACL tables share: one watch key, the modes of a write, and rules for names."""
+"""The watch key, write modes and name rules that the five ACL tables share."""
 
 import re
 from collections.abc import Iterable
@@ -25,7 +25,7 @@ _DATACENTER = re.compile(r"[A-Za-z0-9._\-]{1,128}")
 
 
 class Mode(Enum):
-    """What must be true of the rows that are set."""
+    """CREATE requires that the row is new, and UPDATE that it exists."""
 
     ANY = acl_pb2.SetAcl.MODE_UNSPECIFIED
     CREATE = acl_pb2.SetAcl.MODE_CREATE
@@ -37,7 +37,6 @@ def acl_watches(row: object) -> tuple[WatchKey]:
 
 
 def put_by_mode(draft: Draft, table: Table[R], row: R, mode: int) -> None:
-    """Raises Conflict or NotFound, as the mode says."""
     exists = table.key(row) in draft.state[table]
     if exists and mode == Mode.CREATE.value:
         raise Conflict(f"{type(row).__name__} already exists")

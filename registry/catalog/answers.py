@@ -1,8 +1,8 @@
 """Outcomes of recent commands, so that a retry is answered and not applied again.
 
-They are kept in generations of consecutive log indexes. Only the newest is a tree; the older ones are
-never changed again and go as a whole, so a command pays for one insertion into a small tree and for no
-removal. Where a generation begins follows from the indexes alone: a restored server forgets in step.
+Outcomes are grouped into generations of consecutive log indexes. Only the newest generation is a tree. Older
+ones never change and are dropped whole, so a command costs one insertion into a small tree and no removal.
+The index alone decides the generation, so a restored server forgets the same outcomes as the others.
 """
 
 from collections.abc import Generator, Iterable, Iterator, Mapping
@@ -16,7 +16,7 @@ from .tree import Tree
 
 
 class CommandResult(Struct, frozen=True):
-    """The outcome of an applied command, for a retry of it."""
+    """The outcome of an applied command."""
 
     time_ms: int
     index: int
@@ -33,13 +33,13 @@ class _Generation(NamedTuple):
 class Answers(Struct, frozen=True):
     """An immutable map from request id to outcome."""
 
-    newest: Tree[CommandResult] = field(default_factory=Tree)  # request id
+    newest: Tree[CommandResult] = field(default_factory=Tree)  # by request id
     last: CommandResult | None = None  # the newest outcome
     older: tuple[_Generation, ...] = ()  # the oldest first
 
     @classmethod
     def load(cls, items: Iterable[tuple[bytes, CommandResult]]) -> Generator[None, None, "Answers"]:
-        """From what `items` gave; a step for each generation, a millisecond or two."""
+        """The inverse of `items`. Yields after each generation, which takes 1 to 2 ms."""
         answers = cls()
         for _, group in groupby(items, lambda item: _generation_of(item[1])):
             found = list(group)
@@ -61,7 +61,7 @@ class Answers(Struct, frozen=True):
         return None
 
     def remember(self, request_id: bytes, answer: CommandResult) -> "Answers":
-        """With this outcome, and without generations that are too old or too many."""
+        """Adds the outcome, and drops the generations beyond the limits of age and count."""
         key = (request_id,)
         if self.last and _generation_of(self.last) == _generation_of(answer):
             return Answers(self.newest.put(key, answer), answer, self.older)
@@ -77,7 +77,7 @@ class Answers(Struct, frozen=True):
         return *self.older, _Generation(self.last.time_ms, by_id)
 
     def items(self) -> Iterator[tuple[bytes, CommandResult]]:
-        """Generations in order, by request id in each."""
+        """Yields the outcomes sorted by generation, then by request id."""
         for generation in self.older:
             yield from generation.by_id.items()
         for (request_id,), row in self.newest.items():

@@ -1,7 +1,7 @@
-"""Look-ups by a name in any letter case, as Consul's catalog has them.
+"""Case-insensitive look-ups by name, as in Consul's catalog.
 
-A name that is registered as it is asked for stands alone: `web` and `Web` have rights of their own, so the
-owner of one must not add instances to the other.
+An exact match hides all other spellings. `web` and `Web` have separate ACL rights, so the owner of one must
+not be able to add instances to the other.
 """
 
 from collections.abc import Callable
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 def of_service(state: State, name: str, read: Callable[[str], Read[tuple[T, ...]]]) -> Read[tuple[T, ...]]:
-    """What `read` finds of the service; where none has that name, of all that differ only in case."""
+    """Reads the service. Without an exact match, joins the rows of all other spellings."""
     if next(state[SERVICES_BY_NAME].prefix((name,)), None):
         return read(name)
     reads = [read(it) for it in _spellings(state, watch_service(name))]
@@ -23,7 +23,7 @@ def of_service(state: State, name: str, read: Callable[[str], Read[tuple[T, ...]
 
 
 def of_node(state: State, name: str, read: Callable[[str], Read[T]]) -> Read[T]:
-    """What `read` finds of the node; where none has that name, of the first that differs only in case."""
+    """Reads the node. Without an exact match, reads the first other spelling."""
     if (name,) in state[NODES]:
         return read(name)
     reads = [read(it) for it in _spellings(state, watch_node(name))]
@@ -31,12 +31,12 @@ def of_node(state: State, name: str, read: Callable[[str], Read[T]]) -> Read[T]:
 
 
 def _joined(rows: T, reads: list[Read[T]], names: WatchKey) -> Read[T]:
-    """A new name wakes the reader, who finds the index where it was unless it is another spelling."""
+    """Any new name wakes the reader, but only another spelling of this name advances the index."""
     return Read(rows, max(it.index for it in reads), (*(key for it in reads for key in it.keys), names))
 
 
 def _spellings(state: State, key: WatchKey) -> list[str]:
-    """The name, then the others that have a watch index: also those that have just gone."""
+    """Returns the name, then its other spellings that have a watch index, including deleted ones."""
     kind, name = key
 
     def begins_one(text: str) -> bool:

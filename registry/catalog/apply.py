@@ -1,7 +1,7 @@
-"""One command, one step of the state machine: pure, and the same on every server.
+"""Applies one command to the state. The result is the same on every server.
 
-A known command with bad content has an error outcome. A command that this version does not know
-raises UnknownCommand: skipping it would let servers drift apart, so the server must halt.
+A known command with bad content has an error outcome. A command that this version does not know raises
+UnknownCommand: skipping it would let servers drift apart, so the server must halt.
 """
 
 from collections.abc import Generator
@@ -28,7 +28,7 @@ _RUN = {it.kind: it.run for it in (*HANDLERS, apply_expire, apply_restore, apply
 
 
 class Applied(Struct, frozen=True):
-    """The next state, what to answer, and which watch keys moved."""
+    """`touched` holds the watch keys whose rows the command changed."""
 
     state: State
     answer: CommandResult
@@ -69,7 +69,7 @@ def _run(draft: Draft, command: Command) -> Generator[None, None, str]:
 
 
 def dry_run(state: State, command: Command) -> State:
-    """The tables as the command would leave them, if it were the next one. Raises its refusal."""
+    """Returns the state that the command would produce now. Raises CommandRefused."""
     draft = begin(state, state.index + 1, max(state.time_ms, command.time_ms))
     run_steps(_run(draft, command))
     return draft.state
@@ -96,7 +96,7 @@ def _has_unknown(command: Command, kind: str) -> bool:
 
 
 def _kept(answer: CommandResult) -> CommandResult:
-    """What a retry is told."""
+    """Returns the answer to store for retries. A value that is too long becomes a Conflict."""
     if len(answer.value) <= limits.ANSWER_VALUE_CHARS_MAX:
         return answer
     message = "this was carried out before, but its results are not kept: read what it has written"

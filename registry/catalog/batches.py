@@ -1,4 +1,4 @@
-"""Any number of rows of one node, in parts that each fit one command."""
+"""Splits the services and checks of one node into batches that each fit one command."""
 
 from collections.abc import Iterable, Iterator
 
@@ -11,7 +11,7 @@ from .tags import TAGS_BYTES_MAX, json_bytes
 def batches(
     services: Iterable[Service], checks: Iterable[Check]
 ) -> Iterator[tuple[list[Service], list[Check]]]:
-    """At least one. A service comes with its checks, or it would count as healthy for a moment."""
+    """Yields at least one batch. A service comes with its checks, or it would briefly count as healthy."""
     of: dict[str, list[Check]] = {}
     for check in checks:
         of.setdefault(check.service_id, []).append(check)

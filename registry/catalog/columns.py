@@ -1,13 +1,12 @@
-"""Rows of one kind as columns of bytes, and back: what a snapshot is made of.
+"""Encodes and decodes the rows of a snapshot as columns of MessagePack.
 
-A run of rows is written column by column, so that what is done for every value is done in C: rows are taken
-apart and put together by `attrgetter`, `zip` and `map`, and the bytes are MessagePack. A column is its
-values; where they repeat, the distinct ones in order of appearance and an octet per row that says which. One
-that holds nothing but the field's default is left out, so an older version reads what it can know, and one
-that it does not know is refused. Within a value there is no such leeway: an older version drops a field more
-in `Proxy`, say. `tables/peering_marks.py` shows how to make it refuse the snapshot.
+A run is a batch of rows of one table. It is written column by column, so that `attrgetter`, `zip` and `map`
+do the work per value in C. A column with repeated values stores the distinct values in order of appearance,
+and one index byte per row. Repeats are detected by equality, not identity, so equal states give equal bytes.
 
-What repeats is found by equality and never by identity: equal states give equal bytes.
+A column that holds only the field's default is left out, so an older version can read the snapshot until a
+new field is used. It then refuses the unknown column. Nested values have no such guard: an older version
+silently drops a new field of `Proxy`. `tables/peering_marks.py` shows how to make it refuse the snapshot.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -22,24 +21,24 @@ from ..errors import LogCorrupt
 from .rows import Indexes, tuple_getter
 
 ROWS_MAX = 128
-"""Rows of a run: about half a millisecond of work. Never above 256: an octet says which value a row has."""
+"""Rows per run: about 0.5 ms of work. It must not exceed 256, because `Column.at` has one byte per row."""
 
 BYTES_MAX = 256 * 1024
-"""A run that is longer is halved, down to one row."""
+"""A larger run is halved until it fits or has one row."""
 
 T = TypeVar("T")
 Columns = list[list[Any]]
 
 
 class Column(msgspec.Struct, Generic[T], array_like=True, frozen=True, omit_defaults=True):
-    """`at` is empty where `values` has one for each row, or one for all of them."""
+    """`at` has each row's index into `values`. It is empty if there is one value, or one value per row."""
 
     values: list[T]
     at: bytes = b""
 
 
 class Run(msgspec.Struct, forbid_unknown_fields=True):
-    """Some rows of a table, as they are written."""
+    """One record of a snapshot: a batch of rows of one table."""
 
     table: str
     rows: int
@@ -48,7 +47,7 @@ class Run(msgspec.Struct, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class Converted:
-    """A field of whose type MessagePack knows nothing: written as a `kind`."""
+    """Converts a field to and from `kind`, a type that MessagePack can store."""
 
     kind: Any
     write: Callable[[Any], Any]
@@ -58,9 +57,9 @@ class Converted:
 SERIAL = Converted(
     bytes, lambda it: it.to_bytes((it.bit_length() + 7) // 8, "big"), lambda it: int.from_bytes(it, "big")
 )
-"""Serials have up to 160 bits, integers of MessagePack 64."""
+"""A serial has up to 160 bits, but a MessagePack integer has only 64."""
 
-_encoder = msgspec.msgpack.Encoder(order="deterministic")  # mappings by key
+_encoder = msgspec.msgpack.Encoder(order="deterministic")  # sorts mappings by key
 _decoder = msgspec.msgpack.Decoder(Run)
 
 
@@ -73,7 +72,7 @@ def read_run(record: bytes) -> Run:
 
 
 class Shared:
-    """Equal values as one object, over all runs of a snapshot: what `sharing` is for single rows."""
+    """Interns equal values across all runs of a snapshot, as `sharing.py` does for commands."""
 
     def __init__(self) -> None:
         self._known: dict[Any, dict[Any, Any]] = {}
@@ -133,7 +132,7 @@ class Layout(Generic[T]):
     # Writing
 
     def runs(self, rows: Iterable[Any]) -> Iterator[bytes]:
-        """Records of the rows, in order; each takes half a millisecond or so."""
+        """Yields the rows as records. Each record takes about 0.5 ms."""
         for part in self._parts(rows):
             yield from self._run(part)
 
@@ -141,7 +140,7 @@ class Layout(Generic[T]):
         left = filter(attrgetter(self._where), rows) if self._where else iter(rows)
         while part := list(islice(left, self._rows_max)):
             if self._weigh and sum(map(self._weigh, part)) > BYTES_MAX:
-                yield from ([row] for row in part)  # else they would be written again for each halving
+                yield from ([row] for row in part)  # halving would encode large rows many times
             else:
                 yield part
 
@@ -208,11 +207,11 @@ def _column(values: tuple[Any, ...], hint: Any) -> Column[Any]:
 
 
 def _distinct(values: tuple[Any, ...], hint: Any) -> tuple[list[Any], Callable[[], Iterable[int]]]:
-    """The distinct values in order of appearance; and for each value, which of them it is."""
+    """Returns the distinct values in order of appearance, and a function that gives each row's index."""
     if hint in _CHEAP:
         first = dict.fromkeys(values)
         return list(first), lambda: map({it: at for at, it in enumerate(first)}.__getitem__, values)
-    # What is dear to hash is hashed once per object: rows have equal values in common.
+    # These values are expensive to hash, and rows share them. So each object is hashed only once.
     ids = tuple(map(id, values))
     numbers: dict[Any, int] = {}
     distinct: list[Any] = []

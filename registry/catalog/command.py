@@ -1,4 +1,4 @@
-"""What all commands share. The proposer brings time and chance (request id, UUIDs) along.
+"""The parts that all commands share. The proposer supplies the time and all random ids.
 
 A retry of a write carries the same `Stamp`. It then gets the first answer and is not applied again.
 """
@@ -18,18 +18,18 @@ REQUEST_ID_BYTES = 16
 class Level(int):
     """The level that a server must know to apply a command.
 
-    A command carries the level that brought its kind or its fields, so an older server still applies all
-    that it knows. A new kind, a new field or another result takes `schema.COMMAND_VERSION + 1`, written as a
-    number beside the command.
+    A command carries the level that introduced its kind or its fields, so an older server can still apply
+    older commands. A new kind, a new field or a changed result needs `schema.COMMAND_VERSION + 1`. Write that
+    level as a number beside the command.
     """
 
 
 WIDE_LEVEL = Level(19)
-"""Wider names of nodes, services and checks, accessor ids with capitals, transactions of 128 operations."""
+"""Allows more names of nodes, services and checks, upper-case accessor ids, and 128 operations per txn."""
 
 
 class Stamp(NamedTuple):
-    """What makes one write that write: the proposer's clock in Unix ms and 16 random bytes."""
+    """Identifies one write: the proposer's time in Unix ms, and 16 random bytes."""
 
     time_ms: int
     request_id: bytes

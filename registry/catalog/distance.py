@@ -1,4 +1,4 @@
-"""What is near to a node, by the coordinates that were reported: Vivaldi with heights, as Serf keeps them."""
+"""Distances between nodes, from their network coordinates (Vivaldi with heights, as in Serf)."""
 
 import math
 from collections.abc import Callable, Sequence
@@ -9,7 +9,7 @@ from .tables.coordinates import COORDINATES, Coordinate
 
 
 def distance_s(a: Coordinate, b: Coordinate) -> float:
-    """The estimated round-trip time between two nodes; infinite where the spaces differ."""
+    """Estimates the round-trip time between two nodes. It is infinite if dimensions or segments differ."""
     if len(a.vec) != len(b.vec) or a.segment != b.segment:
         return math.inf
     raw = math.dist(a.vec, b.vec) + a.height + b.height
@@ -18,7 +18,7 @@ def distance_s(a: Coordinate, b: Coordinate) -> float:
 
 
 def nearness_to(state: State, node: str) -> Callable[[str], tuple[bool, float]]:
-    """A key to sort names of nodes by: the node itself first, those of which nothing is known last."""
+    """Returns a sort key for node names. `node` sorts first, and nodes without a coordinate last."""
     here = state[COORDINATES].get((node,))
 
     def key(name: str) -> tuple[bool, float]:
@@ -31,6 +31,6 @@ def nearness_to(state: State, node: str) -> Callable[[str], tuple[bool, float]]:
 def nearest_first(
     state: State, rows: Sequence[ServiceEntry], node: str, draw: Callable[[], float]
 ) -> list[ServiceEntry]:
-    """By chance among equals."""
+    """Breaks ties at random."""
     nearness = nearness_to(state, node)
     return sorted(rows, key=lambda row: (nearness(row.node.name), draw()))

@@ -19,16 +19,15 @@ from .tree import Tree
 R = TypeVar("R")
 
 TOUCHED_PER_STEP = 64
-"""Watch keys that are moved between two steps: below a millisecond."""
+"""Updating this many watch keys takes less than a millisecond."""
 
 TOUCHED_SORTED_MAX = 1024
-"""Neighbours after each other are cheaper, but to sort 20,000 would be one step of 23 ms. A tree does not
-show in which order it was filled."""
+"""Sorted keys are faster to insert, but sorting 20,000 would block for 23 ms. The result is the same."""
 
 
 @dataclass(frozen=True, slots=True)
 class Trigger:
-    """A function that follows the changes of a table. It must not depend on the order of triggers."""
+    """A function that runs when a row of a table changes. It must not depend on the order of triggers."""
 
     table: Table[Any]
     event: Literal["put", "delete"]
@@ -46,7 +45,7 @@ def on_delete(table: Table[R]) -> Callable[[Callable[["Draft", R], None]], Trigg
 
 
 class Relations:
-    """Triggers by table, and watches by word."""
+    """Looks up the triggers of a table, and the watches of a watch key."""
 
     def __init__(self, triggers: Iterable[Trigger], watches: Iterable[Watch]) -> None:
         self.on_put: dict[Table[Any], list[Callable[..., None]]] = {}
@@ -73,17 +72,17 @@ class Draft:
         self.index = index
         self.now_ms = now_ms
         self.touched: set[WatchKey] = set()
-        self.level: int | None = None  # of the command; None in a dry run, which has the newest rules
+        self.level: int | None = None  # the command's level; None in a dry run, which uses the newest rules
         self._relations = relations
         self._created = Indexes(index, index)  # shared by all new rows
         self._removes = False  # a row left an index, so a watch key may have lost its rows
 
     def has_level(self, level: int) -> bool:
-        """Whether the rules of a level apply. An older command keeps its result."""
+        """Whether the rules of a level apply. An older command must replay with its original result."""
         return self.level is None or self.level >= level
 
     def put(self, table: Table[R], row: R, *, force: bool = False) -> R:
-        """Inserts or replaces a row, and returns it as stored. An equal row moves nothing without `force`."""
+        """Inserts or replaces a row, and returns it as stored. Skips an equal row unless `force` is set."""
         slots, key = self.state.slots, table.key(row)
         tree: Tree[R] = slots.get(table, table.default)
         old = tree.get(key)
@@ -112,7 +111,6 @@ class Draft:
             slots[index] = slots.get(index, index.default).put(key, row)
 
     def delete(self, table: Table[R], *rows: R) -> None:
-        """Deletes stored rows."""
         for row in rows:
             for index in (table, *table.secondary):
                 self._reindex(index, row, None)
@@ -121,7 +119,7 @@ class Draft:
                 run(self, row)
 
     def delete_key(self, table: Table[Any], *key: object) -> bool:
-        """Deletes the row with this primary key. False: there is none."""
+        """Deletes the row with this primary key. Returns whether the row existed."""
         row = self.state[table].get(key)
         if row is not None:
             self.delete(table, row)
@@ -141,12 +139,12 @@ class Draft:
             force_setattr(self.state, name, value)
 
     def replace_state(self, state: State) -> None:
-        """Another state replaces this one. Every reader has to read again."""
+        """Replaces the whole state, and wakes every reader."""
         self.state = state
         self.touched = {WATCH_EVERYTHING}
 
     def finish(self) -> Generator[None, None, State]:
-        """The state after the command, with the index of every touched key. Yields between steps."""
+        """Advances the index of every touched watch key, and returns the new state. Yields between steps."""
         moved, tombstones = self.state.moved, self.state.tombstones
         now = WatchIndex(self.index, self.now_ms)
         few = len(self.touched) <= TOUCHED_SORTED_MAX

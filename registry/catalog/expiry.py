@@ -1,4 +1,4 @@
-"""Expired rows and old tombstones. Nothing goes by itself: the leader proposes a command that deletes it."""
+"""Deletes expired rows and old tombstones. They stay until the leader proposes a command for that."""
 
 from itertools import islice
 from typing import Any
@@ -19,14 +19,14 @@ MORE = "more"
 
 
 def expire(stamp: Stamp) -> Command:
-    """Removes what has expired by the command's time. Value: "more" when a bounded batch was cut."""
+    """Deletes the rows that have expired by the command's time. The result is "more" if a batch was full."""
     command = new_command(stamp)
     command.expire.CopyFrom(command_pb2.Expire())
     return command
 
 
 def expiry_due(state: State, now_ms: int, settled: LogTime | None = None) -> bool:
-    """Whether an Expire command at this time would delete anything; with `settled`, a SettleTime."""
+    """Whether an Expire command would delete anything now. With `settled`, checks a SettleTime command."""
     trees = [(state[it.index], _until_ms(it, now_ms, settled)) for it in EXPIRIES]
     trees.append((state.tombstones, now_ms - limits.TOMBSTONE_KEPT_MS))
     return any(_oldest(tree, until_ms, 1) for tree, until_ms in trees)

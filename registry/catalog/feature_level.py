@@ -1,8 +1,8 @@
-"""Which commands every server of the cluster can apply: what decides when a new kind is proposed (trap 21).
+"""Finds the command level that every server of the cluster can apply.
 
-Each server writes the newest level that it knows into its own entry of the service `consul`. The entries are
-in the log, so leaders decide by the same rows: a command that came with a newer level is refused until the
-last server has been upgraded, and no server meets one that would halt it.
+Each server writes its newest level into its own instance of the service `consul`. These rows are replicated,
+so every leader decides alike. The leader refuses a newer command until the last server has been upgraded,
+because an unknown command halts a server.
 """
 
 from collections.abc import Collection, Iterable
@@ -18,14 +18,14 @@ SERVER_SERVICE = "consul"  # servers list themselves under Consul's name, which 
 ID_META, LEVEL_META, PEERING_META = "server_id", "command_level", "peering_port"
 
 FIRST_LEVEL = 3
-"""What a server knows that says nothing: the level of the first version that ran as a cluster."""
+"""The default for a server that reports no level. The first version that ran as a cluster had this level."""
 
 
 def server_rows(state: State) -> list[Service]:
-    """The entries that servers wrote, by node.
+    """Returns the `consul` instances that servers wrote, sorted by node.
 
-    Version 0.1.0 let users write rows of this name too (trap 45). Such a row has another id or no server id,
-    or it copies the server id of a server's own node.
+    Version 0.1.0 let users write rows of this name too. Such a row has another id or no server id, or it
+    copies the server id of a server's own node.
     """
     rows = state[SERVICES_BY_NAME].prefix((SERVER_SERVICE,))
     claims = [
@@ -36,7 +36,7 @@ def server_rows(state: State) -> list[Service]:
 
 
 def is_on_own_node(state: State, row: Service) -> bool:
-    """A member of a cluster gives its node its server id. `weft dev` may give it another."""
+    """A server uses its server id as its node id. `weft dev` may use another node id."""
     node = state[NODES].get((row.node,))
     return node is not None and node.id == row.meta.get(ID_META)
 
@@ -53,13 +53,11 @@ def feature_level(state: State, server_ids: Iterable[str]) -> int:
 
 
 def all_servers_know(state: State, level: int) -> bool:
-    """Whether what came with a level may be written: for fields that can be left out until then."""
     return all(_level(row.meta.get(LEVEL_META, "")) >= level for row in server_rows(state))
 
 
 def refuse_too_new(state: State, server_ids: Collection[str], command: Command) -> None:
-    """Raises InvalidCommand when one of the servers could not apply the command, and NotReady while one that
-    has only just joined has not said what it knows."""
+    """Raises InvalidCommand if a server cannot apply the command, or NotReady if its level is unknown."""
     if command.version <= FIRST_LEVEL:
         return
     level = feature_level(state, server_ids)

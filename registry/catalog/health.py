@@ -17,11 +17,11 @@ from .tree import Tree
 
 
 class ServiceEntry(NamedTuple):
-    """A service instance with what its health is told by, as health/service lists it."""
+    """A service instance with its node and checks, as health/service lists it."""
 
     node: Node
     service: Service
-    checks: tuple[Check, ...]  # the node's own first, then the instance's
+    checks: tuple[Check, ...]  # the node's checks first, then the instance's
 
     @property
     def status(self) -> str:
@@ -34,12 +34,11 @@ def read_service_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]
 
 
 def read_connect_nodes(state: State, name: str) -> Read[tuple[ServiceEntry, ...]]:
-    """Mesh endpoints of a service: proxies that stand for it and native instances."""
+    """Returns the mesh endpoints of a service: its proxies and its native instances."""
     return state.read(_entries(state, state[SERVICES_BY_CONNECT], name), watch_connect(name))
 
 
 def read_service(state: State, node: str, service_id: str) -> Read[ServiceEntry | None]:
-    """One instance, or None."""
     row, on = state[SERVICES].get((node, service_id)), state[NODES].get((node,))
     return state.read(_entry(state, on, row) if row and on else None, watch_node(node))
 

@@ -1,4 +1,4 @@
-"""Reads of imported services, in the shapes of our own rows. They never enter our own tables (trap 29)."""
+"""Reads imported services as nodes, services and checks. They never enter the local tables."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -25,12 +25,12 @@ Entries = tuple[ServiceEntry, ...]
 
 
 def entries_of(row: ImportedService) -> Entries:
-    """The instances and their proxies. All have the import's indexes, since a peer's do not compare."""
+    """Returns the instances and their proxies with our indexes, since a peer's indexes mean nothing here."""
     return tuple(_entry(it, row.indexes) for it in row.decode().instances)
 
 
 def _entry(said: Instance, indexes: Indexes) -> ServiceEntry:
-    """An exporter does not repeat long tags in each check."""
+    """Copies the service's tags into its checks, because the exporter omits long tags there."""
     service = with_indexes(service_from_pb(said.service), indexes)
     checks = (
         with_values(check_from_pb(it), indexes=indexes, service_tags=service.tags if it.service_id else ())
@@ -55,7 +55,7 @@ def read_qualified(state: State, key: str) -> Read[Entries]:
 
 @dataclass(frozen=True, slots=True)
 class Failover:
-    """Where a prepared query ended. `tried` counts the targets that it asked."""
+    """The result of a prepared query's failover. `tried` counts the targets that it asked."""
 
     tried: int
     peer: str = ""
@@ -78,7 +78,7 @@ def fail_over(state: State, wish: query_rows.Json, datacenter: str) -> Failover:
 
 
 def peer_state(state: State, peer: str, entries: Iterable[ServiceEntry], nodes: Iterable[Node] = ()) -> State:
-    """A catalog of only these rows, with our virtual addresses for them, for the ordinary reads to run on."""
+    """Builds a state from these rows and their virtual addresses, so that the ordinary reads work on it."""
     entries = tuple(entries)
     names = {it.service.connects_to for it in entries}
     addresses = ((name, state[ADDRESSES].get((qualified(name, peer),))) for name in names)
@@ -105,7 +105,7 @@ class DecodedImport:
         self._is_decoded = False
 
     def decode(self) -> int:
-        """Decodes all parts now. Returns how many instances that took: none the second time."""
+        """Decodes all parts now. Returns the number of decoded instances, or 0 on later calls."""
         if self._is_decoded:
             return 0
         self._is_decoded = True
@@ -121,7 +121,7 @@ class DecodedImport:
 
     @cached_property
     def tags(self) -> dict[str, set[str]]:
-        """By the names of the service and of its proxies."""
+        """Maps the names of the service and of its proxies to their tags."""
         found: dict[str, set[str]] = {}
         for it in self.row.decode().instances:
             found.setdefault(it.service.name, set()).update(it.service.tags)
@@ -144,7 +144,7 @@ class _Names:
 
 
 class PeerCatalog:
-    """All that one peer exports, in one state."""
+    """The services that one peer exports."""
 
     def __init__(self, imports: dict[str, DecodedImport]) -> None:
         self.imports = imports
@@ -163,7 +163,7 @@ class PeerCatalog:
 
 
 class PeerCatalogs:
-    """Keeps what was decoded from one state to the next, so that a change costs one service's decoding."""
+    """Caches decoded imports across states, so that only a changed service is decoded again."""
 
     def __init__(self) -> None:
         self._kept: dict[str, tuple[Tree[ImportedService], PeerCatalog]] = {}

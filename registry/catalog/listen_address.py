@@ -1,10 +1,10 @@
-"""Where a sidecar listens for its callers: what it is told, and what its health check asks."""
+"""The address of a sidecar's public listener. Its configuration and its health check both use it."""
 
 from .proxy_config import read_proxy
 from .rules import is_ip
 from .tables.services import Service
 
-ANY_ADDRESS = "0.0.0.0"  # where the registered address is a name: a listener needs an IP address
+ANY_ADDRESS = "0.0.0.0"  # used if the registered address is a host name
 
 
 def listens_at(row: Service, node_address: str) -> tuple[str, int]:

@@ -46,7 +46,7 @@ class TablesLoader:
             self._secondary[index].add(*_keyed(index, rows, by_name))
 
     def finish(self) -> Generator[None, None, dict[Slot[Any], Any]]:
-        """`State.slots`, once all runs are added."""
+        """Returns `State.slots`. Call it after the last `add`."""
         for table, primary in self._primary.items():
             self._slots[table] = primary.tree()
             yield
@@ -56,7 +56,7 @@ class TablesLoader:
 
 
 def _keyed(index: Index[Any], rows: list[Any], columns: dict[str, list[Any]]) -> tuple[list[Key], list[Any]]:
-    """Keys and rows of an index. Whole columns give the keys fastest."""
+    """Returns the keys and rows of an index. Zipping whole columns is the fastest way to build keys."""
     if index.holds is None and all(name in columns for name in index.names):
         return list(zip(*(columns[name] for name in index.names), strict=True)), rows
     held = list(filter(index.holds, rows))
@@ -75,7 +75,7 @@ class WatchLoader:
     def add(
         self, words: list[str], names: list[Any], indexes: list[int], times: list[int], gone: list[bool]
     ) -> None:
-        if words[0] not in ("instance", "credential"):  # no row repeats their names
+        if words[0] not in ("instance", "credential"):  # these names are unique, so interning saves nothing
             names = self._shared.of(str, names)
         keys = [(word,) if name is None else (word, name) for word, name in zip(words, names, strict=True)]
         known, when = self._known, zip(indexes, times, strict=True)

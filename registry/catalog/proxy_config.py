@@ -1,7 +1,7 @@
-"""What Weft reads from the opaque `Config` objects of a proxy and its upstreams.
+"""Parses the opaque `Config` objects of a proxy and its upstreams.
 
-Keys are compared without case and underscores, as Consul's decoder does. A key that Weft does not read
-is echoed and has no effect; a key that it reads must have a valid value.
+Keys are compared without case and underscores, as Consul's decoder does. A key that Weft does not read is
+echoed and has no effect; a key that it reads must have a valid value.
 """
 
 import ipaddress
@@ -24,19 +24,19 @@ _JSON_DEPTH_MAX = 32  # json.loads recurses per level; nothing sensible nests de
 
 @dataclass(frozen=True, slots=True)
 class ProxySettings:
-    """`bind_address` "" and `bind_port` 0: as registered. The egress ones: as the entry `egress` says."""
+    """Empty `bind_*` fields default to the registration, and empty `egress_*` fields to the egress entry."""
 
-    protocol: str = ""  # "": detected from the first bytes
+    protocol: str = ""  # if empty, the sidecar detects it from the first bytes
     bind_address: str = ""
     bind_port: int = 0
     egress_bind_address: str = ""
     egress_bind_port: int = 0
-    wan_bind_address: str = ""  # of a mesh gateway's outside listener
+    wan_bind_address: str = ""  # a mesh gateway's outside listener
     wan_bind_port: int = 0
 
 
 def read_proxy(config_json: bytes, field: str, *, is_gateway: bool = False) -> ProxySettings:
-    """Proxy.Config. Raises InvalidCommand, naming `field` and the key."""
+    """Parses Proxy.Config. Raises InvalidCommand, naming `field` and the key."""
     config = _Section(config_json, field)
     return ProxySettings(
         protocol=config.choice("protocol", PROTOCOLS, ""),
@@ -56,7 +56,7 @@ class TransparentSettings:
 
 
 def read_transparent(rest_json: bytes) -> TransparentSettings:
-    """Proxy.TransparentProxy. Raises InvalidCommand."""
+    """Parses Proxy.TransparentProxy. Raises InvalidCommand."""
     said = _Section(rest_json, "Proxy").section("TransparentProxy")
     said.refuse_if_set("DialedDirectly", "is not supported; list the addresses in the caller's Addresses")
     addresses = said.texts("Addresses", ADDRESSES_MAX)
@@ -69,8 +69,7 @@ def read_transparent(rest_json: bytes) -> TransparentSettings:
 
 
 def read_upstream(config_json: bytes, field: str) -> UpstreamConfig:
-    """Config of one upstream: the fields of service-defaults' UpstreamConfig. Raises InvalidCommand, naming
-    `field` and the key."""
+    """Parses an upstream's Config. Raises InvalidCommand, naming `field` and the key."""
     if not config_json:
         return NOTHING
     return read(UpstreamConfig, parse_object(config_json, field), field, is_lenient=True)
@@ -136,7 +135,7 @@ class _Section:
 
 
 def parse_object(raw: bytes, field: str) -> dict[str, Any]:
-    """A JSON object; {} for b"". Raises InvalidCommand."""
+    """Parses a JSON object. Empty input gives {}. Raises InvalidCommand."""
     if len(raw) > JSON_BYTES_MAX:
         raise InvalidCommand(f"{field}: over {JSON_BYTES_MAX} bytes of JSON")
     if not raw:

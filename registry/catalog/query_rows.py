@@ -1,4 +1,4 @@
-"""Which instances a prepared query answers with, and in what order: the same for HTTP and DNS."""
+"""Selects the instances of a prepared query, for both HTTP and DNS."""
 
 from functools import partial
 from typing import Any
@@ -12,7 +12,7 @@ Json = dict[str, Any]
 
 
 def instances(state: State, wish: Json) -> list[ServiceEntry]:
-    """Those that are well and have what is asked for. `wish` is `Service` of a rendered query."""
+    """Returns the healthy instances that match `wish`, the `Service` object of a rendered query."""
     name = wish["Service"]
     if wish["Connect"]:
         found = read_connect_nodes(state, name)
@@ -22,7 +22,7 @@ def instances(state: State, wish: Json) -> list[ServiceEntry]:
 
 
 def matches(row: ServiceEntry, wish: Json) -> bool:
-    """Whether an instance is what a query asks for, and well."""
+    """Whether an instance is healthy and matches the query."""
     ignored = set(wish["IgnoreCheckIDs"])
     statuses = {check.status for check in row.checks if check.id not in ignored}
     if CRITICAL in statuses or (wish["OnlyPassing"] and statuses - {PASSING}):
@@ -36,7 +36,7 @@ def matches(row: ServiceEntry, wish: Json) -> bool:
 
 
 def _has_tag(tags: set[str], wanted: str) -> bool:
-    """`!x` is the absence of x."""
+    """`!x` matches if the tag x is absent."""
     return wanted[1:] not in tags if wanted.startswith("!") else wanted in tags
 
 
@@ -45,7 +45,6 @@ def _has(meta: Any, wanted: dict[str, str]) -> bool:
 
 
 def failovers(wish: Json, datacenter: str) -> int:
-    """How many other places are asked where nothing is found here. Those that nobody knows are left out, as
-    in Consul; a target may name this datacenter, which is then asked once more."""
+    """Counts the failover targets that name this datacenter. As in Consul, unknown targets do not count."""
     targets = wish["Failover"]["Targets"] or []
     return sum(not target["Peer"] and target["Datacenter"] == datacenter for target in targets)

@@ -28,10 +28,10 @@ Steps = Generator[None, None, str]
 def restore_part(
     stamp: Stamp, restore_id: bytes, part: int, records: Iterable[bytes], digest: bytes = b""
 ) -> Command:
-    """Collects a part of a snapshot; the one with a digest puts it in the place of the state.
+    """Sends one part of a snapshot. The last part carries the digest, and replaces the state.
 
-    It has the newest level: a snapshot holds rows of any, and each server has to read all of them alike.
-    Conflict when another restore has begun meanwhile; InvalidCommand when the parts are no snapshot.
+    The command has the newest level, because a snapshot may hold rows of any level. It fails with Conflict if
+    another restore has begun, and with InvalidCommand if the parts form no valid snapshot.
     """
     command = new_command(stamp, COMMAND_VERSION)
     command.restore.CopyFrom(
@@ -42,9 +42,9 @@ def restore_part(
 
 @handles("restore")
 def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
-    """Collects parts; the last one puts what they make in the place of the state, in steps of a millisecond.
+    """Stores a part. After the last part, decodes the snapshot in steps of 1 ms and replaces the state.
 
-    Membership of the cluster is not part of the state, so the servers stay who they are.
+    The cluster's membership is not part of the state, so a restore does not change it.
     """
     refuse_unless(len(command.id) == RESTORE_ID_BYTES, f"id: must have {RESTORE_ID_BYTES} bytes")
     known = () if command.part == 0 else tuple(draft.state[RESTORE_PARTS].values())
@@ -74,7 +74,6 @@ def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
 
 
 def digest_of(records: Iterable[bytes]) -> bytes:
-    """Of all records of a restore."""
     found = hashlib.sha256()
     _add_to(found, records)
     return found.digest()
@@ -87,7 +86,7 @@ def _add_to(digest: "hashlib._Hash", records: Iterable[bytes]) -> None:
 
 
 def _continued(draft: Draft, found: State) -> State:
-    """The snapshot's rows, in this log: indexes go on, every reader's index is passed, fences are moved."""
+    """Fits the restored state into this log. All watch indexes and the roots epoch move forward."""
     here = draft.state.cluster
     if found.cluster is None or (here and found.cluster.datacenter != here.datacenter):
         theirs = found.cluster.datacenter if found.cluster else "no cluster"
@@ -106,5 +105,5 @@ def _continued(draft: Draft, found: State) -> State:
         slots=slots,
         moved=Tree(),
         tombstones=Tree(),
-        answers=draft.state.answers,  # retries of what was answered in this log
+        answers=draft.state.answers,  # clients may still retry commands from before the restore
     )

@@ -1,4 +1,4 @@
-"""What all rows share.
+"""Helpers for the rows of all tables.
 
 A row is a frozen dataclass. `indexes`, if the row has it, is the last field: the proposer leaves it zero and
 the draft sets it. Times are Unix milliseconds. A field that ends in `_json` holds canonical JSON.
@@ -36,7 +36,7 @@ def indexes_from_pb(row: state_pb2.Indexes) -> Indexes:
 
 @cache
 def _content(kind: Any) -> tuple[tuple[str, ...], Callable[[Any], tuple[Any, ...]]]:
-    """The fields but `indexes`, and their getter. `dataclasses.replace` takes ten times as long."""
+    """Returns all field names except `indexes`, and their getter. `dataclasses.replace` is 10x slower."""
     names = tuple(name for name in kind.__dataclass_fields__ if name != "indexes")
     return names, tuple_getter(names)
 
@@ -48,7 +48,7 @@ def tuple_getter(names: Sequence[str]) -> Callable[[Any], tuple[Any, ...]]:
 
 
 def same_content(row: R, other: R | None) -> bool:
-    """Whether two rows of a table are equal but for their indexes."""
+    """Whether two rows of a table are equal, ignoring their indexes."""
     kind: Any = type(row)
     _, values = _content(kind)
     return other is not None and values(row) == values(other)

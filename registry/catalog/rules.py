@@ -1,7 +1,7 @@
-"""Rules for values that several tables share. Every refusal names the field and the mend.
+"""Validation rules that several tables share. Every error names the field and the fix.
 
-Messages name fields as Consul's HTTP API does. Every server judges with the same function, so a rule may
-look only at its arguments.
+Messages name fields as Consul's HTTP API does. All servers must reach the same result, so a rule may look
+only at its arguments.
 """
 
 import ipaddress
@@ -19,16 +19,13 @@ _PORT_MAX = 65_535
 
 
 def refuse_unless(condition: object, message: str) -> None:
-    """Raises InvalidCommand unless the condition holds.
-
-    The message is made either way; what every row goes through many times makes its own when it must.
-    """
+    """The caller formats the message even on success, so hot paths use `if` and `raise` instead."""
     if not condition:
         raise InvalidCommand(message)
 
 
 def name(field: str, value: str) -> None:
-    """A name that ends up in a SPIFFE id or an instance key."""
+    """Validates a name that ends up in a SPIFFE id or an instance key."""
     if not NAME.fullmatch(value):
         raise InvalidCommand(
             f"{field} {value[:64]!r}: use 1 to {limits.NAME_CHARS_MAX} letters, digits, '.', '-', '_'"
@@ -36,7 +33,7 @@ def name(field: str, value: str) -> None:
 
 
 def label(field: str, value: str) -> None:
-    """An id or a name that only the catalog reads: printable, not empty."""
+    """Validates an id or a name that only the catalog reads."""
     if not (value and value.isprintable() and len(value.encode()) <= limits.LABEL_BYTES_MAX):
         raise InvalidCommand(
             f"{field} {value[:64]!r}: use 1 to {limits.LABEL_BYTES_MAX} bytes of printable text"
@@ -53,7 +50,7 @@ def port(field: str, value: int) -> None:
 
 
 def address(field: str, value: str) -> None:
-    """A host name or IP address, or nothing. The unspecified addresses reach nobody."""
+    """Accepts a host name, an IP address that others can reach, or an empty string."""
     if not value:
         return
     refuse_unless(
@@ -64,7 +61,6 @@ def address(field: str, value: str) -> None:
 
 
 def is_ip(value: str) -> bool:
-    """Whether the text is an IP address, not a name."""
     try:
         ipaddress.ip_address(value)
     except ValueError:

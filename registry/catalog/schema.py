@@ -1,4 +1,4 @@
-"""Collects what the files of `tables/` and `cross_table/` declare, in the order of their names."""
+"""Collects the declarations in `tables/` and `cross_table/` by their types, in the order of file names."""
 
 from importlib import import_module
 from operator import attrgetter
@@ -21,7 +21,7 @@ _MODULES = [
 
 
 def _declared(kind: type[T]) -> list[T]:
-    """Each declaration once, however many files import it."""
+    """Returns each declaration once, however many files import it."""
     found = (it for module in _MODULES for it in vars(module).values() if isinstance(it, kind))
     return list(dict.fromkeys(found))
 
@@ -37,5 +37,4 @@ COMMAND_VERSION = int(max(_declared(Level)))
 
 
 def begin(state: State, index: int, now_ms: int) -> Draft:
-    """A draft of the state after `state`."""
     return Draft(_RELATIONS, state, index, now_ms)

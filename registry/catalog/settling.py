@@ -1,4 +1,4 @@
-"""The command that keeps the log's time: it alone may set that time back, and it deletes by settled time."""
+"""The SettleTime command deletes rows by settled time. No other command may set the log's time back."""
 
 from collections.abc import Generator
 from dataclasses import replace
@@ -17,21 +17,21 @@ from .tables.log_time import LOG_TIME, TIME_LEVEL, LogTime, Settled, is_ahead
 
 
 def settle_time(stamp: Stamp, ran_ms: int, expected_index: int) -> Command:
-    """`ran_ms` is the running time since the row of `expected_index`. Value: as of `expire`."""
+    """`ran_ms` is the running time since the row of `expected_index`. The result is as for `expire`."""
     command = new_command(stamp, TIME_LEVEL)
     command.settle_time.CopyFrom(command_pb2.SettleTime(ran_ms=ran_ms, expected_index=expected_index))
     return command
 
 
 def time_of(state: State, command: Command) -> int:
-    """The log's time at a command."""
+    """Returns the log's time while the command is applied."""
     if command.HasField("settle_time") and is_ahead(state.time_ms, command.time_ms):
         return command.time_ms
     return max(state.time_ms, command.time_ms)
 
 
 def log_time_after(state: State, ran_ms: int, now_ms: int) -> LogTime:
-    """The row, after more running time."""
+    """Returns the LogTime row after the servers have run for another `ran_ms`."""
     row = state[LOG_TIME] or LogTime(0, now_ms, Settled(now_ms), Settled(now_ms))
     return row.after(ran_ms, now_ms, read_authority(state).rows.settings.leaf_ttl_ms)
 
@@ -45,7 +45,7 @@ def apply_settle_time(draft: Draft, command: command_pb2.SettleTime) -> Generato
     if old is None or is_ahead(max(old.time_ms, draft.state.time_ms), now_ms):
         row = replace(row, void_until_ms=_void_until_ms(draft))
         yield from shorten_waits(draft)
-        # A clock before the settled time is more likely wrong, and the tokens must outlast it.
+        # A clock behind the settled time is probably wrong, so it must not shorten tokens.
         if old is None or not is_ahead(old.tokens.time_ms, now_ms):
             yield from shorten_tokens(draft)
     draft.put_single(LOG_TIME, row)

@@ -1,7 +1,7 @@
-"""Equal parts of rows as one object.
+"""Interns the values that many rows repeat.
 
-Decoded rows repeat themselves: every row of a node has its name, and all instances of a service have its
-name, tags and check. With shared parts an instance takes half the memory.
+Every row of a node has the node's name, and all instances of a service have its name, tags and check. With
+interned values an instance takes half the memory.
 """
 
 from collections.abc import Mapping
@@ -11,10 +11,10 @@ from .rows import Indexes
 from .tags import are_long
 
 RECENT_MAX = 4096
-"""Parts of each kind that are remembered between commands: some 100 KiB."""
+"""Entries per cache. They take a few hundred KiB."""
 
 RECENT_LONG_MAX = 32
-"""Lists of long tags that are remembered: at most 8 MiB of text."""
+"""Cached lists of long tags. They take at most 8 MiB."""
 
 indexes = lru_cache(RECENT_MAX)(Indexes)
 
@@ -39,7 +39,7 @@ def _long_texts(values: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def pairs(values: Mapping[str, str]) -> Mapping[str, str]:
-    """Sorted by key. Rows never change a mapping, so they may share it."""
+    """Returns the mapping sorted by key. Rows never change a mapping, so they may share it."""
     return _pairs(tuple(sorted(values.items())) if values else ())
 
 

@@ -1,8 +1,8 @@
-"""The whole state as a sequence of records, and back: equal states give equal bytes.
+"""Encodes and decodes the whole state as a sequence of records. Equal states give equal bytes.
 
-The first record is the head. Runs of rows (`columns`) follow: the tables by their places, then the watch
-indexes, then the answers. Rows come in the order of their keys, so hash seeds and history do not show.
-Encoding yields one record at a time, and the caller decides how much it does in one go.
+The first record is the head. Runs of rows (`columns.py`) follow: the tables ordered by `place`, then the
+watch indexes, then the answers. Rows are sorted by key, so hash seeds and history do not affect the bytes.
+Encoding yields one record at a time, and the caller decides when to pause.
 """
 
 from collections import Counter
@@ -29,7 +29,7 @@ SNAPSHOT_VERSION = 2
 
 
 class _WatchRow(NamedTuple):
-    """A watch key, and when what it covers last changed. `gone`: it covers nothing any more."""
+    """A watch key and the last change of its rows. `gone` marks a tombstone."""
 
     kind: str
     name: str | None  # None in keys of whole tables
@@ -78,7 +78,6 @@ def encode(state: State) -> Iterator[bytes]:
 
 
 def _watch_rows(state: State) -> Iterator[_WatchRow]:
-    """Tombstones are keyed by the time of what they are of."""
     gone = state.tombstones
     for key, moved in state.moved.items():
         kind, name = key if len(key) == 2 else (*key, None)
@@ -86,7 +85,7 @@ def _watch_rows(state: State) -> Iterator[_WatchRow]:
 
 
 def slices(records: Iterable[bytes], clock: Callable[[], float], slice_s: float) -> Iterator[list[bytes]]:
-    """Runs of records that took `slice_s` to make, by this clock: between two the event loop can run."""
+    """Groups records into batches that took `slice_s` to encode. The event loop can run between batches."""
     part: list[bytes] = []
     end = clock() + slice_s
     for record in records:
@@ -99,12 +98,12 @@ def slices(records: Iterable[bytes], clock: Callable[[], float], slice_s: float)
 
 
 def decode(records: Iterable[bytes]) -> State:
-    """The state that the records describe. Raises LogCorrupt on what `encode` does not write."""
+    """The inverse of `encode`. Raises LogCorrupt."""
     return run_steps(decode_steps(records))
 
 
 def decode_steps(records: Iterable[bytes]) -> Generator[None, None, State]:
-    """As `decode`, but yields about once a millisecond: a server that restores has an election timer too."""
+    """Like `decode`, but yields about once a millisecond, so that Raft's election timer does not fire."""
     parts = iter(records)
     head = _head(next(parts, b""))
     shared = Shared()
@@ -146,9 +145,9 @@ def _head(record: bytes) -> state_pb2.SnapshotHead:
 
 
 def count_rows(records: Iterable[bytes]) -> dict[str, int]:
-    """Table -> rows, tables in order of name. Raises LogCorrupt."""
+    """Counts the rows of each table, sorted by table name. Raises LogCorrupt."""
     found: Counter[str] = Counter()
-    for record in islice(records, 1, None):  # the first one is the head
+    for record in islice(records, 1, None):  # skips the head
         run = read_run(record)
         found[run.table] += run.rows
     return dict(sorted(found.items()))

@@ -1,9 +1,9 @@
 """The catalog at one log index: an immutable value. `state[NODES]` is the tree of a table.
 
-A read answers a `Read`: rows in a stable order, the index of what it read, and its watch keys. A blocking
-query waits until the index of one of those keys is above the index that the client has.
+A read returns a `Read`: rows in a stable order, their index, and their watch keys. A blocking query waits
+until the index of one of those keys is above the client's index.
 
-The values that every command makes are structs: a frozen dataclass is slower to build.
+Values that every command creates are Structs, because a frozen dataclass is slower to build.
 """
 
 from collections.abc import Iterable
@@ -19,15 +19,15 @@ from .tree import Tree
 T = TypeVar("T")
 
 WatchKey: TypeAlias = tuple[str, ...]
-"""The narrowest thing that a reader can wait for. Its index moves only when its rows change or go."""
+"""Names a set of rows that a reader can wait for. Its index advances when they change or are deleted."""
 
 WATCH_EVERYTHING: WatchKey = ("*",)
-"""Moves when another state replaces this one."""
+"""A restore touches this key to wake all readers."""
 
 
 @dataclass(frozen=True, slots=True)
 class Read(Generic[T]):
-    """What a query found. `index` is at least 1 and moves when `rows` may have changed."""
+    """The result of a query. `index` is at least 1, and advances when `rows` may have changed."""
 
     rows: T
     index: int
@@ -35,7 +35,7 @@ class Read(Generic[T]):
 
 
 class WatchIndex(Struct, frozen=True):
-    """When what a watch key covers last changed."""
+    """When the rows of a watch key last changed."""
 
     index: int
     time_ms: int
@@ -43,7 +43,7 @@ class WatchIndex(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """Who this cluster is; set once."""
+    """The cluster's identity. It is set once."""
 
     id: str
     datacenter: str
@@ -58,18 +58,17 @@ class Slot(Generic[T]):
 
 
 class State(Struct, frozen=True):
-    """The head of a snapshot, the records of `apply` itself, and the tables."""
-
-    index: int = 0  # of the last applied command
-    time_ms: int = 0  # the greatest time that a command brought, since SettleTime last set it back
-    floor: int = 1  # index of watch keys without an entry; rises when old tombstones go
+    index: int = 0  # the log index of the last applied command
+    time_ms: int = 0  # the latest time of any command; only SettleTime sets it back
+    floor: int = 1  # the index of watch keys that are not in `moved`; rises when tombstones expire
     roots_epoch: int = 0  # counts changes of the CA's roots
     addressing: bool = False  # services of the mesh have virtual addresses
     cluster: Cluster | None = None
-    moved: Tree[WatchIndex] = field(default_factory=Tree)  # by watch key
+    moved: Tree[WatchIndex] = field(default_factory=Tree)  # the last change of each watch key
     tombstones: Tree[None] = field(default_factory=Tree)  # watch keys without rows, by time_ms and key
     answers: Answers = field(default_factory=Answers)
-    slots: dict[Slot[Any], Any] = field(default_factory=dict)  # only a draft writes, into its own branch
+    # the tables; a draft writes only to its own copy
+    slots: dict[Slot[Any], Any] = field(default_factory=dict)
 
     def __getitem__(self, slot: Slot[T]) -> T:
         found: T = self.slots.get(slot, slot.default)
@@ -79,7 +78,7 @@ class State(Struct, frozen=True):
         return replace(self, **changes)
 
     def branch(self) -> "State":
-        """A copy that nobody else holds."""
+        """Returns a copy that the caller may change."""
         return replace(self, slots=self.slots.copy())
 
     def nodes_of_rows(self) -> list[object]:
@@ -88,7 +87,7 @@ class State(Struct, frozen=True):
         return [leaf for it in values if isinstance(it, Tree) for leaf in it.leaves()]
 
     def index_of(self, key: WatchKey) -> int:
-        """When the rows of the key last changed or went; at least 1."""
+        """Returns the index at which the key's rows last changed or were deleted. It is at least 1."""
         found = self.moved.get(key)
         return found.index if found else self.floor
 
@@ -99,5 +98,4 @@ class State(Struct, frozen=True):
         return any(map(after_index.__lt__, map(self.index_of, keys)))
 
     def read(self, rows: T, *keys: WatchKey) -> Read[T]:
-        """Rows that were read under these keys, with the index that the keys give."""
         return Read(rows, max(map(self.index_of, keys)), keys)

@@ -1,4 +1,4 @@
-"""What a file in `tables/` can declare about its rows. `schema` finds the declarations."""
+"""The declarations that a file in `tables/` can make. `schema` collects them."""
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -14,7 +14,7 @@ R = TypeVar("R")
 
 
 class Index(Slot[Tree[R]]):
-    """The rows of a table in the order of some fields, which together are unique.
+    """The rows of a table, sorted by a unique combination of fields.
 
     With `where`, the index holds only the rows in which that attribute is true.
     """
@@ -91,10 +91,10 @@ class Watch:
 
 @dataclass(frozen=True, slots=True)
 class Expiry:
-    """Rows of `table` expire `after_ms` after the time that begins their key in `index`."""
+    """The keys of `index` begin with a time. A row of `table` expires `after_ms` after that time."""
 
     table: Table[Any]
     index: Index[Any]
     after_ms: int = 0
-    is_batched: bool = True  # False: the table is small, and one command takes all its expired rows
-    of_certificates: bool = False  # which settled time counts (`tables/log_time.py`)
+    is_batched: bool = True  # if False, the table is small and one command deletes all its expired rows
+    of_certificates: bool = False  # use the settled time of certificates (`tables/log_time.py`)

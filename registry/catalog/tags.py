@@ -9,23 +9,23 @@ from . import limits, rules
 from .rules import refuse_unless
 
 TAGS_MAX = 16_384
-"""Tags of one instance. DNS and filters walk them."""
+"""Tags per instance. DNS and filters scan all of them."""
 
 TAGS_BYTES_MAX = 256 * 1024
 """All tags of one instance, as JSON. An agent sends them with its node and checks in 512 KiB."""
 
 SHORT_TAGS_MAX = 64
 SHORT_TAG_CHARS_MAX = limits.LABEL_BYTES_MAX
-"""What servers below LONG_TAGS_LEVEL take, also from a peer."""
+"""Servers below LONG_TAGS_LEVEL enforce these limits, also on imports from a peer."""
 
 
 def are_long(tags: Sequence[str]) -> bool:
-    """Whether only the rules of LONG_TAGS_LEVEL take them."""
+    """Whether the tags need LONG_TAGS_LEVEL."""
     return len(tags) > SHORT_TAGS_MAX or max(map(len, tags), default=0) > SHORT_TAG_CHARS_MAX
 
 
 def short_ones(tags: Sequence[str]) -> list[str]:
-    """The tags that every version takes."""
+    """Returns the tags that every version accepts."""
     return [tag for tag in tags if len(tag) <= SHORT_TAG_CHARS_MAX][:SHORT_TAGS_MAX]
 
 
@@ -34,7 +34,6 @@ def json_bytes(tags: tuple[str, ...]) -> int:
 
 
 def validate_tags(tags: tuple[str, ...], *, may_be_long: bool) -> None:
-    """Raises InvalidCommand."""
     if not are_long(tags):
         return
     most = TAGS_MAX if may_be_long else SHORT_TAGS_MAX

@@ -1,10 +1,9 @@
 """An ordered persistent map: a B+ tree whose updates share all but one path with the old version.
 
-Keys are tuples that compare with each other (tables keep one shape per tree). A tree is a value:
-`put` and `without` return another one, and whoever holds the old one sees no change. Nodes hold up to
-`WIDTH` entries, so a look-up is a bisect in C per level, an update copies one short list per level, and
-100,000 rows cost the garbage collector some thousands of objects, not 100,000.
-Iteration order is the key order, in every process.
+Keys are tuples of one shape per tree, and iteration follows key order. `put` and `without` return a new tree
+and leave the old one unchanged. Nodes hold up to `WIDTH` entries. So a look-up is one bisect in C per level,
+an update copies one short list per level, and 100,000 rows add only a few thousand objects for the garbage
+collector.
 """
 
 from bisect import bisect_left, bisect_right
@@ -16,12 +15,12 @@ Key = tuple[Any, ...]
 V = TypeVar("V")
 
 WIDTH = 32  # entries per node; 32 pointers are four cache lines, and three levels hold 32,768 rows
-_MIN = WIDTH // 4  # a narrower node is joined with a neighbour; half would split and join in turns
-_FILL = WIDTH * 3 // 4  # of the nodes of a loaded tree
+_MIN = WIDTH // 4  # a smaller node joins a neighbour; with WIDTH // 2, splits and joins would alternate
+_FILL = WIDTH * 3 // 4  # entries per node in a freshly loaded tree
 
-# A leaf is (keys, values). An inner node is (bounds, children): keys of children[i] are below bounds[i],
-# those of children[i + 1] are not. No list changes once it is in a node. They are lists and not tuples
-# because a list is what copies fastest with one place changed, and that is an update's work at each level.
+# A leaf is (keys, values). An inner node is (bounds, children).
+# Invariant: keys of children[i] < bounds[i] <= keys of children[i + 1]. A node's lists never change.
+# They are not tuples, because an update copies each with one change, and lists do that fastest.
 _Node = tuple[list[Any], list[Any]]
 _Path = list[tuple[_Node, int]]  # inner nodes from the root down, and which child was taken
 
@@ -55,7 +54,7 @@ class Tree(Generic[V]):
 
     def get(self, key: Key) -> V | None:
         (keys, values), height = self._root, self._height
-        while height > 0:  # `_leaf` in line: this is the most frequent call of a server
+        while height > 0:  # `_leaf` is inlined, because this is a server's most frequent call
             keys, values = values[bisect_right(keys, key)]
             height -= 1
         at = bisect_left(keys, key)
@@ -100,7 +99,7 @@ class Tree(Generic[V]):
         return _split(path, keys[half], halves, self._height, self._size + 1)
 
     def without(self, key: Key) -> "Tree[V]":
-        """This map without `key`; itself when the key is absent."""
+        """Returns a tree without `key`, or `self` if the key is absent."""
         path, (keys, values) = _descend(self._root, self._height, key)
         at = bisect_left(keys, key)
         if at == len(keys) or keys[at] != key:
@@ -113,7 +112,7 @@ class Tree(Generic[V]):
         return Tree(root, height, self._size - 1)
 
     def leaves(self) -> list[object]:
-        """What holds the entries. Whoever keeps it can give a great tree up a little at a time."""
+        """Returns the leaf nodes, so that the caller can free a large tree in steps."""
         return list(_leaves(self._root, self._height, ()))
 
     def items(self, start: Key = ()) -> Iterator[tuple[Key, V]]:
@@ -157,7 +156,7 @@ def _descend(node: _Node, height: int, key: Key) -> tuple[_Path, _Node]:
 
 
 def _climb(path: _Path, made: _Node) -> _Node:
-    """The root when `made` takes the place of what the path leads to."""
+    """Replaces the node at the end of the path. Returns the new root."""
     for (bounds, children), at in reversed(path):
         children = children.copy()
         children[at] = made
@@ -166,7 +165,7 @@ def _climb(path: _Path, made: _Node) -> _Node:
 
 
 def _split(path: _Path, bound: Key, halves: tuple[_Node, _Node], height: int, size: int) -> Tree[Any]:
-    """The tree when two nodes take the place of what the path leads to."""
+    """Replaces the node at the end of the path with two halves, and splits full parents."""
     while path:
         (bounds, children), at = path.pop()
         bounds, children = bounds.copy(), children.copy()
@@ -181,7 +180,7 @@ def _split(path: _Path, bound: Key, halves: tuple[_Node, _Node], height: int, si
 
 
 def _join(path: _Path, made: _Node, height: int) -> tuple[_Node, int]:
-    """Root and height when `made`, which is too narrow, takes the place of what the path leads to."""
+    """Merges an underfull node at the end of the path with a neighbour. Returns the root and height."""
     is_leaf = True
     while path:
         (bounds, children), at = path.pop()
@@ -199,7 +198,7 @@ def _join(path: _Path, made: _Node, height: int) -> tuple[_Node, int]:
 
 
 def _joined(pair: tuple[_Node, _Node], bound: Key, is_leaf: bool) -> tuple[list[_Node], list[Key]]:
-    """Two neighbours as one node, or as two of equal width with the bound between them."""
+    """Merges two neighbours. If they do not fit one node, returns two equal nodes and their bound."""
     (left, left_values), (right, right_values) = pair
     firsts = left + right if is_leaf else [*left, bound, *right]
     values = left_values + right_values
@@ -212,7 +211,7 @@ def _joined(pair: tuple[_Node, _Node], bound: Key, is_leaf: bool) -> tuple[list[
 
 
 def _leaves(node: _Node, height: int, start: Key) -> Iterator[_Node]:
-    """Keys and values from `start` on, leaf by leaf; the first may be a part of one."""
+    """Yields the leaves from `start` on. The first leaf may be partial."""
     path, (keys, values) = _descend(node, height, start)
     at = bisect_left(keys, start)
     yield (keys[at:], values[at:]) if at else (keys, values)
@@ -237,7 +236,7 @@ class Loader(Generic[V]):
         self._values: list[V] = []
 
     def extend(self, keys: Iterable[Key], values: Iterable[V]) -> None:
-        """Adds as many keys as values."""
+        """`keys` and `values` must have the same length."""
         self._keys += keys
         self._values += values
         whole = len(self._keys) - len(self._keys) % _FILL
@@ -249,7 +248,7 @@ class Loader(Generic[V]):
         self._leaves.append((self._keys[low:high], self._values[low:high]))
 
     def tree(self) -> Tree[V]:
-        """What was added, as a tree; the loader is spent."""
+        """Builds the tree. The loader must not be used afterwards."""
         size = len(self._leaves) * _FILL + len(self._keys)
         if self._keys:
             self._cut(0, len(self._keys))
@@ -267,7 +266,7 @@ class Loader(Generic[V]):
 
 
 def _widen_last(leaves: list[_Node], firsts: list[Key]) -> None:
-    """The rest in the last leaf may be below the minimum: it shares with the one before."""
+    """Rebalances the last two leaves if the last one is underfull."""
     if len(leaves) > 1 and len(leaves[-1][0]) < _MIN:
         (left, left_values), (right, right_values) = leaves[-2:]
         keys, values = left + right, left_values + right_values

@@ -1,1 +1,1 @@
-"""Commands that write several tables."""
+"""Commands that write several tables. Read `registrations.py` first."""

@@ -52,7 +52,7 @@ def set_acl(
     rows: Iterable[Token | Policy | Role | AuthMethod | BindingRule],
     mode: Mode = Mode.ANY,
 ) -> Command:
-    """Creates or replaces rows, all or nothing. Conflict or NotFound by the mode."""
+    """Creates or replaces rows atomically. Fails with Conflict or NotFound if a row violates the mode."""
     command = new_command(stamp, ACL_LEVEL)
     body = command.set_acl
     body.mode = mode.value
@@ -82,7 +82,7 @@ def delete_acl(
     auth_method: str = "",
     binding_rule: str = "",
 ) -> Command:
-    """Removes the one row that is named. Value: "deleted", or "" when there was none."""
+    """Deletes the one named row. The result is "deleted", or "" if the row did not exist."""
     command = new_command(stamp, ACL_LEVEL)
     names = {
         "token": token,
@@ -97,7 +97,7 @@ def delete_acl(
 
 @handles("set_acl")
 def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
-    """Rows that others refer to come first, so that one command may bring both."""
+    """Writes referenced rows first, so that one command can create both a policy and its token."""
     for policy in map(policy_from_pb, command.policies):
         validate_policy(policy, draft.state)
         put_by_mode(draft, POLICIES, policy, command.mode)
@@ -113,7 +113,7 @@ def _apply_set_acl(draft: Draft, command: acl_pb2.SetAcl) -> str:
     for token in map(token_from_pb, command.tokens):
         put_token(draft, token, command.mode)
     _check_sizes(draft.state)
-    draft.touched.add(WATCH_ACL)  # a command without rows moves it too
+    draft.touched.add(WATCH_ACL)  # also for a command without rows
     return ""
 
 

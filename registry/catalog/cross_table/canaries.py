@@ -1,4 +1,4 @@
-"""The commands that move a canary and its splitter together. The status in a user's entry is ignored."""
+"""The commands that update a canary and its splitter together. The status in a user's entry is ignored."""
 
 from dataclasses import replace
 
@@ -26,7 +26,7 @@ SPLITTER = ServiceSplitter.KIND
 
 
 def as_storable(state: State, entry: Entry) -> Entry:
-    """Servers before level 27 take a canary's limit of 1 % only as an absent one."""
+    """Omits a canary's error limit of 1 % for servers before level 27, which accept no other form."""
     if not isinstance(entry, ServiceCanary) or all_servers_know(state, FIGURES_FIELDS_LEVEL):
         return entry
     if entry.max_error_percent == ERROR_PERCENT:
@@ -42,7 +42,7 @@ def as_judged(state: State, canary: ServiceCanary) -> ServiceCanary:
 
 
 def put_canary(draft: Draft, entry: ServiceCanary) -> None:
-    """Begins one, or changes the limits of one that is under way. Raises InvalidEntry, InvalidCommand."""
+    """Starts a canary, or changes the limits of an active one. Raises InvalidEntry, InvalidCommand."""
     row = draft.state[CONFIG_ENTRIES].get((ServiceCanary.KIND, entry.name))
     old = row.entry if row else None
     if isinstance(old, ServiceCanary) and old.is_active:
@@ -68,7 +68,7 @@ def routing_of(state: State, name: str) -> tuple[ServiceSplitter | None, Service
 
 
 def _refuse_other_way(old: ServiceCanary, new: ServiceCanary) -> None:
-    """Raises InvalidCommand where more than limits and times differ."""
+    """An active canary may change its limits and times, but not its subsets or steps."""
     same = (old.subset, old.stable, old.steps) == (new.subset, new.stable, new.steps)
     if not same:
         raise InvalidCommand(
@@ -78,7 +78,7 @@ def _refuse_other_way(old: ServiceCanary, new: ServiceCanary) -> None:
 
 
 def refuse_if_active(row: ConfigEntry) -> None:
-    """Raises InvalidCommand for a canary that is under way: deleted, it would leave its splitter behind."""
+    """Refuses to delete an active canary, because its splitter would stay behind."""
     if isinstance(row.entry, ServiceCanary) and row.entry.is_active:
         phase = row.entry.state.phase
         raise InvalidCommand(
@@ -96,7 +96,7 @@ def move_canary(
     drop_splitter: bool = False,
     expected_splitter_index: int = 0,
 ) -> Command:
-    """A canary's next status with its splitter, or neither. Conflict if one has another modify index."""
+    """Writes a canary's status and its splitter atomically. Fails with Conflict if either has changed."""
     command = new_command(stamp, level)
     command.move_canary.CopyFrom(
         command_pb2.MoveCanary(
@@ -112,7 +112,6 @@ def move_canary(
 
 @handles("move_canary")
 def _apply_move_canary(draft: Draft, command: command_pb2.MoveCanary) -> str:
-    """Raises Conflict, ImpossibleChain and InvalidCommand; then neither entry has changed."""
     entry = decoded(command.body)
     refuse_unless(
         isinstance(entry, ServiceCanary) and encoded(entry) == command.body, "the canary is not canonical"

@@ -38,7 +38,7 @@ def set_secrets(
     accessor_id: str,
     revoked: Iterable[str],
 ) -> Command:
-    """Conflict unless the row is still `before`."""
+    """The command fails with Conflict if the stored row is no longer `before`."""
     change = pb.SetSecrets(
         expected_index=before.modify_index,
         sealed=sealed,
@@ -50,7 +50,7 @@ def set_secrets(
 
 
 def redeem_server_token(stamp: Stamp, row: JoinToken, node: str, asker_digest: bytes) -> Command:
-    """CredentialRefused where the token has ended, or another asker has used it."""
+    """The command fails with CredentialRefused if the token has expired, or another server has used it."""
     change = pb.RedeemServerToken(
         id=row.id, secret_code=row.secret_code, node=node, asker_digest=asker_digest
     )
@@ -64,7 +64,7 @@ def keep_agents_token(
     create: JoinToken | None = None,
     services: tuple[Policy, Token] | None = None,
 ) -> Command:
-    """Conflict unless the row is still `before`."""
+    """The command fails with Conflict if the stored row is no longer `before`."""
     change = pb.KeepAgentsToken(
         expected=before.sealed,
         sealed=sealed,
@@ -103,7 +103,8 @@ def _set(draft: Draft, command: pb.SetSecrets) -> None:
         raise Conflict("the cluster's secrets have changed meanwhile; try again")
     for accessor_id in command.revoked:
         draft.delete_key(TOKENS, accessor_id)
-    if before.accessor_id not in ("", command.accessor_id):  # a thief of the old token may have made them
+    # A thief of the old management token may have created join tokens for servers.
+    if before.accessor_id not in ("", command.accessor_id):
         unused = (it for it in draft.state[JOIN_TOKENS].values() if it.is_for_server and not it.redeemed_by)
         draft.delete(JOIN_TOKENS, *unused)
     ca_key = read_authority(draft.state).rows.key

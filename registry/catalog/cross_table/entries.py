@@ -28,10 +28,10 @@ NEWEST_FIELD_LEVEL = Level(SITES_FIELDS_LEVEL)
 
 
 def set_config_entry(stamp: Stamp, body: bytes, expected_index: int | None = None) -> Command:
-    """Creates or replaces the entry whose canonical JSON this is.
+    """Creates or replaces an entry. `body` is its canonical JSON.
 
-    Conflict if `expected_index` is given and the entry has another modify index; 0 is that of one that is
-    not there. ImpossibleChain when entries would contradict each other.
+    Fails with Conflict if `expected_index` is given and is not the modify index, which is 0 for an absent
+    entry. Fails with ImpossibleChain if entries would contradict each other.
     """
     command = new_command(stamp, _entry_level(body))
     command.set_config_entry.CopyFrom(
@@ -50,7 +50,7 @@ def _entry_level(body: bytes) -> int:
 
 
 def _kind_level(body: bytes) -> int:
-    """Of an invalid entry, so that all servers refuse it in the same words."""
+    """Returns the level for an invalid entry, so that all servers refuse it with the same message."""
     try:
         said = orjson.loads(body)
     except orjson.JSONDecodeError:
@@ -60,7 +60,7 @@ def _kind_level(body: bytes) -> int:
 
 
 def delete_config_entry(stamp: Stamp, kind: str, name: str, expected_index: int | None = None) -> Command:
-    """Removes an entry. Value: "deleted", or "" when there was none. Errors as those of a change."""
+    """The result is "deleted", or "" if the entry did not exist. Fails like `set_config_entry`."""
     command = new_command(stamp, ENTRIES_LEVEL)
     command.delete_config_entry.CopyFrom(
         command_pb2.DeleteConfigEntry(

@@ -10,7 +10,7 @@ from ..tables.intentions import INTENTIONS, SERVICE_INTENTIONS, watch_intention_
 
 
 def modify_index(state: State, kind: str, name: str) -> int:
-    """What `cas` compares with: 0 where there is no entry."""
+    """Returns the index for a compare-and-set, or 0 if the entry does not exist."""
     if kind != SERVICE_INTENTIONS:
         row = state[CONFIG_ENTRIES].get((kind, name))
         return row.indexes.modify if row else 0
@@ -19,13 +19,12 @@ def modify_index(state: State, kind: str, name: str) -> int:
 
 
 def compare(state: State, kind: str, name: str, expected: int) -> None:
-    """Raises Conflict unless the entry has the expected modify index."""
     found = modify_index(state, kind, name)
     if found != expected:
         raise Conflict(f"{kind}/{name} was changed at index {found}, not {expected}; read it again")
 
 
 def check_routing(state: State, kind: str, name: str) -> None:
-    """After the change of an entry. Raises ImpossibleChain when a chain contradicts itself now."""
+    """Raises ImpossibleChain if the changed entry has broken a discovery chain."""
     datacenter = state.cluster.datacenter if state.cluster else ""
     check_chains(kind, name, datacenter, partial(get_config, state), routing_entries(state))

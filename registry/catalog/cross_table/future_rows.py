@@ -1,4 +1,4 @@
-"""Rows that were written under a clock ahead, when the log's time goes back.
+"""Corrects timestamps that lie in the future after the log's time was set back.
 
 The clock that sets the time back may be the wrong one. So nothing here ends a certificate or a revocation.
 """
@@ -23,7 +23,7 @@ from ..tables.virtual_addresses import FREED_ADDRESSES, REST_MS
 
 
 def shorten_waits(draft: Draft) -> Generator[None, None, None]:
-    """A wait that began in the future begins now."""
+    """Restarts each wait whose start lies in the future."""
     before, now_ms = draft.state.branch(), draft.now_ms
     hasten_retirement(draft)
     if before[LAST_BACKUP].time_ms > now_ms:
@@ -47,7 +47,7 @@ def shorten_waits(draft: Draft) -> Generator[None, None, None]:
 
 
 def shorten_tokens(draft: Draft) -> Generator[None, None, None]:
-    """A token that was made in the future lasts as long as its maker wanted, from now on."""
+    """Moves a token's creation time from the future to now. The token keeps its TTL."""
     before, now_ms = draft.state.branch(), draft.now_ms
     kinds: tuple[tuple[Table[Any], Index[Any]], ...] = (TOKENS, TOKENS_BY_EXPIRY), (JOIN_TOKENS, JOIN_TOKENS)
     for table, expiring in kinds:

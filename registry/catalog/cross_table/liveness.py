@@ -1,4 +1,4 @@
-"""The command that tells which agents are alive, and what becomes of their nodes."""
+"""The command that records which agents are alive, and updates their nodes."""
 
 from collections.abc import Iterable
 from dataclasses import replace
@@ -27,33 +27,32 @@ from ..tables.members import MEMBERS, Member, agent_leaf_key, delete_member, is_
 from ..tables.nodes import NODES, Node, node_from_pb, node_to_pb, put_node
 
 REPORTS_PER_COMMAND_MAX = 256
-"""Agents that one command says something about: about 20 ms."""
+"""A command with this many reports takes about 20 ms."""
 
 SILENT_OUTPUT = "Agent not live or unreachable"
 
 
 def alive(node: str, row: Node | None) -> enrolment_pb2.AgentReport:
-    """The agent is heard. `row` is registered where the catalog does not have the node."""
+    """Reports a live agent. The command registers `row` if the catalog lacks the node."""
     told = node_to_pb(row) if row else None
     return enrolment_pb2.AgentReport(node=node, verdict=enrolment_pb2.AgentReport.ALIVE, row=told)
 
 
 def silent(member: Member) -> enrolment_pb2.AgentReport:
-    """The agent is not heard any more."""
     return enrolment_pb2.AgentReport(
         node=member.node, verdict=enrolment_pb2.AgentReport.SILENT, expected_index=member.indexes.modify
     )
 
 
 def gone(member: Member) -> enrolment_pb2.AgentReport:
-    """The agent has not been heard for so long that its node goes."""
+    """Reports an agent that has been silent for so long that its node must be deleted."""
     return enrolment_pb2.AgentReport(
         node=member.node, verdict=enrolment_pb2.AgentReport.GONE, expected_index=member.indexes.modify
     )
 
 
 def report_agents(stamp: Stamp, reports: Iterable[enrolment_pb2.AgentReport]) -> Command:
-    """Up to REPORTS_PER_COMMAND_MAX of them. Value: how many were carried out."""
+    """Takes up to REPORTS_PER_COMMAND_MAX reports. The result is the number of applied reports."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     command.report_agents.reports.extend(reports)
     return command
@@ -75,7 +74,7 @@ def _report(draft: Draft, each: enrolment_pb2.AgentReport) -> bool:
     if each.verdict == enrolment_pb2.AgentReport.ALIVE:
         return _alive(draft, member, each)
     if each.expected_index != member.indexes.modify:
-        return False  # it was heard meanwhile, or joined anew
+        return False  # the agent has reconnected or joined again since the report
     if each.verdict == enrolment_pb2.AgentReport.SILENT:
         return _silent(draft, member)
     refuse_unless(each.verdict == enrolment_pb2.AgentReport.GONE, "Verdict: is missing")
@@ -90,7 +89,7 @@ def _alive(draft: Draft, member: Member, each: enrolment_pb2.AgentReport) -> boo
         try:
             put_node(draft, row)
         except InvalidCommand:
-            return False  # what one agent says of itself must not undo what is known of the others
+            return False  # one agent's invalid node must not undo the reports about other agents
     draft.put(MEMBERS, replace(member, silent_ms=0))
     draft.put(CHECKS, _check(member.node, PASSING, NODE_ALIVE_OUTPUT))
     return True
@@ -113,7 +112,7 @@ def _gone(draft: Draft, member: Member) -> bool:
 
 
 def is_certified(state: State, node: str, now_ms: int) -> bool:
-    """Whether the node's agent has a certificate that has not surely expired."""
+    """Whether the node's agent has a certificate that is still valid at the settled time."""
     until_ms = settled_ms(state, now_ms)
     return any(leaf.not_after_ms > until_ms for leaf in leaves_of(state, agent_leaf_key(node)))
 

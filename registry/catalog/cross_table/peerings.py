@@ -1,4 +1,4 @@
-"""The life of a peering: invitation, token, connections, imports, deletion, and what a restore keeps."""
+"""The commands of a peering: invite, accept, connect, import and delete."""
 
 import hmac
 import re
@@ -28,9 +28,9 @@ from ..tables.peerings import PEERING_LEVEL, PEERINGS, SITES_LEVEL, Peering
 from ..tables.roots import ROOTS
 from ..tables.token_addresses import TOKEN_ADDRESSES, TokenAddress
 
-PEERINGS_MAX = 63  # a sidecar takes 64 bundles, and one is ours
+PEERINGS_MAX = 63  # a sidecar accepts 64 trust bundles, and one is ours
 ADDRESSES_MAX = 16  # a dialler may try all of them at once
-TOKEN_ADDRESSES_MAX = 1024  # in one minute; every mesh gateway gets them
+TOKEN_ADDRESSES_MAX = 1024  # per minute; every mesh gateway receives all addresses
 _ROWS_PER_STEP = 16  # about a millisecond
 
 _RESERVED = frozenset(
@@ -70,7 +70,7 @@ def peering_command(**body: Any) -> Builder:
 
 
 def update_link(fence: pb.PeerFence, **changes: Any) -> Builder:
-    """Conflict unless the fence names the current connection."""
+    """The command fails with Conflict unless the fence matches the current connection."""
     return peering_command(update_peer_link=pb.UpdatePeerLink(fence=fence, **changes))
 
 
@@ -90,7 +90,7 @@ def _apply_redeem(draft: Draft, command: pb.RedeemPeeringToken) -> str:
     if link and link.used_token_digest and hmac.compare_digest(link.used_token_digest, command.token_digest):
         is_same_dialler = hmac.compare_digest(link.secret_digest, command.secret_digest)
         if is_same_dialler and link.may_connect and not link.connections:
-            return ""  # its first answer was lost
+            return ""  # the dialler retries because the first response was lost
         raise CredentialRefused(f"the peering token was used already; {_NEW_TOKEN}")
     if not link or not link.token_digest or not hmac.compare_digest(link.token_digest, command.token_digest):
         raise CredentialRefused(f"the peering token was replaced or withdrawn; {_NEW_TOKEN}")
@@ -128,7 +128,7 @@ def _apply_note_addresses(draft: Draft, command: pb.NoteTokenAddresses) -> str:
 def _apply_accept(draft: Draft, command: pb.AcceptPeer) -> str:
     known = draft.state[PEER_LINKS].get((command.name,))
     if known and known.epoch == command.epoch:
-        return ""  # two requests with one token: to count from zero again would make us a copy
+        return ""  # A repeated request. If we reset the connection count, the peer would take us for a clone.
     draft.delete_key(DELETED_LINKS, command.id)
     link = replace(
         _link_in_role(draft, command, dials=True),
@@ -143,7 +143,7 @@ def _apply_accept(draft: Draft, command: pb.AcceptPeer) -> str:
 
 
 def _link_in_role(draft: Draft, command: pb.InvitePeer | pb.AcceptPeer, *, dials: bool) -> PeerLink:
-    """The link to write. Creates the peering if it is new."""
+    """Returns the link to write. Creates the peering if it is new."""
     state, name = draft.state, command.name
     _validate_name(state, name)
     rules.uuid("ID", command.id)
@@ -306,7 +306,7 @@ def _delete(draft: Draft, name: str) -> Generator[None, None, None]:
 
 
 def after_restore(draft: Draft, before: State, epoch: str) -> Generator[None, None, None]:
-    """Keeps a snapshot from bringing back used tokens and deleted peerings (trap 35).
+    """Keeps a snapshot from bringing back used tokens and deleted peerings.
 
     A cluster that restores its own snapshot keeps its present peerings and imports. Another cluster cannot
     know which tokens were used since, so it voids them all.
@@ -321,7 +321,7 @@ def after_restore(draft: Draft, before: State, epoch: str) -> Generator[None, No
 
 
 def _keep_peerings(draft: Draft, before: State) -> Generator[None, None, None]:
-    """Row by row, so that the triggers of other tables run."""
+    """Copies the peering tables row by row, so that the triggers of other tables run."""
     tables: tuple[Any, ...] = (
         *(PEERINGS, PEER_LINKS, DELETED_LINKS, PEER_HEALTH),
         *(PEER_TRUST, PEER_GATEWAYS, IMPORTED_SERVICES),

@@ -59,17 +59,16 @@ def register(
 
 
 def _without_tags(row: Check) -> Check:
-    """`apply` takes them from the service, so a command need not repeat them for each check."""
+    """`apply` copies the tags from the service, so a command need not repeat them for each check."""
     return with_values(row, service_tags=()) if row.service_tags else row
 
 
 def deregister_services(
     stamp: Stamp, node: str, service_ids: Iterable[str], *, expected_modify_index: int = 0
 ) -> Command:
-    """Removes instances with their checks; withdraws their credentials and revokes their leaves.
+    """Removes instances with their checks and credentials, and revokes their leaves.
 
-    NotFound if one of them does not exist; then none is removed. `expected_modify_index` compares
-    with the first instance's.
+    Fails with NotFound if any instance is missing. `expected_modify_index` applies to the first instance.
     """
     command = new_command(stamp)
     command.deregister.CopyFrom(
@@ -81,7 +80,7 @@ def deregister_services(
 
 
 def deregister_check(stamp: Stamp, node: str, check_id: str, *, expected_modify_index: int = 0) -> Command:
-    """Removes one check. NotFound if it does not exist."""
+    """The command fails with NotFound if the check does not exist."""
     command = new_command(stamp)
     command.deregister.CopyFrom(
         command_pb2.Deregister(node=node, check_id=check_id, expected_modify_index=expected_modify_index)
@@ -90,14 +89,14 @@ def deregister_check(stamp: Stamp, node: str, check_id: str, *, expected_modify_
 
 
 def deregister_node(stamp: Stamp, node: str) -> Command:
-    """Removes a node with all it has."""
+    """Removes a node with its services and checks."""
     command = new_command(stamp)
     command.deregister.CopyFrom(command_pb2.Deregister(node=node))
     return command
 
 
 def level_of(rows: Collection[Node | Service | Check]) -> int:
-    """What a server must know to take these rows and keep them whole: it drops unknown fields."""
+    """Returns the command level that these rows need. An older server would refuse them or drop fields."""
     if any(isinstance(row, Service) and are_long(row.tags) for row in rows):
         return LONG_TAGS_LEVEL
     if any(isinstance(row, Service) and row.is_transparent for row in rows):
@@ -120,7 +119,7 @@ _LATER_FIELDS = (
 
 
 def needs_wide(row: Node | Service | Check) -> bool:
-    """Whether only the rules with `is_wide` can take the row. They take what Consul's catalog takes."""
+    """Whether the row is valid only from WIDE_LEVEL on, whose rules match Consul's catalog."""
     if isinstance(row, Node):
         return is_wide_name(row.name) or not row.address
     return "/" in row.name if isinstance(row, Service) else not row.name
@@ -128,7 +127,7 @@ def needs_wide(row: Node | Service | Check) -> bool:
 
 @handles("register")
 def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
-    """All of it or nothing. Equal rows move no index, so a periodic re-registration wakes nobody."""
+    """Equal rows change no index, so a periodic re-registration wakes no blocking query."""
     refuse_unless(command.HasField("node"), "Node: missing")
     refuse_unless(
         len(command.services) <= limits.SERVICES_PER_COMMAND_MAX,
@@ -158,7 +157,7 @@ def _drop_replaced(draft: Draft, node: str, service_ids: set[str], kept: set[str
 
 @handles("deregister")
 def _apply_deregister(draft: Draft, command: command_pb2.Deregister) -> str:
-    """A check, service instances, or the whole node: the most specific that is named."""
+    """Deletes the named check, else the named instances, else the whole node."""
     if command.check_id:
         check = existing_check(draft, command.node, command.check_id)
         expect_modify_index(check.indexes, command.expected_modify_index)

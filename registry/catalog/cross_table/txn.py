@@ -25,16 +25,16 @@ TXN_LEVEL = Level(9)
 
 TXN_OPS_MAX = 128
 TXN_OPS_NARROW_MAX = 64
-"""Operations of one transaction: Consul's bound, and that of commands below WIDE_LEVEL."""
+"""Operations per transaction. Consul allows 128, and commands below WIDE_LEVEL allow 64."""
 
 TXN_RESULT_BYTES_MAX = 2 * 1024 * 1024
-"""What a transaction that writes may read: it travels from the leader as one message."""
+"""Limits the results of a transaction that writes, because the leader sends them as one message."""
 
 R = TypeVar("R", Node, Service, Check)
 _Verb = kv_pb2.KvOp
 _Results = Generator[None, None, list[txn_pb2.TxnResult]]
 Failures = list[tuple[int, str]]
-"""Index of the operation, and what is wrong with it."""
+"""The index and the error message of each failed operation."""
 
 READS = frozenset(
     (
@@ -53,11 +53,11 @@ _BY_ID = (
     txn_pb2.ROW_VERB_GET,
     txn_pb2.ROW_VERB_DELETE,
     txn_pb2.ROW_VERB_DELETE_CAS,
-)  # they look at no other field
+)  # these verbs read only the row's key
 
 
 def txn(stamp: Stamp, transaction: txn_pb2.Txn) -> Command:
-    """Value: the results (`results_of`). TransactionRefused when one fails; then none is done."""
+    """`results_of` decodes the result. If any operation fails, the command fails with TransactionRefused."""
     writes = [op for op in transaction.ops if op.verb not in _BY_ID]
     level = max(
         WIDE_LEVEL if len(transaction.ops) > TXN_OPS_NARROW_MAX else TXN_LEVEL,
@@ -71,13 +71,11 @@ def txn(stamp: Stamp, transaction: txn_pb2.Txn) -> Command:
 
 
 def is_read(op: txn_pb2.TxnOp) -> bool:
-    """Whether it changes nothing."""
     return op.kv.verb in READS if op.HasField("kv") else op.verb == txn_pb2.ROW_VERB_GET
 
 
 @handles("txn")
 def _apply_txn(draft: Draft, command: txn_pb2.Txn) -> Generator[None, None, str]:
-    """Value: the results. Raises TransactionRefused, whose text is read by `failures_of`."""
     results, failures = yield from run_ops(draft, command)
     if failures:
         raise TransactionRefused(orjson.dumps(failures).decode())
@@ -92,7 +90,7 @@ def _apply_txn(draft: Draft, command: txn_pb2.Txn) -> Generator[None, None, str]
 def run_ops(
     draft: Draft, command: txn_pb2.Txn
 ) -> Generator[None, None, tuple[list[txn_pb2.TxnResult], Failures]]:
-    """Each operation sees what those before it did. Raises InvalidCommand for too many of them."""
+    """Each operation sees the changes of earlier ones. Raises InvalidCommand for too many operations."""
     most = TXN_OPS_MAX if draft.has_level(WIDE_LEVEL) else TXN_OPS_NARROW_MAX
     refuse_unless(
         len(command.ops) <= most,
@@ -114,7 +112,6 @@ def failures_of(refusal: TransactionRefused) -> Failures:
 
 
 def results_of(value: str) -> list[txn_pb2.TxnResult]:
-    """What the value of an applied transaction says."""
     return list(txn_pb2.TxnResults.FromString(base64.b64decode(value)).results)
 
 
@@ -242,7 +239,7 @@ def _row(
     put: Callable[[], None],
     drop: Callable[[R], None],
 ) -> R | None:
-    """The row as it then is; None where it is gone."""
+    """Runs the operation. Returns the resulting row, or None after a deletion."""
     old = get()
     indexes = old.indexes if old else Indexes()
     match op.verb:

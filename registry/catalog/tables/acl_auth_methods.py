@@ -17,7 +17,7 @@ METHOD_TYPES = ("jwt",)
 
 @dataclass(frozen=True, slots=True)
 class AuthMethod:
-    """An issuer that logins trust. Key: name. The type decides the fields of `config_json`."""
+    """`type` decides the fields of `config_json`."""
 
     name: str
     type: str
@@ -33,7 +33,7 @@ AUTH_METHODS = Table(Layout("acl_auth_method", AuthMethod), place=30, key=("name
 
 
 def validate_auth_method(row: AuthMethod) -> None:
-    """What `config_json` says is checked where it is read. Raises InvalidCommand."""
+    """Checks only the size of `config_json`. Its reader checks the content."""
     validate_acl_name("Auth method name", row.name)
     refuse_unless(
         row.type in METHOD_TYPES, f"Type: {row.type[:40]!r} is not supported; use {' or '.join(METHOD_TYPES)}"

@@ -22,7 +22,7 @@ BIND_TYPES = ("service", "node", "role", "policy", "templated-policy")
 
 @dataclass(frozen=True, slots=True)
 class BindingRule:
-    """A grant for the logins of one method whose claims match the selector. Key: id."""
+    """A grant for each login through `auth_method` whose claims match the selector."""
 
     id: str
     auth_method: str
@@ -30,7 +30,7 @@ class BindingRule:
     bind_name: str
     description: str = ""
     selector: str = ""  # a filter expression over `value` and `list`; "" matches always
-    bind_vars: Mapping[str, str] = field(default_factory=dict)  # of templated policies
+    bind_vars: Mapping[str, str] = field(default_factory=dict)  # only for templated policies
     indexes: Indexes = NO_INDEXES
 
 
@@ -46,7 +46,6 @@ def _delete_with_method(draft: Draft, method: AuthMethod) -> None:
 
 
 def validate_binding_rule(row: BindingRule, state: State) -> None:
-    """Raises InvalidCommand."""
     rules.uuid("ID", row.id)
     refuse_unless(
         (row.auth_method,) in state[AUTH_METHODS], f"AuthMethod: {row.auth_method[:64]!r} does not exist"

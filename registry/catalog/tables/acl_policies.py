@@ -18,13 +18,13 @@ from ..table import Table
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """Key: id. `rules` is text in the rule language, valid when it was written."""
+    """`rules` is text in the rule language. It was valid when it was written."""
 
     id: str
     name: str
     description: str = ""
     rules: str = ""
-    datacenters: tuple[str, ...] = ()  # none: in force in all
+    datacenters: tuple[str, ...] = ()  # empty means all datacenters
     indexes: Indexes = NO_INDEXES
 
 
@@ -38,7 +38,6 @@ _BUILT_IN_NAMES = {row.name: row for row in BUILT_IN_POLICIES.values()}
 
 
 def get_policy(state: State, policy_id: str) -> Policy | None:
-    """The built-in policies are always there."""
     return BUILT_IN_POLICIES.get(policy_id) or state[POLICIES].get((policy_id,))
 
 
@@ -47,7 +46,6 @@ def policy_named(state: State, name: str) -> Policy | None:
 
 
 def all_policies(state: State) -> list[Policy]:
-    """The built-in ones first, then by id."""
     return [*BUILT_IN_POLICIES.values(), *state[POLICIES].values()]
 
 

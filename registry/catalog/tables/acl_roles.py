@@ -18,21 +18,21 @@ from .acl_policies import get_policy
 
 
 class ServiceIdentity(NamedTuple):
-    """Stands for the rules that a service and its sidecar need. No datacenters: in all."""
+    """Grants the rules that a service and its sidecar need. Empty `datacenters` means all."""
 
     service_name: str
     datacenters: tuple[str, ...] = ()
 
 
 class NodeIdentity(NamedTuple):
-    """Stands for the rules that a node's agent needs, in one datacenter."""
+    """Grants the rules that a node's agent needs, in one datacenter."""
 
     node_name: str
     datacenter: str
 
 
 class TemplatedPolicy(NamedTuple):
-    """Stands for the rules of a template with a name filled in. No datacenters: in all."""
+    """Grants the rules of a template with `name` filled in. Empty `datacenters` means all."""
 
     template_name: str
     name: str = ""
@@ -41,10 +41,10 @@ class TemplatedPolicy(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Grants:
-    """What a token or a role leads to. Policies and roles by id; one that is gone grants nothing."""
+    """The rights of a token or role. `policies` and `roles` hold ids; a deleted id grants nothing."""
 
     policies: tuple[str, ...] = ()
-    roles: tuple[str, ...] = ()  # of tokens only
+    roles: tuple[str, ...] = ()  # only tokens have roles
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
     templated_policies: tuple[TemplatedPolicy, ...] = ()
@@ -55,8 +55,6 @@ NO_GRANTS = Grants()
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """Key: id."""
-
     id: str
     name: str
     description: str = ""
@@ -80,7 +78,6 @@ def role_named(state: State, name: str) -> Role | None:
 
 
 def validate_role(row: Role, state: State) -> None:
-    """Raises InvalidCommand."""
     rules.uuid("ID", row.id)
     validate_acl_name("Role name", row.name)
     other = role_named(state, row.name)

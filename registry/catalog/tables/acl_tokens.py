@@ -36,21 +36,21 @@ _NO_SECRET = SealedSecret()
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """Key: accessor id. `expires_ms` 0: never."""
+    """A token whose `expires_ms` is 0 never expires."""
 
     accessor_id: str
     secret: SealedSecret = _NO_SECRET
     description: str = ""
     grants: Grants = NO_GRANTS
     local: bool = False
-    auth_method: str = ""  # that a login made it by
+    auth_method: str = ""  # set if a login created the token
     expires_ms: int = 0
     created_ms: int = 0
     indexes: Indexes = NO_INDEXES
 
     @property
     def holder(self) -> str:
-        """A name for people: the description, or else the first identity. Empty if it has neither."""
+        """A display name: the description, or else the first identity. Empty if the token has neither."""
         if self.description:
             return self.description
         if services := self.grants.service_identities:
@@ -79,14 +79,13 @@ ANONYMOUS = Token(ANONYMOUS_ACCESSOR, description="Anonymous Token")
 
 
 def get_token(state: State, accessor_id: str) -> Token | None:
-    """The anonymous token is always there."""
     found = state[TOKENS].get((accessor_id,))
     return ANONYMOUS if found is None and accessor_id == ANONYMOUS_ACCESSOR else found
 
 
 def bootstrapped_at(state: State) -> int:
-    """Index of the first management token; 0: there is none. One that an operator gave to the servers
-    counts too: it has a row, but no bootstrap where an older leader wrote it."""
+    """Returns the index of the first management token, or 0. A token from the servers' configuration counts
+    too, although older leaders stored it without a bootstrap."""
     rows = (row for row in state[TOKENS].values() if GLOBAL_MANAGEMENT_ID in row.grants.policies)
     return state[ACL_HEAD].bootstrap_index or next((row.indexes.create for row in rows), 0)
 
@@ -95,7 +94,7 @@ def bootstrapped_at(state: State) -> int:
 
 
 def put_token(draft: Draft, row: Token, mode: int = Mode.ANY.value) -> None:
-    """Raises InvalidCommand; and Conflict or NotFound, as the mode says."""
+    """Raises InvalidCommand. Raises Conflict or NotFound if the row violates the mode."""
     old = draft.state[TOKENS].get((row.accessor_id,))
     validate_token(row, draft.state, draft.now_ms, is_new=old is None, is_wide=draft.has_level(WIDE_LEVEL))
     if old:
@@ -106,7 +105,7 @@ def put_token(draft: Draft, row: Token, mode: int = Mode.ANY.value) -> None:
 
 
 def _unchangeable(row: Token, old: Token) -> dict[str, Any]:
-    """Raises InvalidCommand where a token would become another one."""
+    """Refuses changes of immutable fields. Returns the fields to copy from the old row."""
     if row.secret.code != old.secret.code:
         raise InvalidCommand("SecretID: cannot be changed; make another token")
     if row.local != old.local:
@@ -119,7 +118,7 @@ def _unchangeable(row: Token, old: Token) -> dict[str, Any]:
 
 
 def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
-    """The first management token. Conflict once there was one, unless at `reset_index`."""
+    """Creates the first management token. A repeat needs the last bootstrap's index as `reset_index`."""
     command = new_command(stamp, ACL_LEVEL)
     command.bootstrap_acl.CopyFrom(acl_pb2.BootstrapAcl(token=token_to_pb(token), reset_index=reset_index))
     return command
@@ -127,7 +126,6 @@ def bootstrap_acl(stamp: Stamp, token: Token, reset_index: int = 0) -> Command:
 
 @handles("bootstrap_acl")
 def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
-    """The first management token, once."""
     done_at = draft.state[ACL_HEAD].bootstrap_index
     if done_at and command.reset_index != done_at:
         raise Conflict(f"Permission denied: ACL bootstrap no longer allowed (reset index: {done_at})")
@@ -140,7 +138,7 @@ def _apply_bootstrap_acl(draft: Draft, command: acl_pb2.BootstrapAcl) -> str:
 
 
 def reseal_tokens(stamp: Stamp, rows: Iterable[Token]) -> Command:
-    """`rows` are stored tokens with the same secrets under new seals."""
+    """`rows` are stored tokens whose secrets have been encrypted again."""
     command = new_command(stamp, RESEAL_LEVEL)
     seals = (Token(row.accessor_id, row.secret, indexes=row.indexes) for row in rows)
     command.reseal_tokens.CopyFrom(acl_pb2.ResealTokens(tokens=map(token_to_pb, seals)))
@@ -164,7 +162,6 @@ def _delete_with_method(draft: Draft, method: AuthMethod) -> None:
 
 
 def validate_token(row: Token, state: State, now_ms: int, *, is_new: bool, is_wide: bool = False) -> None:
-    """Raises InvalidCommand."""
     rules.uuid("AccessorID", row.accessor_id.lower() if is_wide else row.accessor_id)
     rules.text("Description", row.description, limits.DESCRIPTION_CHARS_MAX)
     if row.accessor_id == ANONYMOUS_ACCESSOR:

@@ -50,7 +50,7 @@ from .roots import (
 CA_LEVEL = Level(2)
 
 CSR_PER_S_DEFAULT = 200  # at about 1 ms a certificate, a fifth of one core
-CSR_PER_S_MAX = 10_000  # no server signs as many; above it the number is a mistake
+CSR_PER_S_MAX = 10_000  # no server can sign this many, so a higher value is a mistake
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +59,7 @@ class CaSettings:
 
     leaf_ttl_ms: int = LEAF_TTL_DEFAULT // timedelta(milliseconds=1)
     root_ttl_ms: int = ROOT_TTL_DEFAULT // timedelta(milliseconds=1)
-    csr_per_s_max: int = CSR_PER_S_DEFAULT  # certificate requests of all; 0 is no limit
+    csr_per_s_max: int = CSR_PER_S_DEFAULT  # for all clients together; 0 means no limit
 
     def with_leaf_ttl(self, leaf_ttl_ms: int) -> "CaSettings":
         return replace(self, leaf_ttl_ms=leaf_ttl_ms)
@@ -67,7 +67,7 @@ class CaSettings:
 
 @dataclass(frozen=True, slots=True)
 class Authority:
-    """The CA besides its roots. `key` is that of the active root; None before there is one."""
+    """The CA's state except its roots. `key` is the active root's key, or None before the first root."""
 
     settings: CaSettings = CaSettings()
     phase: Phase = Phase.EMPTY
@@ -76,7 +76,7 @@ class Authority:
     indexes: Indexes = NO_INDEXES
 
     def position(self, root: CaRoot | None) -> RotationState:
-        """What the rotation's table decides by; `root` is the one that signs."""
+        """Returns the input for `ca/rotation.py`. `root` is the active root."""
         ends_ms = root.not_after_ms if root else 0
         return RotationState(self.phase, self.settings.leaf_ttl_ms, ends_ms, self.retire_at_ms)
 
@@ -86,7 +86,6 @@ WATCH_AUTHORITY: WatchKey = ("authority",)
 
 
 def read_authority(state: State) -> Read[Authority]:
-    """The CA's settings, key and rotation; the defaults before any was set."""
     return state.read(state[AUTHORITY] or Authority(), WATCH_AUTHORITY)
 
 
@@ -108,10 +107,9 @@ def rotation_state(state: State) -> RotationState:
 def configure_ca(
     stamp: Stamp, settings: CaSettings, *, rotate: bool = False, expected_index: int = 0
 ) -> Command:
-    """Sets what the CA goes by; with `rotate` also asks for a new root.
+    """Writes the CA's settings. `rotate` also requests a new root.
 
-    Conflict when the Authority row has another modify index than the one given, or `rotate` comes while a
-    rotation is under way.
+    Fails with Conflict if `expected_index` is stale, or if `rotate` is set during a rotation.
     """
     command = new_command(stamp, CA_LEVEL)
     command.configure_ca.CopyFrom(
@@ -123,7 +121,7 @@ def configure_ca(
 
 
 def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: int) -> Command:
-    """Lets a root sign from now on. Conflict unless the rotation stands where this is the next step."""
+    """Makes the root the signing root. Fails with Conflict unless this is the rotation's next step."""
     command = new_command(stamp, CA_LEVEL)
     command.activate_root.CopyFrom(
         command_pb2.ActivateRoot(root=root_to_pb(root), key=sealed_to_pb(key), expected_index=expected_index)
@@ -132,21 +130,21 @@ def activate_root(stamp: Stamp, root: CaRoot, key: SealedKey, expected_index: in
 
 
 def redate_root(stamp: Stamp, root: CaRoot, expected_index: int) -> Command:
-    """Gives the active root another certificate. Conflict unless it is for the same key."""
+    """Replaces the active root's certificate. Fails with Conflict if the key differs."""
     command = new_command(stamp, TIME_LEVEL)
     command.redate_root.CopyFrom(command_pb2.RedateRoot(root=root_to_pb(root), expected_index=expected_index))
     return command
 
 
 def retire_roots(stamp: Stamp, expected_index: int) -> Command:
-    """Takes the old roots out of the bundles. Conflict before it is time, and unless it is the next step."""
+    """Removes old roots from the bundles. Fails with Conflict if it is too early, or not the next step."""
     command = new_command(stamp, CA_LEVEL)
     command.retire_roots.CopyFrom(command_pb2.RetireRoots(expected_index=expected_index))
     return command
 
 
 def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
-    """Replaces the encryption of the CA's key. Conflict unless it is the key in force."""
+    """Replaces the encryption of the CA's key. Fails with Conflict unless it is the active key."""
     command = new_command(stamp, CA_LEVEL)
     command.reseal_key.CopyFrom(command_pb2.ResealKey(key=sealed_to_pb(key), expected_index=expected_index))
     return command
@@ -154,7 +152,7 @@ def reseal_key(stamp: Stamp, key: SealedKey, expected_index: int) -> Command:
 
 @handles("configure_ca")
 def _apply_configure_ca(draft: Draft, command: command_pb2.ConfigureCa) -> str:
-    """Settings; with `rotate` also the step REQUEST. Asking again before it has begun asks once."""
+    """`rotate` takes the step REQUEST. A second request before the rotation begins has no effect."""
     row = draft.state[AUTHORITY] or Authority()
     if command.expected_index:
         _compare(row, command.expected_index)
@@ -176,7 +174,7 @@ def _apply_configure_ca(draft: Draft, command: command_pb2.ConfigureCa) -> str:
 
 @handles("activate_root")
 def _apply_activate_root(draft: Draft, command: command_pb2.ActivateRoot) -> str:
-    """INSTALL or SWITCH: the given root signs from now on."""
+    """Takes the step INSTALL or SWITCH. The new root signs from now on."""
     row = draft.state[AUTHORITY] or Authority()
     _compare(row, command.expected_index)
     root, key = root_from_pb(command.root), sealed_from_pb(command.key)
@@ -195,7 +193,7 @@ def _apply_activate_root(draft: Draft, command: command_pb2.ActivateRoot) -> str
 
 
 def _install(draft: Draft, row: Authority, root: CaRoot) -> None:
-    """The first root; or the key of a root that is there already, from before keys were in the log."""
+    """Stores the first root. The root exists already if it dates from before the log held keys."""
     known = active_root(draft.state)
     if known and known.id != root.id:
         raise Conflict(f"the cluster has another root already: {known.id}")
@@ -231,7 +229,7 @@ def _apply_redate_root(draft: Draft, command: command_pb2.RedateRoot) -> str:
 
 
 def hasten_retirement(draft: Draft) -> None:
-    """The old root goes no later than after a switch at this moment."""
+    """Caps the old root's retirement time, as if the switch had happened now."""
     row = draft.state[AUTHORITY] or Authority()
     latest_ms = retire_at_ms(draft.now_ms, row.settings.leaf_ttl_ms, 0)
     if row.retire_at_ms > latest_ms:
@@ -240,7 +238,7 @@ def hasten_retirement(draft: Draft) -> None:
 
 @handles("retire_roots")
 def _apply_retire_roots(draft: Draft, command: command_pb2.RetireRoots) -> str:
-    """RETIRE: the old roots leave the bundles, their cross-signature the chains."""
+    """Takes the step RETIRE, which removes the old roots and their cross-signature."""
     row = draft.state[AUTHORITY] or Authority()
     _compare(row, command.expected_index)
     phase = _after(row, Step.RETIRE)
@@ -296,7 +294,7 @@ def _compare(row: Authority, expected: int) -> None:
 
 
 def _after(row: Authority, step: Step) -> Phase:
-    """Where the step leads. Raises Conflict when it is not the next one."""
+    """Returns the phase after the step. Raises Conflict if the step is not the next one."""
     if may_take(row.phase, step):
         return TABLE[row.phase].leads_to
     raise Conflict(
@@ -318,7 +316,7 @@ def _utc(unix_ms: int) -> str:
 
 
 def validate_ca_settings(row: CaSettings) -> None:
-    """Names the fields of `connect/ca/configuration`."""
+    """Errors use the field names of `connect/ca/configuration`."""
     least, most = LEAF_TTL_MIN.total_seconds(), LEAF_TTL_MAX.total_seconds()
     refuse_unless(
         least * 1000 <= row.leaf_ttl_ms <= most * 1000,

@@ -15,10 +15,10 @@ from ..state import WatchKey
 from ..table import Single
 
 AUTOPILOT_LEVEL = Level(3)
-UNSET_LEVEL = Level(4)  # `if_unset`
+UNSET_LEVEL = Level(4)  # adds the field `if_unset`
 
 OPERATOR_DURATION_MS_MAX = 24 * 60 * 60 * 1000
-"""Thresholds about servers: a day without a server's word is no threshold any more."""
+"""A threshold for a server's health is useless above one day."""
 
 MEMBERS_MAX = 15
 TRAILING_LOGS_MAX = 1_000_000
@@ -26,13 +26,12 @@ TRAILING_LOGS_MAX = 1_000_000
 
 @dataclass(frozen=True, slots=True)
 class AutopilotConfig:
-    """What the leader does by itself about servers that are gone. Names and defaults are Consul's, except
-    `min_quorum`, which is 0 there."""
+    """Names and defaults are Consul's, except that Consul's `min_quorum` is 0."""
 
     cleanup_dead_servers: bool = True
-    last_contact_threshold_ms: int = 200  # above it, a server is not healthy
-    max_trailing_logs: int = 250  # entries; further behind, a server is not healthy
-    min_quorum: int = 3  # voters that clean-up leaves
+    last_contact_threshold_ms: int = 200  # a server that is silent for longer is unhealthy
+    max_trailing_logs: int = 250  # a server that lags by more entries is unhealthy
+    min_quorum: int = 3  # clean-up leaves at least this many voters
     server_stabilization_ms: int = 10_000
     indexes: Indexes = NO_INDEXES
 
@@ -45,8 +44,7 @@ WATCH_AUTOPILOT: WatchKey = ("autopilot",)
 def configure_autopilot(
     stamp: Stamp, settings: AutopilotConfig, expected_index: int | None = None
 ) -> Command:
-    """Conflict if `expected_index` is given and the settings have another modify index; 0 is that of
-    settings that nobody has set."""
+    """Fails with Conflict if `expected_index` is given and stale. The default settings have index 0."""
     unset = expected_index == 0
     command = new_command(stamp, UNSET_LEVEL if unset else AUTOPILOT_LEVEL)
     command.configure_autopilot.CopyFrom(

@@ -19,29 +19,29 @@ from ..table import Table
 from .nodes import NODES, Node, watch_node
 from .services import SERVICES, SERVICES_BY_NAME, Service, health_watches, watch_service
 
-CHECKS_LEVEL = Level(12)  # checks by UDP, HTTP/2 PING, systemd unit and script
-REACH_LEVEL = Level(17)  # `from_elsewhere` and `registered_by`
+CHECKS_LEVEL = Level(12)  # adds checks by UDP, HTTP/2 PING, systemd unit and script
+REACH_LEVEL = Level(17)  # adds `from_elsewhere` and `registered_by`
 
 PASSING, WARNING, CRITICAL = "passing", "warning", "critical"
 STATUSES = (PASSING, WARNING, CRITICAL)
-NODE_ALIVE_ID, NODE_ALIVE_NAME = "serfHealth", "Serf Health Status"  # what Consul's clients look for
+NODE_ALIVE_ID, NODE_ALIVE_NAME = "serfHealth", "Serf Health Status"  # Consul's clients expect these names
 NODE_ALIVE_OUTPUT = "Agent alive and reachable"
 NODE_MAINTENANCE = "_node_maintenance"
 SERVICE_MAINTENANCE = "_service_maintenance:"  # the service's id follows
-"""Ids of checks by which an operator takes a node or an instance out, under Consul's names."""
+"""Consul's ids for the checks that put a node or an instance into maintenance."""
 
 OUTPUT_CHARS_MAX = 4096
-"""A check's output or notes: as much as a person reads; agents truncate to it (Consul: 4 KiB)."""
+"""Limits a check's output and notes, which people read. Agents truncate the output. Consul allows 4 KiB."""
 
 CHECK_ARGS_MAX = 64
-"""Words of a check's command line; a longer one belongs into a file."""
+"""Arguments of a script check. A longer command line belongs in a file."""
 
 _DAYS_30_MS = 30 * 24 * 60 * 60 * 1000
 
 
 @dataclass(frozen=True, slots=True)
 class CheckDefinition:
-    """How an agent finds a check's status. Durations in milliseconds; 0 and "" are absent."""
+    """How an agent runs a check. 0 and "" mean unset."""
 
     interval_ms: int = 0
     timeout_ms: int = 0
@@ -76,9 +76,9 @@ NO_DEFINITION = CheckDefinition()
 
 @dataclass(frozen=True, slots=True)
 class Check:
-    """A health check. Key: node and id. Without service_id it is the node's and counts for all on it.
+    """A health check. A check without `service_id` belongs to the node, and affects all its instances.
 
-    `service_name` and `service_tags` are filled in by `apply` from the service.
+    `apply` copies `service_name` and `service_tags` from the service.
     """
 
     node: str
@@ -93,8 +93,8 @@ class Check:
     type: str = ""  # "ttl", "http", "tcp", "grpc", "alias", "maintenance" or ""
     exposed_port: int = 0
     definition: CheckDefinition = NO_DEFINITION
-    from_elsewhere: bool = False  # registered over the network: it may connect to its own addresses alone
-    registered_by: str = ""  # accessor id of the token by whose rights an alias looks; "": by all
+    from_elsewhere: bool = False  # registered over the network, so it may probe only its own addresses
+    registered_by: str = ""  # an alias check reads with this accessor id's rights; "" is unrestricted
     indexes: Indexes = NO_INDEXES
 
 
@@ -124,7 +124,6 @@ def read_service_checks(state: State, name: str) -> Read[tuple[Check, ...]]:
 
 
 def read_checks_in(state: State, status: str = "any") -> Read[tuple[Check, ...]]:
-    """All checks in a status, or all (health/state)."""
     rows = (row for row in state[CHECKS].values() if status in ("any", row.status))
     return state.read(tuple(rows), WATCH_CHECKS)
 
@@ -150,7 +149,7 @@ def is_maintenance(check: Check) -> bool:
 
 
 def aggregate(checks: tuple[Check, ...]) -> str:
-    """The worst status of all; passing when there is none."""
+    """Returns the worst status, or passing if there are no checks."""
     worst = PASSING
     for check in checks:
         if check.status == CRITICAL:
@@ -166,7 +165,7 @@ def aggregate(checks: tuple[Check, ...]) -> str:
 def update_check(
     stamp: Stamp, node: str, check_id: str, status: str, output: str, *, expected_modify_index: int = 0
 ) -> Command:
-    """Sets a check's status and output. NotFound, or Conflict when the row has another modify index."""
+    """Sets a check's status and output. Fails with NotFound, or with Conflict if the index is stale."""
     command = new_command(stamp)
     command.update_check.CopyFrom(
         command_pb2.UpdateCheck(

@@ -12,7 +12,7 @@ from ..state import Cluster
 
 
 def init_cluster(stamp: Stamp, cluster: Cluster) -> Command:
-    """Names the cluster. Value: the trust domain in force. Conflict if it is already another one."""
+    """The result is the trust domain. Fails with Conflict if the cluster already has another identity."""
     command = new_command(stamp)
     command.init_cluster.CopyFrom(command_pb2.InitCluster(cluster=cluster_to_pb(cluster)))
     return command

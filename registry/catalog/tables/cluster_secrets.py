@@ -1,7 +1,7 @@
 """The secrets that the servers share. `cross_table/cluster_secrets.py` has the commands.
 
-What is sealed here opens with the key of the servers' root, and with no operator key. So a leaked operator
-key does not open its successor.
+The key of the servers' root seals these rows, not an operator key. So a leaked operator key cannot decrypt
+its successor.
 """
 
 from typing import NamedTuple
@@ -16,13 +16,13 @@ WATCH_SECRETS: WatchKey = ("cluster-secrets",)
 
 
 class SecretsRow(NamedTuple):
-    """`sealed` and `accessor_id` are empty where the servers have their own certificates."""
+    """`sealed` and `accessor_id` are empty if the servers have their own certificates."""
 
     sealed: bytes = b""  # the operator keys and the management token
     admits_from: int = 0  # the oldest generation of servers.join that admits a server
-    accessor_id: str = ""  # of the management token
+    accessor_id: str = ""  # identifies the management token
     revoked: tuple[str, ...] = ()  # accessors of former management tokens
-    first_key: str = ""  # fingerprint of the operator key of join tokens that do not name theirs
+    first_key: str = ""  # the operator key's fingerprint for join tokens without `coded_by`
     modify_index: int = 0
 
 

@@ -15,22 +15,22 @@ from ..rows import NO_INDEXES, Indexes
 from ..state import Read, State, WatchKey
 from ..table import Table, Watch
 
-ENTRIES_LEVEL = Level(5)  # config entries, and intentions with permissions
+ENTRIES_LEVEL = Level(5)  # adds config entries, and intentions with permissions
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigEntry:
-    """Settings that an operator wrote. Key: kind and name. service-intentions are Intention rows instead."""
+    """A stored config entry. The kind service-intentions is stored as Intention rows instead."""
 
     kind: str
     name: str
     body: bytes  # canonical JSON
-    entry: Entry  # what it says
+    entry: Entry  # the parsed `body`
     indexes: Indexes = NO_INDEXES
 
 
 class _StoredEntry(NamedTuple):
-    """A config entry as its JSON; what it says is read from that."""
+    """A config entry in a snapshot. The loader parses `body` again."""
 
     kind: str
     name: str
@@ -58,12 +58,10 @@ ENTRY_WATCH = Watch("config-entry", lambda state, name: tuple(name.split("/", 1)
 
 
 def watch_config_entry(kind: str, name: str) -> WatchKey:
-    """One config entry."""
     return ENTRY_WATCH.word, f"{kind}/{name}"
 
 
 def watch_config_kind(kind: str) -> WatchKey:
-    """Config entries of a kind."""
     return ("config-kind", kind)
 
 
@@ -72,12 +70,11 @@ def read_config_entry(state: State, kind: str, name: str) -> Read[ConfigEntry | 
 
 
 def read_config_entries(state: State, kind: str) -> Read[tuple[ConfigEntry, ...]]:
-    """All of a kind, by name."""
     return state.read(tuple(state[CONFIG_ENTRIES].prefix((kind,))), watch_config_kind(kind))
 
 
 def get_config(state: State, kind: str, name: str) -> Entry | None:
-    """What an entry says, for those that keep account of what they read themselves."""
+    """Returns the parsed entry, for callers that track their own watch keys."""
     row = state[CONFIG_ENTRIES].get((kind, name))
     return row.entry if row else None
 

@@ -24,7 +24,7 @@ _FIELDS = ("node", "segment", "error", "adjustment", "height")
 
 @dataclass(frozen=True, slots=True)
 class Coordinate:
-    """Where a node is in the space of round-trip times, in seconds. Key: node."""
+    """A node's position. Distances between positions estimate round-trip times in seconds."""
 
     node: str
     segment: str = ""
@@ -35,11 +35,11 @@ class Coordinate:
 
 
 COORDINATES = Table(Layout("coordinate", Coordinate, unshared=("node", "vec")), place=11, key=("node",))
-WATCH_COORDINATES: WatchKey = ("coordinates",)  # moves with a write, but not when a node goes
+WATCH_COORDINATES: WatchKey = ("coordinates",)  # a node's deletion does not touch this key
 
 
 def set_coordinate(stamp: Stamp, row: Coordinate) -> Command:
-    """NotFound unless the node is there."""
+    """The command fails with NotFound if the node does not exist."""
     command = new_command(stamp, COORDINATE_LEVEL)
     fields = {name: getattr(row, name) for name in _FIELDS}
     command.set_coordinate.coordinate.CopyFrom(event_pb2.Coordinate(vec=row.vec, **fields))

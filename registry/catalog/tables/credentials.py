@@ -1,4 +1,4 @@
-"""Credentials of service instances. When a credential ends, the leaves that it got are revoked."""
+"""Credentials of service instances. Ending a credential revokes the leaves that were issued for it."""
 
 from dataclasses import dataclass, field
 
@@ -16,7 +16,7 @@ from ..table import Table, Watch
 from .leaves import put_leaf, revoke_leaves, serial_bytes
 from .services import SERVICES, Service, get_instance
 
-HOLDERS_LEVEL = Level(23)  # which token got a credential or a key
+HOLDERS_LEVEL = Level(23)  # records which token obtained a credential or a key
 
 DIGEST_BYTES = 32  # SHA-256
 
@@ -28,7 +28,7 @@ class CredentialRecord:
     instance_key: str
     digest: bytes = field(repr=False)  # SHA-256 of the secret
     minted_ms: int = 0
-    accessor_id: str = ""  # of the token that got it; unknown before level 23
+    accessor_id: str = ""  # the token that obtained the credential; empty before level 23
     indexes: Indexes = NO_INDEXES
 
 
@@ -52,8 +52,7 @@ def read_credential(state: State, key: str) -> Read[CredentialRecord | None]:
 def mint_credential(stamp: Stamp, instance_key: str, digest: bytes, accessor_id: str = "") -> Command:
     """Binds a secret (SHA-256 digest, 32 bytes) to a registered instance.
 
-    An earlier credential ends here, and the leaves it got are revoked. NotFound if the instance is not
-    registered.
+    Ends any earlier credential and revokes its leaves. Fails with NotFound if the instance is not registered.
     """
     command = new_command(stamp, HOLDERS_LEVEL if accessor_id else 1)
     command.mint_credential.CopyFrom(
@@ -74,8 +73,8 @@ def record_leaf(
 ) -> Command:
     """Records a certificate before it is handed out.
 
-    CredentialRefused unless `digest` is still the instance's; Conflict if `roots_epoch` is given and
-    the roots have changed since.
+    Fails with CredentialRefused unless `digest` is still the instance's. Fails with Conflict if `roots_epoch`
+    is given and the roots have changed since.
     """
     command = new_command(stamp)
     command.record_leaf.CopyFrom(
@@ -116,7 +115,7 @@ def _apply_revoke_credential(draft: Draft, command: command_pb2.RevokeCredential
 
 @handles("record_leaf")
 def _apply_record_leaf(draft: Draft, command: command_pb2.RecordLeaf) -> str:
-    """Fenced twice: the credential may have been withdrawn, the roots replaced, while the CA signed."""
+    """Checks the credential and the roots again, because either may have changed while the CA signed."""
     credential = draft.state[CREDENTIALS].get((command.instance_key,))
     if not credential or credential.digest != command.digest:
         raise CredentialRefused(f"the credential of instance {command.instance_key[:128]!r} is not in force")
@@ -131,7 +130,7 @@ def end_credential(draft: Draft, key: str) -> None:
 
 @on_put(SERVICES)
 def _revoke_with_identity(draft: Draft, old: Service | None, row: Service) -> None:
-    """The credential belongs to the service that the instance was before."""
+    """Ends the credential if the instance now belongs to another service."""
     if old and (old.name, old.kind, old.connects_to) != (row.name, row.kind, row.connects_to):
         end_credential(draft, row.instance_key)
 

@@ -22,20 +22,18 @@ EVENT_LEVEL = Level(10)
 
 EVENTS_MAX = 256
 EVENT_PAYLOAD_BYTES_MAX = 512
-"""Consul's agents keep as many events, and gossip bounds their payload."""
+"""Consul's limits. Its agents keep 256 events, and gossip limits the payload."""
 
 _FIELDS = ("id", "name", "payload", "node_filter", "service_filter", "tag_filter")
 
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """An event that a user has fired. Key: ltime."""
-
     ltime: int  # index of the command
     id: str
     name: str
     payload: bytes = b""
-    node_filter: str = ""  # regular expressions; "" is everybody
+    node_filter: str = ""  # the filters are regular expressions; "" matches everything
     service_filter: str = ""
     tag_filter: str = ""
 
@@ -47,7 +45,7 @@ EVENTS = Table(
 
 
 def fire_event(stamp: Stamp, row: Event) -> Command:
-    """Value: its id."""
+    """The command's result is the event's id."""
     command = new_command(stamp, EVENT_LEVEL)
     command.fire_event.event.CopyFrom(event_pb2.Event(**{name: getattr(row, name) for name in _FIELDS}))
     return command
@@ -84,7 +82,7 @@ def _check_filter(kind: str, pattern: str) -> None:
 
 
 def is_for(event: Event, node: str, services: Iterable[Service]) -> bool:
-    """Whether a node with these services is told of the event."""
+    """Whether a node with these services receives the event."""
     if event.node_filter and not _found(event.node_filter, node):
         return False
     if not event.service_filter:

@@ -1,7 +1,7 @@
 """Experiments with faults.
 
 An experiment is a rule of service-faults with an end time. Sidecars end it by themselves, even without the
-registry. Sidecars are not told of rows that have ended.
+registry. Sidecars do not receive ended experiments.
 """
 
 from collections.abc import Iterable
@@ -29,14 +29,14 @@ from ..table import Expiry, Table, Watch
 EXPERIMENT_LEVEL = Level(15)
 
 EXPERIMENTS_MAX = 256
-"""Running and ended: of a service not more than its sidecars take besides its config entry."""
+"""Includes ended experiments. The limit per service leaves sidecars room for the service-faults entry."""
 
 EXPERIMENTS_PER_SERVICE_MAX = 32
 EXPERIMENT_MS_MAX = 24 * 60 * 60 * 1000
-"""What runs longer is no experiment: write a service-faults entry."""
+"""A longer fault belongs in a service-faults entry."""
 
 EXPERIMENT_KEPT_MS = 60 * 60 * 1000
-"""How long an ended one can be looked at."""
+"""How long an ended experiment stays visible."""
 
 REASON_CHARS_MAX = 256
 CONDITIONS_MAX = 8
@@ -44,22 +44,22 @@ CONDITIONS_MAX = 8
 
 @dataclass(frozen=True, slots=True)
 class Experiment:
-    """A fault that is done to requests of a service for a while. Key: name. Ended ones are kept a while."""
+    """A fault that sidecars inject into a service's requests for a limited time."""
 
     name: str
     service: str
     fault: bytes  # canonical JSON of a rule of service-faults, with its EndsAt
-    ends_ms: int  # Unix; sidecars keep to it by themselves
+    ends_ms: int  # Unix time; sidecars enforce it themselves
     started_ms: int = 0
     stop_if: tuple[str, ...] = ()
     owner: str = ""  # accessor id
-    ended_ms: int = 0  # 0: it runs
+    ended_ms: int = 0  # 0 while the experiment runs
     reason: str = ""  # why it ended
     indexes: Indexes = NO_INDEXES
 
     @property
     def runs(self) -> bool:
-        """As far as the log knows: it is over all the same once `ends_ms` has passed."""
+        """True until a command ends the experiment, even if `ends_ms` has passed."""
         return not self.ended_ms
 
 
@@ -78,12 +78,12 @@ watch_experiments_on: Watch = Watch("experiments-on", EXPERIMENTS_BY_SERVICE)
 
 
 def running(state: State, service: str) -> list[Experiment]:
-    """Those on the requests of a service, by name."""
+    """Returns the service's running experiments, sorted by name."""
     return [row for row in state[EXPERIMENTS_BY_SERVICE].prefix((service,)) if row.runs]
 
 
 def rule_of(fault: bytes) -> FaultRule:
-    """What an experiment does. Raises InvalidEntry."""
+    """Parses `Experiment.fault`. Raises InvalidEntry."""
     try:
         raw = orjson.loads(fault)
     except orjson.JSONDecodeError as error:
@@ -92,7 +92,7 @@ def rule_of(fault: bytes) -> FaultRule:
 
 
 def encoded(rule: FaultRule) -> bytes:
-    """Canonical: equal rules are equal bytes."""
+    """Equal rules give equal bytes."""
     return canonical_json(show(rule))
 
 
@@ -100,7 +100,7 @@ def encoded(rule: FaultRule) -> bytes:
 
 
 def start_experiment(stamp: Stamp, row: Experiment) -> Command:
-    """Conflict while one of the name runs."""
+    """The command fails with Conflict while an experiment of that name runs."""
     command = new_command(stamp, EXPERIMENT_LEVEL)
     command.start_experiment.experiment.CopyFrom(
         experiment_pb2.Experiment(
@@ -111,7 +111,7 @@ def start_experiment(stamp: Stamp, row: Experiment) -> Command:
 
 
 def end_experiments(stamp: Stamp, endings: Iterable[tuple[str, int]], reason: str) -> Command:
-    """`endings` are names, each with the create index that it must have, or 0. Value: names that ended."""
+    """Each ending is (name, expected create index or 0). The result lists the experiments that ended."""
     command = new_command(stamp, EXPERIMENT_LEVEL)
     command.end_experiments.reason = reason
     for name, index in endings:
@@ -154,7 +154,7 @@ def _check_end(row: Experiment) -> None:
 
 
 def _make_room(draft: Draft, row: Experiment) -> None:
-    """Raises Conflict, InvalidCommand."""
+    """Deletes an ended experiment of the same name, or the oldest ended one if the table is full."""
     old = draft.state[EXPERIMENTS].get((row.name,))
     if old is not None and old.runs:
         raise Conflict(f"an experiment {row.name!r} runs already: stop it, or choose another name")

@@ -1,7 +1,7 @@
 """Lists the intentions that name a sameness group.
 
-An older Weft would take the group for an unknown peer, and lose its denials. It refuses a snapshot with this
-table (trap 37).
+An older Weft would take the group for an unknown peer, and lose its denials. This table makes it refuse the
+snapshot instead.
 """
 
 from typing import NamedTuple
@@ -37,7 +37,7 @@ def _unlist(draft: Draft, row: Intention) -> None:
 
 
 def refuse_if_group_denies(state: State, group: str) -> None:
-    """A group stays while a deny or permissions name it. Else a wider allow would admit its members."""
+    """Refuses to delete a group with a deny or permissions. A wider allow would then admit its members."""
     for it in state[GROUP_INTENTIONS].prefix((group,)):
         row = state[INTENTIONS].get((it.destination, it.source))
         refuse_unless(

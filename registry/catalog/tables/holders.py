@@ -1,4 +1,4 @@
-"""What a token has obtained and keeps after its deletion: credentials, and the keys of leaves by name."""
+"""Tracks the credentials and leaf keys that each token has obtained, because they outlive the token."""
 
 from collections.abc import Generator
 from dataclasses import dataclass
@@ -40,7 +40,7 @@ def held_by(state: State, accessor_id: str) -> list[str]:
 
 
 def count_unlinked(state: State) -> int:
-    """Credentials whose token is not known."""
+    """Counts the credentials whose token is unknown."""
     return len(state[CREDENTIALS]) - len(state[CREDENTIALS_BY_ACCESSOR])
 
 
@@ -62,7 +62,7 @@ def record_leaf_holder(stamp: Stamp, accessor_id: str, service: str, serial: int
 
 
 def revoke_by_token(stamp: Stamp, accessor_id: str) -> Command:
-    """Ends all that `held_by` names. The instances stay registered."""
+    """Revokes the credentials and leaves that `held_by` lists. The instances stay registered."""
     command = new_command(stamp, HOLDERS_LEVEL)
     command.revoke_by_token.accessor_id = accessor_id
     return command

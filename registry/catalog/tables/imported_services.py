@@ -1,4 +1,4 @@
-"""Services that peers export to us. Their keys begin with the peer, so they never meet our rows (trap 29)."""
+"""Services that peers export to us. Keys begin with the peer, so they never collide with local rows."""
 
 from dataclasses import dataclass
 

@@ -41,9 +41,9 @@ SERVICE_INTENTIONS = ServiceIntentions.KIND  # the kind of config entry that is 
 
 @dataclass(frozen=True, slots=True)
 class Intention:
-    """Who may call whom. Key: destination and source; either may be "*"."""
+    """Allows or denies calls from `source` to `destination`. Either may be "*"."""
 
-    source: str  # of a peer: `web@east`, `*@east`; of a sameness group: `web@group:shops`
+    source: str  # `web@east` or `*@east` for a peer, `web@group:shops` for a sameness group
     destination: str
     allow: bool
     id: str = ""  # UUID, from the proposer; an existing intention keeps its own
@@ -51,7 +51,7 @@ class Intention:
     meta: Mapping[str, str] = field(default_factory=dict)
     created_ms: int = 0
     updated_ms: int = 0
-    permissions_json: bytes = b""  # canonical; where there are some, `allow` says nothing
+    permissions_json: bytes = b""  # if set, `allow` is ignored
     indexes: Indexes = NO_INDEXES
 
     @property
@@ -68,7 +68,7 @@ class Intention:
 
     @property
     def action(self) -> str:
-        """ "" where the permissions decide."""
+        """Returns "" if the permissions decide."""
         if self.permissions_json:
             return ""
         return "allow" if self.allow else "deny"
@@ -78,13 +78,13 @@ class Intention:
         return decoded_permissions(self.permissions_json)
 
     def names(self, source: str, destination: str) -> bool:
-        """Whether it matches a call of these two without a wildcard, given that it matches."""
+        """Whether an intention that matches this call does so without a wildcard."""
         return (self.source_name, self.destination) == (split_source(source)[0], destination)
 
 
 @dataclass(frozen=True, slots=True)
 class IntentionDefaults:
-    """What holds for all intentions of one destination. Key: destination."""
+    """Settings for all intentions of one destination."""
 
     destination: str
     jwt_json: bytes = b""
@@ -140,7 +140,7 @@ def read_intention(state: State, source: str, destination: str) -> Read[Intentio
 
 
 def set_intention(stamp: Stamp, intention: Intention) -> Command:
-    """Creates or replaces the intention of (source, destination). Value: its id."""
+    """Creates or replaces the intention of (source, destination). The result is its id."""
     level = ENTRIES_LEVEL if intention.permissions_json else 1
     command = new_command(stamp, max(level, _level_of(intention.source)))
     command.set_intention.CopyFrom(command_pb2.SetIntention(intention=intention_to_pb(intention)))
@@ -148,7 +148,7 @@ def set_intention(stamp: Stamp, intention: Intention) -> Command:
 
 
 def delete_intention(stamp: Stamp, source: str, destination: str) -> Command:
-    """Removes an intention. Value: "deleted", or "" when there was none (not an error, as in Consul)."""
+    """The result is "deleted", or "" if the intention did not exist. As in Consul, that is no error."""
     command = new_command(stamp, _level_of(source))
     command.delete_intention.CopyFrom(command_pb2.DeleteIntention(source=source, destination=destination))
     return command
@@ -166,7 +166,7 @@ def _apply_set_intention(draft: Draft, command: command_pb2.SetIntention) -> str
     if command.intention.source != WILDCARD:
         rules.name("SourceName", command.intention.source)  # an old command with `@` stays refused
     if command.intention.source_peer:
-        check_peer_name(command.intention.source_peer, "SourcePeer")  # and so does the peer `group:shops`
+        check_peer_name(command.intention.source_peer, "SourcePeer")  # a peer `group:shops` stays refused
     return _put(draft, intention_from_pb(command.intention)).id
 
 
@@ -193,7 +193,7 @@ def _delete_defaults_with_last(draft: Draft, row: Intention) -> None:
 
 
 def put_intentions_entry(draft: Draft, entry: ServiceIntentions) -> None:
-    """Sources that are not named any more go; those that say the same as before stay as they are."""
+    """Replaces a destination's intentions. Unchanged sources keep their rows."""
     check_providers(draft.state, providers_of((), entry.jwt))
     named = {source.key for source in entry.sources}
     for old in tuple(draft.state[INTENTIONS].prefix((entry.name,))):
@@ -228,7 +228,7 @@ def _says(row: Intention) -> tuple[object, ...]:
 
 
 def _uuid(index: int, *names: str) -> str:
-    """The same on every server: of the command's place in the log and what it is about (RFC 9562, 5.8)."""
+    """Derives a UUID from the log index and the names, so that all servers agree (RFC 9562, 5.8)."""
     octets = bytearray(hashlib.sha256("\0".join((str(index), *names)).encode()).digest()[:16])
     octets[6] = octets[6] & 0x0F | 0x80
     octets[8] = octets[8] & 0x3F | 0x80
@@ -258,7 +258,7 @@ def validate_intention(row: Intention) -> None:
 
 
 def _check_group(state: State, row: Intention) -> None:
-    """An allow may wait for its group. A denial without its group would deny nobody."""
+    """An allow may name a group that does not exist yet. A deny may not, because it would deny nobody."""
     if row.source_group and row.action != "allow":
         refuse_unless(
             (SamenessGroup.KIND, row.source_group) in state[CONFIG_ENTRIES],
@@ -268,14 +268,13 @@ def _check_group(state: State, row: Intention) -> None:
 
 
 def check_providers(state: State, names: frozenset[str]) -> None:
-    """Raises InvalidCommand for a JWT provider that does not exist."""
     for name in sorted(names):
         if (JwtProvider.KIND, name) not in state[CONFIG_ENTRIES]:
             raise InvalidCommand(f"JWT provider {name!r} does not exist: write the jwt-provider first")
 
 
 def refuse_if_provider_used(state: State, name: str) -> None:
-    """A provider that intentions name stays: without it they would deny everything."""
+    """Refuses to delete a JWT provider that intentions use, because they would then deny everything."""
     for row in state[INTENTION_DEFAULTS].values():
         if name in providers_of((), row.jwt):
             raise InvalidCommand(f"jwt-provider {name!r} is used by the intentions of {row.destination!r}")

@@ -18,21 +18,21 @@ from ..state import WatchKey
 from ..table import Expiry, Table
 from .cluster_secrets import SECRETS_LEVEL
 
-ENROLMENT_LEVEL = Level(13)  # join tokens and members
+ENROLMENT_LEVEL = Level(13)  # adds join tokens and members
 REUSABLE_LEVEL = Level(18)
 
 JOIN_TOKENS_MAX = 100_000
-"""Join tokens that have not expired, used ones included: one for each agent of a large machine park."""
+"""Counts unexpired tokens, including used ones. It allows one token per agent of a large fleet."""
 
 JOIN_TOKEN_TTL_MS_MIN = 1000
 JOIN_TOKEN_TTL_MS_MAX = 30 * 24 * 60 * 60 * 1000
-"""A token that waits for a month in some file is likelier to be found than used."""
+"""After a month, an unused token is more likely to leak than to be used."""
 
 REUSABLE_TTL_MS_MAX = 10 * 366 * 24 * 60 * 60 * 1000
-"""The servers' root ends by then."""
+"""The servers' root expires within these ten years."""
 
 SERVER_TTL_MS_MAX = 24 * 60 * 60 * 1000
-"""A server's token buys every key of the cluster."""
+"""The TTL is short because a server's token gives access to every key of the cluster."""
 
 _ID = re.compile(r"[0-9a-f]{16}")
 _FIELDS = ("id", "secret_code", "node", "prefix", "description", "expires_ms", "reusable")
@@ -40,11 +40,11 @@ _FIELDS = ("id", "secret_code", "node", "prefix", "description", "expires_ms", "
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """Lets one agent become a member, once; a `reusable` one lets in any number of new nodes. Key: id.
+    """Admits one agent, once. A `reusable` token admits any number of new nodes.
 
-    `node` is whom it lets in; with `prefix`, how that name begins. `redeemed_by` is "" until it was used,
-    then who did so last; `key_digest` is of the key that this member's first certificate is for.
-    `coded_by` is the fingerprint of the operator key of `secret_code`; older tokens lack it.
+    `node` is the admitted name, or its beginning if `prefix` is set. `redeemed_by` is the last node that used
+    the token, and `key_digest` identifies the key of that node's first certificate. `coded_by` is the
+    fingerprint of the operator key that made `secret_code`; older tokens lack it.
     """
 
     id: str
@@ -62,11 +62,11 @@ class JoinToken:
 
     @property
     def is_for_server(self) -> bool:
-        """Such a token covers no node, so it admits no agent."""
+        """A server's token covers no node, so it admits no agent."""
         return not (self.node or self.prefix)
 
     def covers(self, node: str) -> bool:
-        """Whether a node of this name may join by it."""
+        """Whether a node of this name may join with the token."""
         return node.startswith(self.node) if self.prefix else node == self.node
 
 
@@ -82,7 +82,7 @@ _EXPIRY = Expiry(JOIN_TOKENS, JOIN_TOKENS_BY_END)
 
 
 def create_join_token(stamp: Stamp, row: JoinToken) -> Command:
-    """Conflict where the id is another one's."""
+    """The command fails with Conflict if the id is taken."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     if row.reusable:
         command.version = REUSABLE_LEVEL
@@ -101,7 +101,7 @@ def keyed_token_to_pb(row: JoinToken) -> secrets_pb2.CreateKeyedJoinToken:
 
 
 def delete_join_token(stamp: Stamp, token_id: str) -> Command:
-    """Value: "deleted", or "" when there was none. An agent that has joined by it stays."""
+    """The result is "deleted", or "" if the token did not exist. Agents that joined with it stay."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     command.delete_join_token.id = token_id
     return command
@@ -129,7 +129,7 @@ def _validate(row: JoinToken, now_ms: int) -> None:
     refuse_unless(_ID.fullmatch(row.id), "ID: must be 16 hexadecimal digits")
     refuse_unless(len(row.secret_code) == CODE_BYTES, "Secret: is missing")
     is_for_server = row.is_for_server and row.coded_by
-    if row.node or not (row.reusable or is_for_server):  # without a name, a reusable one is for all
+    if row.node or not (row.reusable or is_for_server):  # a reusable token may admit any name
         rules.name("NodePrefix" if row.prefix else "Node", row.node)
     refuse_unless(row.prefix or not row.reusable, "Reusable: a token for one node is used once")
     rules.text("Description", row.description, limits.DESCRIPTION_CHARS_MAX)

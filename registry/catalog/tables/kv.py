@@ -20,38 +20,36 @@ from .sessions import DELETE, SESSION_LEVEL, SESSIONS, Session
 KV_LEVEL = Level(7)
 
 KV_KEY_BYTES_MAX = 2048
-"""A key: it must fit a request line, and is held once per directory that it is in."""
+"""A key must fit a request line, and each of its directories is stored as a watch key."""
 
 KV_VALUE_BYTES_MAX = 512 * 1024
-"""Consul's bound of a value, so that what one takes the other takes."""
+"""Consul's limit, so that Weft and Consul accept the same values."""
 
 KV_WATCHED_DEPTH_MAX = 8
-"""Directories of a key that may be waited for by themselves: a write moves the index of each."""
+"""Directories down to this depth have their own watch key. A write updates each of them."""
 
 LOCKS_PER_SESSION_MAX = 4096
-"""Keys that go free in one step when their session ends: 0.2 s."""
+"""An ending session releases all its locks in one step. This many take 0.2 s."""
 
 ROWS_PER_STEP = 64
-"""Keys that are removed between two steps: a millisecond or so."""
+"""Deleting this many keys takes about a millisecond."""
 
 _TREES = (kv_pb2.KvOp.DELETE_TREE, kv_pb2.KvOp.GET_TREE)
 
 
 @dataclass(frozen=True, slots=True)
 class KeyValue:
-    """A value under a key, which clients name as they like. Key: the key."""
-
     key: str
     value: bytes = b""
-    flags: int = 0  # 64 bits of the client's own
-    session: str = ""  # who holds the lock; "" is nobody
+    flags: int = 0  # 64 opaque bits for the client
+    session: str = ""  # the lock's holder, or "" if the key is unlocked
     lock_index: int = 0  # how often the lock was taken
     indexes: Indexes = NO_INDEXES
 
 
 @dataclass(frozen=True, slots=True)
 class LockDelay:
-    """A key whose lock was lost, and until when nobody may take it. Key: the key."""
+    """After a session loses its lock on `key`, no session may take the lock before `until_ms`."""
 
     key: str
     until_ms: int
@@ -74,12 +72,12 @@ _DIRECTORY = Watch("kv-directory", lambda state, prefix: next(kv_under(state, pr
 
 
 def watch_directory(prefix: str) -> WatchKey:
-    """The narrowest directory that holds all keys with this prefix; "a/b" and "a/" have "a/"."""
+    """Returns the deepest directory that holds all keys with this prefix: "a/" for both "a/b" and "a/"."""
     return _directories(prefix)[-1]
 
 
 def _directories(key: str) -> list[WatchKey]:
-    """The directories that the key is in, the widest first; those further down count as the last one."""
+    """Returns the watch keys of the key's directories, from the root down to KV_WATCHED_DEPTH_MAX."""
     found: list[WatchKey] = [(_DIRECTORY.word, "")]
     end = 0
     while len(found) <= KV_WATCHED_DEPTH_MAX and (end := key.find("/", end) + 1):
@@ -91,19 +89,19 @@ def _directories(key: str) -> list[WatchKey]:
 
 
 def read_key(state: State, key: str) -> Read[KeyValue | None]:
-    """As in Consul, an absent key has the index of all keys. Its reader waits for that key alone."""
+    """As in Consul, an absent key reports the index of the whole store. The reader watches only that key."""
     row = state[KV].get((key,))
     return state.read(row, watch_key(key)) if row else Read(None, _index_of_all(state), (watch_key(key),))
 
 
 def read_keys_under(state: State, prefix: str) -> Read[tuple[KeyValue, ...]]:
-    """Keys that begin with the prefix, in order.
+    """Returns the keys that begin with the prefix, in order.
 
-    The index is that of these keys alone, deleted ones included. What is waited for is their directory: a
-    change beside them wakes the reader, who finds the index where it was.
+    The index covers only these keys, including deleted ones. The reader watches their whole directory, so a
+    change of another key there wakes it without advancing the index.
 
-    As in Consul, a prefix without any has the index of all keys, and a change near it ends the wait. Spring
-    Cloud watches its prefixes in turn, and would otherwise wait out each absent one.
+    As in Consul, a prefix without keys reports the index of the whole store, and a change nearby ends the
+    wait. Spring Cloud watches its prefixes in turn, and would otherwise wait out each absent one.
     """
     index = 0
     for key, moved in state.moved.items(watch_key(prefix)):
@@ -145,8 +143,7 @@ def _change(stamp: Stamp, op: kv_pb2.KvOp) -> Command:
 def set_kv(
     stamp: Stamp, key: str, value: bytes = b"", flags: int = 0, *, expected_index: int | None = None
 ) -> Command:
-    """Value: "true", or "false" if `expected_index` is given and the key has another modify index; 0 is that
-    of a key that is not there."""
+    """The result is "true", or "false" if `expected_index` is stale. An absent key has index 0."""
     if expected_index is None:
         return _change(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.SET, key=key, value=value, flags=flags))
     return _change(
@@ -155,34 +152,33 @@ def set_kv(
 
 
 def lock_kv(stamp: Stamp, key: str, session: str, value: bytes = b"", flags: int = 0) -> Command:
-    """Value: "false" while another session holds the lock. InvalidSession if there is no such session."""
+    """The result is "false" while another session holds the lock. An unknown session is InvalidSession."""
     return _change(
         stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.LOCK, key=key, value=value, flags=flags, session=session)
     )
 
 
 def unlock_kv(stamp: Stamp, key: str, session: str, value: bytes = b"", flags: int = 0) -> Command:
-    """Value: "false" unless the session holds the lock."""
+    """The result is "false" unless the session holds the lock."""
     return _change(
         stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.UNLOCK, key=key, value=value, flags=flags, session=session)
     )
 
 
 def delete_kv(stamp: Stamp, key: str, *, expected_index: int | None = None) -> Command:
-    """Value: "true", also for a key that is not there; "false" where the comparison is lost."""
+    """The result is "true" even for an absent key, and "false" if `expected_index` is stale."""
     if expected_index is None:
         return _change(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.DELETE, key=key))
     return _change(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.DELETE_CAS, key=key, index=expected_index))
 
 
 def delete_kv_tree(stamp: Stamp, prefix: str) -> Command:
-    """Removes all keys that begin with the prefix; "" is all there are."""
+    """Deletes all keys that begin with the prefix. An empty prefix deletes every key."""
     return _change(stamp, kv_pb2.KvOp(verb=kv_pb2.KvOp.DELETE_TREE, key=prefix))
 
 
 @handles("change_kv")
 def _apply_change_kv(draft: Draft, command: kv_pb2.ChangeKv) -> Generator[None, None, str]:
-    """Value: "true", or "false" where the comparison or the lock was lost."""
     op = command.op
     validate_op(op)
     if op.verb == kv_pb2.KvOp.DELETE_TREE:
@@ -192,7 +188,6 @@ def _apply_change_kv(draft: Draft, command: kv_pb2.ChangeKv) -> Generator[None, 
 
 
 def validate_op(op: kv_pb2.KvOp) -> None:
-    """Raises InvalidCommand."""
     validate_key(op.key, is_prefix=op.verb in _TREES)
     refuse_unless(
         len(op.value) <= KV_VALUE_BYTES_MAX,
@@ -201,7 +196,7 @@ def validate_op(op: kv_pb2.KvOp) -> None:
 
 
 def validate_key(key: str, *, is_prefix: bool = False) -> None:
-    """Any text is a key, but what a path could be confused by (CVE-2025-11392). Raises InvalidCommand."""
+    """Refuses keys that a URL path could misrepresent (CVE-2025-11392). Raises InvalidCommand."""
     refuse_unless(key or is_prefix, "Missing key name")
     refuse_unless(
         len(key.encode()) <= KV_KEY_BYTES_MAX,
@@ -212,7 +207,7 @@ def validate_key(key: str, *, is_prefix: bool = False) -> None:
 
 
 def run_op(draft: Draft, op: kv_pb2.KvOp) -> bool:
-    """Whether it was done. Raises InvalidSession, InvalidCommand."""
+    """Returns False if a comparison or a lock fails. Raises InvalidSession, InvalidCommand."""
     old = draft.state[KV].get((op.key,))
     match op.verb:
         case kv_pb2.KvOp.SET:
@@ -253,7 +248,7 @@ def _written(op: kv_pb2.KvOp, old: KeyValue | None) -> KeyValue:
 
 
 def _lock(draft: Draft, op: kv_pb2.KvOp, old: KeyValue | None) -> bool:
-    """Who holds the lock may take it again; it then only changes the value."""
+    """The holder may take its lock again, which only changes the value."""
     if (op.session,) not in draft.state[SESSIONS]:
         raise InvalidSession(f'invalid session "{op.session[:64]}"')
     row = _written(op, old)
@@ -281,7 +276,6 @@ def _unlock(draft: Draft, op: kv_pb2.KvOp, old: KeyValue | None) -> bool:
 
 @on_delete(SESSIONS)
 def _release_locks(draft: Draft, session: Session) -> None:
-    """The session's behavior says whether its keys are unlocked or deleted."""
     for row in draft.state[KV_BY_SESSION].prefix((session.id,)):
         if session.behavior == DELETE:
             draft.delete(KV, row)

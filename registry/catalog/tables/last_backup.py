@@ -1,4 +1,4 @@
-"""The last good backup, so that every machine can tell its age. Only who may take a backup writes the row."""
+"""The last good backup, so that every machine can report its age. A write needs the right to take backups."""
 
 from dataclasses import dataclass
 
@@ -15,7 +15,7 @@ BACKUP_LEVEL = Level(25)
 
 @dataclass(frozen=True, slots=True)
 class LastBackup:
-    """`time_ms` is 0 before the first. `index` is that of the saved state, and `node` the server's."""
+    """`time_ms` is 0 before the first backup. `index` is the saved state's index, and `node` the server."""
 
     time_ms: int = 0
     index: int = 0

@@ -1,4 +1,4 @@
-"""When the state was last replaced by a snapshot. Agents tell a restored cluster from an empty one by it."""
+"""Records the last restore, so that agents can distinguish a restored cluster from an empty one."""
 
 from dataclasses import dataclass
 
@@ -12,7 +12,7 @@ LAST_RESTORE_LEVEL = Level(25)
 
 @dataclass(frozen=True, slots=True)
 class LastRestore:
-    """`index` is the restore's own, in this log."""
+    """`index` is the log index of the restore command."""
 
     index: int
 

@@ -20,8 +20,8 @@ from .services import SERVICES, SERVICES_BY_NAME, Service
 SERVICE_LEAF_LEVEL = Level(2)
 
 LEAVES_PER_INSTANCE_MAX = 4096
-"""Unexpired certificates of one instance. At a TTL of 72 h that is one a minute; a sidecar renews
-every day or so, and each of them would be listed at every peer if the instance were revoked."""
+"""Limits the unexpired certificates of one instance, because a revocation lists them all at every peer. At a
+TTL of 72 h it allows one a minute, and a sidecar renews about once a day."""
 
 SERIAL_BYTES_MAX = 20  # RFC 5280, 4.1.2.2
 
@@ -44,7 +44,7 @@ _EXPIRY = Expiry(LEAVES, LEAVES_BY_EXPIRY, of_certificates=True)
 
 
 def service_leaf_key(service: str) -> str:
-    """Under what leaves of a service by name are recorded: never the key of an instance."""
+    """Returns the key for leaves that were issued by service name. It never equals an instance key."""
     return f"service/{service}"
 
 
@@ -64,8 +64,7 @@ def leaves_of(state: State, key: str) -> tuple[LeafRecord, ...]:
 def record_service_leaf(
     stamp: Stamp, service: str, serial: int, not_after_ms: int, roots_epoch: int
 ) -> Command:
-    """Records a certificate of a service by name, so that it can be revoked. Conflict if the roots have
-    changed since."""
+    """Records a leaf that was issued by service name. Fails with Conflict if the roots have changed."""
     command = new_command(stamp, SERVICE_LEAF_LEVEL)
     command.record_service_leaf.CopyFrom(
         command_pb2.RecordServiceLeaf(
@@ -90,7 +89,7 @@ def put_leaf(
     key: str,
     command: command_pb2.RecordLeaf | command_pb2.RecordServiceLeaf | enrolment_pb2.AgentLeaf,
 ) -> None:
-    """Notes a certificate under `key`, before it is handed out. Raises Conflict, InvalidCommand."""
+    """Records a certificate under `key`, before it is handed out. Raises Conflict, InvalidCommand."""
     if command.roots_epoch and command.roots_epoch != draft.state.roots_epoch:
         raise Conflict("the CA's roots have changed meanwhile; sign again")
     refuse_unless(
@@ -117,7 +116,7 @@ def revoke_leaves(draft: Draft, key: str) -> None:
 
 
 def revoke_leaf(draft: Draft, row: LeafRecord) -> None:
-    """Deletes the leaf, and revokes it unless it has surely expired."""
+    """Deletes the leaf, and revokes it unless it has expired by the settled time."""
     trust_domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
     draft.delete(LEAVES, row)
     if row.not_after_ms > settled_ms(draft.state, draft.now_ms):

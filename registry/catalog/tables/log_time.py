@@ -1,8 +1,8 @@
-"""Settled time: the time that has surely come, whatever a wall clock says (trap 23).
+"""Settled time: a lower bound of the real time that holds even if the wall clock jumps ahead.
 
-A server cannot tell a clock that jumped ahead from an outage. So it refuses by the wall clock, but deletes by
-settled time. Settled time grows with the time for which the servers have run. It takes in a jump only when
-all that existed before the jump has expired by running time too.
+A server cannot distinguish such a jump from an outage. So it refuses expired tokens and certificates by the
+wall clock, but deletes them by settled time. Settled time grows with the servers' running time. It follows a
+jump only when everything from before the jump has expired by running time too.
 """
 
 from dataclasses import dataclass
@@ -19,19 +19,19 @@ TIME_LEVEL = Level(25)
 SKEW_MS = CLOCK_SKEW_S * 1000
 
 TOKENS_DOUBT_MS = 7 * 24 * 60 * 60 * 1000
-"""How long a wrong clock costs no token: above the life of ACL tokens and sessions, and time to notice it."""
+"""A wrong clock deletes no token for this long. It exceeds ACL and session TTLs, with time to notice."""
 
 
 @dataclass(frozen=True, slots=True)
 class Settled:
-    """`jump_ms` is added to `time_ms` once that has reached `doubt_until_ms`."""
+    """`jump_ms` is a pending clock jump. It is added when `time_ms` reaches `doubt_until_ms`."""
 
     time_ms: int
     jump_ms: int = 0
     doubt_until_ms: int = 0
 
     def after(self, ran_ms: int, now_ms: int, doubt_ms: int) -> "Settled":
-        """After more running time. A new jump to `now_ms` is doubted for `doubt_ms` of running time."""
+        """Advances by `ran_ms`. A new jump to `now_ms` stays pending for `doubt_ms` of running time."""
         time_ms, jump_ms = self.time_ms + ran_ms, self.jump_ms
         if time_ms >= self.doubt_until_ms:
             time_ms, jump_ms = time_ms + jump_ms, 0
@@ -45,10 +45,10 @@ class Settled:
 
 @dataclass(frozen=True, slots=True)
 class LogTime:
-    """What the last SettleTime left. `index` and `time_ms` are those of the command.
+    """The result of the last SettleTime command, with that command's `index` and `time_ms`.
 
     Certificates have a settled time of their own, because they may last seconds and pile up fast.
-    `void_until_ms` is the last end of the leaves that a clock ahead has signed.
+    `void_until_ms` is the latest expiry of the leaves that were signed while the clock was ahead.
     """
 
     index: int
@@ -67,7 +67,7 @@ LOG_TIME: Single[LogTime | None] = Single(Layout("log_time", LogTime), place=60,
 
 
 def settled_ms(state: State, now_ms: int) -> int:
-    """The settled time of certificates, as last written. A log without one goes by `now_ms`."""
+    """Returns the last written settled time of certificates, or `now_ms` if the log has none."""
     row = state[LOG_TIME]
     return min(now_ms, row.certificates.time_ms) if row else now_ms
 

@@ -24,7 +24,7 @@ from .nodes import NODES
 from .removed_agents import REMOVED_AGENTS, remember_removal
 from .services import SERVICES
 
-RETURN_LEVEL = Level(25)  # agents that return, their seats, and removals that are remembered
+RETURN_LEVEL = Level(25)  # adds returning agents, lease holders and remembered removals
 
 JOINED, AGAIN = "joined", "again"
 DIGEST_BYTES = 32  # SHA-256
@@ -36,18 +36,18 @@ REFUSED = "the join token is not (or no longer) valid: make another with weft jo
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node whose agent has joined. Key: node. Its certificates are leaves of `agent_leaf_key`.
+    """A node whose agent has joined. Its certificates are stored under `agent_leaf_key`.
 
-    `silent_ms` is when the leader found that it is not heard any more; 0 while it is.
-    `registry/identity/seats.py` explains `seat`, `is_challenged` and `defences`.
+    `silent_ms` is when the leader declared the agent silent, or 0. `seat` identifies the lease holder.
+    `registry/identity/` explains it, `is_challenged` and `defences`.
     """
 
     node: str
-    join_token: str  # id of the one that it joined by
-    accessor_id: str = ""  # of its token in the access control list; "" without one
+    join_token: str  # the token's id
+    accessor_id: str = ""  # the agent's ACL token, or ""
     joined_ms: int = 0
     silent_ms: int = 0
-    key_digest: bytes = b""  # of the key that it returned with; the answer may be lost
+    key_digest: bytes = b""  # a returning agent's key, so that it can retry after a lost response
     seat: str = ""
     is_challenged: bool = False
     defences: int = 0
@@ -64,12 +64,12 @@ MEMBERS = Table(
 
 
 def agent_leaf_key(node: str) -> str:
-    """Under what certificates of a node's agent are recorded: never the key of an instance."""
+    """Returns the key for an agent's certificates. It never equals an instance key."""
     return f"agent/{node}"
 
 
 def agent_leaf(state: State, node: str, serial: int, now_ms: int) -> LeafRecord | None:
-    """The certificate of a member that has this serial number, unless it has ended or was withdrawn."""
+    """Returns the member's certificate with this serial, unless it has expired or was withdrawn."""
     leaf = state[LEAVES].get((agent_leaf_key(node), serial)) if (node,) in state[MEMBERS] else None
     return leaf if leaf and leaf.not_after_ms > now_ms else None
 
@@ -88,11 +88,11 @@ def redeem_join_token(
     acl_token: Token | None,
     returning: enrolment_pb2.Returning | None = None,
 ) -> Command:
-    """Value: JOINED, or AGAIN where the same key comes once more.
+    """The result is JOINED, or AGAIN for a retry with the same key.
 
-    CredentialRefused unless the token is in force, for this node, and unused; Conflict when the name is
-    another member's and the token does not name it, or the roots have changed since the signature.
-    A `returning` agent keeps its membership, or gets a new one unless an operator has removed it.
+    Fails with CredentialRefused unless the token is valid, unused and for this node. Fails with Conflict if a
+    prefix token claims another member's name, or if the roots have changed since the leaf was signed. A
+    `returning` agent keeps its membership, or gets a new one unless an operator has removed it.
     """
     command = new_command(stamp, ENROLMENT_LEVEL if returning is None else RETURN_LEVEL)
     sent = token_to_pb(acl_token) if acl_token else None
@@ -111,7 +111,7 @@ def redeem_join_token(
 
 
 def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolment_pb2.AgentLeaf) -> Command:
-    """CredentialRefused unless the certificate that proved the node is in force; Conflict as above."""
+    """Fails with CredentialRefused if `proof_serial` is invalid, and Conflict if the roots have changed."""
     command = new_command(stamp, ENROLMENT_LEVEL)
     command.record_agent_leaf.CopyFrom(
         enrolment_pb2.RecordAgentLeaf(node=node, proof_serial=serial_bytes(proof_serial), leaf=leaf)
@@ -120,9 +120,9 @@ def record_agent_leaf(stamp: Stamp, node: str, proof_serial: int, leaf: enrolmen
 
 
 def remove_agent(stamp: Stamp, node: str, state: State | None = None) -> Command:
-    """Value: "removed", or "" when there was no such member.
+    """The result is "removed", or "" if there was no such member.
 
-    The removal is remembered if all servers of `state` can do that.
+    The catalog remembers the removal if all servers of `state` know RETURN_LEVEL.
     """
     remembers = state is not None and all_servers_know(state, RETURN_LEVEL)
     command = new_command(stamp, RETURN_LEVEL if remembers else ENROLMENT_LEVEL)
@@ -131,7 +131,7 @@ def remove_agent(stamp: Stamp, node: str, state: State | None = None) -> Command
 
 
 def seat_agent(stamp: Stamp, wanted: Member) -> Command:
-    """Writes the seat of a row that was read. Conflict if the member has changed since."""
+    """Writes a member's lease holder. Fails with Conflict if the member has changed since it was read."""
     command = new_command(stamp, RETURN_LEVEL)
     command.seat_agent.CopyFrom(
         enrolment_pb2.SeatAgent(
@@ -147,7 +147,7 @@ def seat_agent(stamp: Stamp, wanted: Member) -> Command:
 
 @handles("redeem_join_token")
 def _apply_redeem_join_token(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -> str:
-    """A token that was used answers the key that used it, and others only if it is reusable."""
+    """A used token accepts a retry with the same key. It accepts other keys only if it is reusable."""
     member = draft.state[MEMBERS].get((command.node,))
     is_returning = command.HasField("returning")
     if member is not None and is_returning and _is_proven(member, command):
@@ -178,7 +178,7 @@ def _is_proven(member: Member, command: enrolment_pb2.RedeemJoinToken) -> bool:
 
 
 def _readmit(draft: Draft, member: Member, command: enrolment_pb2.RedeemJoinToken) -> str:
-    """Withdraws nothing, because the agent may be a copy of one that runs."""
+    """Keeps the old certificates and token, because the agent may be a clone of a running one."""
     if command.id:
         row = _valid(draft, command)
         if row.redeemed_by != command.node:
@@ -205,14 +205,14 @@ def is_invitation(row: JoinToken | None, node: str) -> bool:
 
 
 def refuse_removed(state: State, node: str, row: JoinToken | None) -> None:
-    """Raises Conflict if an operator has removed the node's agent, and the token is no later consent."""
+    """Raises Conflict for a removed agent, unless the token is an invitation or newer than the removal."""
     removal = state[REMOVED_AGENTS].get((node,))
     if removal and not is_invitation(row, node) and (row is None or row.created_ms <= removal.removed_ms):
         raise Conflict(f"{REMOVED} of {node}")
 
 
 def _valid(draft: Draft, command: enrolment_pb2.RedeemJoinToken) -> JoinToken:
-    """Raises CredentialRefused with one text for all that a stranger could probe."""
+    """Returns the token. Unknown, wrong and expired tokens get the same error, to prevent probing."""
     rules.name("Node", command.node)
     refuse_unless(len(command.key_digest) == DIGEST_BYTES, "key_digest: must have 32 bytes (SHA-256)")
     row = draft.state[JOIN_TOKENS].get((command.id,))
@@ -249,14 +249,14 @@ def _replace_acl_token(draft: Draft, member: Member | None, command: enrolment_p
 
 
 def _withdraw_leaves(draft: Draft, node: str) -> None:
-    """No sidecar takes an agent for a peer, so servers alone have to know: the row is what they look at."""
+    """Needs no revocation: only servers accept an agent's certificate, and they look up its row."""
     for leaf in leaves_of(draft.state, agent_leaf_key(node)):
         draft.delete(LEAVES, leaf)
 
 
 @handles("record_agent_leaf")
 def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLeaf) -> str:
-    """The old certificate goes on until it ends, so that nothing breaks where the new one is not used yet."""
+    """The old certificate stays valid until it expires, because connections may still use it."""
     proof = int.from_bytes(command.proof_serial, "big")
     if agent_leaf(draft.state, command.node, proof, draft.now_ms) is None:
         raise CredentialRefused(f"the certificate of agent {command.node[:128]!r} is not in force")
@@ -268,7 +268,7 @@ def _apply_record_agent_leaf(draft: Draft, command: enrolment_pb2.RecordAgentLea
 def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str:
     row = draft.state[MEMBERS].get((command.node,))
     if draft.has_level(RETURN_LEVEL) and rules.NAME.fullmatch(command.node):
-        remember_removal(draft, command.node)  # also of a node that was reaped, which may return
+        remember_removal(draft, command.node)  # even for a reaped node, which may return
     if row is None:
         return ""
     if (command.node,) in draft.state[NODES] and not is_server(draft, command.node):
@@ -289,7 +289,7 @@ def _apply_seat_agent(draft: Draft, command: enrolment_pb2.SeatAgent) -> str:
 
 
 def delete_member(draft: Draft, row: Member) -> None:
-    """Ends a membership, and all that proves it."""
+    """Deletes a member with its certificates and its ACL token."""
     _withdraw_leaves(draft, row.node)
     if row.accessor_id:
         draft.delete_key(TOKENS, row.accessor_id)

@@ -21,8 +21,6 @@ _WIDE_NODE = re.compile(rf"(?!\.{{1,2}}$)[!-.0-~]{{1,{limits.NAME_CHARS_MAX}}}")
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """A machine. Key: name."""
-
     name: str
     address: str
     datacenter: str
@@ -46,7 +44,7 @@ def read_nodes(state: State) -> Read[tuple[Node, ...]]:
 
 
 def node_by_id(state: State, text: str) -> Node | None:
-    """The node with this id, or the only one whose id begins so. Of nodes with one id, the newest."""
+    """Finds a node by its id or by a unique prefix of the id. If nodes share an id, the newest wins."""
     begin, found = text.lower(), None
     for (node_id, _), row in state[NODES_BY_ID].items((begin,)):
         if not node_id.startswith(begin):
@@ -58,7 +56,7 @@ def node_by_id(state: State, text: str) -> Node | None:
 
 
 def put_node(draft: Draft, row: Node) -> None:
-    """What is registered already was looked at when it came; most registrations repeat their node."""
+    """Validates only a changed node, because most registrations repeat their node."""
     old, cluster = draft.state[NODES].get((row.name,)), draft.state.cluster
     has_changed = not same_content(row, old)
     if has_changed:
@@ -91,7 +89,7 @@ def validate_node_name(value: str, *, is_wide: bool) -> None:
 
 
 def is_wide_name(value: str) -> bool:
-    """Whether a node may have the name only by the rules with `is_wide`."""
+    """Whether the name is valid only from WIDE_LEVEL on."""
     return not rules.NAME.fullmatch(value) and bool(_WIDE_NODE.fullmatch(value))
 
 

@@ -18,7 +18,7 @@ class PeerHealth:
 
 
 WATCH_PEER_HEALTH: WatchKey = ("peer-health",)
-"""Moves with `is_live` and `error`. The periodic update of `fresh_ms` wakes nobody."""
+"""Only `is_live` and `error` touch this key. The periodic update of `fresh_ms` wakes no reader."""
 PEER_HEALTH = Table(Layout("peer_health", PeerHealth), place=38, key=("peer",))
 
 
@@ -27,7 +27,7 @@ def health_of(state: State, peer: str) -> PeerHealth:
 
 
 def import_age_ms(state: State, peer: str, now_ms: int) -> int:
-    """How old the peer's imports may be. 0 while the stream proves them current, and before the first."""
+    """How stale the peer's imports may be. Returns 0 while the stream is live, or before the first import."""
     row = health_of(state, peer)
     return 0 if row.is_live or not row.fresh_ms else max(1, now_ms - row.fresh_ms)
 

@@ -1,4 +1,4 @@
-"""How each peer connects and proves itself. Sidecars do not depend on these rows."""
+"""How each peer connects and authenticates. Sidecars do not depend on these rows."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -28,19 +28,19 @@ class PeerLink:
     dials: bool = False
     meta: Mapping[str, str] = field(default_factory=dict)
     peer_id: str = ""  # the peer's id for this peering
-    addresses: tuple[str, ...] = ()  # dialler: from the token; inviter: its external ones
+    addresses: tuple[str, ...] = ()  # the inviter's external addresses; a dialler has them from the token
     learnt_addresses: tuple[str, ...] = ()  # from the stream; they never replace `addresses`
     server_name: str = ""
     server_roots_pem: str = ""
     secret: SealedSecret = _NO_SECRET
     secret_digest: bytes = field(default=b"", repr=False)
-    token_digest: bytes = field(default=b"", repr=False)  # of the unused token
+    token_digest: bytes = field(default=b"", repr=False)  # the unused token
     token_expires_ms: int = 0
     used_token_digest: bytes = field(default=b"", repr=False)
-    epoch: str = ""  # new after each token and each restore (trap 36)
+    epoch: str = ""  # changes with each token and each restore, to fence off older connections
     peer_epoch: str = ""
-    connections: int = 0  # since the last token (trap 35)
-    confirmed: int = 0  # inviter: the count that the dialler is known to have stored
+    connections: int = 0  # counted since the last token; a stale count reveals a cloned cluster
+    confirmed: int = 0  # on the inviter, the connection count that the dialler has confirmed
     acknowledged_root: str = ""  # id of our newest active root that the peer holds
     is_copy: bool = False  # this cluster is a copy of the one that the peer knows
     is_terminated: bool = False  # the peer has deleted the peering
@@ -74,7 +74,7 @@ _EXPIRY = Expiry(DELETED_LINKS, DELETED_LINKS.index("deleted_ms", "id"), DELETED
 
 
 def fenced_link(state: State, fence: PeerFence) -> PeerLink | None:
-    """None once the connection is not the current one."""
+    """Returns the link, or None if the fence belongs to an outdated connection."""
     row = state[PEER_LINKS].get((fence.name,))
     return row if row and row.may_connect and row.fence == fence else None
 

@@ -1,4 +1,4 @@
-"""The roots and revocations of peers. They never meet our own roots, or move our epoch (trap 33)."""
+"""The roots and revocations of peers. They never mix with our own roots, or change our roots epoch."""
 
 from dataclasses import dataclass
 

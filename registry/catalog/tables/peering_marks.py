@@ -1,7 +1,7 @@
 """Marks the services and intentions that name a peer or a gateway.
 
-An older Weft would misread such rows: an upstream on a peer would lead to our own service.
-It refuses a snapshot with a table that it does not know, which is all that this table is for (trap 37).
+An older Weft would misread such rows: an upstream on a peer would lead to our own service. This table exists
+only to make that Weft refuse the snapshot, as it does for any unknown table.
 """
 
 from typing import NamedTuple

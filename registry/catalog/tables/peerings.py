@@ -1,4 +1,4 @@
-"""Peerings with other clusters. The tables of imported rows follow this one."""
+"""Peerings with other clusters. Deleting a peering also deletes its imported rows."""
 
 from dataclasses import dataclass
 
@@ -9,8 +9,8 @@ from ..state import State, WatchKey
 from ..table import Table
 
 PEERING_LEVEL = Level(20)
-SITES_LEVEL = Level(28)  # sameness groups in intentions, peering through mesh gateways
-"""Every command that names a peer or a gateway (trap 37)."""
+SITES_LEVEL = Level(28)  # adds sameness groups in intentions, and peering through mesh gateways
+"""A command that names a peer or a gateway needs at least PEERING_LEVEL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,7 +30,7 @@ PEERINGS = Table(Layout("peering", Peering), place=32, key=("name",), watches=la
 
 
 def established(state: State) -> list[Peering]:
-    """The peers whose calls may cross, by name. A broken link does not end that."""
+    """Returns the peerings that may carry calls, sorted by name. It includes those whose link is down."""
     return [row for row in state[PEERINGS].values() if row.trust_domain]
 
 

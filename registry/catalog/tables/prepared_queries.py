@@ -25,7 +25,7 @@ from .sessions import SESSIONS, Session
 QUERY_LEVEL = Level(11)
 
 QUERIES_MAX = 10_000
-"""Prepared queries: a name is looked up in as many steps as it has characters, whatever there are."""
+"""A look-up takes one step per character of the name, however many queries exist."""
 
 _FIELDS = ("id", "name", "session", "owner", "template", "regexp", "definition")
 _NAMES = r"name\.full|name\.prefix|name\.suffix|agent\.segment"
@@ -35,12 +35,12 @@ _ANY_PLACE = re.compile(r"\$\{[^}]*\}?")
 
 @dataclass(frozen=True, slots=True)
 class PreparedQuery:
-    """A stored query for the instances of a service. Key: id."""
+    """A stored query for the instances of a service."""
 
     id: str
-    name: str = ""  # of a template: what names begin with
-    session: str = ""  # it ends with this one
-    owner: str = ""  # accessor id of the token whose permissions it has; "" is its caller's
+    name: str = ""  # for a template, the prefix of the names that it matches
+    session: str = ""  # the query is deleted when this session ends
+    owner: str = ""  # the query runs with this accessor id's rights; "" uses the caller's
     template: bool = False
     regexp: str = ""
     definition: bytes = b""  # JSON of {"Service", "DNS", "RemoveEmptyTags"}
@@ -48,7 +48,7 @@ class PreparedQuery:
 
     @property
     def is_named(self) -> bool:
-        """A template without a name is the one for all names."""
+        """A template without a name matches all names."""
         return bool(self.name) or self.template
 
     @property
@@ -72,7 +72,7 @@ QUERIES_BY_SESSION = QUERIES.index("session", "id", where="session")
 
 
 def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Command:
-    """Conflict where the name is another one's; with `update` NotFound where there is none."""
+    """Fails with Conflict if the name is taken. With `update`, fails with NotFound for an unknown id."""
     command = new_command(stamp, QUERY_LEVEL)
     fields = {name: getattr(row, name) for name in _FIELDS}
     command.set_query.CopyFrom(query_pb2.SetQuery(query=query_pb2.PreparedQuery(**fields), update=update))
@@ -80,7 +80,7 @@ def set_query(stamp: Stamp, row: PreparedQuery, *, update: bool = False) -> Comm
 
 
 def delete_query(stamp: Stamp, query_id: str) -> Command:
-    """Value: "deleted", or "" when there was none."""
+    """The result is "deleted", or "" if the query did not exist."""
     command = new_command(stamp, QUERY_LEVEL)
     command.delete_query.id = query_id
     return command
@@ -120,7 +120,6 @@ def _delete_with_session(draft: Draft, session: Session) -> None:
 
 
 def validate_query(row: PreparedQuery) -> None:
-    """Raises InvalidCommand."""
     rules.uuid("ID", row.id)
     rules.text("Name", row.name, limits.LABEL_BYTES_MAX)
     refuse_unless(len(row.definition) <= limits.JSON_BYTES_MAX, "Service: is too large")
@@ -148,7 +147,7 @@ def _document(definition: bytes) -> dict[str, Any]:
 
 
 def _check_places(value: Any) -> None:
-    """Every `${...}` must be one that `render` knows."""
+    """Refuses any `${...}` placeholder that `_rendered` cannot fill."""
     if isinstance(value, str):
         for place in _ANY_PLACE.findall(value):
             refuse_unless(
@@ -172,13 +171,13 @@ class Rendered:
 
 
 def query_named(state: State, name: str, *, template: bool) -> PreparedQuery | None:
-    """In any letter case. Older versions stored names that differ only so, and the exact one wins."""
+    """Ignores case, but prefers an exact match: older versions stored names that differ only in case."""
     exact = state[QUERIES_BY_NAME].get((template, name))
     return exact or next(state[QUERIES_BY_FOLDED_NAME].prefix((template, name.lower())), None)
 
 
 def find_query(state: State, name: str) -> Rendered | None:
-    """By id, by name, or by the longest template whose name the name begins with."""
+    """Finds a query by id, else by name, else the template with the longest matching prefix."""
     row = state[QUERIES].get((name.lower(),)) or query_named(state, name, template=False)
     if row is not None and not row.template:
         return Rendered(row, orjson.loads(row.definition))

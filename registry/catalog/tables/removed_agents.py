@@ -7,12 +7,12 @@ from ..draft import Draft
 from ..table import Table
 
 REMOVED_AGENTS_MAX = 20_000
-"""The oldest removal is forgotten beyond this: machines that scale in and out leave many names behind."""
+"""A full table forgets its oldest removal, because autoscaling leaves many names behind."""
 
 
 @dataclass(frozen=True, slots=True)
 class RemovedAgent:
-    """Key: node. The row goes when an agent joins under that name."""
+    """The row is deleted when an agent joins under that name."""
 
     node: str
     removed_ms: int

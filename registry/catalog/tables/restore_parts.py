@@ -8,8 +8,6 @@ from ..table import Table
 
 @dataclass(frozen=True, slots=True)
 class RestorePart:
-    """A part of a snapshot that is being restored. Key: part."""
-
     id: bytes
     part: int
     records: tuple[bytes, ...] = field(repr=False)

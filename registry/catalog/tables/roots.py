@@ -41,7 +41,7 @@ class CaRoot:
 
 
 ROOTS = Table(Layout("root", CaRoot), place=22, key=("id",))
-WATCH_ROOTS: WatchKey = ("roots",)  # moves with `State.roots_epoch`
+WATCH_ROOTS: WatchKey = ("roots",)  # touched whenever `State.roots_epoch` changes
 
 
 def read_roots(state: State) -> Read[tuple[CaRoot, ...]]:
@@ -49,7 +49,7 @@ def read_roots(state: State) -> Read[tuple[CaRoot, ...]]:
 
 
 def active_root(state: State) -> CaRoot | None:
-    """The cluster's root that signs; None before there is one."""
+    """Returns the cluster's signing root, or None before the first root."""
     domain = state.cluster.trust_domain if state.cluster else ""
     return next((row for row in state[ROOTS].values() if row.active and row.trust_domain == domain), None)
 

@@ -51,14 +51,12 @@ def instance_key(datacenter: str, node: str, service_id: str) -> str:
 
 
 def split_instance_key(key: str) -> tuple[str, str, str]:
-    """Datacenter, node and service id; empty strings for what is not an instance key."""
+    """Returns datacenter, node and service id. All three are empty for a malformed key."""
     parts = key.split("/", 2)
     return (parts[0], parts[1], parts[2]) if len(parts) == 3 else ("", "", "")
 
 
 class TaggedAddress(NamedTuple):
-    """One entry of a service's TaggedAddresses."""
-
     address: str
     port: int
 
@@ -75,7 +73,7 @@ class Upstream:
     datacenter: str = ""
     destination_type: str = ""  # "" is "service"
     config_json: bytes = b""
-    rest_json: bytes = b""  # what is only echoed: MeshGateway, ...
+    rest_json: bytes = b""  # other fields, such as MeshGateway
     destination_peer: str = ""
 
     @property
@@ -90,30 +88,28 @@ class Upstream:
 
 @dataclass(frozen=True, slots=True)
 class Proxy:
-    """What makes a service a sidecar: whom it stands for and what it reaches. A gateway has settings only."""
+    """A sidecar's local service and upstreams. A gateway uses only the JSON fields."""
 
     destination_service: str
     destination_service_id: str = ""
-    local_address: str = ""  # of the application; "" is 127.0.0.1
+    local_address: str = ""  # the application's address; "" is 127.0.0.1
     local_port: int = 0
     local_socket_path: str = ""
     mode: str = ""
     config_json: bytes = b""
     upstreams: tuple[Upstream, ...] = ()
-    rest_json: bytes = b""  # MeshGateway, TransparentProxy, and what is only echoed
+    rest_json: bytes = b""  # MeshGateway, TransparentProxy, and fields that are only echoed
 
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """One service instance. Key: node and id."""
-
     node: str
     id: str
     name: str
     datacenter: str
     kind: str = ""  # "", CONNECT_PROXY or one of GATEWAY_KINDS
     tags: tuple[str, ...] = ()
-    address: str = ""  # "" is the node's
+    address: str = ""  # "" means the node's address
     port: int = 0
     socket_path: str = ""
     tagged_addresses: Mapping[str, TaggedAddress] = field(default_factory=dict)
@@ -152,7 +148,7 @@ class Service:
 
 
 def health_watches(row: Service) -> tuple[WatchKey, ...]:
-    """The watch keys that move with the health of an instance."""
+    """Returns the watch keys to touch when an instance's health changes."""
     if target := row.connects_to:
         return watch_service(row.name), watch_connect(target)
     if row.is_gateway:
@@ -187,8 +183,8 @@ SERVICES_BY_KIND = SERVICES.index("kind", "node", "id", where="is_gateway")
 
 WATCH_SERVICES: WatchKey = ("services",)  # the set of service names and tags
 watch_service: Watch = Watch("service", SERVICES_BY_NAME)  # a service's instances, their checks and nodes
-watch_connect: Watch = Watch("connect", SERVICES_BY_CONNECT)  # the same of its proxies and native instances
-watch_kind: Watch = Watch("kind", SERVICES_BY_KIND)  # the same of the gateways of one kind
+watch_connect: Watch = Watch("connect", SERVICES_BY_CONNECT)  # a service's proxies and native instances
+watch_kind: Watch = Watch("kind", SERVICES_BY_KIND)  # the gateways of one kind
 watch_instance: Watch = Watch("instance", lambda state, key: get_instance(state, key))  # one row
 
 
@@ -196,14 +192,13 @@ watch_instance: Watch = Watch("instance", lambda state, key: get_instance(state,
 
 
 def read_node(state: State, name: str) -> Read[tuple[Node, tuple[Service, ...]] | None]:
-    """The node with its instances, or None."""
     row = state[NODES].get((name,))
     found = (row, tuple(state[SERVICES].prefix((name,)))) if row else None
     return state.read(found, watch_node(name))
 
 
 def read_service_names(state: State) -> Read[dict[str, tuple[str, ...]]]:
-    """Service name -> sorted union of its instances' tags, names in order."""
+    """Maps each service name to the sorted union of its instances' tags. The names are sorted too."""
     tags: dict[str, set[str]] = {}
     for row in state[SERVICES_BY_NAME].values():
         tags.setdefault(row.name, set()).update(row.tags)
@@ -218,7 +213,6 @@ def get_instance(state: State, key: str) -> Service | None:
 
 
 def sidecars_of(state: State, row: Service) -> Iterator[Service]:
-    """Proxies on the same node that stand for this instance."""
     for other in state[SERVICES_BY_CONNECT].prefix((row.name, row.node)):
         if other.proxy and other.proxy.destination_service_id == row.id:
             yield other
@@ -228,7 +222,6 @@ def sidecars_of(state: State, row: Service) -> Iterator[Service]:
 
 
 def put_service(draft: Draft, node: Node, row: Service) -> None:
-    """Raises InvalidCommand."""
     if row.node != node.name:
         raise InvalidCommand(f"Service {row.id[:64]!r}: is of another node")
     if row.datacenter != node.datacenter:
@@ -369,7 +362,6 @@ def _transparent(row: Proxy, public_port: int) -> None:
 
 
 def bind_address(row: Upstream) -> str:
-    """The IP address that the upstream's listener binds."""
     return "127.0.0.1" if row.local_bind_address in ("", "localhost") else row.local_bind_address
 
 

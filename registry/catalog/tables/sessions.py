@@ -1,4 +1,4 @@
-"""Sessions. A session holds locks, and ends with its node or with the health of its checks."""
+"""Sessions. A session holds locks, and ends when its node is deleted or one of its checks fails."""
 
 from dataclasses import dataclass
 
@@ -18,7 +18,7 @@ from ..table import Table, Watch
 from .checks import CHECKS, CRITICAL, Check
 from .nodes import NODES, Node, is_wide_name, validate_node_name
 
-SESSION_LEVEL = Level(8)  # sessions, and the locks that they hold
+SESSION_LEVEL = Level(8)  # adds sessions and locks
 
 SESSION_CHECKS_MAX = 64
 """Checks that one session depends on."""
@@ -33,14 +33,12 @@ RELEASE, DELETE = "release", "delete"
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """The owner of locks. It lives while its node and checks are healthy. Key: id."""
-
     id: str
     node: str
     name: str = ""
-    lock_delay_ms: int = 15_000  # how long nobody may take a lock that it lost
-    behavior: str = RELEASE  # what becomes of the keys that it has locked
-    ttl: str = ""  # as the client wrote it; "" lives until it is ended
+    lock_delay_ms: int = 15_000  # how long the session's keys cannot be locked after it ends
+    behavior: str = RELEASE  # whether the session's keys are unlocked or deleted when it ends
+    ttl: str = ""  # as the client wrote it; "" never expires
     node_checks: tuple[str, ...] = ()
     service_checks: tuple[str, ...] = ()
     indexes: Indexes = NO_INDEXES
@@ -77,7 +75,7 @@ def read_node_sessions(state: State, node: str) -> Read[tuple[Session, ...]]:
 
 
 def ttl_ms(row: Session) -> int:
-    """0 for one that does not end by itself, and for what is no duration."""
+    """Returns 0 if the TTL is empty or invalid."""
     try:
         return parse_duration_ns(row.ttl) // 10**6 if row.ttl and len(row.ttl) <= 32 else 0
     except InvalidDuration:
@@ -88,16 +86,16 @@ def ttl_ms(row: Session) -> int:
 
 
 def create_session(stamp: Stamp, row: Session) -> Command:
-    """Value: its id. SessionRefused unless its node and checks are there and well."""
+    """The result is the id. Fails with SessionRefused for a missing node, or a missing or critical check."""
     command = new_command(stamp, WIDE_LEVEL if is_wide_name(row.node) else SESSION_LEVEL)
     command.create_session.CopyFrom(session_pb2.CreateSession(session=session_to_pb(row)))
     return command
 
 
 def end_session(stamp: Stamp, session_id: str, *, expected_index: int = 0) -> Command:
-    """Frees what it has locked. Value: "ended", or "" when there was none.
+    """Releases the session's locks. The result is "ended", or "" if the session did not exist.
 
-    Conflict if `expected_index` is given and the session was created at another index.
+    Fails with Conflict if `expected_index` is given and the session was created at another index.
     """
     command = new_command(stamp, SESSION_LEVEL)
     command.end_session.CopyFrom(session_pb2.EndSession(id=session_id, expected_index=expected_index))
@@ -106,7 +104,6 @@ def end_session(stamp: Stamp, session_id: str, *, expected_index: int = 0) -> Co
 
 @handles("create_session")
 def _apply_create_session(draft: Draft, command: session_pb2.CreateSession) -> str:
-    """Value: its id."""
     row = session_from_pb(command.session)
     validate_session(row, is_wide=draft.has_level(WIDE_LEVEL))
     if (row.node,) not in draft.state[NODES]:
@@ -125,7 +122,6 @@ def _apply_create_session(draft: Draft, command: session_pb2.CreateSession) -> s
 
 @handles("end_session")
 def _apply_end_session(draft: Draft, command: session_pb2.EndSession) -> str:
-    """Value: "ended", or "" when there was none. Conflict if it is another one than was expected."""
     row = draft.state[SESSIONS].get((command.id,))
     if row is None:
         return ""
@@ -157,7 +153,6 @@ def _end_with_node(draft: Draft, node: Node) -> None:
 
 
 def validate_session(row: Session, *, is_wide: bool) -> None:
-    """What can be said without the tables. Raises InvalidCommand."""
     rules.uuid("ID", row.id)
     validate_node_name(row.node, is_wide=is_wide)
     rules.text("Name", row.name, limits.LABEL_BYTES_MAX)

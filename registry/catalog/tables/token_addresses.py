@@ -1,4 +1,4 @@
-"""The addresses in peering tokens that are being accepted. Our mesh gateways lead our servers there."""
+"""The addresses in peering tokens that are being accepted. Our mesh gateways route our servers to them."""
 
 from dataclasses import dataclass
 
@@ -6,7 +6,7 @@ from ..columns import Layout
 from ..state import WatchKey
 from ..table import Expiry, Table
 
-KEPT_MS = 60_000  # longer than an exchange takes; then the peering has the addresses, or nobody needs them
+KEPT_MS = 60_000  # outlasts the token exchange, after which the peering stores the addresses
 
 
 @dataclass(frozen=True, slots=True)

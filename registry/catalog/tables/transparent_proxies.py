@@ -1,7 +1,7 @@
 """Lists the proxies in transparent mode.
 
-An older Weft would compile their upstreams without a port, which sidecars refuse. It refuses a snapshot with
-this table instead (trap 37).
+An older Weft would compile their upstreams without a port, which sidecars refuse. This table makes it refuse
+the snapshot instead.
 """
 
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ class TransparentProxy:
 TRANSPARENT_PROXIES = Table(Layout("transparent_proxy", TransparentProxy), place=45, key=("node", "id"))
 
 WATCH_ADDRESSES: WatchKey = ("virtual-addresses",)
-"""Moves only while a transparent proxy exists, so that older logs keep their result."""
+"""The key is touched only while a transparent proxy exists, so that older logs replay to the same state."""
 
 
 @on_put(SERVICES)

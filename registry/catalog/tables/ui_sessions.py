@@ -15,7 +15,7 @@ from ..table import Expiry, Table
 SIGN_OUT_LEVEL = Level(23)
 
 SIGN_OUTS_MAX = 64
-"""Rows of one token. At this count, its sessions that are older than all the rows have ended too."""
+"""Rows per token. At this limit, any session older than the token's oldest row counts as signed out."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,12 +1,12 @@
-"""Virtual addresses. A service keeps its address while it is in the mesh. A freed address rests for a day.
+"""Virtual addresses. A service keeps its address while it is in the mesh.
 
-The numbers in use and the freed ones together run from 1 without a gap, so the next number follows from the
-rows. A rested number is given before a new one, which bounds the table.
+A freed address rests for a day: no other service gets it. After that it is reused before a new one, which
+bounds the table. Invariant: the used and the freed numbers together run from 1 without a gap.
 
-An imported service gets a number of ours under the key `orders@west`, whatever its owner gave it (trap 31).
+An imported service gets a local number under the key `orders@west`. The peer's number could collide.
 
-Older servers would give no addresses, or others, and the states would differ. So commands with levels of
-their own switch addresses and their rest on.
+Older servers would assign no addresses, or different ones, and the states would diverge. So commands with
+their own levels enable addresses and the rest period.
 """
 
 from collections.abc import Generator, Iterator
@@ -36,27 +36,27 @@ ADDRESSES_LEVEL = Level(16)
 REST_LEVEL = Level(18)
 
 ROUTED = ("service-resolver", "service-router", "service-splitter")
-"""Kinds of config entries that make a service of the mesh out of a name without instances."""
+"""An entry of these kinds puts a service into the mesh, even if the service has no instances."""
 
 ROWS_PER_STEP = 64
-"""Between two steps: below a millisecond."""
+"""This many rows take less than a millisecond."""
 
 FIRST = int(VIRTUAL_RANGE.network_address)
 
 NUMBER_MAX = 1_000_000
-"""Addresses at the same time. Services beyond them have none: what has been used and is free counts too."""
+"""Limits used and freed addresses together. Further services get no address."""
 
 VIRTUAL_TAG = "consul-virtual"
-"""Under what name Consul's clients find it among the tagged addresses of a mesh endpoint."""
+"""The key in a mesh endpoint's TaggedAddresses under which Consul's clients expect the virtual address."""
 
 REST_MS = 24 * 60 * 60 * 1000
-"""How long an address that one service has left goes to no other: longer than any cache keeps a DNS answer.
-Servers have to agree on it: another time takes a level of commands of its own."""
+"""How long a freed address is withheld from other services: longer than any cache keeps a DNS answer. All
+servers must agree on this value, so a change needs a new command level."""
 
 
 @dataclass(frozen=True, slots=True)
 class VirtualAddress:
-    """The address of a service in the mesh. Key: service. `number` counts from 1, 240.0.0.1."""
+    """The address of a service in the mesh. Number 1 is 240.0.0.1."""
 
     service: str
     number: int
@@ -68,10 +68,10 @@ class VirtualAddress:
 
 @dataclass(frozen=True, slots=True)
 class FreedAddress:
-    """An address that nobody has. Key: until_ms, number.
+    """An unused address.
 
-    `service` had it last and may have it back. Others get it from `until_ms` on. Both are empty where it was
-    freed before addresses rested.
+    `service` is the last owner, which may reclaim the address at any time. Other services must wait for
+    `until_ms`. Both fields are empty if the address was freed before the rest period was enabled.
     """
 
     until_ms: int
@@ -80,7 +80,7 @@ class FreedAddress:
 
 
 class AddressHead(NamedTuple):
-    """Whether freed addresses rest. An older version refuses an unknown table, but ignores a new field."""
+    """Enables the rest period. It is a table, because an older version would ignore a new head field."""
 
     rest: bool
 
@@ -98,7 +98,7 @@ FREED_BY_SERVICE = FREED_ADDRESSES.index("service", where="service")
 
 
 def virtual_address(state: State, service: str) -> str:
-    """Of a service of the mesh; "" where it has none."""
+    """Returns "" if the service has no virtual address."""
     row = state[ADDRESSES].get((service,)) if service else None
     return row.address if row else ""
 
@@ -113,15 +113,12 @@ def is_meshed(state: State, service: str) -> bool:
 
 
 def last_number(state: State) -> int:
-    """The greatest number that was ever given."""
+    """The greatest number that was ever assigned."""
     return len(state[ADDRESSES]) + len(state[FREED_ADDRESSES])
 
 
 def with_unlisted_numbers(state: State, last: int) -> State:
-    """Completes a decoded state: snapshots omit the numbers that were freed without a rest.
-
-    Raises LogCorrupt.
-    """
+    """Adds the numbers that were freed without a rest period, which snapshots omit. Raises LogCorrupt."""
     resting = state[FREED_ADDRESSES]
     used = {row.number for row in state[ADDRESSES].values()} | {row.number for row in resting.values()}
     if len(used) < last_number(state) or last > NUMBER_MAX or not used <= set(range(1, last + 1)):
@@ -134,14 +131,14 @@ def with_unlisted_numbers(state: State, last: int) -> State:
 
 
 def give_addresses(stamp: Stamp) -> Command:
-    """From now on services of the mesh have virtual addresses. Done before: changes nothing."""
+    """Enables virtual addresses. The command is idempotent."""
     command = new_command(stamp, ADDRESSES_LEVEL)
     command.give_addresses.SetInParent()
     return command
 
 
 def rest_freed(stamp: Stamp) -> Command:
-    """As `give_addresses`; from now on a freed one goes to no other service for a day."""
+    """Enables virtual addresses, and the rest period of freed addresses."""
     command = new_command(stamp, REST_LEVEL)
     command.give_addresses.rest = True
     return command
@@ -149,7 +146,7 @@ def rest_freed(stamp: Stamp) -> Command:
 
 @handles("give_addresses")
 def _apply_give_addresses(draft: Draft, command: command_pb2.GiveAddresses) -> Generator[None, None, str]:
-    """In the order of names, those with endpoints first."""
+    """Assigns addresses in the order of names. Services with endpoints come first."""
     if command.rest:
         draft.put_single(ADDRESS_HEAD, AddressHead(rest=True))
     if draft.state.addressing:
@@ -170,7 +167,7 @@ def _apply_give_addresses(draft: Draft, command: command_pb2.GiveAddresses) -> G
 
 
 def _names(state: State) -> Iterator[str]:
-    """Each as often as it has endpoints and entries: what has an address keeps it."""
+    """Yields the names of local mesh services. A name may repeat, which does not change its address."""
     last = ""
     for row in state[SERVICES_BY_CONNECT].values():
         if row.connects_to != last:
@@ -215,7 +212,7 @@ def _follow_deleted_import(draft: Draft, row: ImportedService) -> None:
 
 
 def _settle(draft: Draft, service: str) -> None:
-    """Gives or frees the address of a service that may have joined the mesh or left it."""
+    """Assigns or frees the address of a service that may have joined or left the mesh."""
     if not draft.state.addressing or not service:
         return
     known = draft.state[ADDRESSES].get((service,))
@@ -229,7 +226,7 @@ def _settle(draft: Draft, service: str) -> None:
 def _give(draft: Draft, service: str) -> None:
     """The service gets its old address, else the oldest rested one, else a new one.
 
-    When all are taken it gets none: an old DNS answer must not lead to it.
+    It never gets another service's resting address, because an old DNS answer may still point there.
     """
     state = draft.state
     found = state[FREED_BY_SERVICE].get((service,)) or next(state[FREED_ADDRESSES].values(), None)
