@@ -1,5 +1,4 @@
-"""Sans-IO. Canaries: what a splitter must be like for one, and which step follows from what was measured.
+"""Sans-IO. Decides from measurements whether a canary advances, waits or rolls back. Read `decide.py` first.
 
-The entry is `config_entries/canary.py`, the commands are applied by `catalog/canaries.py`, and
-`operator/canaries.py` drives them on the leader.
+`config_entries/canary.py` defines the entry, and `catalog/cross_table/canaries.py` has the commands.
 """

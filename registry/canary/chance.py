@@ -1,7 +1,7 @@
-"""Whether chance explains a number of bad calls.
+"""Tests whether chance explains a number of bad calls.
 
-A surprise of s says that chance gives such a result with a probability below exp(-s). The bounds hold for few
-calls too, unlike standard deviations.
+A surprise of s means that chance gives such a result with a probability below exp(-s). The bounds hold for
+few calls too, unlike standard deviations.
 """
 
 import math
@@ -11,16 +11,16 @@ SUSPECT = 0.15
 """A step with this surprise is watched for longer. It is about half a standard deviation."""
 
 LIKELY = math.log(100)
-"""Enough for a decision that is made once."""
+"""The surprise threshold for a decision that is made once."""
 
 CERTAIN = math.log(1_000_000)
-"""Enough for a decision that is made every second."""
+"""The surprise threshold for a decision that is repeated every second."""
 
-RELATIVE_MARGIN = 0.1  # of the old version's share of bad calls
+RELATIVE_MARGIN = 0.1  # relative to the old version's share of bad calls
 
 
 class Excess(NamedTuple):
-    """Bad calls beyond those that are tolerated, and the variance that chance gives to their number.
+    """The number of bad calls above the tolerated number, and its variance.
 
     The excesses of several windows add up, whatever the weights and the traffic in each (Mantel-Haenszel).
     """

@@ -1,4 +1,4 @@
-"""What the new version's calls are held against: the canary's limits, and else the old version's calls."""
+"""The checks of a new version: the canary's fixed limits, or else comparisons with the old version."""
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping
@@ -22,12 +22,12 @@ from ..measurements.evidence import (
 
 P99 = 0.99
 QUANTILES = {"p50": 0.5, "p90": 0.9, "p99": P99}
-OWN_MEDIAN = "p50 at the instances"  # callers cannot move it, as they can the other quantiles
-SLOWER_FACTOR, SLOWER_S = 1.5, 0.005  # a call is slower than another if it exceeds both
+OWN_MEDIAN = "p50 at the instances"  # callers cannot skew this quantile, unlike the others
+SLOWER_FACTOR, SLOWER_S = 1.5, 0.005  # a call counts as slower only if it is both 1.5 times and 5 ms slower
 
 
 class Measure(NamedTuple):
-    """One way for a call to be bad. `margin` is a difference of shares that does not matter."""
+    """One way for a call to be bad. The versions' shares of bad calls may differ by `margin`."""
 
     name: str
     words: str
@@ -41,14 +41,14 @@ CANCELLED = Measure("cancelled", "were cancelled unanswered", cancellations, 0.0
 
 
 class OldCalls(NamedTuple):
-    """The old version's calls by one measure. For latency, the bad ones took longer than `seconds`."""
+    """The old version's counts for one measure. For latency, a bad call took longer than `seconds`."""
 
     calls: Count
     seconds: float = 0.0
 
 
 Baseline = Mapping[str, OldCalls]
-"""By the name of the measure. It is empty where the old version had too few calls."""
+"""The old version's counts by measure name. It is empty if the old version had too few calls."""
 
 
 class Limit(NamedTuple):
@@ -74,7 +74,7 @@ def baseline_of(old: Calls) -> Baseline:
 
 
 def comparisons(canary: ServiceCanary, baseline: Baseline) -> Iterator[Comparison]:
-    """A limit of the canary replaces the comparison of its kind."""
+    """Yields the measures to compare with the old version. A measure with a fixed limit is not compared."""
     if canary.no_compare or not baseline:
         return
     if canary.max_error_percent is None:
@@ -89,7 +89,7 @@ def comparisons(canary: ServiceCanary, baseline: Baseline) -> Iterator[Compariso
 
 
 def limits(canary: ServiceCanary, baseline: Baseline) -> Iterator[Limit]:
-    """Failures and cancellations have a limit of their own where they are not compared."""
+    """Yields the canary's limits. Without a comparison, failures and cancellations get default limits."""
     compares = baseline and not canary.no_compare
     if canary.max_error_percent is not None:
         yield Limit(ERRORS, canary.max_error_percent / 100)

@@ -1,10 +1,10 @@
-"""Which step of a canary follows from what was measured: a function of its arguments alone.
+"""A pure function from a canary's measurements to its next action.
 
-A step passes at its end, with enough good calls of the new version, heard for its whole time by the server
-that judges. A version that is not proven good in time is rolled back. Before that, it is rolled back only for
-what chance does not explain.
+A step passes once this leader has watched it for a full interval, and the new version has enough good calls.
+A version that is not proven good in time is rolled back. An earlier rollback needs confirmed bad calls: more
+than chance explains, or more than a limit allows at the end of the step.
 
-What is sure of the calls rolls a version back. It passes only if neither side alone speaks against it.
+Both the callers and the called instances report calls. Bad reports from either side keep a step from passing.
 """
 
 import math
@@ -22,25 +22,23 @@ from .checks import ERRORS, P99, Comparison, OldCalls, comparisons, limits, over
 from .trial import Measured
 
 STRETCHED_INTERVALS = 100  # the default patience grows to this for a service with few calls
-IDLE_S = 5.0  # an old version without a call for so long is not waited for
-REPORT_SKEW_S = 2.0  # the two reports of one call arrive up to so far apart
+IDLE_S = 5.0  # the leader stops measuring an old version that gets no call for this long
+REPORT_SKEW_S = 2.0  # the caller's and the instance's reports of one call arrive at most this far apart
 UNSEEN_SHARE = 0.02
 WAITING_FACTOR = 1.5
-WAITING_MIN = 0.1  # expected at least; so five calls that stay unanswered are beyond chance
-OPEN_MIN = 1.0  # likewise ten calls that stay open
-LOST_MIN = 3  # calls that fail or wait at a version without a healthy instance
-BROKEN_SHARE = 0.01  # of failed calls, which any instance is expected to have
+WAITING_MIN = 0.1  # the minimum expected number of waiting calls; five are then beyond chance
+OPEN_MIN = 1.0  # the minimum expected number of open calls; ten are then beyond chance
+LOST_MIN = 3  # this many failed or waiting calls roll back a version without a healthy instance
+BROKEN_SHARE = 0.01  # any instance may fail this share of its calls
 DOUBT = "in doubt, as one side alone says so: "
 
 
 class Action(Enum):
-    """What becomes of the canary now."""
-
     HOLD = auto()
-    ADVANCE = auto()  # to the next step
+    ADVANCE = auto()  # go to the next step
     FINISH = auto()  # all steps were good
-    ROLL_BACK = auto()  # the splitter as it was
-    END = auto()  # leave all as it is
+    ROLL_BACK = auto()  # restore the original splitter
+    END = auto()  # stop without changing the splitter
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,18 +49,18 @@ class Decision:
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """What is known at one moment."""
+    """The input of one decision."""
 
     waited_s: float  # since the step began, under whichever leader
-    splitter_index: int  # of the splitter now; 0: there is none
-    has_instances: bool  # one of the new version's is healthy
+    splitter_index: int  # the splitter's current modify index, or 0 if there is no splitter
+    has_instances: bool  # the new version has a healthy instance
     step: Measured
     met: str = ""  # a stop condition that holds
-    blind: str = ""  # a stop condition that the leader cannot see
+    blind: str = ""  # a stop condition for which the leader lacks measurements
 
 
 def decide(canary: ServiceCanary, seen: Observation) -> Decision:
-    """Of a canary that is running or paused."""
+    """The canary must be running or paused."""
     status = canary.state
     if seen.splitter_index != status.splitter_index:
         what = f"changed at index {seen.splitter_index}" if seen.splitter_index else "deleted"
@@ -77,7 +75,7 @@ def decide(canary: ServiceCanary, seen: Observation) -> Decision:
 
 
 def _begin(canary: ServiceCanary, seen: Observation) -> Decision:
-    """A first step of 100 % leaves the old version no calls, so the leader measures them before."""
+    """A first step of 100 % leaves the old version no calls, so the leader measures that version first."""
     calls, interval_s = seen.step.old.confirmed, canary.interval_ms / 1000
     is_measured = calls >= canary.min_requests or seen.waited_s >= min(
         interval_s, math.inf if calls else IDLE_S
@@ -88,7 +86,7 @@ def _begin(canary: ServiceCanary, seen: Observation) -> Decision:
 
 
 def _harm(canary: ServiceCanary, seen: Observation) -> str:
-    """What need not be watched to the end; "" where there is nothing."""
+    """Returns a reason to roll back before the step ends, or ""."""
     step = seen.step
     if seen.met:
         return f"the stop condition {seen.met} is met"
@@ -106,7 +104,7 @@ def _harm(canary: ServiceCanary, seen: Observation) -> str:
 
 
 def _lately(step: Measured) -> Iterable[Comparison]:
-    """Only failures are compared for the last seconds, which halves the leader's work."""
+    """Compares only failures for the recent window, which halves the leader's work."""
     first = next(comparisons(step.canary, step.baseline), None)
     if first is None or first.measure is not ERRORS:
         return ()
@@ -116,7 +114,7 @@ def _lately(step: Measured) -> Iterable[Comparison]:
 
 
 def _beyond_chance(canary: ServiceCanary, step: Measured, new: Calls, compared: Iterable[Comparison]) -> str:
-    """Calls that are still missing or unconfirmed count as good here. A cold start is then no reason."""
+    """Counts missing and unconfirmed calls as good, so that a cold start causes no rollback."""
     calls = max(new.told.calls, canary.min_requests)
     for limit in limits(canary, step.baseline):
         count = new.count(limit.measure.axis)
@@ -131,7 +129,7 @@ def _beyond_chance(canary: ServiceCanary, step: Measured, new: Calls, compared: 
 
 
 def _surprise(step: Measured, it: Comparison, bad: int, calls: int, old_bad: int) -> float:
-    """Of this step alone, or together with the earlier ones."""
+    """Returns the surprise of this step alone or of all steps together, whichever is higher."""
     excess = over_old(bad, calls, old_bad, it.old.calls.good + old_bad, it.measure.margin)
     return max(excess.surprise, excess.plus(step.past.excess.get(it.measure.name, Excess())).surprise)
 
@@ -146,7 +144,7 @@ def _unanswered(step: Measured) -> str:
 
 
 def _unfinished(canary: ServiceCanary, step: Measured) -> str:
-    """Answers that begin and never end look like streams. Only the old version tells them apart."""
+    """A hung response looks like a stream, so this compares the open calls with the old version's."""
     if not step.open or canary.no_compare or not step.baseline:
         return ""
     if over_expected(step.open, max(OPEN_MIN, step.expected_open * WAITING_FACTOR)).surprise <= CERTAIN:
@@ -155,7 +153,7 @@ def _unfinished(canary: ServiceCanary, step: Measured) -> str:
 
 
 def _broken_instance(name: str, new: Calls) -> str:
-    """Callers eject such an instance, so it gets too few calls to move the version's share of failures."""
+    """Finds one failing instance. Callers eject it, so it barely affects the version's error rate."""
     good, bad = new.worst_instance
     share = max(BROKEN_SHARE, new.told.failed / max(1, new.told.calls))
     if not bad or over_expected(bad, (good + bad) * share).surprise <= LIKELY:
@@ -164,7 +162,7 @@ def _broken_instance(name: str, new: Calls) -> str:
 
 
 def _proceed(canary: ServiceCanary, seen: Observation) -> Decision:
-    """Nothing is surely wrong so far: watch on, or judge."""
+    """Decides whether to keep watching a step that shows no clear harm, or to judge it."""
     step, interval_s = seen.step, canary.interval_ms / 1000
     if step.waiting and _waiting_surprise(step, step.waiting) > LIKELY:
         return _wait(canary, seen, _unanswered(step), is_urgent=bool(step.hung))
@@ -192,7 +190,7 @@ def _lacking(canary: ServiceCanary, step: Measured) -> str:
 
 
 def _rate(step: Measured) -> float:
-    """Calls a second to both versions."""
+    """Calls per second to both versions together."""
     return (step.new.confirmed + step.old.confirmed) / max(1.0, step.span_s)
 
 
@@ -203,7 +201,7 @@ def _needed_s(canary: ServiceCanary, step: Measured) -> float:
 
 
 def _is_too_small(canary: ServiceCanary, step: Measured) -> bool:
-    """Whether the step gives way to the next one, for lack of calls. The step before 100 % never does."""
+    """Whether to skip the step because it gets too few calls. The step before 100 % is never skipped."""
     following = canary.steps[canary.state.step :]
     return (
         bool(following and following[0] < 100) and canary.patience / 2000 < _needed_s(canary, step) < math.inf
@@ -211,7 +209,7 @@ def _is_too_small(canary: ServiceCanary, step: Measured) -> bool:
 
 
 def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
-    """Of enough calls, at the end of a step."""
+    """Judges a step that has run for its interval and has enough calls."""
     step, new, doubt = seen.step, seen.step.new, ""
     for limit in limits(canary, step.baseline):
         good, sure, *sides = new.count(limit.measure.axis)
@@ -244,10 +242,10 @@ def _unseen(confirmed: int, unseen: int, span_s: float) -> int:
 
 
 def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, str]]:
-    """Each side's word about the new version is compared with that side's word about the old one."""
+    """Compares the versions three times: by confirmed calls, by callers' reports, and by instances'."""
     for it in comparisons(canary, step.baseline):
         good, *bad_calls = step.new.count(it.measure.axis)
-        words = "perhaps worse: "  # the first count is the sure one
+        words = "perhaps worse: "  # the first count is `Count.sure`
         for at, (bad, old_bad) in enumerate(zip(bad_calls, it.old.calls[1:], strict=True)):
             if (surprise := _surprise(step, it, bad, good + bad, old_bad)) > SUSPECT:
                 yield surprise, words + worse_than_old(it, good, bad, old_bad)
@@ -256,7 +254,7 @@ def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, st
 
 
 def _is_late(canary: ServiceCanary, seen: Observation, *, is_urgent: bool = False) -> bool:
-    """Whether patience is over. By default it stretches to twice the time that the step's calls take."""
+    """Whether the step has timed out. The default limit grows to twice the time to collect enough calls."""
     if seen.waited_s < canary.patience / 1000:
         return False
     interval_s = canary.interval_ms / 1000
@@ -268,7 +266,7 @@ def _is_late(canary: ServiceCanary, seen: Observation, *, is_urgent: bool = Fals
 
 
 def _wait(canary: ServiceCanary, seen: Observation, why: str, *, is_urgent: bool = False) -> Decision:
-    """Until patience is over; what is not proven is rolled back."""
+    """Holds the step, or rolls back if the step has timed out."""
     if _is_late(canary, seen, is_urgent=is_urgent):
         return Decision(
             Action.ROLL_BACK, f"{why}, and the version was not proven good within {_shown(seen.waited_s)}"

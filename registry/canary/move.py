@@ -1,4 +1,4 @@
-"""What a decision, or an operator, makes of a canary: its next status, and the splitter that goes with it."""
+"""Turns a decision or an operator's command into a canary's next status and splitter."""
 
 from dataclasses import dataclass, replace
 
@@ -22,7 +22,7 @@ from .decide import Action, Decision
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """`splitter` is what to write, canonical JSON; "" deletes it with `drops`, and else leaves it alone."""
+    """`splitter` is the canonical JSON to write, or empty for no write. `drops` deletes the splitter."""
 
     canary: ServiceCanary
     splitter: bytes = b""
@@ -36,7 +36,7 @@ def carried_out(
     splitter: ServiceSplitter | None,
     resolver: ServiceResolver | None,
 ) -> Move | None:
-    """None where nothing changes."""
+    """Returns None if the canary does not change."""
     match decision.act:
         case Action.ADVANCE:
             step = canary.state.step + 1
@@ -51,7 +51,7 @@ def carried_out(
 
 
 def aborted(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
-    """The splitter as it was. Raises Conflict where the canary has ended."""
+    """Restores the original splitter. Raises Conflict if the canary has ended."""
     _check_active(canary)
     return _restored(canary, ABORTED, reason, now_ms)
 
@@ -74,14 +74,14 @@ def rolled_back(
 
 
 def paused(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
-    """Stays at its step. Raises Conflict unless it runs."""
+    """Holds the canary at its step. Raises Conflict unless it is running."""
     if canary.state.phase != RUNNING:
         raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not running")
     return Move(with_event(_phase(canary, PAUSED), now_ms, "pause", reason))
 
 
 def resumed(canary: ServiceCanary, reason: str, now_ms: int) -> Move:
-    """The step is watched from its beginning. Raises Conflict unless it is paused."""
+    """Restarts the current step. Raises Conflict unless the canary is paused."""
     if canary.state.phase != PAUSED:
         raise Conflict(f"the canary of {canary.name!r} is {canary.state.phase}, not paused")
     return Move(with_event(_phase(canary, RUNNING), now_ms, "resume", reason))
@@ -94,8 +94,7 @@ def promoted(
     splitter: ServiceSplitter | None,
     resolver: ServiceResolver | None,
 ) -> Move:
-    """All that its last step gives, at once and unproven: an operator's word. Raises Conflict where it has
-    ended."""
+    """Jumps to the last step's weight without any check. Raises Conflict if the canary has ended."""
     _check_active(canary)
     last = len(canary.steps)
     move = _advanced(canary, last, "promote", reason, now_ms, splitter, resolver)
@@ -119,7 +118,7 @@ def _advanced(
 def _restored(canary: ServiceCanary, phase: str, reason: str, now_ms: int) -> Move:
     ended = _ended(canary, phase, reason, now_ms)
     if not canary.state.step:
-        return Move(ended)  # it has moved nothing
+        return Move(ended)  # the canary has not changed the splitter yet
     before = canary.state.before
     return Move(ended, encoded(entry_of(dict(before)))) if before else Move(ended, drops=True)
 

@@ -1,4 +1,4 @@
-"""What one leader has measured of a canary: both versions in this step, and what earlier steps showed."""
+"""One leader's measurements of a canary: both versions in this step, and the results of earlier steps."""
 
 import math
 from collections import deque
@@ -13,16 +13,16 @@ from ..measurements.meter import RECENT_S, Meter
 from .chance import Excess, over_old
 from .checks import Baseline, OldCalls, baseline_of, comparisons
 
-BASELINE_PART = 4  # the old version needs a quarter of the new one's calls, or of MinRequests
+BASELINE_PART = 4  # a baseline needs a quarter of the new version's calls, or of MinRequests
 WAITING, OPEN = "waiting", "open"
 WAIT_BOUNDS_S = (1.0, 1.5, 2.5, 5.0, 10.0, 25.0, 100.0, 600.0)
 
 
 @dataclass(frozen=True, slots=True)
 class Past:
-    """The old version's last window, and the new version's excess in all finished steps, by measure.
+    """The results of finished steps: the old version's last baseline, and the new version's excess.
 
-    `waiting` and `open` are how many such calls the old version would have with all the traffic.
+    `waiting` and `open` are the old version's waiting and open calls, scaled to 100 % of the traffic.
     """
 
     baseline: Baseline = field(default_factory=dict)
@@ -32,7 +32,7 @@ class Past:
 
     @property
     def stored(self) -> tuple[CanaryBaseline, ...]:
-        """What the next leader needs of it, if the old version gets no more calls."""
+        """The part that the next leader needs if the old version gets no more calls."""
         gauges = {WAITING: self.waiting, OPEN: self.open}
         rows = {**self.baseline, **{name: OldCalls(Count(sure=it)) for name, it in gauges.items()}}
         return tuple(
@@ -49,7 +49,7 @@ class Past:
 
 @dataclass(frozen=True)
 class Measured:
-    """A step so far. Times are seconds."""
+    """The measurements of the current step so far."""
 
     canary: ServiceCanary
     new: Calls
@@ -57,11 +57,11 @@ class Measured:
     recent_new: Calls
     recent_old: Calls
     span_s: float  # since this leader began to measure the step
-    watched_s: float  # the same, or since it last lost calls
-    waiting: int  # at the new version now
-    hung: int  # of those: the stalled ones, or the fewest that waited in the last RECENT_S
-    old_waiting: int  # the most that waited at the old version
-    open: int  # like `waiting`, with the calls whose answer has begun
+    watched_s: float  # like `span_s`, but restarts when measurements are lost
+    waiting: int  # calls that wait for the new version's response now
+    hung: int  # stalled calls, or the minimum of `waiting` over RECENT_S if that is higher
+    old_waiting: int  # the peak of waiting calls at the old version
+    open: int  # `waiting` plus the calls whose response has begun
     old_open: int
     last_interval: tuple[int, int]  # the new version's confirmed and unseen calls
     past: Past
@@ -73,7 +73,7 @@ class Measured:
         return max(self.canary.weight / 100, calls / (calls + self.old.confirmed + 1))
 
     def has_baseline(self, new: Calls, old: Calls) -> bool:
-        """Whether the old version has enough calls in the window of the new one's."""
+        """Whether the old version has enough calls to be compared with the new version."""
         enough = min(new.confirmed, self.canary.min_requests) / BASELINE_PART
         return self.canary.weight < 100 and old.confirmed > 0 and old.confirmed >= enough
 
@@ -86,7 +86,7 @@ class Measured:
 
     @property
     def expected_waiting(self) -> float:
-        """Calls that wait for a good reason: the old version has them too, or the new one ends such calls."""
+        """The normal number of waiting calls, judged by the old version and by finished long calls."""
         return max(self._at_full(self.old_waiting, self.past.waiting) * self.share, self._long_calls)
 
     @property
@@ -95,13 +95,13 @@ class Measured:
 
     @cached_property
     def _long_calls(self) -> float:
-        """By Little's law, the time that ended calls took gives the number that are open at any moment."""
+        """Estimates the number of concurrent long calls from finished calls' durations (Little's law)."""
         spans = pairwise(WAIT_BOUNDS_S)
         waited_s = sum(self.new.count(slower_than(low)).sure * (high - low) for low, high in spans)
         return waited_s / max(1.0, self.span_s)
 
     def passed(self) -> Past:
-        """What the next step inherits."""
+        """Returns the results that the next step inherits."""
         excess = dict(self.past.excess)
         for measure, (old, _) in comparisons(self.canary, self.baseline):
             new = self.new.count(measure.axis)
@@ -117,18 +117,18 @@ class Measured:
 
 
 class Trial:
-    """One step under one leader. Times are seconds of a clock that does not go back."""
+    """Measures one step under one leader. Times are monotonic seconds."""
 
     def __init__(self, new_target: str, old_target: str, now_s: float, past: Past) -> None:
         self.new, self.old = Meter(new_target, now_s), Meter(old_target, now_s)
-        self.since_s = self._began_s = now_s  # `since_s` moves when calls are lost
+        self.since_s = self._began_s = now_s  # lost measurements reset `since_s`
         self.past = past
-        self._waited: deque[tuple[float, int]] = deque([(now_s, 0)])  # rising in time and in number
+        self._waited: deque[tuple[float, int]] = deque([(now_s, 0)])  # (time, waiting); both ascend
         self._old_waiting = self._old_open = 0
-        self._counted = deque([(now_s, 0, 0)])  # confirmed and unseen calls, as they were at each look
+        self._counted = deque([(now_s, 0, 0)])  # samples of (time, confirmed calls, unseen calls)
 
     def measured(self, canary: ServiceCanary, now_s: float, trust: Trust, old_trust: Trust) -> Measured:
-        """It must be asked about once a second."""
+        """Call this about once a second."""
         open_calls, waiting, stalled = self.new.level(now_s, trust)
         old_open, old_waiting, _ = self.old.level(now_s, old_trust)
         self._old_open, self._old_waiting = max(self._old_open, old_open), max(self._old_waiting, old_waiting)
@@ -151,9 +151,10 @@ class Trial:
         )
 
     def _since(self, since_s: float, now_s: float, new: Calls) -> tuple[int, int]:
-        """After a restart of the leader, callers and instances reconnect at different times.
+        """Returns the confirmed and unseen calls since `since_s`.
 
-        The calls in between stay unseen for ever, so only the last interval counts.
+        After a restart of the leader, callers and instances reconnect at different times. The calls in
+        between stay unseen for ever, so only the last interval counts.
         """
         counted, confirmed, unseen = self._counted, new.confirmed, new.unseen
         if now_s - counted[-1][0] >= 1:
@@ -163,7 +164,7 @@ class Trial:
         return max(0, confirmed - counted[0][1]), max(0, unseen - counted[0][2])
 
     def _fewest(self, now_s: float, waiting: int) -> int:
-        """A sliding minimum. It finds a version that answers only some calls, which never stalls."""
+        """A sliding minimum of `waiting`. It detects a version that answers some calls and hangs others."""
         waited = self._waited
         while waited and waited[-1][1] >= waiting:
             waited.pop()

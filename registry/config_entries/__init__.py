@@ -1,5 +1,5 @@
-"""Sans-IO. Config entries: a kind is a class whose fields say how they are read, bounded and explained.
+"""Sans-IO. Config entries. Each kind is a class whose fields declare their parser, limits and documentation.
 
-`kinds` is the table of kinds; `schema` reads and shows any of them. What entries mean together is decided in
-`registry/discovery_chain`, and what one proxy does with them in `registry/mesh`.
+Read `kinds.py` first: it lists the kinds. `schema.py` converts any kind from and to JSON.
+`registry/discovery_chain` combines entries into routes, and `registry/mesh` compiles them for each proxy.
 """

@@ -1,4 +1,4 @@
-"""Entries at the edge of the API. The log knows nothing of this, so old commands keep their result."""
+"""Conversions that only the HTTP API applies to entries, so that old commands replay unchanged."""
 
 from collections.abc import Callable
 from typing import Any
@@ -20,14 +20,14 @@ _NUMBERS = {
     "RetryPolicyBackOff": ("BaseInterval", "MaxInterval"),
     "TimeoutFilter": ("RequestTimeout", "IdleTimeout"),
 }
-"""Durations that Consul's Go client decodes as nanoseconds, by the object that has them."""
-_ROUTE_METHODS = "Routes.Match.HTTP.Methods"  # Consul stores a router's in capitals
+"""The duration fields of each object that Consul's Go client decodes as nanoseconds."""
+_ROUTE_METHODS = "Routes.Match.HTTP.Methods"  # Consul stores these methods in upper case
 
 
 def taken(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: None) -> Entry:
-    """The entry that a client sends. Raises InvalidEntry.
+    """Parses the entry that a client sends. Raises InvalidEntry.
 
-    `admit` gets the kind and the name before the rest is read, and raises to refuse the client.
+    `admit` gets the kind and the name before the rest is parsed, and raises to refuse the client.
     """
     raw = read_json(body_as_utf8(body))
     kind, name = kind_and_name(raw)
@@ -38,7 +38,7 @@ def taken(body: bytes, admit: Callable[[str, str], None] = lambda _kind, _name: 
 
 
 def _prepare(kind: Any, raw: Any, path: str) -> None:
-    """Unwraps base64 and numbers in quotes, spells methods, and refuses numbers meant as seconds."""
+    """Normalises wrapped base64, quoted numbers and methods. Refuses bare durations meant as seconds."""
     for item in raw if isinstance(raw, list) else [raw]:
         for key, value in item.items() if isinstance(item, dict) else ():
             if (known := fields_of(kind).get(canonical(key))) is None:
@@ -60,10 +60,10 @@ def _prepare(kind: Any, raw: Any, path: str) -> None:
 
 
 def for_clients(shown: Any, within: str = "") -> Any:
-    """What `show` gave, with durations as numbers where Consul has them so."""
+    """Converts the durations in `_NUMBERS` from text to nanoseconds, as Consul returns them."""
     if isinstance(shown, list):
         return [for_clients(it, within) for it in shown]
-    if not isinstance(shown, dict) or within == "Config":  # which is the user's own
+    if not isinstance(shown, dict) or within == "Config":  # `Config` is opaque user data
         return shown
     numbers = _NUMBERS.get(within, ())
     return {

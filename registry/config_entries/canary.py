@@ -1,6 +1,6 @@
-"""service-canary: a new version gets more and more of a service's calls, as long as it does well.
+"""service-canary: a new version gets a growing share of a service's calls while it does well.
 
-The status in it is the registry's own: what writers say there is passed over.
+Only the registry writes the entry's status. It ignores the status that a client sends.
 """
 
 from collections.abc import Mapping
@@ -32,15 +32,15 @@ from .stop_conditions import Condition, parse
 
 WEEK_MS = 7 * 24 * 60 * 60 * 1000
 INTERVAL_MS_MIN = 1000  # measurements come once a second
-P99_MS_MAX = 10_000  # where the histograms of sidecars end
+P99_MS_MAX = 10_000  # the upper bound of the sidecars' histograms
 STEPS_MAX = 32
 REASON_CHARS_MAX = 512
-HISTORY_MAX = 64  # newest are kept; a canary with all its steps has half of that
+HISTORY_MAX = 64  # the newest events are kept; twice STEPS_MAX
 INDEX_MAX = 2**63 - 1
 PATIENCE_INTERVALS = 10
 MIN_REQUESTS = 100  # so that one failure is not above one percent
 ERROR_PERCENT = 1.0
-"""The limit where failures are not compared. Servers before level 27 store it as an absent limit."""
+"""The default limit if failures are not compared. Servers before level 27 store it as an absent limit."""
 
 CONDITIONS_MAX = 8
 RUNNING, PAUSED = "running", "paused"
@@ -51,8 +51,6 @@ ACTIVE = (RUNNING, PAUSED)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CanaryEvent:
-    """One line of what happened."""
-
     at: str = text("Time", "Time of the event, in RFC 3339.")
     event: str = text("Event", "What the canary did.")
     weight: float = number("Weight", "The new version's percentage after the event.", 0, 100)
@@ -61,7 +59,7 @@ class CanaryEvent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CanaryBaseline:
-    """The old version's calls by one measure."""
+    """The old version's good and bad calls for one measure, such as errors or p99."""
 
     measure: str = text("Measure", "What makes a call bad.")
     seconds: float = number("Seconds", "For latency: a bad call took longer than this.", 0, 3600)
@@ -75,8 +73,6 @@ class CanaryBaseline:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CanaryStatus:
-    """How far it has come."""
-
     phase: str = text("Phase", "The current phase.", choices=PHASES)
     step: int = integer("Step", "Number of steps taken.", 0, STEPS_MAX)
     since: str = text("Since", "When the step or the phase began, RFC 3339.")
@@ -165,7 +161,7 @@ class ServiceCanary(Entry):
 
     @property
     def patience(self) -> int:
-        """In milliseconds; long enough for a step that another leader begins to watch anew."""
+        """A step's time limit in ms. It is at least two intervals, since a new leader measures again."""
         return max(self.patience_ms or PATIENCE_INTERVALS * self.interval_ms, 2 * self.interval_ms)
 
     @property
@@ -178,14 +174,14 @@ class ServiceCanary(Entry):
 
     @property
     def weight(self) -> float:
-        """Percent that the newest step has given it."""
+        """The percentage of calls that the new version gets at the current step."""
         return self.steps[self.state.step - 1] if self.state.step else 0.0
 
 
 def begun(
     canary: ServiceCanary, splitter: ServiceSplitter | None, splitter_index: int, now_ms: int
 ) -> ServiceCanary:
-    """The entry as it starts: nothing was moved yet."""
+    """Returns the entry with its initial status, before the first step."""
     before = show(splitter) if splitter else {}
     status = CanaryStatus(phase=RUNNING, before=before, splitter_index=splitter_index)
     return with_event(replace(canary, status=status), now_ms, "start", "started")

@@ -1,4 +1,4 @@
-"""The splitter of a canary: whether there can be one, and what it looks like at a weight."""
+"""Checks that a canary can start, and builds its splitter for each weight."""
 
 from dataclasses import replace
 
@@ -13,7 +13,7 @@ ALL = 10_000  # weights are hundredths of a percent
 def check_start(
     canary: ServiceCanary, splitter: ServiceSplitter | None, resolver: ServiceResolver | None
 ) -> None:
-    """Raises InvalidEntry where the canary cannot begin, with what to do first."""
+    """Raises InvalidEntry if the canary cannot start. The message names the fix."""
     subset, name = canary.subset, canary.name
     if resolver is None or subset not in resolver.subsets:
         raise InvalidEntry(
@@ -66,7 +66,7 @@ def _check_splitter(canary: ServiceCanary, splitter: ServiceSplitter) -> None:
 
 
 def old_side(canary: ServiceCanary, splitter: ServiceSplitter | None) -> ServiceSplit:
-    """Where calls went before the canary. `splitter` is the present one. An empty subset is the default."""
+    """Returns the split that got the calls before the canary. An empty subset means the default subset."""
     before = entry_of(dict(canary.state.before)) if canary.state.before else splitter
     splits = before.splits if isinstance(before, ServiceSplitter) else ()
     others = [split for split in splits if not _is_new(split, canary)]
@@ -87,10 +87,10 @@ def at_weight(
     resolver: ServiceResolver | None,
     percent: float,
 ) -> ServiceSplitter:
-    """The splitter with `percent` for the new version. All else of it stays as it was written.
+    """Returns the splitter with `percent` for the new version. Its other settings stay.
 
-    The new version's side is the last one where it was not there, so that a sticky split moves callers to it
-    and none back.
+    If the new version has no split yet, its split is added last. A sticky split then moves callers only to
+    the new version, and never back.
     """
     new = round(percent * 100)
     before = splitter or _first(canary, resolver)
@@ -101,7 +101,7 @@ def at_weight(
 
 
 def _first(canary: ServiceCanary, resolver: ServiceResolver | None) -> ServiceSplitter:
-    """Where there was none."""
+    """Builds the initial splitter for a service that has none."""
     stable = canary.stable or (resolver.default_subset if resolver else "")
     return ServiceSplitter(
         kind=ServiceSplitter.KIND, name=canary.name, splits=(ServiceSplit(weight=100.0, subset=stable),)

@@ -1,6 +1,6 @@
 """The grammar of single values that several kinds share. Each function raises InvalidEntry.
 
-The log is read by this grammar, so it cannot change. `weft.proxy_rules` says what a proxy can obey.
+Servers replay the log with this grammar, so it must not change. `weft.proxy_rules` has the proxies' limits.
 """
 
 import ipaddress
@@ -15,8 +15,8 @@ _TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")  # RFC 9110, 5.6.2
 _VALUE = re.compile(r"[\x20-\x7e\x80-\U0010ffff\t]*")  # RFC 9110, 5.5
 _HOST = re.compile(r"(\*\.)?[a-z0-9_]([a-z0-9_-]{0,62})(\.[a-z0-9_]([a-z0-9_-]{0,62}))*")
 
-# What is about one connection or one hop (RFC 9110, 7.6.1; RFC 9113, 8.2.2), frames the message, or says who
-# calls: an edit of it would break the message or forge the caller.
+# These headers are hop-by-hop (RFC 9110, 7.6.1; RFC 9113, 8.2.2), frame the message, or identify the caller.
+# An edit would break the message or forge the caller.
 _HOP = ("connection", "keep-alive", "proxy-connection", "transfer-encoding", "upgrade", "te", "trailer")
 FIXED_HEADERS = frozenset((*_HOP, "host", "content-length", "x-forwarded-client-cert"))
 
@@ -85,7 +85,7 @@ def grpc_name(value: str, path: str) -> None:
 
 
 def outside_host(value: str, path: str) -> None:
-    """A host name, one with a wildcard label, an address or a CIDR block."""
+    """Accepts a host name with an optional wildcard label, an IP address or a CIDR block."""
     if _HOST.fullmatch(value) and len(value) <= 253 and not value.replace(".", "").isdigit():
         return
     try:

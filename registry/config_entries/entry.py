@@ -1,4 +1,4 @@
-"""What all kinds have in common."""
+"""The base class of all config entries."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -7,7 +7,7 @@ from typing import ClassVar
 from .errors import InvalidEntry
 from .fields import derived, tenancy, text, text_map
 
-META_PAIRS_MAX = 64  # as of services
+META_PAIRS_MAX = 64  # the same limit as for services
 
 
 def _meta(key: str, value: str, path: str) -> None:
@@ -17,10 +17,10 @@ def _meta(key: str, value: str, path: str) -> None:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Entry:
-    """One config entry. Two with the same content are equal."""
+    """One config entry. Entries compare by content."""
 
     KIND: ClassVar[str] = ""
-    ONLY_NAME: ClassVar[str] = ""  # of kinds that have one entry for the whole mesh
+    ONLY_NAME: ClassVar[str] = ""  # the fixed name, if the kind has one entry for the whole mesh
     LEVEL: ClassVar[int] = 5
     """The command level that introduced the kind. A new kind takes the catalog's COMMAND_VERSION + 1, so
     the leader refuses it until every server is upgraded."""

@@ -1,4 +1,4 @@
-"""What a config entry can be refused for.
+"""The errors for invalid config entries.
 
 InvalidCommand
 └── InvalidEntry        a field is wrong; the message begins with its path
@@ -9,11 +9,11 @@ from ..errors import InvalidCommand
 
 
 class InvalidEntry(InvalidCommand):
-    """Expected. A field says what cannot be; the message is its path and the mend."""
+    """Expected. A field has an invalid value. The message gives the field's path and the fix."""
 
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(f"{path[:300]}: {reason}" if path else reason)
 
 
 class UnreadableEntry(InvalidEntry):
-    """Expected. A field of a type that it does not have, or one that the kind does not have."""
+    """Expected. A field has the wrong type, or does not exist in this kind."""

@@ -1,4 +1,4 @@
-"""The kinds of fields that entries are made of. Each function makes a dataclass field with its reader."""
+"""The field types of config entries. Each function returns a dataclass field that carries its parser."""
 
 import math
 from collections.abc import Callable, Mapping
@@ -13,10 +13,10 @@ from .schema import Spec, field, read, show, spec_of
 
 T = TypeVar("T")
 TEXT_CHARS_MAX = 256  # names, paths and header values
-ITEMS_MAX = 64  # of one list; routes and sources have bounds of their own
+ITEMS_MAX = 64  # per list; routes and sources have their own limits
 DAY_MS = 24 * 60 * 60 * 1000
-JSON_DEPTH_MAX = 16  # of an opaque object
-OPAQUE_ITEMS_MAX = 1024  # in all of an opaque object
+JSON_DEPTH_MAX = 16  # for an opaque object
+OPAQUE_ITEMS_MAX = 1024  # counted across all nesting levels
 INTEGER_MAX = 2**31 - 1
 PEERING_FIELDS_LEVEL = 20  # the catalog's PEERING_LEVEL
 STREAM_FIELDS_LEVEL = 24  # idle limits, client timeouts, the buffer budget, KeepSlashes
@@ -36,7 +36,7 @@ def text(
     check: Check | None = None,
     what: str = "text",
 ) -> Any:
-    """A string; "" where absent. `choices` are compared without case and stored as they stand here."""
+    """A string that defaults to "". `choices` match in any case, and are stored as declared."""
     known = {choice.lower(): choice for choice in choices}
 
     def take(value: object, path: str) -> str:
@@ -56,7 +56,7 @@ def text(
 
 
 def pattern(name: str, doc: str) -> Any:
-    """A regular expression of RE2; "" where absent."""
+    """An RE2 regular expression that defaults to ""."""
     return text(name, doc, most=1024, check=_is_pattern, what="RE2")
 
 
@@ -68,7 +68,6 @@ def _is_pattern(value: str, path: str) -> None:
 
 
 def flag(name: str, doc: str) -> Any:
-    """False where absent."""
 
     def take(value: object, path: str) -> bool:
         if not isinstance(value, bool):
@@ -86,7 +85,7 @@ def integer(name: str, doc: str, least: int = 0, most: int = INTEGER_MAX, *, def
 
 
 def optional_integer(name: str, doc: str, least: int = 0, most: int = INTEGER_MAX) -> Any:
-    """As `integer`, but 0 differs from absent, which is None."""
+    """Like `integer`, but an absent field is None."""
 
     def take(value: object, path: str) -> int:
         return _integer(value, path, least, most)
@@ -112,7 +111,7 @@ def number(name: str, doc: str, least: float, most: float, *, default: float = 0
 
 
 def optional_number(name: str, doc: str, least: float, most: float) -> Any:
-    """As `number`, but 0 differs from absent, which is None."""
+    """Like `number`, but an absent field is None."""
     return field(spec_of(number(name, doc, least, most)))
 
 
@@ -129,7 +128,7 @@ def _plain(value: float) -> float | int:
 
 
 def duration(name: str, doc: str, most_ms: int = DAY_MS) -> Any:
-    """Milliseconds; 0 where absent. A Go duration, or an integer of nanoseconds."""
+    """Accepts a Go duration or a number of nanoseconds, and stores milliseconds. The default is 0."""
 
     def take(value: object, path: str) -> int:
         if value == "":
@@ -149,7 +148,7 @@ def duration(name: str, doc: str, most_ms: int = DAY_MS) -> Any:
 
 
 def optional_duration(name: str, doc: str) -> Any:
-    """As `duration`, but 0 differs from absent, which is None."""
+    """Like `duration`, but an absent field is None."""
     spec = spec_of(duration(name, doc))
     return field(replace(spec, read=lambda value, path: None if value == "" else spec.read(value, path)))
 
@@ -170,7 +169,7 @@ def _nanoseconds(value: object, path: str) -> int:
 def texts(
     name: str, doc: str, *, choices: tuple[str, ...] = (), most: int = ITEMS_MAX, check: Check | None = None
 ) -> Any:
-    """A tuple of strings that are not empty."""
+    """A tuple of non-empty strings."""
 
     def take(value: object, path: str) -> tuple[str, ...]:
         items = _items(value, path, most)
@@ -198,7 +197,6 @@ def _check_text(item: object, path: str, choices: tuple[str, ...], check: Check 
 
 
 def integers(name: str, doc: str, least: int, most: int) -> Any:
-    """A tuple of integers."""
 
     def take(value: object, path: str) -> tuple[int, ...]:
         items = _items(value, path, ITEMS_MAX)
@@ -208,7 +206,6 @@ def integers(name: str, doc: str, least: int, most: int) -> Any:
 
 
 def numbers(name: str, doc: str, least: float, most: float) -> Any:
-    """A tuple of numbers."""
 
     def take(value: object, path: str) -> tuple[float, ...]:
         items = _items(value, path, ITEMS_MAX)
@@ -231,7 +228,7 @@ def _items(value: object, path: str, most: int) -> list[Any]:
 
 
 def nested(name: str, kind: type[T], doc: str, *, is_shown_empty: bool = False) -> Any:
-    """An object of a class; None where absent."""
+    """An object of the class `kind`, or None if the field is absent."""
 
     def take(value: object, path: str) -> T | None:
         return None if is_shown_empty and value == {} else read(kind, value, path)
@@ -240,7 +237,6 @@ def nested(name: str, kind: type[T], doc: str, *, is_shown_empty: bool = False) 
 
 
 def objects(name: str, kind: type[T], doc: str, *, most: int = ITEMS_MAX) -> Any:
-    """A tuple of objects of a class."""
 
     def take(value: object, path: str) -> tuple[T, ...]:
         items = _items(value, path, most)
@@ -253,7 +249,7 @@ def objects(name: str, kind: type[T], doc: str, *, most: int = ITEMS_MAX) -> Any
 
 
 def keyed(name: str, kind: type[T], doc: str, *, check: Check, most: int = ITEMS_MAX) -> Any:
-    """Objects of a class by names that `check` judges."""
+    """A map from names to objects of the class `kind`. `check` validates each name."""
 
     def take(value: object, path: str) -> dict[str, T]:
         found: dict[str, T] = {}
@@ -281,11 +277,11 @@ def _entries(value: object, path: str, most: int) -> dict[str, Any]:
 def text_map(
     name: str, doc: str, *, check: Callable[[str, str, str], None] | None = None, most: int = ITEMS_MAX
 ) -> Any:
-    """Strings by keys that are data. `check` takes key, value and path."""
+    """A map of strings with free-form keys. `check` takes key, value and path."""
 
     def take(value: object, path: str) -> dict[str, str]:
         given = sorted(_entries(value, path, most).items())
-        found = {key: "" if item is None else item for key, item in given}  # as Go reads null
+        found = {key: "" if item is None else item for key, item in given}  # Go decodes null as ""
         for key, item in found.items():
             if not isinstance(item, str):
                 raise UnreadableEntry(f"{path}.{key[:100]}", "must be a string")
@@ -319,7 +315,7 @@ def _count(value: object, path: str, depth: int, left: list[int]) -> None:
 
 
 def unsupported(name: str, why: str) -> Any:
-    """A field of Consul's that says nothing here: empty values are taken, others refused with the reason."""
+    """A Consul field that Weft lacks. It accepts only empty values, and refuses others with `why`."""
 
     def take(value: object, path: str) -> None:
         if not _is_empty(value):
@@ -329,12 +325,12 @@ def unsupported(name: str, why: str) -> Any:
 
 
 def since_peering(made: Any) -> Any:
-    """A field that servers before peering refuse. As they do, it takes an empty value for an absent one."""
+    """Marks a field that needs PEERING_FIELDS_LEVEL. An empty value counts as absent, as on old servers."""
     return _once_unsupported(made, PEERING_FIELDS_LEVEL)
 
 
 def since_sites(made: Any) -> Any:
-    """As `since_peering`, for a field that servers before SITES_FIELDS_LEVEL refuse."""
+    """Like `since_peering`, for SITES_FIELDS_LEVEL."""
     return _once_unsupported(made, SITES_FIELDS_LEVEL)
 
 
@@ -371,7 +367,7 @@ def _is_empty(value: object) -> bool:
 
 
 def tenancy(name: str) -> Any:
-    """A tenant's name: `default` only."""
+    """A Namespace or Partition field. It accepts only `default` or ""."""
 
     def take(value: object, path: str) -> None:
         if value not in ("", "default"):
@@ -381,5 +377,5 @@ def tenancy(name: str) -> Any:
 
 
 def derived(name: str, doc: str) -> Any:
-    """What answers carry and writers may send back: it says nothing."""
+    """A read-only field. Clients may send it back, and the server ignores it."""
     return field(Spec(name, "", doc, lambda value, path: None, is_supported=False), None)

@@ -1,4 +1,4 @@
-"""What Consul lacks, in its style: service-faults and service-rate-limits, applied where requests arrive."""
+"""service-faults and service-rate-limits. The called sidecar applies them. Consul has neither kind."""
 
 from dataclasses import dataclass
 from datetime import datetime
@@ -77,7 +77,7 @@ class FaultRule:
 
 
 def unix_ms(text: str, path: str) -> int:
-    """Of an RFC 3339 time. Raises InvalidEntry."""
+    """Parses an RFC 3339 time. Raises InvalidEntry."""
     try:
         moment = datetime.fromisoformat(text)
     except ValueError:

@@ -27,8 +27,8 @@ from .service_defaults import PROTOCOLS
 from .service_intentions import providers_of
 
 LISTENERS_MAX = 32
-SERVICES_MAX = 512  # named for one gateway: half of a proxy's upstreams, so that `*` may add as many
-PROVIDERS_MAX = 32  # named by a gateway's listeners, and again by its routes: a proxy takes 64
+SERVICES_MAX = 512  # per gateway; half of a proxy's upstream limit, which leaves the other half for `*`
+PROVIDERS_MAX = 32  # a proxy accepts 64 JWT providers: 32 for its listeners and 32 for its routes
 CHAIN_CHARS_MAX = 32 * 1024  # ten certificates with RSA keys of 4096 bits
 KEY_CHARS_MAX = 16 * 1024
 HEADERS_KB_MAX = 1024  # as in service-defaults
@@ -45,16 +45,16 @@ class GatewayTls(ListenerTls):
 
 
 class TlsSettings(NamedTuple):
-    """What holds for a listener with TLS."""
+    """The effective TLS settings of a listener."""
 
-    certificates: tuple[str, ...]  # none: the gateway's mesh certificate
+    certificates: tuple[str, ...]  # if empty, the gateway presents its mesh certificate
     allows_1_2: bool
     allows_1_3: bool
     cipher_suites: tuple[str, ...]
 
 
 def tls_settings(gateway: GatewayTls | None, listener: ListenerTls | None) -> TlsSettings | None:
-    """The listener's settings over the gateway's. None for plaintext."""
+    """The listener's settings override the gateway's. Returns None for plaintext."""
     wide, own = gateway or GatewayTls(), listener or GatewayTls()
     certificates = own.certificates or wide.certificates
     if not (certificates or wide.enabled or (isinstance(own, GatewayTls) and own.enabled)):

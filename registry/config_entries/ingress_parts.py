@@ -20,7 +20,7 @@ GATEWAYS_LEVEL = 20  # the catalog's PEERING_LEVEL
 API_GATEWAY, INLINE_CERTIFICATE = "api-gateway", "inline-certificate"
 ANY = "*"
 HOST_CHARS_MAX = 253  # RFC 1035, 2.3.4
-EDITS_MAX = 64  # of one step; a gateway refuses more
+EDITS_MAX = 64  # a gateway refuses more header edits in one step
 TLS_VERSIONS = ("TLS_AUTO", "TLSv1_2", "TLSv1_3")
 CIPHER_SUITES = {
     f"TLS_ECDHE_{key}_WITH_{iana}": f"ECDHE-{key}-{openssl}"
@@ -31,7 +31,7 @@ CIPHER_SUITES = {
         ("CHACHA20_POLY1305_SHA256", "CHACHA20-POLY1305"),
     )
 }
-"""The suites of TLS 1.2 that HTTP/2 permits (RFC 9113, 9.2.2): IANA's name, and OpenSSL's."""
+"""Maps IANA names to OpenSSL names, for the TLS 1.2 suites that HTTP/2 permits (RFC 9113, 9.2.2)."""
 
 NO_SDS = "write an inline-certificate, and name it in the listener's TLS.Certificates"
 _HOST = re.compile(r"\*|(\*\.)?[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*|\[[0-9a-f:.]{2,45}\]")

@@ -1,4 +1,4 @@
-"""http-route and tcp-route: what the listeners of an api-gateway lead to."""
+"""http-route and tcp-route, which connect the listeners of an api-gateway to services."""
 
 from dataclasses import dataclass, replace
 from typing import ClassVar
@@ -172,7 +172,7 @@ class HttpRule:
 
     @property
     def settings(self) -> Filters:
-        """The rule's filters, with rewrite, retries and time limits of its only service over them."""
+        """Returns the rule's filters. A sole service overrides the rewrite, retries and time limits."""
         wide, own = self.filters or Filters(), self.services[0].filters or Filters()
         return replace(
             wide,
@@ -184,7 +184,7 @@ class HttpRule:
 
     @property
     def jwts(self) -> list[JwtRequirement]:
-        """All must hold."""
+        """A request must meet all of these requirements."""
         return [it.jwt for it in (self.filters, self.services[0].filters) if it and it.jwt]
 
     def check(self, path: str) -> None:

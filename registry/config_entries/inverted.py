@@ -1,7 +1,7 @@
-"""Conditions with Invert on the value of a header, which older versions matched with requests without it too.
+"""Finds header conditions with Invert whose meaning changes in an upgrade.
 
-An upgrade changes what becomes of such requests, unless the rule beside it asks for the same and for the
-missing header: then the older meaning is written out.
+In older versions, an inverted condition on a header's value also matched requests without the header. A rule
+is unaffected if an adjacent rule with the same action matches the missing header explicitly.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 Json = Mapping[str, Any]
 INTENTIONS = "service-intentions"
-# Kind -> the list of what matches requests, and the way from an item of it to its HTTP rules.
+# For each kind: the field that lists its rules, and the path from a rule to its HTTP conditions.
 _LISTS: dict[str, tuple[str, tuple[str, ...]]] = {
     INTENTIONS: ("Permissions", ("HTTP",)),
     "service-router": ("Routes", ("Match", "HTTP")),
@@ -21,7 +21,7 @@ _EFFECTS = {"deny": "not denied", "allow": "not allowed"}
 
 
 class Changed(NamedTuple):
-    """One condition. `effect` is what becomes of requests without the header at this place."""
+    """An affected condition. `effect` describes how the rule now treats requests without the header."""
 
     kind: str
     name: str
@@ -35,7 +35,7 @@ class Changed(NamedTuple):
 
 
 def changed(entry: Json) -> Iterator[Changed]:
-    """Of an entry of one of KINDS, as the API shows it."""
+    """Yields the affected conditions. `entry` is the API's JSON for one of KINDS."""
     kind, name = entry["Kind"], entry["Name"]
     key, way = _LISTS[kind]
     holders = entry.get("Sources") or () if kind == INTENTIONS else (entry,)
@@ -52,7 +52,7 @@ def changed(entry: Json) -> Iterator[Changed]:
 
 
 def _inverted(rules: Json, beside: Sequence[Json]) -> Iterator[str]:
-    """Names of the headers, but for those that a neighbour looks after."""
+    """Yields the names of inverted headers, unless an adjacent rule matches their absence."""
     headers = list(rules.get("Header") or ())
     for at, header in enumerate(headers):
         if header.get("Invert") and not header.get("Present"):

@@ -1,4 +1,4 @@
-"""The table of kinds, and entries from bytes and back."""
+"""Lists the kinds of config entries, and encodes and decodes entries."""
 
 from functools import lru_cache
 
@@ -21,7 +21,7 @@ from .service_defaults import ProxyDefaults, ServiceDefaults
 from .service_intentions import ServiceIntentions
 from .terminating_gateway import TerminatingGateway
 
-ENTRY_BYTES_MAX = 256 * 1024  # of one entry; below what the API takes, and far below a record of the log
+ENTRY_BYTES_MAX = 256 * 1024  # below the API's body limit, and far below the limit of a log record
 
 KINDS: dict[str, type[Entry]] = {
     kind.KIND: kind
@@ -50,7 +50,7 @@ KINDS: dict[str, type[Entry]] = {
 }
 
 NOT_YET = frozenset(("file-system-certificate", "control-plane-request-limit", "rate-limit"))
-"""Kinds of Consul's that are refused by name."""
+"""Consul's kinds that Weft refuses as not supported yet."""
 
 
 def kind_of(name: str) -> type[Entry]:
@@ -63,7 +63,7 @@ def kind_of(name: str) -> type[Entry]:
 
 
 def parse(body: bytes) -> Entry:
-    """An entry from JSON. Raises InvalidEntry."""
+    """Parses an entry from JSON bytes. Raises InvalidEntry."""
     return entry_of(read_json(body))
 
 
@@ -78,7 +78,7 @@ def read_json(body: bytes) -> object:
 
 
 def kind_and_name(raw: object) -> tuple[type[Entry], str]:
-    """Of a JSON value, without a look at its other fields. Raises UnreadableEntry."""
+    """Reads only Kind and Name from a JSON value. Raises UnreadableEntry."""
     if not isinstance(raw, dict):
         raise UnreadableEntry("", "the body must be a JSON object")
     found = {canonical(str(key)): value for key, value in raw.items()}
@@ -89,7 +89,7 @@ def kind_and_name(raw: object) -> tuple[type[Entry], str]:
 
 
 def entry_of(raw: object) -> Entry:
-    """An entry from a JSON value. Raises InvalidEntry."""
+    """Builds an entry from a JSON value. Raises InvalidEntry."""
     made, name = kind_and_name(raw)
     if not name and made.ONLY_NAME and isinstance(raw, dict):
         raw = {
@@ -120,5 +120,5 @@ def encoded(entry: Entry) -> bytes:
 
 @lru_cache(4096)
 def decoded(body: bytes) -> Entry:
-    """An entry from what `encoded` gave, made once for each content. Raises InvalidEntry."""
+    """The inverse of `encoded`. Raises InvalidEntry."""
     return parse(body)

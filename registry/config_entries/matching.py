@@ -1,4 +1,4 @@
-"""What a request is like, how it is hashed, and how its headers are edited: parts that several kinds have."""
+"""Parts that several kinds share: request matches, hash policies, header edits and JWT requirements."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -119,7 +119,7 @@ class Match:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InboundMatch(Match):
-    """As Match, where the caller is proven."""
+    """A Match that can also select by the authenticated caller."""
 
     sources: tuple[str, ...] = texts(
         "Sources", "Calling services, as `web` or `web@east`; any by default.", check=_caller_name

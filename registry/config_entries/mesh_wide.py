@@ -130,7 +130,7 @@ def decoded_jwks(text: str, path: str = "JWKS") -> str:
     """The key set as JSON text. Raises InvalidEntry."""
     try:
         found = base64.b64decode(text, validate=True)
-        found.decode()  # UTF-16 without a mark passes, as in 0.1.0: entries may be stored so
+        found.decode()  # accepts UTF-16 without a BOM, because 0.1.0 may have stored such entries
         keys = json.loads(found)["keys"]
     except (binascii.Error, ValueError, TypeError, KeyError, RecursionError):
         raise InvalidEntry(path, 'must be base64 of UTF-8 JSON: {"keys": [...]}') from None
@@ -173,7 +173,7 @@ class RemoteJwks:
 
 
 def _is_http_on_loopback(uri: str) -> bool:
-    """Whoever can change what is fetched can sign what they like."""
+    """Plain HTTP is safe only on loopback: an attacker who replaces the keys can forge any JWT."""
     parts = urlsplit(uri)
     try:
         return parts.scheme == "http" and ip_address(parts.hostname or "").is_loopback

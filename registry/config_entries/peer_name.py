@@ -1,4 +1,4 @@
-"""The name of a peer, wherever an intention, an upstream or a query gives one."""
+"""Validates the peer name in an intention, an upstream or a query."""
 
 from .checks import SUBSET
 from .errors import InvalidEntry

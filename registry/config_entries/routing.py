@@ -33,7 +33,7 @@ from .matching import HashPolicy, HeaderEdits, Match
 from .peer_name import check_peer_name
 from .schema import refuse_unless
 
-ROUTES_MAX = 256  # each is looked at for every new kind of request
+ROUTES_MAX = 256  # a sidecar scans the routes for each request whose decision is not cached
 RETRIES_MAX = 20
 SEQUENTIAL, NEAREST_FIRST = "sequential", "order-by-locality"
 
@@ -53,7 +53,7 @@ def _check_peer(path: str, peer: str, subset: str, datacenter: str = "") -> None
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Mirror:
-    """A copy of requests whose answer nobody waits for."""
+    """Sends copies of requests to a service, and ignores the responses."""
 
     service: str = text(
         "Service", "The service that gets the copy; this service by default.", check=checks.service_name
@@ -76,7 +76,7 @@ class RetryBackoff:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RetryBudget:
-    """Retries in flight at most this share of the active requests, or Min if that is more."""
+    """Limits active retries to Percent of the active requests, or to Min if that is more."""
 
     percent: int = integer(
         "Percent",
@@ -286,7 +286,7 @@ class FailoverPolicy:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failover:
-    """Who answers when no instance is left: the first of the list that has one."""
+    """If a service has no instance left, calls go to the first target that has one."""
 
     service: str = text("Service", "The target service; this service by default.", check=checks.service_name)
     subset: str = text("ServiceSubset", "A subset of that service.", check=checks.subset_name)
@@ -321,7 +321,7 @@ class Failover:
         )  # fmt: skip
 
     def legs(self, service: str, datacenter: str) -> list[tuple[str, str, str, str]]:
-        """Service, subset, datacenter and peer of each, in order. A group's members are not among them."""
+        """Returns (service, subset, datacenter, peer) per target, without a sameness group's members."""
         if self.targets:
             return [
                 (it.service or service, it.subset, it.datacenter or datacenter, it.peer)

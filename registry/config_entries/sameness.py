@@ -1,4 +1,4 @@
-"""sameness-group: clusters whose services stand for each other."""
+"""sameness-group: clusters whose services of the same name are interchangeable."""
 
 from dataclasses import dataclass
 from typing import ClassVar
@@ -9,7 +9,7 @@ from .fields import PEERING_FIELDS_LEVEL, flag, objects, text, texts
 from .peer_name import check_peer_name
 from .schema import refuse_unless
 
-MEMBERS_MAX = 32  # a sidecar takes no longer fail-over list
+MEMBERS_MAX = 32  # the longest failover list that a sidecar accepts
 GROUPS_MAX = 64  # each exported service lists its groups
 
 

@@ -1,8 +1,8 @@
-"""Reads, shows and explains objects by what their classes say of each field.
+"""Converts config objects from and to JSON, using the `Spec` of each dataclass field.
 
-Keys are Consul's: `PathPrefix`, `pathprefix` and `path_prefix` are the same field. What a class does not
-have is refused: a misspelt setting must not pass for the default. `show` gives back what was read, in the
-names of the class and without what is at its default, so equal settings are equal bytes.
+As in Consul, `PathPrefix`, `pathprefix` and `path_prefix` name the same field. `read` refuses unknown keys,
+so that a misspelt setting cannot silently become the default. `show` uses the declared names and omits
+defaults, so equal settings give equal bytes.
 """
 
 import dataclasses
@@ -24,20 +24,19 @@ _SPEC = "spec"
 class Spec:
     """One field. `read` takes a JSON value and the field's path; `show` gives the JSON value back."""
 
-    name: str  # in JSON
-    what: str  # its type and bounds, for people
+    name: str  # the JSON key
+    what: str  # the type and limits, for the reference page
     doc: str
     read: Callable[[Any, str], Any]
     show: Callable[[Any], object] = lambda value: value
-    inner: type | None = None  # class of the objects in it
+    inner: type | None = None  # the class of nested objects
     is_shown_empty: bool = False
     is_supported: bool = True
     is_duration: bool = False
-    level: int = 0  # of commands that use the field, where it is newer than its kind
+    level: int = 0  # the command level that the field needs, if it is newer than its kind
 
 
 def field(spec: Spec, zero: object = None, factory: Callable[[], object] | None = None) -> Any:
-    """The dataclass field of a spec."""
     if factory is not None:
         return dataclasses.field(default_factory=factory, metadata={_SPEC: spec})
     return dataclasses.field(default=zero, metadata={_SPEC: spec})
@@ -48,8 +47,6 @@ def spec_of(made: "dataclasses.Field[Any]") -> Spec:
 
 
 class Known(NamedTuple):
-    """A field of a class."""
-
     attribute: str
     spec: Spec
     default: object
@@ -57,7 +54,7 @@ class Known(NamedTuple):
 
 @cache
 def fields_of(kind: Any) -> dict[str, Known]:
-    """Canonical key -> field of a class, in its order."""
+    """Maps canonical keys to the fields of a class, in declaration order."""
     found = (it for it in dataclasses.fields(kind) if _SPEC in it.metadata)
     return {
         canonical(it.metadata[_SPEC].name): Known(it.name, it.metadata[_SPEC], _default(it)) for it in found
@@ -69,10 +66,10 @@ def _default(it: "dataclasses.Field[Any]") -> object:
 
 
 def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **given: Any) -> T:
-    """An object of the class; `given` are attributes that are not read. Raises InvalidEntry.
+    """Builds a `kind` from JSON. Extra keyword arguments preset attributes. Raises InvalidEntry.
 
-    A lenient one passes over keys that the class does not have: the opaque `Config` of registrations, which
-    other programs read too. It also passes over newer fields, since stored rows may hold anything there.
+    `is_lenient` ignores unknown keys, because other programs also read the opaque `Config` of registrations.
+    It ignores newer fields too, because stored rows may hold any value there.
     """
     if isinstance(raw, list) and len(raw) == 1:
         raw = raw[0]  # HCL writes a block as a list of one
@@ -99,14 +96,14 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **g
 
 
 def show(value: object) -> dict[str, object]:
-    """The JSON object of what `read` made."""
+    """The inverse of `read`."""
     told: dict[str, object] = {spec.name: spec.show(found) for spec, found in _told(value)}
     empty = (it.spec.name for it in fields_of(cast(Any, type(value))).values() if it.spec.is_shown_empty)
     return {name: {} for name in empty} | told
 
 
 def parts_of(value: object, path: str = "") -> Iterator[tuple[str, object]]:
-    """All objects within one that `read` made, each with its path, inner ones first."""
+    """Yields the object and all nested objects with their paths, innermost first."""
     for spec, found in _told(value):
         at = _join(path, spec.name)
         if spec.inner and isinstance(found, tuple | Mapping):
@@ -118,7 +115,7 @@ def parts_of(value: object, path: str = "") -> Iterator[tuple[str, object]]:
 
 
 def canonical_json(value: object) -> bytes:
-    """Equal values are equal bytes."""
+    """Equal values give equal bytes."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -134,6 +131,6 @@ def _join(path: str, name: str) -> str:
 
 
 def refuse_unless(condition: object, path: str, name: str, reason: str) -> None:
-    """Raises InvalidEntry of a field within an object, unless the condition holds."""
+    """Raises InvalidEntry for the field `path.name` unless the condition holds."""
     if not condition:
         raise InvalidEntry(_join(path, name), reason)

@@ -1,4 +1,4 @@
-"""service-defaults and proxy-defaults: what holds for a service, its callers, and every proxy."""
+"""service-defaults and proxy-defaults: default settings for one service, and for every proxy."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -53,7 +53,7 @@ class MeshGateway:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Limits:
-    """Circuit breakers. What is above them fails at once, and is counted."""
+    """Circuit breakers. A request above a limit fails at once, and is counted."""
 
     max_connections: int = integer(
         "MaxConnections",
@@ -72,7 +72,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PassiveHealthCheck:
-    """When an instance is left out because calls to it fail."""
+    """Outlier detection: sidecars eject an instance whose calls fail."""
 
     interval_ms: int = duration(
         "Interval", "Time between evaluations of success rate and failure percentage."
@@ -417,7 +417,7 @@ class ProxyDefaults(Entry):
 
     @property
     def said_protocol(self) -> str:
-        """Of services that declare none."""
+        """The protocol of services that declare none."""
         found = self.config.get("protocol") or self.config.get("Protocol") or ""
         if not isinstance(found, str):
             raise InvalidEntry("Config.protocol", "must be a string")

@@ -1,4 +1,4 @@
-"""service-intentions: who may call a service, as one entry. The table of intentions is its other view."""
+"""service-intentions: all intentions of one destination as one entry. The catalog stores them as rows."""
 
 from dataclasses import dataclass
 from functools import lru_cache
@@ -107,7 +107,7 @@ class ServiceIntentions(Entry):
 
 
 def permissions_of(raw: object) -> tuple[Permission, ...]:
-    """Of the intentions API. Raises InvalidEntry."""
+    """Parses the permissions that a client sends to the intentions API. Raises InvalidEntry."""
     if not isinstance(raw, list):
         raise UnreadableEntry("Permissions", "must be a list")
     if len(raw) > PERMISSIONS_MAX:
@@ -116,24 +116,22 @@ def permissions_of(raw: object) -> tuple[Permission, ...]:
 
 
 def encoded_permissions(permissions: tuple[Permission, ...]) -> bytes:
-    """Canonical JSON; nothing for none."""
     return canonical_json([show(it) for it in permissions]) if permissions else b""
 
 
 @lru_cache(4096)
 def decoded_permissions(body: bytes) -> tuple[Permission, ...]:
-    """What `encoded_permissions` was given. Raises InvalidEntry."""
+    """The inverse of `encoded_permissions`. Raises InvalidEntry."""
     return permissions_of(_loaded(body, "Permissions")) if body else ()
 
 
 def encoded_jwt(jwt: JwtRequirement | None) -> bytes:
-    """Canonical JSON; nothing for none."""
     return canonical_json(show(jwt)) if jwt else b""
 
 
 @lru_cache(1024)
 def decoded_jwt(body: bytes) -> JwtRequirement | None:
-    """What `encoded_jwt` was given. Raises InvalidEntry."""
+    """The inverse of `encoded_jwt`. Raises InvalidEntry."""
     return read(JwtRequirement, _loaded(body, "JWT"), "JWT") if body else None
 
 
@@ -145,6 +143,6 @@ def _loaded(body: bytes, path: str) -> object:
 
 
 def providers_of(permissions: tuple[Permission, ...], *jwts: JwtRequirement | None) -> frozenset[str]:
-    """Names of the JWT providers that they need."""
+    """Returns the names of the JWT providers that the permissions and requirements use."""
     needed = (*(it.jwt for it in permissions), *jwts)
     return frozenset(provider.name for jwt in needed if jwt for provider in jwt.providers)

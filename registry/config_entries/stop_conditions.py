@@ -16,7 +16,7 @@ _TEXT = re.compile(r"(?:(?P<service>\S+) +)?(?P<metric>[a-z0-9-]+) *> *(?P<limit
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """`limit` is a share of 1 for error rates, else seconds. `service` "" is the experiment's own."""
+    """`limit` is a fraction for error rates, else seconds. `service` defaults to the experiment's."""
 
     service: str
     metric: str
@@ -28,15 +28,15 @@ class Condition:
 
     @property
     def limit_told(self) -> str:
-        """How what it has found ends."""
+        """The suffix of every message that reports this condition's value."""
         return f"(limit: {self})"
 
     def has_ended(self, reason: str) -> bool:
-        """Whether this is why an experiment has ended."""
+        """Whether an experiment that ended with `reason` was stopped by this condition."""
         return reason.endswith(self.limit_told)
 
     def about(self, service: str) -> str:
-        """Whom it is about, in an experiment of `service`."""
+        """Returns the service that the condition watches, in an experiment on `service`."""
         return self.service or service
 
     def shown(self, value: float) -> str:

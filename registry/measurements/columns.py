@@ -15,7 +15,7 @@ from .reasons import DENIED
 CHUNK_FLOWS = 250  # a reader of one service unpacks only its chunk
 
 Columns = dict[str, Sequence[Any]]
-"""By the field of a Flow or of its Figures."""
+"""One column for each field of Flow and of Figures."""
 
 _FLOW_FIELDS = tuple(it for it in Flow._fields if it != "figures")
 _GAUGES = "open", "waiting", "stalled"
@@ -49,7 +49,7 @@ def packed(flows: Sequence[Flow]) -> Steps[list[Chunk]]:
 
 
 def columns_of(flows: Sequence[Flow]) -> Columns:
-    """There is at least one flow."""
+    """`flows` must not be empty."""
     columns: Columns = dict(zip(Flow._fields, zip(*flows, strict=True), strict=True))
     return columns | dict(zip(Figures._fields, zip(*columns.pop("figures"), strict=True), strict=True))
 
@@ -65,7 +65,7 @@ def _flows(columns: Columns) -> list[Flow]:
 
 
 class Sum:
-    """The flows of several spans, oldest first. Quantiles are made as by `flows.together`."""
+    """Adds the flows of several time spans, oldest first. It merges quantiles like `flows.together`."""
 
     def __init__(self) -> None:
         self._places: dict[Pair, int] = {}
@@ -78,7 +78,7 @@ class Sum:
         self._latest: dict[str, dict[int, Any]] = {"onset_s": {}, "dead_ends": {}}
 
     def next_span(self) -> None:
-        """Only the gauges of the last span stand."""
+        """Resets the gauges, because only those of the last span count."""
         self._gauges = {it: {} for it in _GAUGES}
 
     def add(self, columns: Columns) -> None:
@@ -119,7 +119,7 @@ class Sum:
                 denials[service] += denied
 
     def flows(self) -> Steps[list[Flow]]:
-        """By name."""
+        """Returns the summed flows, sorted by source and destination."""
         found: list[Flow] = []
         pairs = list(self._places)
         for start in range(0, len(pairs), CHUNK_FLOWS):
@@ -151,7 +151,7 @@ class Sum:
 
 
 def _with_arrivals(flow: Flow, requests: Counter[str], denials: Counter[str]) -> Flow:
-    """The calls of spans without a detour arrived at the destination."""
+    """Sets `rerouted`. Calls that were not rerouted count for the flow's own destination."""
     if (direct := flow.figures.requests - requests.total()) > 0:
         requests[flow.destination] += direct
         denials[flow.destination] += max(0, flow.figures.reasons.get(DENIED, 0) - denials.total())

@@ -1,7 +1,7 @@
-"""What may be wrong with measurements that come in."""
+"""The error for invalid measurements."""
 
 from weft.kernel.errors import UsageError
 
 
 class InvalidMeasurement(UsageError):
-    """Expected. A message of measurements holds what a sidecar, or a server, never sends."""
+    """Expected. A report holds values that no correct sidecar or server sends."""

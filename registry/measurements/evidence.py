@@ -1,7 +1,7 @@
-"""Calls of a version on trial: what callers' sidecars report of them, held against what its own sidecars saw.
+"""Compares the callers' reports about a canary version with the reports of the version's own sidecars.
 
-Either side may be wrong, on purpose too. So a call went well where both sides say so, and badly where both
-do. What only one side complains of counts without the instance that complains most.
+Either side may be wrong or lie. So a call counts as good or bad if both sides agree. Bad calls that only one
+side reports count too, except those of the instance that reports the most.
 """
 
 from bisect import bisect_left
@@ -16,16 +16,16 @@ from weft.kernel.histogram import BOUNDS_S, FINE_BOUNDS_S
 
 from .tally import COARSE, FINE, Edge, Tally
 
-ROWS_MAX = 20_000  # each some 700 bytes; the called side may name as many callers as it likes
-_FINE_SUM = (1 << FINE.bits) - 1  # the remainder of packed counters by this is their sum
+ROWS_MAX = 20_000  # about 700 bytes each; the called side can invent any number of callers
+_FINE_SUM = (1 << FINE.bits) - 1  # packed counters modulo this number give their sum
 _FINE_MIDDLES_S = [(low * high) ** 0.5 for low, high in pairwise(FINE_BOUNDS_S)]
 
 
 class Row(NamedTuple):
-    """What one reporter counted. Refused calls never reached the version, so they are left out."""
+    """One reporter's counts. Refused calls never reached the version, so they are left out."""
 
     calls: int = 0
-    failed: int = 0  # or given up
+    failed: int = 0  # includes calls that the caller gave up
     cancelled: int = 0  # before any answer, and too soon to count as given up
     client_errors: int = 0
     fine: int = 0
@@ -46,7 +46,7 @@ class Row(NamedTuple):
 NONE = Row()
 
 Axis = Callable[[Row], tuple[int, int]]
-"""One way to be bad: how many calls were good by it, and how many bad."""
+"""Splits a row's calls into (good, bad) by one criterion."""
 
 
 def failures(row: Row) -> tuple[int, int]:
@@ -66,7 +66,7 @@ def waiting(row: Row) -> tuple[int, int]:
 
 
 def slower_than(limit_s: float) -> Axis:
-    """Takes the nearest fine bound for the limit, which is within 5 % of it."""
+    """Rounds the limit to the nearest bound of the fine histogram, which is at most 5 % away."""
     shift = (bisect_left(_FINE_MIDDLES_S, limit_s) + 1) * FINE.bits
 
     def axis(row: Row) -> tuple[int, int]:
@@ -77,7 +77,7 @@ def slower_than(limit_s: float) -> Axis:
 
 
 def _coarsely_slower(coarse: int, limit_s: float) -> int:
-    """Older sidecars have only wide buckets. Calls are taken to lie evenly within theirs."""
+    """Older sidecars have only wide buckets. This assumes that calls are spread evenly within a bucket."""
     at = min(bisect_left(BOUNDS_S, limit_s), len(BOUNDS_S) - 1)
     low, high = (0.0, *BOUNDS_S)[at : at + 2]
     within, *above = COARSE.unpack(coarse)[at:] or (0,)
@@ -85,37 +85,37 @@ def _coarsely_slower(coarse: int, limit_s: float) -> int:
 
 
 class Count(NamedTuple):
-    """Calls along one axis. Three figures say how many were bad."""
+    """The good calls for one criterion, and three estimates of the bad calls."""
 
-    good: int = 0  # both sides say so
-    sure: int = 0  # both sides say so, or several callers
-    told: int = 0  # also by the word of the only caller
-    seen: int = 0  # by the word of the called side
+    good: int = 0  # both sides report these calls as good
+    sure: int = 0  # both sides, or several callers, report these calls as bad
+    told: int = 0  # `sure`, plus the bad calls that a sole caller reports
+    seen: int = 0  # the bad calls that the called side reports
 
 
 class Trust(Enum):
-    """Whose word counts."""
+    """Selects which reports count as evidence."""
 
     BOTH_SIDES = auto()
-    ONE_CALLER = auto()  # both sides, but the only caller's complaints are sure
+    ONE_CALLER = auto()  # like BOTH_SIDES, but a sole caller's bad calls need no confirmation
     SEVERAL_CALLERS = auto()  # the called side has no sidecars
-    ANY_CALLER = auto()  # a server of an earlier version does not pass on what the called side saw
+    ANY_CALLER = auto()  # an older server does not forward the called side's reports
 
 
 class _Key(NamedTuple):
     inbound: bool
-    source: str  # service that calls
-    reporter: str  # instance that reports; "" where its word does not count
+    source: str  # the calling service
+    reporter: str  # the reporting instance, or "" if its report is no evidence
 
 
 class Evidence:
-    """Of one version, added up."""
+    """The summed reports about one version."""
 
     def __init__(self, rows: Mapping[_Key, Row] | None = None) -> None:
         self._rows = dict(rows or {})
 
     def add(self, edge: Edge, row: Row) -> bool:
-        """Of calls to the version. Returns whether they fitted."""
+        """Returns False if the evidence is full and the row was dropped."""
         key = _Key(edge.inbound, edge.source, edge.reporter)
         if len(self._rows) >= ROWS_MAX and key not in self._rows:
             return False
@@ -126,7 +126,7 @@ class Evidence:
         return Evidence(self._rows)
 
     def since(self, before: "Evidence") -> "Evidence":
-        """What came after `before` was copied."""
+        """Returns the reports that were added after `before` was copied."""
         old = before._rows
         moved = {key: row for key, row in self._rows.items() if row is not old.get(key)}
         return Evidence({key: Row(*map(sub, row, old.get(key, NONE))) for key, row in moved.items()})
@@ -136,13 +136,13 @@ class Evidence:
 
 
 class Calls:
-    """Evidence at one moment. `told` is the sum of all that callers report, confirmed or not."""
+    """Evidence at one moment. `told` sums the callers' reports, confirmed or not."""
 
     def __init__(self, rows: Mapping[_Key, Row], trust: Trust) -> None:
         self._trust = trust
-        self._callers: dict[str, list[Row]] = {}  # by the service that calls
-        self._called: dict[str, list[Row]] = {}  # likewise
-        self._instances: dict[str, list[Row]] = {}  # the rows of `_called`, by the instance that reports
+        self._callers: dict[str, list[Row]] = {}  # outbound reports, by calling service
+        self._called: dict[str, list[Row]] = {}  # inbound reports, by calling service
+        self._instances: dict[str, list[Row]] = {}  # inbound reports, by reporting instance
         told = []
         for (inbound, source, reporter), row in rows.items():
             if not inbound:
@@ -157,7 +157,7 @@ class Calls:
 
     @cached_property
     def seen(self) -> Row:
-        """The sum of all that the called side reports."""
+        """The sum of the called side's reports."""
         return _sum([row for rows in self._called.values() for row in rows])
 
     @cached_property
@@ -171,13 +171,13 @@ class Calls:
 
     @cached_property
     def _sides(self) -> list[tuple[list[Row], Row, Row]]:
-        """For each calling service: its instances' rows, their sum, and what the called side saw."""
+        """For each calling service: its instances' rows, their sum, and the called side's sum."""
         sources = self._callers.keys() | self._called.keys()
         callers = ((self._callers.get(it, []), self._called.get(it, [])) for it in sources)
         return [(rows, _sum(rows), _sum(called)) for rows, called in callers]
 
     def count(self, axis: Axis, *, is_baseline: bool = False) -> Count:
-        """In a baseline, `told` and `seen` have the whole word of their side.
+        """Counts good and bad calls. In a baseline, `told` and `seen` include every instance.
 
         Leaving an instance out there would make the new version look worse than the old one.
         """
@@ -202,7 +202,7 @@ class Calls:
         return Count(good, told if self._trust is Trust.ONE_CALLER else sure, told, agreed + seen_alone)
 
     def _count_of_callers(self, axis: Axis) -> Count:
-        """Of several callers, without the one that reports most good calls, and the one with most bad."""
+        """Uses only callers' reports. With several callers, drops the highest good and bad counts."""
         if self._has_one_caller or self._trust is Trust.ANY_CALLER:
             good, bad = axis(self.told)
         else:
@@ -212,9 +212,9 @@ class Calls:
 
     @property
     def worst_instance(self) -> tuple[int, int]:
-        """The good and bad calls of the instance with most failures, of those that fail over half.
+        """Returns (good, bad) for the instance with most failures, among those that fail most calls.
 
-        Its word counts only if callers report as many failures.
+        An instance's report counts only if callers report at least as many failures.
         """
         counts = (failures(_sum(rows)) for rows in self._instances.values())
         broken = ((good, bad) for good, bad in counts if good < bad <= self.told.failed)

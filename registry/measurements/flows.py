@@ -23,8 +23,8 @@ Arrival = tuple[str, int, int]
 """The service that a route ended at, the requests to it, and how many of them intentions denied."""
 
 UNANSWERED_MIN = 5  # fewer quick cancellations prove nothing, even if there is no other call
-HOSTS_MAX = 200  # of one span; those with most calls stay
-TOTAL_MAX = 2**53  # absurd reports must not add up to more than JSON holds
+HOSTS_MAX = 200  # per time span; the hosts with most calls are kept
+TOTAL_MAX = 2**53  # caps sums of absurd reports at the largest exact JSON integer
 
 
 class Figures(NamedTuple):
@@ -68,11 +68,11 @@ class Flow(NamedTuple):
     rerouted: Sequence[Arrival] = ()
     by_caller: bool = True
     onset_s: float | None = None  # when its failures began
-    dead_ends: Sequence[str] = ()  # in the history: the services outside the mesh at which calls failed
+    dead_ends: Sequence[str] = ()  # services outside the mesh at which calls failed; set in the history
 
     @property
     def arrivals(self) -> Sequence[Arrival]:
-        """Most denials first, then most requests. Intentions judge the service where a call arrives."""
+        """The services that the calls reached, whose intentions apply. Sorted by denials, then requests."""
         return self.rerouted or (
             (self.destination, self.figures.requests, self.figures.reasons.get(DENIED, 0)),
         )
@@ -90,7 +90,7 @@ class LeftOut(NamedTuple):
 
 
 class Reports(NamedTuple):
-    """What the window holds of a span, and the gauges at its end."""
+    """The window's reports for one time span, and the gauges at the end of that span."""
 
     calls: Sequence[Batch[Edge]]
     parts: Sequence[Batch[Part]]
@@ -100,7 +100,7 @@ class Reports(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Traffic:
-    """The flows of one span, by name. Rates are per `span_s`. The history has no `links` and no `reports`."""
+    """The flows of one span, sorted by name. Rates use `span_s`. The history omits `links` and `reports`."""
 
     since_s: float
     until_s: float
@@ -109,12 +109,11 @@ class Traffic:
     flows: Sequence[Flow] = ()
     instances: Sequence[Flow] = ()
     refused_hosts: Mapping[Pair, int] = field(default_factory=dict)  # by service and host
-    ejected: Mapping[Pair, int] = field(default_factory=dict)  # callers, by instance key and service
+    ejected: Mapping[Pair, int] = field(default_factory=dict)  # how many callers eject each (key, service)
     links: Mapping[Pair, Link] = field(default_factory=dict)
     reports: Reports | None = None
 
     def total(self, flows: Sequence[Flow]) -> Figures:
-        """Of some flows together."""
         if len(flows) <= 1 or not self.links:
             return together([it.figures for it in flows])
         found = figures_of(Tally.of(self.links[it.source, it.destination].calls for it in flows))
@@ -122,7 +121,7 @@ class Traffic:
 
 
 def together(parts: Sequence[Figures]) -> Figures:
-    """Without histograms: p50 is the geometric mean by calls, and p99 is the highest."""
+    """Merges figures without histograms: p50 is the geometric mean weighted by calls, p99 the maximum."""
     if len(parts) <= 1:
         return parts[0] if parts else NO_FIGURES
     requests, errors, refused, p50s, p99s, reasons, *others = zip(*parts, strict=True)
@@ -156,7 +155,7 @@ def figures_of(tally: Tally) -> Figures:
 
 
 def add_up(reports: Reports, *, with_links: bool = False) -> Steps[tuple[list[Flow], dict[Pair, Link]]]:
-    """The flows of these reports, and on request the link behind each."""
+    """Sums the reports into flows. `with_links` also returns the Link of each flow."""
     by_source: dict[str, dict[Edge, list[Row]]] = defaultdict(lambda: defaultdict(list))
     for batch in reports.calls:
         for edge, row in zip(batch.edges, batch.rows, strict=True):
@@ -213,7 +212,7 @@ def ranked(arrivals: Iterable[Arrival]) -> list[Arrival]:
 
 
 def add_up_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], dict[Pair, int]]]:
-    """The `instances`, `refused_hosts` and `ejected` of these reports."""
+    """Returns `Traffic.instances`, `refused_hosts` and `ejected` for these reports."""
     tallies = yield from _tallies(reports.parts, reports.open_parts, lambda it: it.kind != METHOD)
     instances, ejected = [], {}
     for service, key in sorted({it[1:] for it in tallies if it.kind != HOST}):
@@ -229,7 +228,7 @@ def add_up_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], d
 
 
 def _add_callers_word(own: Tally, seen: Tally) -> None:
-    """A dead sidecar reports nothing. A small difference only means that the reports came at other times."""
+    """Adds failures that only callers saw, as a dead sidecar reports none. Small gaps are timing noise."""
     own.ejections = seen.ejections
     known = own.failed + own.unanswered
     if seen.failed > 2 * known:
@@ -242,7 +241,7 @@ def most_refused(hosts: Mapping[Pair, int]) -> dict[Pair, int]:
 
 
 def routes_to(reports: Reports, service: str) -> Steps[dict[Edge, Tally]]:
-    """The calls that name the service, as their callers count them."""
+    """Returns the callers' counts of the calls to the service."""
     return _tallies(
         reports.calls, reports.open_calls, lambda it: it.destination == service and not it.inbound
     )

@@ -1,7 +1,7 @@
 """The calls that are open now, and which of them hang.
 
-Sidecars report at different periods, so no sum over a span of reports gives a gauge. Each stream's newest
-sample replaces its last one instead. Times are seconds of a clock that does not go back.
+Sidecars report at different periods, so summing their reports gives no gauge. Instead, each stream's newest
+sample replaces its previous one. Times are monotonic seconds.
 """
 
 from collections.abc import Hashable, Iterable, Mapping
@@ -10,17 +10,17 @@ from typing import NamedTuple
 
 from .tally import Edge, Key, Part, Tally
 
-LATE_S = 3  # a sample holds so much longer than its period: a follower passes it on once a second
-STALL_S = 5  # calls hang if they wait so long, and their group gets no answer meanwhile
-MEMORY_S = 60  # so long an answer excuses the calls that waited beside it
-WATCH_S = 300  # a caller that waits so long does it on purpose, as for the first event of a watch
-PILE_RISES = 10  # calls hang beside answered ones if so many reports show more of them, and none fewer
-SAMPLE_GAUGES_MAX = 1000  # of one sidecar, which thus fit into one report of its server
-GAUGES_MAX = 200_000  # of all sidecars, each some 150 bytes
+LATE_S = 3  # a sample outlives its period by this much, since followers forward it once a second
+STALL_S = 5  # waiting calls count as stalled if their group gets no response for this long
+MEMORY_S = 60  # after a response, the calls that were already waiting count as long polls for this long
+WATCH_S = 300  # a call that waits this long is deliberate, like a watch before its first event
+PILE_RISES = 10  # calls count as stalled despite responses if the waiting count rises this often with no drop
+SAMPLE_GAUGES_MAX = 1000  # per sidecar, so that a sample fits into one report of its server
+GAUGES_MAX = 200_000  # for all sidecars together, at about 150 bytes each
 
 
 class Sample(NamedTuple):
-    """The open and the waiting calls of one sidecar. It repeats them within `period_s`."""
+    """The open and the waiting calls of one sidecar. The next sample is due within `period_s`."""
 
     stream: int
     period_s: int
@@ -28,7 +28,7 @@ class Sample(NamedTuple):
 
 
 Level = tuple[int, int, int]
-"""Open calls, those of them that wait for an answer, and those of the waiting that are stalled."""
+"""Counts of (open, waiting, stalled) calls. Each is a subset of the one before."""
 
 
 def sample_of(
@@ -49,13 +49,13 @@ class _Wait:
     quiet_since_s: float  # the last answer, or when calls began to wait
     reported_s: float
     waiting: int = 0
-    excused: int = 0  # they waited while others were answered, as long polls do
+    excused: int = 0  # calls that kept waiting while others were answered, as long polls do
     patience_s: float = STALL_S  # grows with the slowest answer
-    is_sending: bool = False  # in this report; an upload gets its answer only at its end
-    watches: int = 0  # so many have waited for WATCH_S
-    lasting: int = 0  # so many have waited since `lasting_since_s`
+    is_sending: bool = False  # this report has request bytes; an upload is answered only at its end
+    watches: int = 0  # calls that have waited for WATCH_S
+    lasting: int = 0  # calls that have waited since `lasting_since_s`
     lasting_since_s: float = 0.0
-    rises: int = 0  # since a waiting call last ended
+    rises: int = 0  # how often `waiting` rose since it last fell
     risen_s: float = 0.0
 
     @property
@@ -87,16 +87,17 @@ class _Wait:
 
 
 class Gauges:
-    """Of all sidecars. Beyond its bound it ignores new samples."""
+    """The latest samples of all sidecars. Samples beyond GAUGES_MAX are ignored."""
 
     def __init__(self) -> None:
-        self._samples: dict[int, tuple[float, Mapping[Key, tuple[int, int]]]] = {}  # with their expiry
+        # stream -> (expiry, gauges)
+        self._samples: dict[int, tuple[float, Mapping[Key, tuple[int, int]]]] = {}
         self._waits: dict[Hashable, _Wait] = {}
         self._held = 0
         self.changes = 0
 
     def note_answers(self, now_s: float, tallies: Iterable[tuple[Key, Tally]]) -> None:
-        """Takes the ended calls of a report, before its sample."""
+        """Records a report's responses. Call it before `put` with the same report's sample."""
         for key, tally in tallies if self._waits else ():
             wait = self._waits.get(key.group)
             if wait is None:
@@ -120,7 +121,7 @@ class Gauges:
             for key, (_, waiting) in gauges.items():
                 if waiting:
                     gains[key.group] = gains.get(key.group, 0) + sign * waiting
-        # Callers that start one by one, each with its watch, make no pile.
+        # A caller's first waiting call is no rise, since callers may start one by one with a watch each.
         waited = {key.group for key, it in old.items() if it[1] and isinstance(key, Edge) and not key.inbound}
         for group, gain in gains.items():
             self._change(now_s, group, gain, is_rise=gain > 0 and group in waited)

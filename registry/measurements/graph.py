@@ -1,4 +1,4 @@
-"""Who calls whom, of the tallies of a window."""
+"""Builds the call graph from the tallies of a window."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -12,8 +12,8 @@ from .tally import Edge, Tally
 
 @dataclass(slots=True)
 class Link:
-    """Calls from one service to another. `targets` are the sets of instances that they went to, by id; empty
-    where only the called side counts, as for callers without a sidecar."""
+    """Calls from one service to another. `targets` splits them by target id. It is empty if only the called
+    side reports, as for callers without a sidecar."""
 
     source: str
     destination: str
@@ -22,7 +22,7 @@ class Link:
 
 
 def links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
-    """Each pair of services once, by name: as the caller counts, else as the called side does."""
+    """Returns one link per pair of services, sorted. The caller's counts win over the called side's."""
     found: dict[tuple[str, str], Link] = {}
     inbound = []
     for edge, tally in edges.items():
@@ -46,7 +46,7 @@ def links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
 
 
 def _count(found: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None:
-    """Most links have one tally, so they share it and never change it."""
+    """Never mutates a tally, because most links share theirs with the input."""
     pair = edge.source, edge.destination
     link = found.get(pair)
     if link is None:
@@ -59,7 +59,7 @@ def _count(found: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None
 
 
 def _with_refusals(calls: Tally, called: Tally) -> Tally:
-    """An older sidecar does not report why its calls were refused. The called side knows."""
+    """Copies refusals from the called side, because an older caller's sidecar reports no reasons."""
     made = Tally.of((calls,))
     made.count_as_refused(min(called.refused, calls.ended - calls.failed - calls.unanswered))
     reasons = unpack_reasons(calls.reasons)
@@ -71,7 +71,7 @@ def _with_refusals(calls: Tally, called: Tally) -> Tally:
 
 
 def _with_streams(calls: Tally, called: Tally) -> Tally:
-    """An older sidecar does not report its open calls either."""
+    """Copies open calls from the called side, because an older caller's sidecar does not report them."""
     made = Tally.of((calls,))
     made.open, made.waiting, made.stalled = called.open, called.waiting, called.stalled
     made.request_bytes, made.response_bytes = called.request_bytes, called.response_bytes
@@ -79,7 +79,7 @@ def _with_streams(calls: Tally, called: Tally) -> Tally:
 
 
 def _reached(link: Link) -> Iterable[str]:
-    """Services that the calls may have ended at: routes lead elsewhere than to the one that was named."""
+    """Yields the link's destination, and each service that its routes lead to."""
     yield link.destination
     for target in link.targets:
         yield service_and_subset(target)[0]
@@ -92,8 +92,8 @@ def arrives_at(edge: Edge) -> str:
 
 @lru_cache(maxsize=16_384)
 def service_and_subset(target: str) -> tuple[str, str]:
-    """What a target id names, which ends in namespace, partition and datacenter. The subset may be "", and a
-    dot within the service's name is escaped. An id that ends in `external.west` names `orders@west`."""
+    """Parses a target id such as `v2.orders.default.default.dc1`. The subset may be absent, and dots in the
+    service name are escaped. An id that ends in `external.west` gives `orders@west`."""
     head, _, last = target.rpartition(".")
     peer = last if head.endswith(".default.default.external") else ""
     subset, _, service = (head if peer else target).rsplit(".", 3)[0].rpartition(".")

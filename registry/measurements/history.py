@@ -17,16 +17,16 @@ STEP_S = 10
 HOUR_S = 3600
 MINUTE_STEPS = 6
 SUM_STEPS = (MINUTE_STEPS, 60)  # each divides the next
-BYTES_MAX = 128 * 1024 * 1024  # of all blocks; a busy pair takes some 15 bytes in each
-PAIRS_MAX = 100_000  # in the totals, each some 300 bytes
+BYTES_MAX = 128 * 1024 * 1024  # for all blocks; a busy pair takes about 15 bytes per block
+PAIRS_MAX = 100_000  # limits the totals, at about 300 bytes per pair
 
 Totals = dict[Pair, tuple[int, int]]
-"""Requests and denials, by the caller and the service where they arrived."""
+"""Maps (caller, reached service) to (requests, denials)."""
 
 
 @dataclass(slots=True, eq=False)
 class Block:
-    """One step, or the sum of `steps` of them. `number` counts the steps before it."""
+    """One step, or the sum of `steps` steps. `number` is the sequence number of the first step."""
 
     number: int
     steps: int
@@ -36,8 +36,9 @@ class Block:
     flows: list[Chunk]
     instances: list[Chunk]
     refused_hosts: Mapping[Pair, int]
-    total: Figures  # of all flows
-    repeated: set[Pair] = field(default_factory=set)  # flows in the chunks that the next step counts
+    total: Figures  # the sum of all flows
+    # pairs to skip, because the next step counts their calls
+    repeated: set[Pair] = field(default_factory=set)
 
     @property
     def bytes(self) -> int:
@@ -52,17 +53,17 @@ class Block:
 
 
 class History:
-    """Beyond a bound it forgets its oldest steps early."""
+    """Above BYTES_MAX or PAIRS_MAX, the history drops its oldest steps early."""
 
     def __init__(self) -> None:
         self.steps: deque[Block] = deque()  # oldest first
-        self.sums: dict[tuple[int, int], Block] = {}  # by their number and their steps
+        self.sums: dict[tuple[int, int], Block] = {}  # by (number, steps)
         self.totals: Totals = {}
         self.bytes = 0
         self._recorded = 0
-        self._by_callers: set[Pair] = set()  # what callers reported in the newest step
-        self._by_called: list[Flow] = []  # what only the called side reported in it
-        self._callers_total = Figures()  # of the others in it
+        self._by_callers: set[Pair] = set()  # the pairs that callers reported in the newest step
+        self._by_called: list[Flow] = []  # the newest step's flows that only the called side reported
+        self._callers_total = Figures()  # the sum of the newest step's flows that callers reported
 
     def record(self, step: Traffic) -> Steps[None]:
         flows = _without(step.flows, self._by_callers)
@@ -99,7 +100,7 @@ class History:
         return block
 
     def _sum_up(self) -> Steps[None]:
-        """The recorded steps are final now, so the sums that end with them can be made."""
+        """Builds the sums that end with the newest recorded step, which is final now."""
         for steps in SUM_STEPS:
             first = self._recorded - steps
             if first % steps == 0 and self.steps and self.steps[0].number <= first:
@@ -121,7 +122,7 @@ class History:
         return is_old or self.bytes > BYTES_MAX or len(self.totals) > PAIRS_MAX
 
     def _cover(self, first: int, end: int) -> list[Block]:
-        """The fewest blocks that hold the steps from `first` to before `end`, as far as they are kept."""
+        """Returns the fewest blocks that cover the stored steps in [first, end)."""
         blocks, oldest = [], self.steps[0].number if self.steps else end
         first = max(first, oldest)
         while first < end:
@@ -131,18 +132,18 @@ class History:
         return blocks
 
     def totals_with(self, later: Sequence[Flow]) -> Totals:
-        """The totals, with the flows of the seconds after the newest step."""
+        """Returns the totals plus `later`, the flows since the newest step."""
         totals = dict(self.totals)
         _count(totals, self._repeated(_reported_by_callers(later)), -1)
         _count(totals, _without(later, self._by_callers))
         return totals
 
     def _repeated(self, by_callers: set[Pair]) -> list[Flow]:
-        """The flows of the newest step that callers reported after it."""
+        """Returns the newest step's inbound-only flows whose callers reported one step later."""
         return [it for it in self._by_called if it[:2] in by_callers and self.steps]
 
     def step_at(self, at_s: float) -> Block | None:
-        """The step that holds this moment. The newest also stands for the one that is being measured."""
+        """Returns the step that contains `at_s`. A time in the unfinished step gives the newest step."""
         step = next((it for it in reversed(self.steps) if it.since_s <= at_s), None)
         if step is None or at_s >= step.until_s + (STEP_S if step is self.steps[-1] else 0):
             return None
@@ -152,7 +153,7 @@ class History:
         return _added(self._cover(last.number + 1 - steps, last.number + 1))
 
     def before(self, later: Traffic, steps: int) -> Steps[Traffic]:
-        """The newest steps, and the seconds after them."""
+        """Sums the newest `steps` steps and `later`, the traffic since then."""
         repeated = {it[:2] for it in self._repeated(_reported_by_callers(later.flows))}
         rest = later, _without(later.flows, self._by_callers), repeated
         return _added(self._cover(self._recorded - steps, self._recorded), rest)
@@ -164,7 +165,7 @@ class History:
 def _added(
     blocks: Sequence[Block], rest: tuple[Traffic, Sequence[Flow], set[Pair]] | None = None
 ) -> Steps[Traffic]:
-    """`rest` is the span after the blocks, its flows that count, and the last block's flows that do not."""
+    """Sums the blocks. `rest` is (later traffic, its flows to add, pairs to skip in the last block)."""
     flows, instances = Sum(), Sum()
     for block in blocks:
         flows.next_span()
@@ -206,12 +207,12 @@ def _in_columns(flows: Sequence[Flow]) -> Iterator[Columns]:
 
 
 def chunks_to(block: Block, service: str) -> list[Chunk]:
-    """Those that may hold calls to the service; all for ""."""
+    """Returns the chunks that may hold calls to the service, or all chunks if `service` is empty."""
     return [it for it in block.flows if not service or it.first <= service <= it.last]
 
 
 def total_of(block: Block, service: str, may_read: Callable[[str], bool]) -> Steps[Figures]:
-    """The calls between readable services. `service` is the called one, or "" for any."""
+    """Sums the calls to `service` whose two ends pass `may_read`. An empty `service` means any."""
     parts = []
     for chunk in chunks_to(block, service):
         columns = block.columns(chunk)
@@ -228,12 +229,11 @@ def _reported_by_callers(flows: Iterable[Flow]) -> set[Pair]:
 
 
 def _without(flows: Iterable[Flow], by_callers: set[Pair]) -> list[Flow]:
-    """Leaves out what the called side reported of these pairs."""
+    """Drops the called side's flows for the pairs that callers reported."""
     return [it for it in flows if it.by_caller or (it.source, it.destination) not in by_callers]
 
 
 def _count(totals: Totals, flows: Iterable[Flow], sign: int = 1) -> None:
-    """Adds the flows, or takes them away."""
     for flow in flows:
         for service, requests, denied in flow.arrivals:
             pair = flow.source, service

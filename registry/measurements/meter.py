@@ -1,4 +1,4 @@
-"""Calls to one target from a moment on, those of its last seconds, and those that are open now."""
+"""Measures the calls to one target: all since the start, the recent ones, and those open now."""
 
 from weft.kernel.peers import split_qualified
 
@@ -7,17 +7,15 @@ from .gauges import Gauges, Level, Sample
 from .pace import PERIODS_S
 from .tally import Edge, Key, Tally
 
-RECENT_S = 30  # what counts as lately, however long the whole is
+RECENT_S = 30  # the length of the recent window
 
 
 class Meter:
-    """Times are seconds of a clock that does not go back.
+    """Times are monotonic seconds.
 
-    `is_blind` where a server of an earlier version passes measurements on, which does not say what the called
-    side saw. `has_losses` where calls are missing, which may have been the bad ones.
-
-    Callers in other clusters report to their own servers, so nobody confirms their calls here. Those are no
-    evidence, and `peer_calls` counts them (trap 30).
+    `is_blind` is set if an older server forwards measurements, because it omits the called side's reports.
+    `has_losses` is set if reports were lost, which may have held the bad calls. Callers in other clusters
+    report to their own servers, so their calls cannot be confirmed here. They count only in `peer_calls`.
     """
 
     def __init__(self, target: str, since_s: float) -> None:
@@ -26,7 +24,7 @@ class Meter:
         self.has_losses = False
         self.peer_calls = 0
         self.whole = Evidence()
-        self._marks = [(since_s, Evidence())] * 2  # the whole as it was, half of RECENT_S apart
+        self._marks = [(since_s, Evidence())] * 2  # two earlier copies of `whole`, RECENT_S / 2 apart
         self._gauges = Gauges()  # each edge is a stream of its own, so that its reporter stays known
 
     def add(self, now_s: float, edge: Edge, tally: Tally) -> None:
@@ -40,8 +38,7 @@ class Meter:
             self._gauges.put(now_s, Sample(hash(edge), PERIODS_S[0], gauges))
 
     def recent(self, now_s: float) -> Evidence:
-        """What came in the last seconds: about RECENT_S at most and half of that at least, if it is asked for
-        each second."""
+        """Returns the evidence of the last RECENT_S / 2 to RECENT_S seconds. Call it every second."""
         if now_s - self._marks[1][0] >= RECENT_S / 2:
             self._marks = [self._marks[1], (now_s, self.whole.copy())]
         return self.whole.since(self._marks[0][1])
@@ -57,7 +54,7 @@ class Meter:
     def _believed(self, counts: dict[Edge, int], trust: Trust) -> int:
         if not counts:
             return 0
-        evidence = self.whole.copy()  # it knows the reporters for which nothing waits
+        evidence = self.whole.copy()  # includes the reporters that have no waiting calls
         for edge, count in counts.items():
             evidence.add(edge, Row(waiting=count))
         return max(evidence.weighed(trust).count(waiting))

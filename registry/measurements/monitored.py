@@ -1,4 +1,4 @@
-"""What is decided by measurements: canaries under way, and experiments that stop by themselves."""
+"""Finds the services whose measurements drive decisions: active canaries and stop conditions."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -19,7 +19,7 @@ from ..filter.rows import HEALTH_ENTRY
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """One side of a canary: the instances of a service that a subset keeps, and their target id."""
+    """The new or the old version of a canary: a subset of a service, and its target id."""
 
     service: str
     subset: Subset | None  # None if the resolver lacks it
@@ -31,7 +31,7 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Monitored:
-    """`versions` are by service, new ones first. `watched` are the services of stop conditions."""
+    """`versions` lists each service's versions, new first. Stop conditions name the `watched` services."""
 
     versions: Mapping[str, Sequence[Version]]
     targets: frozenset[str]
@@ -39,7 +39,7 @@ class Monitored:
 
 
 def judged_by(state: State) -> Monitored:
-    """Reads the config entries, the experiments and the cluster's name."""
+    """The result depends only on the config entries, the experiments and the datacenter."""
     entries = (row.entry for row in state[CONFIG_ENTRIES].prefix((ServiceCanary.KIND,)))
     canaries = [it for it in entries if isinstance(it, ServiceCanary) and it.is_active]
     pairs = [versions_of(state, it) for it in canaries]

@@ -1,4 +1,4 @@
-"""When the failures of each flow began. Times are seconds of a clock that does not go back."""
+"""When the failures of each flow began. A run is one period of failures. Times are monotonic seconds."""
 
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
@@ -7,19 +7,20 @@ from .flows import Figures, Flow, Pair, Steps
 from .history import HOUR_S, PAIRS_MAX, STEP_S
 from .verdict import Health, sickness
 
-CALM_STEPS = 6  # so many steps below the run's level end it
-MISSED_FAILURES = 5  # it ends sooner if clean calls lack so many failures; chance does that once in 150 times
+CALM_STEPS = 6  # a run ends after this many healthier steps
+# A run ends sooner if this many expected failures did not occur. Chance does that once in 150 times.
+MISSED_FAILURES = 5
 
 
 @dataclass(slots=True)
 class _Run:
     since_s: float
-    last_s: float = 0.0  # when its last sick step began
+    last_s: float = 0.0  # when the run's last unhealthy step began
     calls: int = 0
     bad: int = 0
     calm_steps: int = 0
     clean_calls: int = 0  # since the last failure
-    is_over: bool = False  # it still dates the windows that hold its failures
+    is_over: bool = False  # an ended run still gives the onset for windows that contain its failures
 
     def count(self, figures: Figures) -> None:
         if figures.bad or figures.stalled:
@@ -32,16 +33,16 @@ class _Run:
 
 
 class Onsets:
-    """A flow has one run for being at least degraded, and one for failing: old noise must not date an outage.
+    """Tracks degraded and failing runs separately, so that earlier noise does not backdate an outage.
 
-    The time of an ejection does not end a run, because an ejected instance gets no calls.
+    A run does not end during an ejection, because an ejected instance gets no calls.
     """
 
     def __init__(self) -> None:
         self._runs: dict[Health, dict[Pair, _Run]] = {Health.FAILING: {}, Health.DEGRADED: {}}
 
     def record(self, flows: Sequence[Flow], at_s: float, ejected: Container[Pair] = ()) -> Steps[None]:
-        """Takes the step that begins at `at_s`."""
+        """Records the step that begins at `at_s`."""
         for level, runs in self._runs.items():
             for pair, it in runs.items():
                 it.calm_steps += pair not in ejected
@@ -65,10 +66,10 @@ class Onsets:
     def dated(
         self, flows: Sequence[Flow], since_s: float, recorded_s: float, ejected: Container[Pair] = ()
     ) -> list[Flow]:
-        """The flows of the span after `since_s`, the sick ones with their onset.
+        """Sets `onset_s` in the unhealthy flows of the span after `since_s`.
 
-        Failures without a run began after `recorded_s`. An `ejected` instance keeps its onset, though it
-        gets no calls that could fail.
+        Failures without a run began after `recorded_s`. An `ejected` instance keeps its onset, though it gets
+        no calls that could fail.
         """
         found = []
         for flow in flows:

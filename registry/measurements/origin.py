@@ -1,4 +1,4 @@
-"""The services where failures begin. The others pass on the failures of the services that they call."""
+"""Finds the services where failures begin, as opposed to those that only pass failures on."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -8,11 +8,11 @@ from .reasons import FAULT, NO_INSTANCE
 from .verdict import sickness
 
 _NOT_REACHED = (FAULT, NO_INSTANCE, "connect_failed", "app_unreachable", "app_unhealthy")
-"""The application never saw such a call, so the services behind it are not the cause."""
+"""Calls that fail for these reasons never reach the application, so its upstreams are not the cause."""
 
 
 def origins(flows: Iterable[Flow]) -> set[str]:
-    """A sick service is an origin unless its own calls hang, or explain half of its failures."""
+    """An unhealthy service is an origin unless its outbound calls hang, or explain half of its failures."""
     sick = [it for it in flows if sickness(it.figures) and it.source != it.destination]
     received, unreached = Counter[str](), Counter[str]()
     sent: dict[str, list[Flow]] = {}
@@ -38,7 +38,7 @@ def _weight(flow: Flow) -> int:
 
 
 def _worst_of_cycles(blames: Mapping[str, str], surplus: Mapping[str, int]) -> set[str]:
-    """Where services blame one another, the origin is the one that adds most failures."""
+    """If services blame each other in a cycle, the origin is the one that adds the most failures."""
     found, seen = set(), set()
     for service in blames:
         path = []

@@ -4,10 +4,10 @@ from ..catalog.state import State
 from ..catalog.tables.services import SERVICES_BY_CONNECT
 
 PERIODS_S = (1, 2, 5, 10)  # each divides a step of the history and the default window
-REPORTS_PER_S = 100  # of all sidecars: receiving a message costs a server more than counting it
+REPORTS_PER_S = 100  # from all sidecars together; receiving a message costs more than counting it
 
 
 def period_s(state: State) -> int:
-    """For sidecars that no canary and no experiment depends on."""
+    """Returns the report period for sidecars that no canary or experiment depends on."""
     sidecars = len(state[SERVICES_BY_CONNECT])
     return next((it for it in PERIODS_S if sidecars <= it * REPORTS_PER_S), PERIODS_S[-1])

@@ -27,6 +27,6 @@ class Packing:
         return self._structs[len(data) * 8 // self.bits].unpack(data)
 
     def to_bytes(self, packed: int) -> bytes:
-        """Likewise, little-endian."""
+        """Returns the counters as little-endian bytes, without trailing zero counters."""
         packed &= self._mask
         return packed.to_bytes(-(-packed.bit_length() // self.bits) * self.bits // 8, "little")

@@ -1,4 +1,4 @@
-"""What a change to one intention would have done to the calls that were measured."""
+"""Previews how a change to one intention would have affected the measured calls."""
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -21,11 +21,11 @@ _NAMED_MAX = 3  # callers in a summary
 class Change(NamedTuple):
     source: str
     destination: str
-    action: str  # of ACTIONS
+    action: str  # one of ACTIONS
 
 
 class Effect(NamedTuple):
-    """Requests with another outcome. With "permissions" it depends on paths, which are not kept."""
+    """Requests whose outcome would change. For "permissions" it is unknown, because paths are not stored."""
 
     source: str
     destination: str
@@ -37,7 +37,7 @@ class Effect(NamedTuple):
 def effects(
     state: State, change: Change, totals: Totals, open_calls: Mapping[Pair, int], default_allow: bool
 ) -> Steps[list[Effect]]:
-    """Those that cut open connections first, then the largest."""
+    """Sorts effects that cut open connections first, then by descending requests."""
     found, rows = [], _changed(state[INTENTIONS], change)
     for pair in totals.keys() | open_calls.keys():
         action, (requests, denied) = (
@@ -60,7 +60,7 @@ def _changed(rows: Tree[Intention], change: Change) -> Tree[Intention]:
 
 
 def _action_after(state: State, rows: Tree[Intention], source: str, service: str, default_allow: bool) -> str:
-    """Empty where the change to these rows does not decide about this pair."""
+    """Returns the pair's action after the change, or "" if the change does not affect the pair."""
     groups = groups_of(state, split_qualified(source)[1])
     before, after = (deciding(it, groups, source, service) for it in (state[INTENTIONS], rows))
     if after == before or not is_ruled(source, service):
@@ -71,7 +71,7 @@ def _action_after(state: State, rows: Tree[Intention], source: str, service: str
 
 
 def summary(found: Sequence[Effect]) -> str:
-    """As in "This would have denied 312 requests from web."."""
+    """Returns a sentence such as `This would have denied 312 requests from web.`"""
     phrases = {"deny": "denied {}", "allow": "allowed {}", "permissions": "left {} to permissions"}
     parts = [
         phrase.format(_counted("request", some))

@@ -15,7 +15,7 @@ REASONS = (
     *(FAULT, NO_INSTANCE, "connect_failed", "deadline_exceeded", "upstream_lost"),
     *("connections_full", "requests_full", "pending_full", "app_unreachable", "app_unhealthy"),
     *("malformed_response", "max_forwards"),
-    "other",  # a word of a newer sidecar
+    "other",  # any unknown reason from a newer sidecar
 )
 _PLACES = {reason: place for place, reason in enumerate(REASONS)}
 _PACKING = Packing("Q", len(REASONS))

@@ -1,8 +1,8 @@
-"""Which of a sidecar's measurements count, and for what: by the catalog as it is where they come in.
+"""Filters a sidecar's measurements by the catalog of the server that receives them.
 
-What a sidecar tells is the word of whoever holds its credential. It counts for calls that intentions allow,
-and for failed calls to a service outside the mesh.
-Where something is decided by it, the instance that tells it is named, so that its word can be weighed.
+Any holder of the sidecar's credential can send a false report. So a report counts only for calls that
+intentions allow, and for failed calls to a service outside the mesh. If a canary or an experiment depends on
+a report, the server adds the reporting instance, so that the leader can weigh each instance's reports.
 """
 
 from functools import lru_cache, partial
@@ -38,14 +38,14 @@ from .pace import PERIODS_S, period_s
 from .tally import INSTANCE, TROUBLE, Edge, Part, Tally
 from .wire import CALLS_MAX, COUNT_MAX, NAME_CHARS_MAX, Counted, Parts, of_sidecar, parts_of_sidecar
 
-PAIRS_MAX = 65_536  # then all are forgotten
-GRACE_REPORTS = 2  # after an intention turns to deny, so many reports may still hold calls from before
+PAIRS_MAX = 65_536  # a full cache is cleared
+GRACE_REPORTS = 2  # after an intention turns to deny, this many reports may still hold earlier calls
 NO_SERVICES = frozenset(("egress", "other", "(outside)"))
-"""What sidecars name where calls leave or enter the mesh, and where there are too many names."""
+"""Placeholder names for calls that leave or enter the mesh, and for names beyond a sidecar's limit."""
 
 
 class Ruling(NamedTuple):
-    """What intentions say about the calls of one service to another."""
+    """The intentions' decision about calls from one service to another."""
 
     action: str  # allow, deny or permissions
     intention: Intention | None  # None: the default decides
@@ -53,15 +53,14 @@ class Ruling(NamedTuple):
 
 
 class Report(NamedTuple):
-    """What counts of one message of a sidecar."""
+    """The accepted measurements of one message from a sidecar."""
 
     calls: list[tuple[Edge, Tally]]
     parts: list[tuple[Part, Tally]]
 
 
 class Rules:
-    """What holds for all reporters of a server, remembered for as long as the tables that it is read from are
-    the same. `default_allow` decides where no intention matches."""
+    """Caches catalog look-ups for all reporters of a server, until the underlying tables change."""
 
     def __init__(self, default_allow: bool) -> None:
         self._default_allow = default_allow
@@ -111,7 +110,7 @@ class Rules:
 
 
 class Reporter:
-    """One sidecar. `instance` is the application beside it, whichever of both its credential names."""
+    """One sidecar. `instance` is its application's key, even if the credential names the sidecar."""
 
     def __init__(self, rules: Rules, row: Service) -> None:
         self._rules = rules
@@ -135,7 +134,7 @@ class Reporter:
         return found
 
     def _troubles(self, state: State, message: Measurements, calls: list[tuple[Edge, Tally]]) -> Parts:
-        """A caller's word counts for the instances of targets that it may call. Adds ejections to `calls`."""
+        """Yields failures of instances that this sidecar may call. Appends ejections to `calls`."""
         edges = {it.target: it for it in self._allowed_in if it.target}
         for told in message.instances:
             service = service_and_subset(told.target)[0]
@@ -152,7 +151,7 @@ class Reporter:
                 yield Part(TROUBLE, service, instance), tally
 
     def count(self, state: State, message: Measurements) -> Counted:
-        """What counts of one report. Raises InvalidMeasurement."""
+        """Yields the accepted calls of one report. Raises InvalidMeasurement."""
         self._reports += 1
         judged = self._rules.judged(state)
         inputs = *deciding_tables(state), state[IMPORTED_SERVICES], judged, self._own_target(state, judged)
@@ -178,7 +177,8 @@ class Reporter:
     def _leads_nowhere(self, state: State, edge: Edge) -> bool:
         """Whether the edge ends outside the mesh, as after a typo.
 
-        A denied caller gains no say about a canary. The routes of a service that denies it must end there.
+        This is never true for a canary's service, so a denied caller cannot influence the canary. If the
+        named service denies the caller, that service's routes must really lead to the edge's target.
         """
         named, reached = edge.destination, arrives_at(edge)
         if edge.inbound or is_in_mesh(state, reached) or reached in self._rules.judged(state).versions:
@@ -196,7 +196,7 @@ class Reporter:
         return period_s(state)
 
     def attend(self, state: State) -> None:
-        """The sidecar is connected, so its silence means that there are no calls."""
+        """Marks the sidecar as connected, so that its silence means that there are no calls."""
         self.leave()
         if self.service in self._rules.judged(state).watched:
             self._rules.watched[self] = self.service
@@ -205,7 +205,7 @@ class Reporter:
         self._rules.watched.pop(self, None)
 
     def credit(self, state: State, edge: Edge) -> Edge | None:
-        """The edge as it counts; None for calls that are not allowed."""
+        """Returns the edge under which the calls are counted, or None if they are not allowed."""
         judged = self._rules.judged(state)
         if edge.inbound:
             if edge.source in NO_SERVICES:
@@ -225,18 +225,18 @@ class Reporter:
         if not self._rules.may_call(state, edge.source, reached):
             return None
         if edge.target not in judged.targets or edge.target == self._own_target(state, judged):
-            return edge  # a version has no say about itself as its own caller
+            return edge  # a version's calls to itself are no evidence
         return edge._replace(reporter=self.instance)
 
     def _own_target(self, state: State, judged: Monitored) -> str:
-        """That of the version on trial which the instance belongs to; "" where there is none."""
+        """Returns the target id of the canary version that this instance belongs to, or ""."""
         versions = judged.versions.get(self.service)
         if versions is None:
             return ""
         node = watch_node(self._row.node)
         stamp = judged, state.index_of(node), state.index_of(WATCH_EVERYTHING)
         if stamp != self._stamp:
-            row = next(sidecars_of(state, self._row), self._row)  # what callers connect to
+            row = next(sidecars_of(state, self._row), self._row)  # the endpoint that callers connect to
             entry = read_service(state, row.node, row.id).rows
             self._target = next((it.target for it in versions if entry and it.keeps(row_of(entry))), "")
             self._stamp = stamp
@@ -244,12 +244,12 @@ class Reporter:
 
 
 def _is_refused(tally: Tally) -> bool:
-    """The calls of a denied caller never reach the instance, and must not thin out its failures."""
+    """A denied caller's calls never reach the instance, and must not dilute its error rate."""
     return 0 < tally.ended == tally.refused and not tally.open
 
 
 def is_in_mesh(state: State, service: str) -> bool:
-    """Whether it has a sidecar or a native instance here, or a peer exports it."""
+    """Whether the service has a sidecar or a native instance here, or a peer exports it."""
     name, peer = split_qualified(service)
     if peer:
         return (peer, name) in state[IMPORTED_SERVICES]
@@ -268,7 +268,7 @@ def _behind(state: State, service: str, endpoint: str) -> str:
 
 @lru_cache(maxsize=64)
 def _imported_applications(row: ImportedService) -> dict[tuple[str, ...], str]:
-    """By the node and the id of their endpoints."""
+    """Maps each endpoint's (node, id) to the instance key of its application."""
     endpoints = (it.service for it in entries_of(row) if it.service.connects_to)
     return {(it.node, it.id): _application(it) for it in endpoints}
 

@@ -1,10 +1,10 @@
-"""When an experiment or a canary stops: `error-rate>5%`, `p99>500ms`, or `web error-rate>1%`.
+"""Evaluates the stop conditions of experiments and canaries, such as `error-rate>5%` or `p99>500ms`.
 
-Judged by what the sidecars of the called side measure. Failures that experiments themselves answered with do
-not count: what matters is what else goes wrong. Time does count, delays on purpose included.
+The called side's sidecars supply the measurements. Injected failures do not count, because only their
+consequences matter. Injected delays do count.
 
-One instance that tells of successes which it never had must not hide what the others fail at: they are judged
-without it too. One that tells of failures which it never had stops an experiment, which does no harm.
+One instance could hide the others' failures by reporting false successes, so each condition is also evaluated
+without the most successful instance. False failures only stop an experiment, which is harmless.
 """
 
 from bisect import bisect_left
@@ -19,13 +19,13 @@ from .gauges import STALL_S
 from .tally import FINE, Tally
 
 SPAN_S = 10.0
-"""Of the measurements that are looked at: long enough for a rate, short enough to stop soon."""
+"""The evaluation window: long enough for a rate, and short enough to stop soon."""
 
 REQUESTS_MIN = 20
-"""Fewer in that time are not judged: one failure of three calls is no rate."""
+"""A window with fewer calls is not evaluated, because one failure in three calls is no reliable rate."""
 
 BLIND_S = 12.0
-"""An experiment stops after so long without sight. Sidecars reconnect sooner, and callers report sooner."""
+"""An experiment stops after this long without measurements. Sidecars reconnect and callers report sooner."""
 
 
 def _reached(tally: Tally) -> int:
@@ -33,7 +33,7 @@ def _reached(tally: Tally) -> int:
 
 
 def own_error_rate(tally: Tally) -> float:
-    """Share of the calls that failed or were given up, of those that reached the application.
+    """Returns the share of failed or given-up calls among the calls that reached the application.
 
     Quick cancellations count too if nearly all calls end unanswered.
     """
@@ -50,8 +50,7 @@ def measure(condition: Condition, tally: Tally) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A condition over the last seconds. `tally` None: nothing was measured, or too little to judge.
-    `without` names whose word was left out."""
+    """An evaluated condition. `tally` is None for too few calls. `without` notes an excluded instance."""
 
     condition: Condition
     service: str
@@ -75,16 +74,16 @@ class Finding:
 
 @dataclass(frozen=True, slots=True)
 class Sight:
-    """How well the leader has seen a service in the last SPAN_S seconds."""
+    """How complete the leader's measurements of a service are for the last SPAN_S seconds."""
 
-    is_connected: bool  # one of its sidecars has a stream to a server
+    is_connected: bool  # one of the service's sidecars has a stream to a server
     has_losses: bool
-    sent: int  # calls to it, as its callers report
-    answered: int  # as its own sidecars report
+    sent: int  # the calls that callers report
+    answered: int  # the calls that the service's own sidecars report
 
     @property
     def gap(self) -> str:
-        """Why a condition cannot be judged; "" where it can, or where the service is merely idle."""
+        """Returns why measurements are missing, or "" if they are complete or the service is idle."""
         if self.has_losses:
             return "measurements were lost"
         if not (self.is_connected or self.answered):
@@ -98,8 +97,8 @@ WITHOUT_ONE = " without the instance that tells of most successes"
 
 
 def judge(condition: Condition, service: str, instances: Sequence[Tally], *, delays: bool = False) -> Finding:
-    """`service` is the experiment's own. `instances` are those of the service that the condition is about, as
-    each counted its calls in the last SPAN_S seconds. `delays` is whether the experiment has long delays."""
+    """`service` is the experiment's service. `instances` has one tally of the last SPAN_S seconds for each
+    instance of the watched service. `delays` is whether the experiment injects long delays."""
     is_on_purpose = delays and condition.about(service) == service
     instances = [_with_stalled(it, is_on_purpose=is_on_purpose) for it in instances]
     whole = _finding(condition, service, instances)
@@ -109,7 +108,7 @@ def judge(condition: Condition, service: str, instances: Sequence[Tally], *, del
 
 
 def _with_stalled(tally: Tally, *, is_on_purpose: bool) -> Tally:
-    """A client without a timeout never gives up. Its stalled call counts as if it had, and as a slow call."""
+    """Counts stalled calls as slow and given up, because a client without a timeout never gives up."""
     stalled = Tally(tally.stalled)
     stalled.fine = tally.stalled << FINE.bits * bisect_left(FINE_BOUNDS_S, STALL_S)
     stalled.unanswered = stalled.given_up = 0 if is_on_purpose else tally.stalled

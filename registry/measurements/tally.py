@@ -1,4 +1,4 @@
-"""Calls added up: how many ended, how many of them failed, how long they took."""
+"""Call counters (`Tally`), and the keys that they are counted under (`Edge` and `Part`)."""
 
 from bisect import bisect_left
 from collections.abc import Hashable, Iterable, Sequence
@@ -27,21 +27,21 @@ PERMISSION_DENIED, RESOURCE_EXHAUSTED, UNAUTHENTICATED = 7, 8, 16
 
 
 def may_be_denied(status_class: int, grpc_status: int) -> bool:
-    """Whether such calls may have ended as those that intentions deny."""
+    """Whether a denial by an intention could have produced this status."""
     return grpc_status == PERMISSION_DENIED or (status_class, grpc_status) == (CLIENT_ERRORS, NO_GRPC_STATUS)
 
 
 def may_be_refused(status_class: int, grpc_status: int) -> bool:
-    """Whether such calls may have ended as those that a sidecar refuses, without counting as failed."""
+    """Whether this status could be a sidecar's refusal that does not count as a failure."""
     return may_be_denied(status_class, grpc_status) or grpc_status in (RESOURCE_EXHAUSTED, UNAUTHENTICATED)
 
 
 class Edge(NamedTuple):
-    """Whose calls. `inbound` is as the called side counted them, which does not know routes.
+    """Identifies calls between two services. The called side counts `inbound` edges, and knows no routes.
 
-    `target` is the id of the set of instances that a route ended at: `v2.orders.default.default.dc1`. Of
-    inbound calls it is said for instances that a canary is about. `reporter` is the instance whose sidecar
-    counted them, said where something is decided by them (`reporter.py`).
+    `target` is the id of the instances that a route ended at: `v2.orders.default.default.dc1`. An inbound
+    edge has a target only for a canary's instances. `reporter` is the instance that counted the calls. It is
+    set only if a canary or an experiment depends on them (`reporter.py`).
     """
 
     inbound: bool
@@ -53,7 +53,7 @@ class Edge(NamedTuple):
 
     @property
     def shown(self) -> "Edge":
-        """Whoever counted it."""
+        """The edge without the fields that identify its reporter."""
         if self.inbound:
             return Edge(True, self.source, self.destination) if self.target or self.reporter else self
         return self._replace(reporter="") if self.reporter else self
@@ -68,11 +68,11 @@ INSTANCE, METHOD, TROUBLE, HOST = PART_KINDS = "instance", "method", "trouble", 
 
 
 class Part(NamedTuple):
-    """What a sidecar counts beside its edges.
+    """The key of a sidecar's counters other than edges.
 
-    INSTANCE and METHOD are the calls that `service` received. TROUBLE is what callers saw of one instance:
-    `failed` attempts and `ejections`, and as `open` how many of them keep it out now. HOST is the calls of
-    `service` that the egress rules refused.
+    INSTANCE and METHOD count the calls that `service` received. TROUBLE is the callers' view of one instance:
+    `failed` attempts, `ejections`, and in `open` the number of callers that eject it now. HOST counts the
+    calls of `service` that the egress rules refused.
     """
 
     kind: str
@@ -111,7 +111,7 @@ class Tally:
         injected: int = 0,
         unanswered: int = 0,
     ) -> None:
-        """`injected` of the failed were made to fail, by an experiment."""
+        """`injected` counts the failed calls that an experiment caused."""
         self.ended = ended
         self.failed = failed
         self.coarse = COARSE.pack(buckets) if buckets else 0
@@ -145,7 +145,6 @@ class Tally:
 
     @classmethod
     def of(cls, tallies: Iterable["Tally"]) -> Self:
-        """All of them together."""
         made = cls()
         for tally in tallies:
             made.add(tally)
@@ -160,7 +159,7 @@ class Tally:
 
     @classmethod
     def of_rows(cls, rows: Sequence[Row]) -> Self:
-        """All of them together; there is at least one."""
+        """Sums the rows. `rows` must not be empty."""
         total: Iterable[Any] = rows[0] if len(rows) == 1 else map(sum, zip(*rows, strict=True))
         made = cls.__new__(cls)
         (made.ended, made.failed, made.refused, made.injected, made.unanswered, made.given_up,
@@ -172,7 +171,7 @@ class Tally:
 
     @property
     def has_news(self) -> bool:
-        """False if it tells only of calls that are still open, and have their answer."""
+        """False if the tally holds only idle open calls whose response has begun."""
         return bool(
             self.ended or self.waiting or self.request_bytes or self.response_bytes or self.retries
             or self.failed_mirrors or self.ejections
@@ -185,17 +184,16 @@ class Tally:
 
     @property
     def buckets(self) -> list[int]:
-        """All calls by BOUNDS_S."""
+        """The latency histogram of all calls, with the bounds BOUNDS_S."""
         both = zip_longest(coarsened(FINE.unpack(self.fine)), COARSE.unpack(self.coarse), fillvalue=0)
         return [one + other for one, other in both]
 
     def surely_slower(self, limit_s: float) -> int:
-        """How many calls took longer than `limit_s`, of those that the histogram can tell it of."""
+        """Counts the calls in the buckets that lie entirely above `limit_s`."""
         fine = FINE.unpack(self.fine)[bisect_left(FINE_BOUNDS_S, limit_s) + 1 :]
         return sum(fine) + sum(COARSE.unpack(self.coarse)[bisect_left(BOUNDS_S, limit_s) + 1 :])
 
     def quantile_s(self, share: float) -> float:
-        """How long at most the fastest `share` of the calls took, in seconds."""
         return self.quantiles_s(share)[0]
 
     def quantiles_s(self, *shares: float) -> list[float]:

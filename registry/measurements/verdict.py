@@ -1,4 +1,4 @@
-"""The state of a flow in one word, and the rule behind it."""
+"""Classifies the health of a flow, and finds the rule that caused it."""
 
 from collections.abc import Callable, Sequence
 from enum import IntEnum
@@ -39,7 +39,7 @@ class Health(IntEnum):
 
 
 class Rule(NamedTuple):
-    """`service` is the one whose sidecars apply it."""
+    """An intention, experiment or config entry that the sidecars of `service` apply."""
 
     kind: str
     name: str
@@ -55,9 +55,9 @@ class Rule(NamedTuple):
 
 
 class Judge:
-    """Judges by one catalog. `past_ms` is the span of a step of the history, in Unix milliseconds.
+    """Judges flows by one catalog state. For past flows, `past_ms` is their time span in Unix ms.
 
-    A live flow follows its intention at once: the window still holds calls from before the last change.
+    A live flow reflects a changed intention at once, although the window still holds earlier calls.
     """
 
     def __init__(self, state: State, rules: Rules, past_ms: tuple[int, int] | None = None) -> None:
@@ -74,7 +74,7 @@ class Judge:
         return found if can_still_fail else Health.DENIED
 
     def _action(self, flow: Flow) -> str:
-        """Empty where this cluster's intentions do not decide."""
+        """Returns the intentions' action, or "" if this cluster's intentions do not apply."""
         service = flow.arrivals[0][0]
         if not is_ruled(flow.source, service) or service in self.dead_ends(flow):
             return ""
@@ -84,7 +84,7 @@ class Judge:
         return flow.dead_ends if self._past_ms else dead_ends(flow, partial(is_in_mesh, self._state))
 
     def rule(self, flow: Flow, health: Health) -> Rule | None:
-        """None where no rule is known to cause this state."""
+        """Returns the rule that causes this health, or None if no such rule is known."""
         service, reasons = flow.arrivals[0][0], flow.figures.reasons
         if health in (Health.FAILING, Health.DEGRADED):
             entry = self._entry(ServiceFaults.KIND, service) if FAULT in reasons else None
@@ -127,7 +127,7 @@ def dead_ends(flow: Flow, is_known: Callable[[str], bool]) -> Sequence[str]:
 
 
 def sickness(figures: Figures) -> Health | None:
-    """FAILING, DEGRADED or neither. No rule has a say in it."""
+    """Returns FAILING, DEGRADED or None, from the figures alone."""
     bad = figures.errors + figures.given_up
     if figures.stalled or (bad and bad >= figures.requests * FAILING):
         return Health.FAILING
@@ -135,7 +135,7 @@ def sickness(figures: Figures) -> Health | None:
 
 
 def health_of(figures: Figures, *, is_allowed: bool = False) -> Health:
-    """Denials are over if an intention `is_allowed` now."""
+    """With `is_allowed`, an intention allows the calls now, so earlier denials are ignored."""
     if sick := sickness(figures):
         return sick
     if not figures.requests:
@@ -149,12 +149,12 @@ def health_of(figures: Figures, *, is_allowed: bool = False) -> Health:
 
 
 def was_denied(figures: Figures) -> bool:
-    """Whether the denials are too many to pass over, even if the flow is OK now."""
+    """Whether a notable share of the calls was denied, even if the flow is OK now."""
     return _denied(figures) >= max(1, figures.requests * NOTABLE)
 
 
 def why(figures: Figures, health: Health, rule: Rule | None = None, *, is_allowed: bool = False) -> str:
-    """One line for people. It begins with the cause of the state. `is_allowed` is as in `health_of`."""
+    """Explains the health in one line, with its cause first. `is_allowed` is as in `health_of`."""
     of_all, denied = f"of {figures.requests:,} calls", _denied(figures)
     is_quick = 2 * figures.given_up > figures.requests and figures.p50_us < GIVEN_UP_S * 1e6
     counts = {

@@ -1,4 +1,4 @@
-"""The reports of the last minute, each with its time. Times are seconds of a clock that does not go back."""
+"""The reports of the last minute, each with its arrival time in monotonic seconds."""
 
 import math
 from collections import deque
@@ -8,9 +8,9 @@ from typing import Generic, NamedTuple, TypeVar
 
 from .tally import Edge, Part, Row, Tally
 
-SPAN_S = 60  # how far back it reaches
-SPAN_MIN_S = 20  # a full window keeps so much: a step of the history, and the time to record it
-TALLIES_MAX = 300_000  # each some 550 bytes: 165 MB
+SPAN_S = 60
+SPAN_MIN_S = 20  # even a full window keeps this much: one step of the history, and the time to record it
+TALLIES_MAX = 300_000  # about 550 bytes each, so 165 MB
 
 K = TypeVar("K", Edge, Part)
 
@@ -28,7 +28,7 @@ class Batch(NamedTuple, Generic[K]):
 
 
 class Window(Generic[K]):
-    """A full window forgets its oldest reports, so that the rest stays true.
+    """A full window forgets its oldest reports, so that the remaining span is complete.
 
     It holds all reports after `whole_since_s`. If even SPAN_MIN_S does not fit, it drops new tallies and
     counts them in `dropped`.
@@ -42,11 +42,10 @@ class Window(Generic[K]):
         self.whole_since_s = -math.inf
 
     def add(self, now_s: float, edge: K, tally: Tally) -> bool:
-        """Returns whether it fitted."""
         return self.add_batch(Batch(now_s, (edge,), (tally.row,)))
 
     def add_batch(self, batch: Batch[K]) -> bool:
-        """Returns whether it fitted."""
+        """Returns False if the window is full and the batch was dropped."""
         size = len(batch.rows)
         self.expire(batch.at_s)
         while self.held + size > TALLIES_MAX:
@@ -71,14 +70,14 @@ class Window(Generic[K]):
         return True
 
     def batches(self, since_s: float, until_s: float) -> list[Batch[K]]:
-        """Those after `since_s`, up to and including `until_s`."""
+        """Returns the batches in (since_s, until_s], newest first."""
         recent = takewhile(lambda it: it.at_s > since_s, reversed(self._batches))
         return [it for it in recent if it.at_s <= until_s]
 
     def edges(
         self, now_s: float, span_s: float = SPAN_S, wanted: Callable[[K], bool] = every
     ) -> dict[K, Tally]:
-        """What was added in the last `span_s` seconds, by edge."""
+        """Sums the last `span_s` seconds for each edge."""
         found: dict[K, list[Row]] = {}
         for batch in self.batches(now_s - span_s, now_s):
             for edge, row in zip(batch.edges, batch.rows, strict=True):

@@ -1,4 +1,4 @@
-"""Measurements as messages: read and bounded where they come in, packed where they go on to the leader."""
+"""Validates incoming measurement messages, and encodes the reports that servers forward to the leader."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
@@ -27,19 +27,19 @@ from .tally import (
     may_be_refused,
 )
 
-CALLS_MAX = 4100  # of one message of a sidecar: it counts 4096 series, and what is beyond as one or two
-PARTS_MAX = 1024  # of one message of a sidecar, for each of methods, instances and hosts
-REPORT_CALLS_MAX = 20_000  # of one report, as older servers send them
-NAME_CHARS_MAX = 512  # of a target id: four names of 128, and some
-REASONS_MAX = 64  # of one measurement; sidecars know some twenty
-EDGES_CACHED = 32_768  # checked once, and shared by all their tallies in the window
+CALLS_MAX = 4100  # per sidecar message: 4096 series, plus one or two for the overflow
+PARTS_MAX = 1024  # per sidecar message, separately for methods, instances and hosts
+REPORT_CALLS_MAX = 20_000  # per server report; older servers send this many
+NAME_CHARS_MAX = 512  # a target id has up to four names of 128 characters
+REASONS_MAX = 64  # per measurement; sidecars know about twenty reasons
+EDGES_CACHED = 32_768  # a cached edge is validated once, and shared by all its tallies
 _FINE_BYTES = FINE.bits // 8
 COUNT_MAX = 10**12
 SECONDS_MAX = 10.0**12
 STATUS_CLASS_MAX, GRPC_STATUS_MIN, GRPC_STATUS_MAX = 6, -1, 16
 
 AN_EARLIER_SERVER = "?"
-"""The reporter of all that a server passes on which does not name reporters."""
+"""The placeholder reporter for measurements from an older server, which does not name reporters."""
 
 NOT_ALLOWED = Edge(False, "", "")
 """Stands for calls that intentions deny, and that their sidecar does not report as refused."""
@@ -61,10 +61,10 @@ def of_sidecar(
     was_allowed: Callable[[Edge], bool] = lambda _: False,
     leads_nowhere: Callable[[Edge], bool] = lambda _: False,
 ) -> Counted:
-    """What a sidecar of `service` has measured. Raises InvalidMeasurement.
+    """Yields the calls that a sidecar of `service` has measured. Raises InvalidMeasurement.
 
-    `credit` gives each edge as it counts, and None for calls that are not allowed. Of those only the denied
-    ones count, unless the edge `was_allowed` a moment ago. Failed calls count if the edge `leads_nowhere`,
+    `credit` returns the edge to count under, or None if intentions deny the edge. On a denied edge only the
+    denied calls count, unless it `was_allowed` a moment ago. Failed calls count if the edge `leads_nowhere`,
     because no sidecar exists that could deny them.
     """
     _refuse_unless(len(message.calls) <= CALLS_MAX, f"more than {CALLS_MAX} calls in one message")
@@ -79,7 +79,7 @@ def of_sidecar(
 
 
 def _of_denied(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -> Counted:
-    """The status is enough here, so this holds for older sidecars too, which name no reasons."""
+    """Recognises denials by their status, because older sidecars report no reasons."""
     denied = sum(it.requests for it in call.ended if may_be_denied(it.status_class, it.grpc_status))
     if denied < tally.ended and not was_allowed:
         yield NOT_ALLOWED, Tally(tally.ended - denied)
@@ -87,7 +87,7 @@ def _of_denied(call: Measurement, edge: Edge, tally: Tally, was_allowed: bool) -
     if not (was_allowed and tally.fine):
         tally.count_as_refused(denied)
         tally.reasons = pack_reasons({DENIED: denied})
-    tally.open = tally.waiting = 0  # the denial cuts them
+    tally.open = tally.waiting = 0  # a denial cuts open calls
     if not was_allowed:
         tally.request_bytes = tally.response_bytes = tally.retries = tally.failed_mirrors = 0
     if tally.ended:
@@ -102,7 +102,7 @@ def parts_of_sidecar(message: Measurements, service: str) -> Parts:
     for call in methods[:]:
         yield _part(METHOD, service, call.method), _tally(call)
     for host in hosts:
-        if len(host) <= NAME_CHARS_MAX and host.isprintable():  # the application chooses it
+        if len(host) <= NAME_CHARS_MAX and host.isprintable():  # the application controls this name
             yield Part(HOST, service, host), Tally(min(hosts[host], COUNT_MAX))
 
 
@@ -144,7 +144,7 @@ def _tally(call: Measurement) -> Tally:
 
 
 def of_server(message: ReportRequest) -> Counted:
-    """What the sidecars of another server have measured. Raises InvalidMeasurement."""
+    """Yields the calls that another server forwards. Raises InvalidMeasurement."""
     _refuse_unless(
         len(message.calls) <= REPORT_CALLS_MAX, f"more than {REPORT_CALLS_MAX} calls in one report"
     )
@@ -155,7 +155,7 @@ def of_server(message: ReportRequest) -> Counted:
 
 
 def parts_of_server(message: ReportRequest) -> Parts:
-    """Skips the kinds of a newer server. Raises InvalidMeasurement."""
+    """Skips unknown kinds of parts from a newer server. Raises InvalidMeasurement."""
     for it in message.parts:
         if it.kind in PART_KINDS:
             yield _part(it.kind, it.service, it.name), _server_tally(it.calls)
@@ -248,7 +248,7 @@ def _completed(tally: Tally, call: Measurement | CallTally) -> Tally:
     if not tally.failed + tally.unanswered + tally.refused + tally.client_errors <= tally.ended <= COUNT_MAX:
         raise _invalid("counts that cannot be")
     tally.sum_s = call.latency_sum_s
-    if not 0.0 <= tally.sum_s <= SECONDS_MAX:  # NaN too
+    if not 0.0 <= tally.sum_s <= SECONDS_MAX:  # also refuses NaN
         raise _invalid("a sum of seconds that cannot be")
     if fine := call.fine_latency:
         first = call.fine_first
