@@ -1,22 +1,32 @@
 """`weft gateway`: the sidecar's program as a mesh, ingress or egress gateway."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from pathlib import Path
+from typing import Any
 
 import click
 
-from ..client.api import takes_address
+from weft.kernel.errors import EnvironmentProblem, UsageError
+
+from ..client.api import ApiClient, takes_address
 from ..options.basic import host_option
 from ..options.checks import port_option
+from ..options.redirect import service_name
 from ..options.sidecar import sidecar_options
 from ..supervisor.options import supervise
-from .gateway_certificate import certificate
-from .gateway_token import token
-
-if TYPE_CHECKING:
-    from ..client.api import ApiClient
+from ..views.output import show_result, takes_format
 
 INSIDE_PORT, OUTSIDE_PORT, EGRESS_PORT = 8443, 8444, 8445
+CERTIFICATE = "inline-certificate"
+_FILE = click.Path(dir_okay=False, path_type=Path)
+# Command -> its kind in the catalog, and its right on `mesh`.
+_ROLES = {
+    "mesh": ("mesh-gateway", 'mesh = "write"\n'),
+    "ingress": ("ingress-gateway", 'mesh = "read"\n'),
+    "egress": ("terminating-gateway", ""),
+}
+_READS = 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n'
+_POLICY_NAME_CHARS_MAX = 128
 _OPTIONS = (
     click.option(
         "--service",
@@ -53,10 +63,6 @@ def command() -> None:
     """
 
 
-command.add_command(certificate)
-command.add_command(token)
-
-
 def _role(function: Callable[..., Any]) -> click.Command:
     options: tuple[Any, ...] = _OPTIONS
     for option in reversed(options):
@@ -79,7 +85,7 @@ def _role(function: Callable[..., Any]) -> click.Command:
     help="Where the outside listener binds.  [default: --wan-address if this machine has it, else its port "
     "on the inside listener's address]",
 )
-def mesh(api: "ApiClient", wan_address: str, wan_bind: str, **params: Any) -> int:
+def mesh(api: ApiClient, wan_address: str, wan_bind: str, **params: Any) -> int:
     """Carry calls between peered clusters.
 
     The gateway routes by SNI and never decrypts. Its inside listener leads only to peers. Its outside
@@ -93,7 +99,7 @@ def mesh(api: "ApiClient", wan_address: str, wan_bind: str, **params: Any) -> in
 
 @_role
 @click.option("--api", "is_api", is_flag=True, envvar="WEFT_API", help="Obey an api-gateway entry instead.")
-def ingress(api: "ApiClient", is_api: bool, **params: Any) -> int:
+def ingress(api: ApiClient, is_api: bool, **params: Any) -> int:
     """Take calls from outside into the mesh.
 
     The ingress-gateway entry with the gateway's name sets listeners, hosts and certificates. The gateway
@@ -106,7 +112,7 @@ def ingress(api: "ApiClient", is_api: bool, **params: Any) -> int:
 
 @_role
 @port_option("The port for sidecars.", default=[EGRESS_PORT], show_default=True)
-def egress(api: "ApiClient", **params: Any) -> int:
+def egress(api: ApiClient, **params: Any) -> int:
     """Carry calls to services outside the mesh.
 
     The terminating-gateway entry with the gateway's name lists the services, each with its CA and server
@@ -115,3 +121,76 @@ def egress(api: "ApiClient", **params: Any) -> int:
     from ..supervisor.gateway_instance import gateway_of
 
     return supervise(api, gateway_of(api, "terminating-gateway", params), (), params)
+
+
+@command.command()
+@click.argument("name")
+@click.option(
+    "--cert-file", type=_FILE, required=True, metavar="FILE", help="The certificate chain, leaf first."
+)
+@click.option(
+    "--key-file", type=_FILE, required=True, metavar="FILE", help="The leaf's private key, with mode 0600."
+)
+@takes_address
+@takes_format
+def certificate(api: ApiClient, form: str, name: str, cert_file: Path, key_file: Path) -> None:
+    """Store or renew a certificate for ingress gateways.
+
+    Listeners name it in TLS.Certificates. Running gateways use it for new connections at once.
+    """
+    from weft.kernel.files import read_certificates, read_key
+
+    chain, key = read_certificates(cert_file, "--cert-file"), read_key(key_file, "--key-file")
+    named = {"Kind": CERTIFICATE, "Name": name}
+    api.call("PUT", "/v1/config", {}, {**named, "Certificate": chain.decode(), "PrivateKey": key.decode()})
+    show_result(form, named, f"Config entry written: {CERTIFICATE}/{name}")
+
+
+@command.command()
+@click.argument("role", type=click.Choice(list(_ROLES)))
+@click.option("--service", default="", metavar="NAME", help="The gateway's name.  [default: its kind]")
+@click.option("--api", "is_api", is_flag=True, help="Create the token for `weft gateway ingress --api`.")
+@click.option(
+    "--out",
+    type=click.Path(dir_okay=False, path_type=Path),
+    metavar="FILE",
+    help="Write the token to FILE, with mode 0600, instead of printing it.",
+)
+@takes_format
+@takes_address
+def token(api: ApiClient, form: str, role: str, service: str, is_api: bool, out: Path | None) -> None:
+    """Create the token for a gateway. Its replicas may share it.
+
+    The token may register this gateway and read the catalog. The command needs `acl = "write"`.
+    """
+    from weft.kernel.files import write_private
+
+    if is_api and role != "ingress":
+        raise click.UsageError("--api goes with ingress")
+    kind, mesh = _ROLES[role]
+    service = service_name(service or ("api-gateway" if is_api else kind))
+    about = f"{role} gateway {service}"
+    name = f"gateway-{role}-{service.replace('.', '_')}"[:_POLICY_NAME_CHARS_MAX]
+    _ensure_policy(api, name, about, f'{mesh}service "{service}" {{ policy = "write" }}\n{_READS}')
+    row = api.call("PUT", "/v1/acl/token", None, {"Description": about, "Policies": [{"Name": name}]})
+    if out is None:
+        show_result(form, {it: row[it] for it in ("AccessorID", "SecretID")}, row["SecretID"])
+        return
+    try:
+        write_private(out, f"{row['SecretID']}\n".encode())
+    except EnvironmentProblem:
+        api.call("DELETE", f"/v1/acl/token/{row['AccessorID']}")
+        raise
+    message = f"Wrote {out}: token {row['AccessorID']} for the {about}"
+    show_result(form, {"AccessorID": row["AccessorID"], "File": str(out)}, message)
+
+
+def _ensure_policy(api: ApiClient, name: str, about: str, rules: str) -> None:
+    """Raises UsageError if a policy of this name has other rules."""
+    if all(it["Name"] != name for it in api.get("/v1/acl/policies")):
+        api.call("PUT", "/v1/acl/policy", None, {"Name": name, "Description": about, "Rules": rules})
+    elif api.get(f"/v1/acl/policy/name/{name}")["Rules"] != rules:
+        raise UsageError(
+            f"the policy {name} has other rules than this command writes; if they are right, run: "
+            f"weft acl token create --policy {name}"
+        )
