@@ -1,5 +1,5 @@
-"""Sans-IO. The certificate authority: who gets which certificate, and what it says.
+"""Sans-IO. The certificate authority: certificates, the rotation of roots, and the sealing of keys.
 
-The rules (`authority`, `server_identity`, `bundle`) are pure: time, serial numbers and keys are
-arguments. `provider` is the one door to where keys are kept.
+Begin with `authority.py`. Time, serial numbers and keys are arguments. Only `provider.py` and
+`operator_key.py` read and write key files.
 """

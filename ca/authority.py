@@ -60,8 +60,8 @@ def new_root(
 def redated_root(
     root: x509.Certificate, key: ec.EllipticCurvePrivateKey, serial: int, now: datetime
 ) -> x509.Certificate:
-    """A root that begins in the future, valid from `now` on. Name, key and end stay, so all leaves verify
-    under both. Raises IssueRefused."""
+    """Reissues a root whose notBefore is in the future, so that it is valid from `now`. Name, key and expiry
+    stay the same, so all leaves verify under both versions. Raises IssueRefused."""
     ttl = root.not_valid_after_utc - _whole(now)
     builder = signing_certificate(root.subject, key, serial, now, ttl, path_length=1)
     return builder.add_extension(_domain_name(_trust_domain(root)), critical=False).sign(key, hashes.SHA256())
@@ -74,10 +74,10 @@ def cross_sign(
     serial: int,
     now: datetime,
 ) -> x509.Certificate:
-    """The successor's name and key, signed by the root that it follows (RFC 4158, 1.5.1).
+    """Signs the successor's name and key with the old root (RFC 4158, 1.5.1).
 
-    In a leaf's chain it lets those verify the successor's leaves who know the old root only. It ends with
-    the earlier of the two. Raises IssueRefused when they are not of one trust domain, or the root is over.
+    With the result in a leaf's chain, peers that know only the old root can verify new leaves. It expires
+    with the earlier of the two roots. Raises IssueRefused if their trust domains differ or `root` is invalid.
     """
     domain = _trust_domain(root)
     if _trust_domain(successor) != domain or not domain:
@@ -127,9 +127,9 @@ def issue_leaf_for_key(
 
 
 def csr_public_key(csr_der: bytes) -> PublicKey:
-    """The key of a CSR (PKCS#10, DER) whose sender has shown to hold its private half.
+    """Returns the key of a CSR (PKCS#10, DER). The CSR's signature proves possession of the private key.
 
-    Raises CsrRefused when the CSR is malformed, not signed by that key, or the key is weak.
+    Raises CsrRefused if the CSR is malformed or not signed by that key, or if the key is weak.
     """
     if len(csr_der) > CSR_BYTES_MAX:
         raise CsrRefused(f"certificate request of {len(csr_der)} bytes, the most is {CSR_BYTES_MAX}")
@@ -153,7 +153,7 @@ def signing_certificate(
     path_length: int,
     backdated_by: timedelta = timedelta(0),
 ) -> x509.CertificateBuilder:
-    """What every root says (X.509-SVID 4.1-4.3): a CA that signs certificates and nothing else."""
+    """The profile of every root (X.509-SVID 4.1-4.3): a CA that signs only certificates and CRLs."""
     _check_serial(serial)
     if ttl <= timedelta(0):
         raise IssueRefused(f"root lifetime {ttl}: must be positive")
@@ -191,7 +191,7 @@ def leaf_certificate(
     *,
     begins_with_root: bool = False,
 ) -> x509.CertificateBuilder:
-    """What every leaf says, but its name (X.509-SVID 4.1-4.3): no CA, signs handshakes, both roles."""
+    """The profile of every leaf, without its SAN (X.509-SVID 4.1-4.3): a TLS client and server, not a CA."""
     _check_serial(serial)
     if not LEAF_TTL_MIN <= ttl <= LEAF_TTL_MAX:
         raise IssueRefused(f"leaf lifetime {ttl}: use {LEAF_TTL_MIN} to {LEAF_TTL_MAX}")
@@ -218,7 +218,6 @@ def leaf_certificate(
 
 
 def issued(leaf: x509.Certificate) -> IssuedLeaf:
-    """The record of a signed leaf."""
     return IssuedLeaf(
         leaf.public_bytes(serialization.Encoding.DER),
         leaf.serial_number,
@@ -233,7 +232,7 @@ def key_identifier(key: ec.EllipticCurvePublicKey) -> bytes:
 
 
 def _root_name(trust_domain: str, key: ec.EllipticCurvePrivateKey) -> x509.Name:
-    """Told apart from the root before it, so that a chain's names alone lead to the right issuer."""
+    """Each root has a distinct name, so that the names in a chain identify the issuer."""
     return common_name(f"Weft CA {key_identifier(key.public_key()).hex()[:8]} {trust_domain}")
 
 
@@ -242,7 +241,7 @@ def _domain_name(trust_domain: str) -> x509.SubjectAlternativeName:
 
 
 def common_name(text: str) -> x509.Name:
-    """A subject that people may read; nothing decides by it."""
+    """The subject is only for people. No check depends on it."""
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text[:64])])  # RFC 5280, A.1: 64 characters
 
 
@@ -258,7 +257,7 @@ def _acceptable(key: object) -> PublicKey:
 
 
 def _trust_domain(root: x509.Certificate) -> str:
-    """Of a root's URI name; "" for a root that is not a trust domain's (the server root)."""
+    """Returns the trust domain in a root's URI SAN, or "" for the servers' root, which has none."""
     try:
         names = root.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -273,8 +272,8 @@ def _check_serial(serial: int) -> None:
 
 
 def _backdated(now: datetime, ttl: timedelta) -> datetime:
-    """Valid a little before now, for peers whose clock is behind; less for very short lives, so that
-    half of the life still lies ahead."""
+    """Backdates notBefore for peers whose clock is behind. A short life is backdated less, so that its
+    midpoint still lies ahead."""
     return _whole(now - min(timedelta(seconds=CLOCK_SKEW_S), ttl / 10))
 
 

@@ -1,4 +1,4 @@
-"""Sans-IO. What others see of roots and chains: descriptions, PEM, serial numbers."""
+"""Sans-IO. The external forms of roots and chains: descriptions, PEM and serial numbers."""
 
 import hashlib
 from collections.abc import Iterable
@@ -15,9 +15,9 @@ from .errors import IssueRefused
 
 @dataclass(frozen=True, slots=True)
 class RootDescription:
-    """What the HTTP API shows of a root (`/v1/connect/ca/roots`)."""
+    """A root as `/v1/connect/ca/roots` shows it."""
 
-    id: str  # SHA-1 of the certificate, hex with colons, as Consul has it; names it, guards nothing
+    id: str  # SHA-1 of the certificate in hex with colons, as in Consul; not used for security
     name: str
     serial: int
     signing_key_id: str  # subject key identifier, hex with colons
@@ -60,7 +60,6 @@ def der_to_pem(der: bytes) -> str:
 
 
 def chain_to_pem(chain_der: Iterable[bytes]) -> bytes:
-    """A chain as `ssl` and grpc want it."""
     return "".join(der_to_pem(der) for der in chain_der).encode()
 
 

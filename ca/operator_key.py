@@ -22,17 +22,17 @@ FILE_VARIABLE = "WEFT_CA_KEY_FILE"
 VALUE_VARIABLE = "WEFT_CA_KEY"
 SYSTEMD_VARIABLE = "CREDENTIALS_DIRECTORY"
 SYSTEMD_CREDENTIAL = "weft-ca-key"
-KEYS_MAX = 8  # a change needs two
+KEYS_MAX = 8  # a key rotation needs two
 TEXT_BYTES_MAX = 64 * 1024  # a servers.join with a long history has 20 KiB
 KEY_FIELD, RETIRED_FIELD = "OperatorKey", "RetiredOperatorKeys"
 _MEND = "write 32 random bytes in base64: openssl rand -base64 32"
-_GROUP_WRITE_OR_OTHERS = 0o027  # systemd may grant the service's user by an ACL, which shows as group read
+_GROUP_WRITE_OR_OTHERS = 0o027  # systemd may grant access with an ACL, which appears as group-readable
 
 
 def find(environment: MutableMapping[str, str], file: Path | None = None) -> Keyring | None:
-    """The operator's keys: of `file`, else of the first of the three variables that is set; or None.
+    """Reads the operator's keys from `file`, else from the first of the three variables that is set.
 
-    A key in the environment is taken out of it, so that no child process inherits it. Raises KeyUnusable.
+    Removes WEFT_CA_KEY from the environment, so that no child process inherits it. Raises KeyUnusable.
     """
     value = environment.pop(VALUE_VARIABLE, "")
     path = file or Path(environment.get(FILE_VARIABLE, ""))
@@ -86,7 +86,7 @@ def encoded(key: OperatorKey) -> str:
 
 
 def wrapped(retired: Sequence[OperatorKey], key: OperatorKey) -> list[str]:
-    """Retired keys under the current one (RFC 3394): a file shows only the key that is in use."""
+    """Encrypts the retired keys with the current key (RFC 3394), so that a file shows only that key."""
     return [base64.b64encode(aes_key_wrap(key.secret, it.secret)).decode() for it in retired]
 
 

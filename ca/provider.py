@@ -1,6 +1,6 @@
-"""Where an authority's private key lives: the door that an external key service will also fit.
+"""Stores a CA's private key, behind an interface that an external key service could also implement.
 
-The rules only ever call `sign` on what a provider answers, so a key may stay inside a device.
+The CA uses the private key only through `sign`, so the key may stay inside a device.
 """
 
 from pathlib import Path
@@ -20,7 +20,7 @@ class KeyProvider(Protocol):
     """Holds one signing key, P-256."""
 
     def key(self) -> ec.EllipticCurvePrivateKey:
-        """The key, made at the first call. The same key ever after. Raises KeyUnusable."""
+        """Creates the key at the first call, and then always returns that key. Raises KeyUnusable."""
         ...
 
 
@@ -74,7 +74,6 @@ class FileKey:
 
 
 def private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """PKCS#8 PEM, unencrypted."""
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

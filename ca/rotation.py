@@ -7,7 +7,7 @@
     SWITCHED    RETIRE    when the last leaf of the old root has ended on every clock, and all peers hold
                           the new root; it waits PEER_WAIT_MS for them
 
-The phase is replicated, and whoever leads reads the next step from here. A leader that dies between two
+The phase is replicated, and the leader reads the next step from this table. A leader that dies between two
 steps leaves the next one to its successor; a step taken twice loses its compare-and-set. All times are
 milliseconds since the Unix epoch.
 """
@@ -20,14 +20,14 @@ from typing import NamedTuple
 from weft.kernel.limits import CLOCK_SKEW_S
 
 SKEW_MS = CLOCK_SKEW_S * 1000
-ROOT_TTL_MS_MIN = 60 * 60 * 1000  # below it, roots would follow each other faster than people can look
+ROOT_TTL_MS_MIN = 60 * 60 * 1000  # operators could not follow faster rotations
 ROOT_TTL_MS_MAX = 30 * 365 * 24 * 60 * 60 * 1000
-ROOT_TTL_LEAVES_MIN = 4  # a root lives that many leaf lives: one to rotate in, one to retire the old root
+ROOT_TTL_LEAVES_MIN = 4  # in leaf lifetimes; the switch and the old root's retirement take one each
 PEER_WAIT_MS = 24 * 60 * 60 * 1000  # time to mend a link; a lost peer must not keep an old root for ever
 
 
 class Phase(Enum):
-    """Where the CA stands. The values are replicated: never change one."""
+    """The phase of the rotation. The values are replicated and must never change."""
 
     EMPTY = 0
     STEADY = 1
@@ -36,7 +36,7 @@ class Phase(Enum):
 
 
 class Step(Enum):
-    """What the leader proposes."""
+    """A step that the leader proposes."""
 
     INSTALL = "install"
     REQUEST = "request"
@@ -46,13 +46,13 @@ class Step(Enum):
 
 @dataclass(frozen=True, slots=True)
 class RotationState:
-    """What the table decides by. `root_ends_ms` is of the root that signs, `retire_at_ms` of SWITCHED."""
+    """`root_ends_ms` is the expiry of the signing root. `retire_at_ms` applies only in phase SWITCHED."""
 
     phase: Phase
     leaf_ttl_ms: int
     root_ends_ms: int = 0
     retire_at_ms: int = 0
-    awaits_peers: bool = False  # a peer verifies our leaves only by the cross-signature (trap 34)
+    awaits_peers: bool = False  # a peer lacks the new root, so retiring the old root would cut it off
 
 
 class Transition(NamedTuple):
@@ -66,8 +66,8 @@ def _at_once(_position: RotationState) -> int:
 
 
 def _near_its_end(position: RotationState) -> int:
-    """Early enough that leaves keep their whole life until the switch, and the old root lives until the
-    last of its leaves has ended."""
+    """Returns when the next rotation must begin. Leaves then get their full lifetime until the switch, and
+    the old root outlives its last leaf."""
     return position.root_ends_ms - 2 * (position.leaf_ttl_ms + SKEW_MS)
 
 
@@ -87,10 +87,10 @@ TABLE: dict[Phase, Transition] = {
 
 
 def next_step(position: RotationState, now_ms: int, settled_ms: int | None = None) -> Step | None:
-    """The step to take now; None when none is due.
+    """Returns the step that is due now, or None.
 
-    RETIRE cannot be undone, so it goes by `settled_ms`, the time that has surely come. It does not wait for
-    that time once the next rotation is due.
+    RETIRE cannot be undone, so it uses `settled_ms`, a time that has surely passed. Once the next rotation is
+    due, RETIRE uses `now_ms` too.
     """
     row = TABLE[position.phase]
     if row.step is Step.RETIRE and settled_ms is not None and now_ms < _near_its_end(position):
@@ -99,7 +99,6 @@ def next_step(position: RotationState, now_ms: int, settled_ms: int | None = Non
 
 
 def due_ms(position: RotationState) -> int:
-    """When the next step is due."""
     return TABLE[position.phase].due_ms(position)
 
 
@@ -109,9 +108,8 @@ def may_take(phase: Phase, step: Step) -> bool:
 
 
 def retire_at_ms(switched_ms: int, leaf_ttl_ms: int, last_leaf_ends_ms: int) -> int:
-    """When the old root may go: switch + longest leaf + skew.
+    """Returns when the old root may retire.
 
-    `last_leaf_ends_ms` is the latest end of all leaves recorded by then: it counts where leaves were given
-    a longer life before `leaf_ttl_ms` was shortened.
+    `last_leaf_ends_ms` is the latest expiry of all recorded leaves. It matters if the leaf TTL was shortened.
     """
     return max(switched_ms + leaf_ttl_ms, last_leaf_ends_ms) + SKEW_MS

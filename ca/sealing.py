@@ -1,7 +1,7 @@
-"""Sans-IO. The CA's private key, encrypted for the log by a key that only the operator holds.
+"""Sans-IO. Encrypts the CA's private key for the log, with a key that only the operator holds.
 
-AES-256-GCM (NIST SP 800-38D). The associated data binds cluster and key: what was sealed for another
-cluster, or for another root, does not open. The log and its snapshots hold nothing else of the key.
+The cipher is AES-256-GCM (NIST SP 800-38D). The associated data names the cluster and the root, so a sealed
+key opens only for those two. The log and its snapshots hold the key in no other form.
 """
 
 import hashlib
@@ -35,7 +35,7 @@ class OperatorKey:
 
     @property
     def fingerprint(self) -> str:
-        """Names the key in messages and in the log; says nothing of it."""
+        """Identifies the key in messages and in the log, without revealing it."""
         return hashlib.sha256(b"weft operator key\0" + self.secret).hexdigest()[:_FINGERPRINT_CHARS]
 
 
@@ -50,10 +50,10 @@ class SealedKey:
 
 
 class Keyring:
-    """The operator's keys: the first one seals, all of them open. Raises KeyUnusable without any.
+    """The operator's keys. The first key seals, and any key opens. Raises KeyUnusable if there is none.
 
-    `retired` keys may have leaked. They still open what they sealed, but their holder proves nothing.
-    A subclass may change its keys at run time, so callers ask for them at each use.
+    `retired` keys may have leaked. They still open old seals, but they authenticate nobody.
+    A subclass may change its keys at run time, so callers must not cache them.
     """
 
     def __init__(self, keys: Sequence[OperatorKey], retired: Sequence[OperatorKey] = ()) -> None:
@@ -82,7 +82,7 @@ class Keyring:
         return SealedKey(key_id, first.fingerprint, nonce, sealed)
 
     def open(self, sealed: SealedKey, cluster_id: str) -> ec.EllipticCurvePrivateKey:
-        """Raises KeyUnusable when the operator key is another one, or the key is not of this cluster."""
+        """Raises KeyUnusable if no operator key fits, or if the sealed key belongs to another cluster."""
         by_fingerprint = {key.fingerprint: key for key in self.keys}
         operator = by_fingerprint.get(sealed.sealed_by)
         if operator is None:
@@ -105,10 +105,10 @@ class Keyring:
         return key
 
     def is_current(self, sealed: SealedKey) -> bool:
-        """Whether the key that seals now has sealed it; else it should be sealed again."""
+        """Whether the current operator key made this seal. If not, the caller should seal the key again."""
         return sealed.sealed_by == self.keys[0].fingerprint
 
 
 def _binding(cluster_id: str, key_id: str) -> bytes:
-    """Both are of a fixed alphabet without NUL, so no two pairs give the same bytes."""
+    """Neither id contains NUL, so different pairs give different bytes."""
     return b"\0".join((b"weft ca key 1", cluster_id.encode(), key_id.encode()))

@@ -1,7 +1,7 @@
-"""Sans-IO. The registry's own certificates, under a root of their own.
+"""Sans-IO. The servers' own certificates, under a separate root.
 
-Were they issued by the mesh's root, every service's certificate would open the doors meant for servers
-only, and a server's would pass as a service's. This root names no trust domain, so it can issue no SVID.
+Under the mesh's root, a service could pass for a server, and a server for a service. The servers' root names
+no trust domain, so it can issue no SVID.
 """
 
 import re
@@ -26,7 +26,8 @@ from .authority import (
 from .errors import IssueRefused
 
 NAMES_MAX = 64  # names and addresses of one server
-ROOT_BACKDATED = timedelta(days=3650)  # every machine pins this root, so a clock ahead must not spoil it
+# machines pin this root, so it must be valid even if the clock was ahead
+ROOT_BACKDATED = timedelta(days=3650)
 _HOST = re.compile(
     r"(?=.{1,253}$)([A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)(\.[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?)*"
 )

@@ -1,3 +1,6 @@
-"""Weft's shared `kernel`, its command line (`cli`), and generated protobuf code (`pb`)."""
+"""The code that all roots share: `kernel`, `proxy_rules`, `mesh_client` and the generated `pb`.
+
+The other modules here only provide public names. Begin with `kernel/errors.py`.
+"""
 
 __version__ = "0.3.0.dev0"  # a build replaces it: see release/version.py

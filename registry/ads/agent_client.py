@@ -31,7 +31,7 @@ class StreamRefused(UsageError):
 
 
 class Certificates(NamedTuple):
-    """As PEM."""
+    """All fields are PEM."""
 
     chain: bytes
     key: bytes
@@ -39,7 +39,7 @@ class Certificates(NamedTuple):
 
 
 class AgentClient:
-    """Speaks for one proxy, whatever the messages say."""
+    """Acts for one proxy. Its metadata overrides the node id in the messages."""
 
     def __init__(self, target: str, proxy_id: str, token: str) -> None:
         self._target = target
@@ -60,7 +60,7 @@ class AgentClient:
             call.cancel()
 
     async def certificates(self) -> AsyncIterator[Certificates]:
-        """Yields them now, and after each change. Raises StreamRefused, Unavailable."""
+        """Yields the certificates now and after each change. Raises StreamRefused, Unavailable."""
         names, secrets = (LEAF_SECRET, OWN_ROOTS_SECRET), dict[str, Secret]()
         node = Node(user_agent_name=CERTIFICATE_WRITER)
         request = DiscoveryRequest(node=node, type_url=SECRET, resource_names=names)
@@ -83,7 +83,7 @@ class AgentClient:
 
 
 async def send(call: Any, data: bytes) -> None:
-    """Where the call has ended, its reader learns why."""
+    """Ignores write errors, because the call's reader reports why it ended."""
     with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
         await call.write(data)
 

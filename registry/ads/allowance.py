@@ -1,4 +1,4 @@
-"""What the xDS streams of one service may cost this process together, so that no team stalls another."""
+"""Limits the memory, CPU time and log lines of each service's xDS streams, so that no team stalls another."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
@@ -9,10 +9,10 @@ from weft.kernel.clock import Clock
 from ..limits.errors import LimitError, TooManyCalls
 from ..limits.rate import RateLimit
 
-HELD_BYTES_MAX = 16 * 1024 * 1024  # of names and refusals: a dozen Envoys with 5,000 clusters each
-WORK_SHARE = 0.5  # of the event loop's time; the rest is for Raft, checks and the API
+HELD_BYTES_MAX = 16 * 1024 * 1024  # resource names and NACK texts; fits 12 Envoys with 5,000 clusters each
+WORK_SHARE = 0.5  # share of the event loop's time; the rest is for Raft, checks and the API
 WORK_BURST_S = 0.5  # a change of the configuration reaches all streams of a usual service without a pause
-LINES_PER_S, LINES_BURST = 1.0, 100  # of the log; `weft proxies` also shows gaps and refusals
+LINES_PER_S, LINES_BURST = 1.0, 100  # log lines; `weft proxies` also shows gaps and refusals
 
 
 class TooMuchHeld(LimitError):
@@ -29,7 +29,7 @@ class Allowance:
         self.streams = 0
         self._held_bytes = 0
         self._turn = asyncio.Lock()
-        self._paid_at = 0.0  # when the work so far will have been WORK_SHARE of the time
+        self._paid_at = 0.0  # the time at which the work so far averages out to WORK_SHARE
         self._lines = RateLimit(LINES_PER_S, LINES_BURST)
 
     @contextmanager
@@ -44,7 +44,7 @@ class Allowance:
             self.streams -= 1
 
     def hold(self, more_bytes: int) -> None:
-        """Fewer than 0 gives memory back. Raises TooMuchHeld, and then counts nothing."""
+        """A negative number releases memory. Raises TooMuchHeld without changing the count."""
         if self._held_bytes + more_bytes > HELD_BYTES_MAX:
             raise TooMuchHeld(
                 f"{self._owner}: its xDS streams name more than {HELD_BYTES_MAX >> 20} MiB of resources; "
@@ -54,7 +54,7 @@ class Allowance:
 
     @asynccontextmanager
     async def turn(self) -> AsyncIterator[None]:
-        """For work that a client causes. The work must not await, because all of its time counts."""
+        """Throttles the work that a client causes. The block must not await, since all its time counts."""
         async with self._turn:
             if (early_s := self._paid_at - self._clock.monotonic() - WORK_BURST_S / WORK_SHARE) > 0:
                 await asyncio.sleep(early_s)

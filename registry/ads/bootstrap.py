@@ -13,7 +13,7 @@ Address = tuple[str, int] | str  # an IP address with a port, or the path of a U
 
 SOCKET, CERTIFICATES = "xds.sock", "certs"  # in the directory of a gRPC instance
 CHAIN_FILE, KEY_FILE, ROOTS_FILE = "cert.pem", "key.pem", "ca.pem"
-REFRESH_INTERVAL = "1s"  # of those files; a revoked leaf must be replaced at once
+REFRESH_INTERVAL = "1s"  # how often gRPC rereads these files; a revoked leaf must be replaced at once
 _AGENT, _ADMIN, _PROMETHEUS = "local_agent", "self_admin", "prometheus_backend"  # Consul's cluster names
 
 
@@ -51,7 +51,7 @@ def envoy_bootstrap(options: EnvoyOptions) -> Json:
     if options.token:
         service["initial_metadata"] = [{"key": TOKEN_KEY, "value": options.token}]
     source = {"transport_api_version": "V3", "grpc_services": [service]}
-    # Without a time-out, an Envoy that got no configuration never says that it is ready.
+    # With the time-out off, Envoy does not report ready until it has a configuration.
     by_ads = {"ads": {}, "resource_api_version": "V3", "initial_fetch_timeout": "0s"}
     tags = [{"tag_name": name, "fixed_value": value} for name, value in options.stats_tags.items()]
     return {
@@ -70,7 +70,7 @@ def envoy_bootstrap(options: EnvoyOptions) -> Json:
 
 
 def grpc_bootstrap(proxy_id: str, service: str, directory: PurePath) -> Json:
-    """It holds no token: access to the socket identifies the instance."""
+    """The document holds no token, because access to the socket identifies the instance."""
     files = {
         "certificate_file": str(directory / CERTIFICATES / CHAIN_FILE),
         "private_key_file": str(directory / CERTIFICATES / KEY_FILE),
@@ -137,7 +137,7 @@ def _cluster(name: str, address: Address, *, is_http2: bool = False) -> Json:
 
 
 def _one_path(name: str, address: Address, path: str, cluster: str, rewritten: str) -> Json:
-    """A listener that shows one page of a cluster, and no other."""
+    """Returns a listener that forwards only one path to a cluster."""
     route = {"match": {"path": path}, "route": {"cluster": cluster, "prefix_rewrite": rewritten}}
     manager = _extension(
         "http",

@@ -1,7 +1,6 @@
 """The credentials of this node's xDS proxies.
 
-They are kept on disk. A new credential revokes the old one's leaves, and Envoy still uses those after a
-restart of this process.
+They are kept on disk. Otherwise a restart would mint new credentials, and revoke leaves that Envoy uses.
 """
 
 import asyncio
@@ -32,14 +31,12 @@ class CredentialStore:
         self.accessor_ids: dict[str, str] = {}  # by instance key: the token of its proxy's latest stream
 
     async def get(self, instance_key: str) -> Credential:
-        """Raises what the minter raises."""
         if self._folder and instance_key not in self._known:
             with suppress(ConfigError):  # a missing or damaged file is replaced
                 self._known[instance_key] = load(self._folder / _file_name(instance_key))
         return self._known.get(instance_key) or await self.replace(instance_key)
 
     async def replace(self, instance_key: str) -> Credential:
-        """Raises what the minter raises."""
         credential = await self._minter.mint(instance_key, self.accessor_ids.get(instance_key, ""))
         self._known[instance_key] = credential
         if self._folder:
@@ -54,7 +51,7 @@ class CredentialStore:
         names = set(map(_file_name, instance_keys))
         self._known = {key: it for key, it in self._known.items() if _file_name(key) in names}
         self.accessor_ids = {key: it for key, it in self.accessor_ids.items() if _file_name(key) in names}
-        with suppress(OSError):  # a file that stays holds a revoked credential
+        with suppress(OSError):  # a leftover file holds only a revoked credential
             for file in self._folder.glob("*.json") if self._folder else ():
                 if file.name not in names:
                     file.unlink()

@@ -31,7 +31,7 @@ from .wire import Software
 
 log = structlog.get_logger(__name__)
 
-SETTLE_S = 0.25  # the server's next delta waits this long for clients, so a slow client delays no denial
+SETTLE_S = 0.25  # the longest wait for clients before the next delta, so that a slow client delays no denial
 NO_APPLICATION = "grpc"  # the data plane while only `weft connect grpc` is connected
 _RANDOM = random.SystemRandom()
 
@@ -44,7 +44,7 @@ class Config(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Client:
-    """What a feed knows of one stream. The feed sets `wake`, and the stream keeps the rest current."""
+    """The state of one stream. The feed sets `wake`, and the stream updates the other fields."""
 
     software: Software
     wake: asyncio.Event = field(default_factory=asyncio.Event)
@@ -54,7 +54,7 @@ class Client:
 
 
 class Feed:
-    """Serves `service` only. `servers` names the gRPC listeners, where it knows better than a credential."""
+    """Serves only `service`. If `servers` returns addresses, they override those of the credential."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class Feed:
     ) -> None:
         self.instance_key = instance_key
         self.config: Config | None = None
-        self.problem = ""  # of the last failed call to a server
+        self.problem = ""  # the error of the last failed call to a server
         self.failure: Exception | None = None  # ends the clients' streams
         self.certificate_renewals = self.certificate_failures = 0
         self.service = service
@@ -82,11 +82,11 @@ class Feed:
         self._generation = ""
         self._failures = 0
         self._lookout = Lookout(self._publish)
-        # These outlast the clients, so that Envoy can restart while the servers are away.
+        # These fields outlast the clients, so that Envoy can restart while the servers are down.
         self._view: Resources = {}  # as the server sent it
         self._usable = Usable(NOTHING, ())
         self._svid: Svid | None = None
-        self._is_view_usable = False  # a server has confirmed it, or could not be reached
+        self._is_view_usable = False  # set once a server confirms the view, or none can be reached
 
     @asynccontextmanager
     async def serving(self, client: Client) -> AsyncIterator[None]:
@@ -104,7 +104,7 @@ class Feed:
                 await self._tasks.close()
 
     def progressed(self) -> None:
-        """A stream has updated its Client."""
+        """A stream calls this after it has updated its Client."""
         self._progressed.set()
         if not any(it.is_waiting for it in self._clients):
             self._settled.set()
@@ -171,7 +171,7 @@ class Feed:
     def _cut_off(self, error: RegistryUnreachable) -> None:
         log.warning("registry not connected", instance=self.instance_key, error=str(error))
         self.problem = str(error)
-        if self.config is None and not isinstance(error, CallBroken):  # else the cached leaf may be revoked
+        if self.config is None and not isinstance(error, CallBroken):  # CallBroken may hide a revocation
             self._is_view_usable = True
             self._publish()
 
@@ -192,7 +192,7 @@ class Feed:
 
     async def _renew(self, identity: Identity) -> None:
         failures = count(1)
-        is_new = False  # by a clock ahead, every certificate has expired
+        is_new = False  # accept a new certificate even if a fast clock makes it look expired
         while self._svid is None or not (is_new or self._svid.is_valid_at(self._clock.wall())):
             try:
                 self._take_svid(await identity.obtain())
@@ -207,7 +207,7 @@ class Feed:
         self._publish()
 
     def _publish(self) -> None:
-        """Raises Conflict where the proxy has become another service's: the clients' tokens are for ours."""
+        """Raises Conflict if the proxy now belongs to another service, for which no token was checked."""
         view, svid, identity = self._usable.resources, self._svid, self._identity
         if not (view and self._is_view_usable and svid and identity) or svid.not_after <= self._clock.wall():
             return

@@ -104,7 +104,7 @@ class GrpcDirectory:
         with _as_problem(self._path):
             link, prefix = self._path / CERTIFICATES, f".{CERTIFICATES}-"
             for old in self._path.glob(f"{prefix}*"):
-                if old.name != link.resolve().name:  # a reader may still be in the current one
+                if old.name != link.resolve().name:  # a reader may still use the current directory
                     shutil.rmtree(old)
             new = Path(tempfile.mkdtemp(prefix=prefix, dir=self._path))
             for name, pem in zip((CHAIN_FILE, KEY_FILE, ROOTS_FILE), certificates, strict=True):
@@ -118,7 +118,7 @@ class GrpcDirectory:
 
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    """Makes a directory that only this user can enter, and holds it."""
+    """Creates and locks a directory that only this user can enter."""
     with _as_problem(path):
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)

@@ -41,7 +41,7 @@ def _streams(service: str, methods: Mapping[str, Callable[..., Any]]) -> "grpc.G
 
 
 class XdsListener:
-    """`servers` names the servers' gRPC listeners. Where it names none, a proxy's credential does."""
+    """`servers` returns the servers' gRPC addresses. If it returns none, proxies use their credentials'."""
 
     def __init__(self, data_dir: Path | None, servers: Callable[[], Sequence[str]]) -> None:
         self.port = OFF
@@ -56,7 +56,7 @@ class XdsListener:
         return "" if self.port == OFF else join(LOOPBACK, self.port)
 
     async def start(self, parts: Parts, port: int | None) -> None:
-        """None picks a port, and never fails. Otherwise raises PortTaken."""
+        """Raises PortTaken if `port` is in use. With None, it picks a free port."""
         if port == OFF:
             return
         self._parts = parts
@@ -76,7 +76,7 @@ class XdsListener:
             await self._service.close()
 
     def _pick(self, server: grpc.aio.Server) -> int:
-        """Running Envoys have the port in their bootstrap, so the data directory remembers a substitute."""
+        """Saves a substitute port in the data directory, since running Envoys have it in their bootstrap."""
         wanted = self._remembered()
         with suppress(PortTaken):
             return _bind(server, wanted)

@@ -24,10 +24,10 @@ from ..xds.endpoints import usable_gateways
 
 log = structlog.get_logger(__name__)
 
-PAUSE_S = 3.0  # with two time-outs, the probe's and Envoy's own, a call is served again within 10 s
-TRUST_AFTER = 2  # rounds in which all paths answer
-REFUSALS_MAX = 8  # in a row, since a load balancer may lead to another replica each time
-PATHS_MAX = 4  # to one peer, and addresses of one name
+PAUSE_S = 3.0  # this pause, the probe's time-out and Envoy's time-out together stay within 10 s
+TRUST_AFTER = 2  # rounds in which all paths must answer before the checks stop
+REFUSALS_MAX = 8  # refused probes in a row; a load balancer may pick another replica each time
+PATHS_MAX = 4  # paths per peer, and addresses per name
 _CLIENT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
@@ -45,11 +45,11 @@ class Path(NamedTuple):
 
 
 class Lookout:
-    """Of one proxy. `on_change` is called when `marked` gives another result."""
+    """Probes the paths of one proxy. Calls `on_change` when the result of `marked` changes."""
 
     def __init__(self, on_change: Callable[[], None]) -> None:
         self._on_change = on_change
-        self._doubts: dict[str, int] = {}  # by peer: the good rounds that it still needs
+        self._doubts: dict[str, int] = {}  # by peer: the good rounds still needed to trust it again
         self._probed_names: set[str] = set()
 
     async def run(self, view: Callable[[], Resources]) -> None:
@@ -69,7 +69,7 @@ class Lookout:
                 self._on_change()
 
     def marked(self, view: Resources) -> Resources:
-        """The endpoints behind a silent path count as stale, but get no stand-ins (trap 39)."""
+        """Marks the endpoints behind a silent path as stale. The gateway still chooses no instance."""
         changed = {}
         for target, said in _imports(view):
             is_doubted = target.peer in self._doubts or _gateway_names(said) - self._probed_names
@@ -82,7 +82,7 @@ class Lookout:
 
 
 def paths_of(view: Resources) -> dict[str, list[Path]]:
-    """By peer. Each proxy picks its own instances, so that no instance gets all probes."""
+    """Returns the paths by peer. Each proxy picks different instances, which spreads the probes."""
     caller = view["proxy"].proxy.instance_key if view else ""
     found: dict[str, dict[tuple[str, int], Path]] = {}
     for target, said in _imports(view):
@@ -108,8 +108,8 @@ def _imports(view: Resources) -> Iterator[tuple[pb.Target, pb.Endpoints]]:
 
 
 async def _first_broken(paths: list[Path]) -> str:
-    """Its address, or "". Envoy gets over a refusal at once, unless all paths refuse: it then ejects every
-    host, and only a check brings them back early."""
+    """Returns the address of a broken path, or "". Refusals count only if all paths refuse: Envoy then ejects
+    every host, and only a health check restores them early."""
     hops = [it for found in await asyncio.gather(*map(_addresses, paths)) for it in found]
     for _ in range(REFUSALS_MAX):
         results = await asyncio.gather(*map(_probe, hops))
@@ -121,7 +121,7 @@ async def _first_broken(paths: list[Path]) -> str:
 
 
 async def _addresses(path: Path) -> list[Path]:
-    """Envoy does not race the addresses of a name, so each of them counts."""
+    """Resolves a path's host. Envoy does not race a name's addresses, so each address needs a probe."""
     if is_ip(path.host):
         return [path]
     with suppress(OSError, UnicodeError):

@@ -16,15 +16,16 @@ from weft.kernel.errors import UsageError
 from ..xds.names import CLUSTER, ENDPOINTS, LISTENER, ROUTE, SECRET
 from .secrets import is_mesh_secret
 
-NAMES_MAX = 10_000  # of one type on one stream; a proxy has a few for each upstream
-LISTENERS_MAX = 1024  # by name, on one stream: gRPC has one for each target, and each is compiled
-NAME_CHARS_MAX = 1024  # also of a version; the longest names are those of clusters, with some 400
+NAMES_MAX = 10_000  # per type and stream; a proxy needs a few names per upstream
+LISTENERS_MAX = 1024  # named listeners per stream; gRPC asks for one per target, and each is compiled
+NAME_CHARS_MAX = 1024  # also limits versions; cluster names are the longest, at about 400
 LISTENER_WEIGHT = 10  # a compiled listener and its gap take ten times the memory of its name
-REASON_CHARS_MAX = 500  # of a client's NACK
+REASON_CHARS_MAX = 500  # a client's NACK text is cut to this length
 WILDCARD = "*"
 KINDS = {CLUSTER: "cluster", ENDPOINTS: "endpoints", SECRET: "secret", LISTENER: "listener", ROUTE: "route"}
 """The types in the order of sending, with their names in messages."""
-_ROOT_TYPES = (CLUSTER, LISTENER)  # no other resource names these; state of the world can delete only these
+# no resource refers to these types; state of the world can delete only them
+_ROOT_TYPES = (CLUSTER, LISTENER)
 
 Snapshot = Mapping[str, Mapping[str, bytes]]
 """Type URL -> name -> the encoded resource."""
@@ -48,7 +49,7 @@ class Response(NamedTuple):
     nonce: str
     resources: Mapping[str, bytes]
     removed: tuple[str, ...]
-    version: str  # of all that the client holds of this type
+    version: str  # a hash of all resources of this type that the client holds
 
 
 def version_of(content: bytes) -> str:
@@ -61,15 +62,15 @@ class _Watch:
     """The subscription to one type."""
 
     names: set[str] = field(default_factory=set)
-    has_named: bool = False  # until then, no names means the wildcard
-    nonce: str = ""  # of the newest response
-    owed: set[str] = field(default_factory=set)  # the client awaits word of these, also if nothing changed
-    sent: dict[str, bytes] = field(default_factory=dict)  # also what was refused
+    has_named: bool = False  # while False, an empty list of names means the wildcard
+    nonce: str = ""  # the nonce of the newest response
+    owed: set[str] = field(default_factory=set)  # names that need a response even if nothing changed
+    sent: dict[str, bytes] = field(default_factory=dict)  # includes refused resources
     unanswered: Response | None = None
     suspects: set[str] = field(default_factory=set)  # refused together; each is sent again alone
-    refused: dict[str, str] = field(default_factory=dict)  # name, or WILDCARD for all -> the client's words
-    held: dict[str, str] = field(default_factory=dict)  # of the first request
-    held_bytes: int = 0  # of those, whose names stay in `sent`
+    refused: dict[str, str] = field(default_factory=dict)  # the NACK text by name, or WILDCARD for all
+    held: dict[str, str] = field(default_factory=dict)  # the versions that the first request listed
+    held_bytes: int = 0  # the size of `held`; it still counts after the names move to `sent`
 
     def wants(self, name: str) -> bool:
         return name in self.names or WILDCARD in self.names
@@ -93,7 +94,7 @@ class Discovery:
         self._urgent = urgent
         self._watches: dict[str, _Watch] = {}
         self._newest: Snapshot = {}
-        self._snapshot: Snapshot = {}  # the newest, and what `use` has kept
+        self._snapshot: Snapshot = {}  # the newest snapshot, plus the old resources that `use` keeps
         self._nonce = 0
 
     @property
@@ -102,7 +103,7 @@ class Discovery:
 
     @property
     def held_bytes(self) -> int:
-        """The memory that the client's names and words take."""
+        """The memory that the client's resource names and NACK texts take."""
         return sum(
             _bytes(it.stored_names()) * (LISTENER_WEIGHT if type_url == LISTENER else 1)
             + _bytes(it.refused.values())
@@ -122,7 +123,7 @@ class Discovery:
                 yield f"{subject}: {words}"
 
     def refusal_of(self, type_url: str, name: str) -> str | None:
-        """The client's words, if it has refused the newest version of this resource."""
+        """Returns the NACK text if the client has refused the newest version of this resource."""
         watch = self._watches.get(type_url)
         if (
             watch is None
@@ -153,8 +154,8 @@ class Discovery:
                 watch.held_bytes = _bytes(chain(*watch.held.items()))
                 watch.owed -= watch.held.keys() - {WILDCARD}
         elif watch.unanswered:
-            # A stale request has crossed the response. It gets no response, and the client's answer will
-            # replace its names. But the client has dropped what it leaves out, and may ask for that again.
+            # A request with an old nonce has crossed our response and gets no response of its own.
+            # Its names still count: the client has dropped the omitted resources, and may ask for them again.
             if request.nonce == watch.nonce:
                 self._answered(watch, watch.unanswered, request.error)
             self._subscribe(watch, request)
@@ -162,7 +163,7 @@ class Discovery:
             self._subscribe(watch, request)
 
     def responses(self) -> Iterator[Response]:
-        """What to send now. New clusters go before the routes to them, and old ones are removed last."""
+        """Yields the responses that are due. New clusters precede their routes; old clusters go last."""
         if self._is_delta and not self.is_waiting:
             self._snapshot = self._newest
         for type_url in KINDS:
@@ -174,7 +175,7 @@ class Discovery:
                 yield response
 
     def _is_stale(self, watch: _Watch, request: Request) -> bool:
-        """A delta request never is. Until the first response, a client may repeat an old stream's nonce."""
+        """Delta requests are never stale. Before the first response, a client may send an old nonce."""
         return not self._is_delta and bool(watch.nonce) and request.nonce not in ("", watch.nonce)
 
     def _subscribe(self, watch: _Watch, request: Request) -> None:
@@ -186,7 +187,8 @@ class Discovery:
         _check_count(watch.names, LISTENERS_MAX if request.type_url == LISTENER else NAMES_MAX)
         owed = watch.names - old
         if self._is_delta:
-            # The client may have dropped what it asks for again. It cannot know what its wildcard covers.
+            # Resend repeated and unsubscribed names. The client may have dropped those resources,
+            # and cannot know whether its wildcard covers them.
             owed |= asked | (old - watch.names)
         else:
             watch.owed -= old - watch.names
@@ -208,7 +210,7 @@ class Discovery:
             watch.suspects.update(names)
 
     def _is_complete(self, type_url: str) -> bool:
-        """Whether a response deletes what it leaves out."""
+        """Whether a response deletes the resources that it omits."""
         return not self._is_delta and type_url in _ROOT_TYPES
 
     def _response(self, type_url: str, watch: _Watch) -> Response | None:
@@ -249,7 +251,7 @@ class Discovery:
         }
 
     def _removed(self, type_url: str, watch: _Watch) -> tuple[str, ...]:
-        """What was deleted. Delta also names what the client asks for in vain."""
+        """Returns the deleted names. Delta also lists the requested names that do not exist."""
         if self._is_delta:
             names = watch.owed.union(watch.sent)
         else:
@@ -258,8 +260,8 @@ class Discovery:
         return tuple(sorted(missing.difference(self._spared(type_url, watch)))) if missing else ()
 
     def _spared(self, type_url: str, watch: _Watch) -> Iterable[str]:
-        """The names that are not called missing now: something may still use them, or they will come."""
-        if type_url == SECRET:  # told that one is missing, Envoy listens and resets every handshake
+        """Returns the names not to report as removed, because they may be in use or will arrive later."""
+        if type_url == SECRET:  # if a secret is reported missing, Envoy listens and resets every handshake
             return filter(is_mesh_secret, watch.owed.difference(watch.sent))
         if type_url == ENDPOINTS:
             clusters = self._watches.get(CLUSTER, _Watch())
@@ -268,7 +270,7 @@ class Discovery:
         if type_url == ROUTE:
             return () if self._is_in_force(LISTENER) else watch.sent
         if type_url == CLUSTER:
-            # A client that connects again has named its listeners and routes before it answers for clusters.
+            # A reconnecting client subscribes to its listeners and routes before it acknowledges clusters.
             if WILDCARD in watch.owed or not (self._is_in_force(LISTENER) and self._is_in_force(ROUTE)):
                 return watch.sent
             if not self._is_delta and LISTENER in self._watches:

@@ -36,8 +36,8 @@ def is_mesh_secret(name: str) -> bool:
 
 
 def stamped(clusters: dict[str, bytes], generation: str) -> dict[str, bytes]:
-    """Envoy keeps its connections for a new leaf, but replaces them for a changed cluster. So clusters change
-    when the old leaf is revoked. Protobuf merges concatenated messages."""
+    """Stamps the clusters with the credential's generation, so that Envoy reconnects after a revocation. A
+    new leaf alone would not close its connections. Protobuf merges concatenated messages."""
     stamp = Cluster()
     stamp.metadata.filter_metadata["weft"]["generation"] = generation
     return {name: it + stamp.SerializeToString() for name, it in clusters.items()}
@@ -48,7 +48,7 @@ def _one_domain(name: str, roots: DataSource) -> pb.Secret:
 
 
 def _all_domains(roots: dict[str, DataSource]) -> pb.Secret:
-    """Binds each root to its domain. In one list, each CA could speak for all (trap 8)."""
+    """Binds each root to its trust domain. With one flat list, any CA could forge any domain's identities."""
     config = pb.SPIFFECertValidatorConfig()
     for domain in sorted(roots):
         config.trust_domains.add(name=domain, trust_bundle=roots[domain])

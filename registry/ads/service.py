@@ -37,20 +37,20 @@ from .stream import Stream, rechecks
 log = structlog.get_logger(__name__)
 
 FIRST_REQUEST_S = 10.0
-SWEEP_S = 60.0  # between two looks for proxies that are gone
+SWEEP_S = 60.0  # the interval of the sweep for deregistered proxies
 LOAD_REPORT_S = 1  # `weft drain` expects a report each second
-REPORT_PAUSE_S = LOAD_REPORT_S / 10  # between two load reports of one stream; each may ask a server
-SERVICE_STREAMS_MAX = 1024  # on this node: 32 processes of gRPC with 32 targets each
-STRANGERS_STREAMS_MAX = 16  # whose token may write no sidecar here; each is read once, and told so
+REPORT_PAUSE_S = LOAD_REPORT_S / 10  # the least pause between a stream's load reports; each may call a server
+SERVICE_STREAMS_MAX = 1024  # per service on this node: 32 gRPC processes with 32 targets each
+STRANGERS_STREAMS_MAX = 16  # streams whose token may write no local sidecar; each is read once and refused
 UINT64_MAX = 2**64 - 1
-LOG_PER_S, LOG_BURST = 1 / 60, 1  # of one reason, since clients try again without end
-REASONS_MAX = 1024  # that are remembered for the log; a client chooses a part of each
+LOG_PER_S, LOG_BURST = 1 / 60, 1  # log lines per reason, since clients retry for ever
+REASONS_MAX = 1024  # reasons that the log's rate limit tracks; clients control part of their text
 Context = grpc.aio.ServicerContext[Any, Any]
 Authorize = Callable[[], Awaitable[None]]
 
 
 class Service:
-    """Messages are bytes, so that the listener needs none of Envoy's contracts."""
+    """Handles messages as bytes, so that the listener need not load Envoy's generated code."""
 
     def __init__(self, parts: Parts, data_dir: Path | None, servers: Callable[[], Sequence[str]]) -> None:
         self._parts = parts
@@ -104,13 +104,13 @@ class Service:
                 feed.tell(Open(requests=min(under_way, UINT64_MAX), begun=min(begun, UINT64_MAX)))
             else:
                 begun = 0
-            del data  # a quiet stream keeps no message
+            del data  # an idle stream must not keep its last message in memory
             await asyncio.sleep(REPORT_PAUSE_S)
 
     async def _admit(
         self, context: Context, node_id: Callable[[bytes], str]
     ) -> tuple[bytes, Feed, Authorize]:
-        """The first request, the client's feed, and the check to repeat while its stream lives."""
+        """Returns the first request, the client's feed, and the token check that the stream must repeat."""
         metadata = {key: str(value) for key, value in context.invocation_metadata() or ()}
         token = metadata.get(TOKEN_KEY, "")
         allowance = await self._allowance_of_token(token)
@@ -144,7 +144,7 @@ class Service:
         return self._allowances[service]
 
     async def _caller(self, token: str) -> Caller:
-        if self._parts.is_server:  # if it is cut off, it goes by the last rights, as an agent does
+        if self._parts.is_server:  # a partitioned server uses the last known rights, as an agent does
             await self._parts.server.admission.catch_up()
         return await caller_by(self._parts, token_of(token, {}) or self._parts.tokens.of("default"))
 
@@ -194,7 +194,7 @@ class Service:
 
 
 async def _next(context: Context) -> bytes | None:
-    """None once the client has hung up. gRPC's iterator of requests would keep the last one."""
+    """Returns None once the client has hung up. gRPC's iterator would keep the last request in memory."""
     data = await context.read()
     return data if isinstance(data, bytes) else None
 
@@ -208,7 +208,7 @@ async def _first(context: Context) -> bytes:
 
 
 def _requests_in(report: bytes) -> tuple[int, int]:
-    """Those under way, and those issued since the last report."""
+    """Returns the number of requests in progress, and the number issued since the last report."""
     clusters = LoadStatsRequest.FromString(report).cluster_stats
     stats = [it for cluster in clusters for it in cluster.upstream_locality_stats]
     return sum(it.total_requests_in_progress for it in stats), sum(it.total_issued_requests for it in stats)

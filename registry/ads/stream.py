@@ -23,8 +23,8 @@ from .secrets import stamped
 
 log = structlog.get_logger(__name__)
 
-CLOCK_LOOK_S = 5.0  # the wall clock may jump while a fault waits for its end
-RECHECK_S = 10.0  # between two checks of the token; on an agent, each asks a server
+CLOCK_LOOK_S = 5.0  # the longest sleep until a fault ends, since the wall clock may jump
+RECHECK_S = 10.0  # the interval of token checks; on an agent, each check calls a server
 
 
 async def rechecks(authorize: Callable[[], Awaitable[object]]) -> None:
@@ -47,7 +47,7 @@ class Stream:
         *,
         is_delta: bool,
     ) -> None:
-        """Raises UnsupportedClient, TooManyNames, TooMuchHeld. Otherwise `run` must follow."""
+        """Raises UnsupportedClient, TooManyNames, TooMuchHeld. On success, the caller must call `run`."""
         self._feed = feed
         self._client = Client(wire.software_of(first.node))
         self._authorize = authorize
@@ -58,7 +58,7 @@ class Stream:
         self._config: Config | None = None  # as last compiled
         self._listeners: frozenset[str] = frozenset()
         self._compiled: Compiled | None = None
-        self._step = 0  # of `fallback`
+        self._step = 0  # an index into `fallback.STEPS`
         self._fallback_reason = ""
         self._held_bytes = 0
         self._receive(first)
@@ -66,7 +66,7 @@ class Stream:
     async def run(
         self, read: Callable[[], Awaitable[bytes | None]], write: Callable[[bytes], Awaitable[None]]
     ) -> None:
-        """Returns when the client hangs up, for which `read` gives None."""
+        """Runs until `read` returns None, which means that the client has hung up."""
         try:
             async with self._feed.serving(self._client):
                 await first_of(self._read(read), self._write(write), rechecks(self._recheck))
@@ -77,7 +77,7 @@ class Stream:
         while (data := await read()) is not None:
             async with self._allowance.turn():
                 self._receive(wire.decode(data, is_delta=self._is_delta))
-            del data  # a quiet stream keeps no message
+            del data  # an idle stream must not keep its last message in memory
             self._client.wake.set()
 
     def _receive(self, message: wire.RequestMessage) -> None:

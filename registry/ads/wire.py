@@ -1,4 +1,4 @@
-"""Sans-IO. Envoy's discovery messages, read into and written from the terms of `protocol`."""
+"""Sans-IO. Converts between Envoy's discovery messages and the types of `protocol`."""
 
 from typing import NamedTuple
 
@@ -11,7 +11,7 @@ from ..xds.contract import CERTIFICATE_WRITER, UnsupportedClient, check_envoy
 from ..xds.planes import Plane, plane_of
 from .protocol import Request, Response, version_of
 
-VERSION_CHARS_MAX = 64  # of a client's software, which the servers are told
+VERSION_CHARS_MAX = 64  # limits the client's software version, which is reported to the servers
 RequestMessage = pb.DiscoveryRequest | pb.DeltaDiscoveryRequest
 
 

@@ -1,4 +1,4 @@
 """Sans-IO. The compiler from one proxy's mesh configuration to xDS resources, for Envoy and for gRPC.
 
-`compile.py` is the entrance. An intention that a data plane cannot enforce denies.
+Begin with `compile.py`. If a data plane cannot enforce an intention, the compiler denies the calls.
 """

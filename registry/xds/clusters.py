@@ -28,12 +28,12 @@ from .names import APP_CLUSTER, APP_HTTP2_CLUSTER
 from .planes import Plane
 
 CONNECTION_MS_MAX = 30 * 60_000  # Envoy checks a certificate only in the handshake
-HEADERS_MAX = 2048  # the sidecar limits only their size; Envoy's default is 100
+HEADERS_MAX = 2048  # Envoy's default is 100 headers, but the sidecar limits only their size
 UNLIMITED = 2**31 - 1  # the circuit breakers of xDS default to 1,024
-WINDOW_BYTES_MAX = 2**31 - 1  # of a connection: two paused streams would use up Envoy's default
-# Handshakes with the hosts of a stale import. Two that fail take less than 10 s.
+WINDOW_BYTES_MAX = 2**31 - 1  # per connection; two paused streams would use up Envoy's default
+# Envoy checks the hosts of a stale import by handshake. Two failed checks take less than 10 s.
 STALE_INTERVAL_MS, STALE_TIMEOUT_MS, STALE_AGAIN_MS, STALE_UNUSED_MS = 4000, 2000, 250, 15_000
-PEER_EJECTION_MS = 5000  # a short break of the link ejects all hosts, and the agent's probes may miss it
+PEER_EJECTION_MS = 5000  # short, because a brief outage ejects all hosts and the agent's probes may miss it
 # The sidecar's defaults, where those of xDS differ.
 EJECTED_PERCENT = 50
 CHECK_INTERVAL_MS, CHECK_TIMEOUT_MS, CHECKS_TO_FAIL, CHECKS_TO_PASS = 10_000, 5_000, 3, 2
@@ -62,7 +62,7 @@ def target_resources(context: Context) -> Iterator[Cluster | ClusterLoadAssignme
             cluster = _envoy_cluster(context, target, hosts, retries.get(target.id))
         else:
             cluster = _grpc_cluster(context, target, hosts)
-        # Envoy checks the hosts of a new cluster before it uses the cluster. New hosts from EDS begin sick.
+        # Envoy checks a new cluster's hosts before it uses them, but new EDS hosts start out unhealthy.
         is_inline = has_names(hosts) or bool(cluster.health_checks and any(it.endpoint.sni for it in hosts))
         endpoints = assignment(context, target, hosts, is_inline=is_inline)
         if is_inline:
@@ -139,7 +139,7 @@ def _envoy_cluster(
     if is_stale(context, target):
         made.health_checks.extend(() if made.health_checks else [_handshakes(target)])
     if any(it.rank[1] == ANYWHERE for it in hosts):
-        made.outlier_detection.max_ejection_percent.value = 100  # the gateway's choice takes over
+        made.outlier_detection.max_ejection_percent.value = 100  # the peer's gateway then picks the instance
     if (
         target.failover
         and any(it.peer for it in members)
@@ -166,7 +166,7 @@ def _envoy_cluster(
 def _protocol(
     *, http2: bool, in_mesh: bool, idle_ms: int = 0, pings: core_pb2.KeepaliveSettings | None = None
 ) -> dict[str, Any]:
-    """`idle_ms` is for a connection without requests; 0 is Envoy's hour."""
+    """`idle_ms` limits a connection without requests. 0 keeps Envoy's default of one hour."""
     options = upstream_http_pb2.HttpProtocolOptions()
     common, version = options.common_http_protocol_options, options.explicit_http_config
     common.max_headers_count.value = HEADERS_MAX
@@ -185,13 +185,13 @@ def _protocol(
 
 
 def handshake_ms(target: pb.Target) -> int:
-    """For a check. A user who has set the connect time-out knows the link better."""
+    """Returns the time-out of a handshake check. A user's own connect time-out takes precedence."""
     is_default = target.connect_timeout_ms in (0, CONNECT_TIMEOUT_MS)
     return STALE_TIMEOUT_MS if is_default else target.connect_timeout_ms
 
 
 def _handshakes(target: pb.Target) -> core_pb2.HealthCheck:
-    """They tell a site that is gone from one whose stream alone is cut, and find instances that have left."""
+    """Handshake checks distinguish a lost site from a broken peering stream, and find removed instances."""
     return core_pb2.HealthCheck(
         interval=duration(STALE_INTERVAL_MS),
         no_traffic_interval=duration(STALE_UNUSED_MS),
@@ -256,7 +256,7 @@ def _grpc_cluster(context: Context, target: pb.Target, hosts: Sequence[Host]) ->
         made.lb_policy = Cluster.RING_HASH
         made.ring_hash_lb_config.CopyFrom(_ring(target))
     elif not hosts and context.plane is Plane.GRPC_GO:
-        # Under a policy by locality, version 1.63 would hold each call until its deadline.
+        # With a locality policy, grpc-go 1.63 would hold each call until its deadline.
         made.load_balancing_policy.CopyFrom(_first_known(_ROUND_ROBIN))
     elif target.balance not in _POLICIES and context.plane in (Plane.GRPC_GO, Plane.GRPC_JAVA):
         least = least_request_pb2.LeastRequest(choice_count=uint(max(2, target.choice_count)))
@@ -273,7 +273,7 @@ def _first_known(*policies: Any) -> LoadBalancingPolicy:
     )
 
 
-# Both
+# Envoy and gRPC
 
 
 def _ring(target: pb.Target) -> Cluster.RingHashLbConfig:

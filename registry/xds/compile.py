@@ -1,4 +1,4 @@
-"""From the resources that a sidecar would get to those of xDS. Secrets are the ADS server's part."""
+"""Compiles a sidecar's resources to xDS resources. The ADS server adds the secrets."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ class Compiled:
 
     resources: Resources
     gaps: tuple[Gap, ...]
-    expires_unix_ms: int | None  # the caller must compile again then: a fault or a first step ends
+    expires_unix_ms: int | None  # when a fault or a staged route change ends; the caller then recompiles
 
 
 def compile_xds(

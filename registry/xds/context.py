@@ -49,7 +49,7 @@ class Context:
 
     @property
     def gaps(self) -> tuple[Gap, ...]:
-        """Those that deny come first."""
+        """The gaps that deny calls come first."""
         return tuple(sorted(self._gaps, key=lambda it: (not it.denies, it)))
 
     def note(self, subject: str, predicate: str, *, denies: bool = False) -> None:
@@ -57,6 +57,6 @@ class Context:
         self._gaps.add(Gap(subject, f"{'Envoy' if self.is_envoy else 'gRPC'} {predicate}", denies))
 
     def note_ignored(self, subject: str, **settings: object) -> None:
-        """Records those of the settings that are in use, by their keys in config entries."""
+        """Records a gap for the settings that are in use. The keywords are their keys in config entries."""
         if used := [key for key, value in settings.items() if value]:
             self.note(subject, f"ignores {', '.join(used)}")

@@ -1,11 +1,11 @@
-"""Sans-IO. What the ADS server and `weft connect` agree on."""
+"""Sans-IO. Constants and version checks that the ADS server and `weft connect` share."""
 
 import re
 
 from weft.kernel.errors import UsageError
 
 DEFAULT_PORT = 15010  # customary for plaintext xDS; Consul's 8502 is our servers' gRPC over TLS
-STREAMS_MAX = 8192  # an Envoy has two, and a gRPC client one for each target
+STREAMS_MAX = 8192  # an Envoy opens two streams, and a gRPC client opens one per target
 MESSAGE_BYTES_MAX = 2 * 1024 * 1024  # 10,000 names with their versions, from an Envoy that connects again
 SERVER_OPTIONS = (
     ("grpc.so_reuseport", 0),  # two agents must not share a port

@@ -21,14 +21,14 @@ HASHING = (pb.Target.BALANCE_RING_HASH, pb.Target.BALANCE_MAGLEV)
 # Envoy multiplies a priority's share of healthy endpoints by this percentage.
 PROPORTIONAL, UNTIL_THE_LAST = 100, 1_000_000
 ANYWHERE = 3  # the distance of an instance that the peer's gateway chooses
-PATHS_MAX = 2  # hosts for one instance, where a host can use only one gateway
+PATHS_MAX = 2  # Envoy hosts per instance, if each host can dial only one gateway
 CHECKED_MAX = 8  # instances of a stale import that one Envoy keeps
 DIALS_MAX = 4  # addresses that one connection tries
 _MULTICAST = IPv4Address("225.0.0.0")
 
 
 class Host(NamedTuple):
-    """What a cluster balances over. With `gateways`, Envoy dials those instead of the endpoint."""
+    """One host of a cluster. If `gateways` is set, Envoy dials those instead of the endpoint."""
 
     target: pb.Target
     endpoint: pb.Endpoint
@@ -37,7 +37,7 @@ class Host(NamedTuple):
 
     @property
     def dialled(self) -> Sequence[pb.Endpoint | pb.GatewayAddress]:
-        """Envoy races them, as RFC 8305 says."""
+        """The addresses that Envoy races (RFC 8305)."""
         return self.gateways or (self.endpoint,)
 
     @property
@@ -46,7 +46,7 @@ class Host(NamedTuple):
 
     @property
     def handshake(self) -> str:
-        """Hosts with the same text share their TLS settings."""
+        """Hosts with the same value share their TLS settings."""
         return f"{self.target.spiffe_id} by name" if self.endpoint.sni else self.target.spiffe_id
 
     @property
@@ -60,7 +60,7 @@ def with_failover(context: Context, target: pb.Target) -> list[pb.Target]:
 
 
 def hosts_of(context: Context, target: pb.Target) -> list[Host]:
-    """A cluster may hold an instance only once. Its first healthy use wins."""
+    """A cluster may hold an instance only once. Among duplicates, the first healthy entry wins."""
     hosts: list[Host] = []
     for at, member in enumerate(with_failover(context, target)):
         said = context.endpoints[member.id]
@@ -81,7 +81,7 @@ def hosts_of(context: Context, target: pb.Target) -> list[Host]:
 
 
 def is_stale(context: Context, target: pb.Target) -> bool:
-    """Whether Envoy has to check some hosts itself: their stream is down, or a path to them is silent."""
+    """Whether Envoy must check some hosts itself, because a peering stream is down or a path is silent."""
     return any(context.endpoints[it.id].is_stale for it in with_failover(context, target))
 
 
@@ -96,32 +96,31 @@ def _distance(here: pb.Locality, target: pb.Target, endpoint: pb.Endpoint) -> in
 
 
 def _may_race(context: Context, target: pb.Target) -> bool:
-    """A health check dials one address, and so does each host of a cluster that resolves names."""
+    """Whether a host may have several addresses. Health checks and DNS clusters dial only one per host."""
     said = [context.endpoints[it.id] for it in with_failover(context, target)]
     has_checks = target.HasField("health_check") or is_stale(context, target)
     return not has_checks and all(is_ip(it.address) for one in said for it in one.gateways or one.endpoints)
 
 
 def _some(hosts: list[Host], caller: str) -> list[Host]:
-    """Each check costs the gateways a connection. A rendezvous hash spreads the callers over the hosts."""
+    """Picks a few hosts for this caller by rendezvous hash. Each check costs the gateways a connection."""
     ordered = sorted(hosts, key=lambda it: _number(f"{caller} {it.endpoint.instance_key}"))
     return sorted(ordered, key=lambda it: not it.endpoint.healthy)[:CHECKED_MAX]
 
 
 def _stand_ins(target: pb.Target, said: pb.Endpoints, at: int) -> list[Host]:
-    """They take the share of the instances that a stale import lists in vain (trap 39)."""
+    """Returns hosts whose instance the peer's gateway picks. They replace a stale import's dead instances."""
     keys = range(STAND_INS if said.target_sni else 0)
     made = (pb.Endpoint(instance_key=f"any/{it}", weight=1, healthy=True, sni=said.target_sni) for it in keys)
     return [Host(target, it, (at, ANYWHERE)) for it in made]
 
 
 def usable_gateways(said: pb.Endpoints) -> list[pb.GatewayAddress]:
-    """The healthy ones, or all if none is healthy."""
     return [it for it in said.gateways if it.healthy] or list(said.gateways)
 
 
 def _through_gateways(hosts: list[Host], said: pb.Endpoints, *, is_racing: bool) -> Iterator[Host]:
-    """The instances take turns at the gateway that they dial first."""
+    """Assigns gateways to hosts. A hash of the instance key decides which gateway comes first."""
     usable = usable_gateways(said)
     again = [it for it in usable if it.is_shared] * DIALS_MAX  # a load balancer may choose another replica
     for host in hosts:
@@ -152,7 +151,7 @@ def _for_grpc(context: Context, target: pb.Target) -> Iterator[pb.Endpoint]:
 def assignment(
     context: Context, target: pb.Target, hosts: Sequence[Host], *, is_inline: bool
 ) -> ClusterLoadAssignment:
-    """gRPC weighs endpoints only on a ring. Otherwise, the endpoints of each weight form a locality."""
+    """gRPC uses endpoint weights only for ring hash. Otherwise, endpoints of equal weight form a locality."""
     by_weight = not context.is_envoy and target.balance not in HASHING
     groups = defaultdict(list)
     for host in hosts:

@@ -41,11 +41,11 @@ from .tokens import token_filters, withheld_headers
 # A PING makes TCP find a caller that has vanished. A listener's own keep-alives would be socket options,
 # which a running Envoy refuses to change. The time-out is long, so that a caller may be stopped for a while.
 PING_MS, PING_TIMEOUT_MS = 60_000, 3600_000
-FRAMES_MAX = 1 << 20  # that wait on one connection; Envoy's 10,000 are one answer on each of as many streams
+FRAMES_MAX = 1 << 20  # queued frames per connection; Envoy's 10,000 allow only one each for 10,000 streams
 HANDSHAKE_MS_MAX = 10_000
 # As in the sidecar.
 HEADERS_KB = 64
-DETECT_MS = 1000  # a caller that stays silent for so long speaks TCP
+DETECT_MS = 1000  # a caller that is silent for this long counts as plain TCP
 
 _REVOCATIONS = f"{INTENTIONS}/revocations"
 _SLASHES = {
@@ -59,7 +59,7 @@ _UNDERSCORES = {
 
 
 def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Message]:
-    """All but the targets' clusters and endpoints."""
+    """Yields all resources except the targets' clusters and endpoints."""
     yield _public_listener(context)
     yield _public_routes(context, faults)
     yield from application_clusters(context.proxy)
@@ -75,7 +75,7 @@ def envoy_resources(context: Context, faults: Sequence[pb.Fault]) -> Iterator[Me
 
 
 def _manager(proxy: pb.Proxy, routes: str, *filters: HttpFilter) -> HttpConnectionManager:
-    """Turns off the time-outs and headers that Envoy has by default and the sidecar has not."""
+    """Turns off Envoy's default time-outs and headers, since the sidecar has none of them."""
     made = connection_manager(routes, *filters)
     made.stream_idle_timeout.CopyFrom(NO_TIMEOUT)
     made.generate_request_id.value = False
@@ -157,7 +157,7 @@ def _public_routes(context: Context, faults: Sequence[pb.Fault]) -> RouteConfigu
         tunnel.route.upgrade_configs.add(upgrade_type="CONNECT").connect_config.SetInParent()
         if proxy.tcp_idle_timeout_ms:
             tunnel.route.idle_timeout.FromMilliseconds(proxy.tcp_idle_timeout_ms)
-    else:  # trap 14
+    else:  # a tunnel would bypass the rules on requests
         tunnel.direct_response.status = 403
     speaks_http2 = proxy.app_protocol in (pb.PROTOCOL_HTTP2, pb.PROTOCOL_GRPC)
     routes = [
@@ -194,7 +194,7 @@ def _upstream_listener(proxy: pb.Proxy, name: str, upstream: pb.Upstream) -> Lis
             upstream.bind_address, upstream.bind_port, upstream.bind_socket_path, upstream.bind_socket_mode
         ),
         traffic_direction=core_pb2.OUTBOUND,
-        enable_reuse_port=FALSE,  # two services would share a port, and call under each other's identity
+        enable_reuse_port=FALSE,  # or two services could share a port, and mix up their identities
     )
     if upstream.protocol != pb.PROTOCOL_TCP:
         manager = _manager(proxy, made.name)

@@ -1,7 +1,7 @@
-"""What a client gets after it has refused its inbound routes.
+"""Reduces the configuration of a client that has refused its inbound routes.
 
-Those routes also carry intentions and revocations, which must not wait (trap 43).
-Each step leaves out more of what a client may refuse, and never lets more callers in.
+Those routes also carry intentions and revocations, which a bad setting must never block.
+Each step leaves out more settings. No step admits more callers.
 """
 
 from collections.abc import Iterable, Iterator

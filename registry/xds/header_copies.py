@@ -34,7 +34,7 @@ PATH_STRIPPER = http_filter("envoy.filters.http.header_to_metadata", PATH_STRIPP
 
 
 def joined(name: str) -> str:
-    """The header with all the values of `name`. A request has only one host."""
+    """Returns the name of the copy that joins all values of a header. `host` has only one value."""
     return name if name == "host" else f"x-weft-joined-{name}"
 
 
@@ -55,8 +55,7 @@ def copies(intentions: pb.Intentions, limits: Iterable[pb.RateLimit]) -> dict[st
 def copier_config(
     formats: Mapping[str, str], dropped: Iterable[str], trailers: Iterable[str]
 ) -> HeaderMutationPerRoute:
-    """Each copy replaces what the caller has sent under its name. The filter removes the `dropped` headers,
-    and the `trailers`."""
+    """Each copy overwrites a caller's header of the same name. `dropped` and `trailers` are removed."""
     options = (header_option(name, value, replaces=True) for name, value in formats.items())
     edit = mutation_rules_pb2.HeaderMutation
     mutations = Mutations(

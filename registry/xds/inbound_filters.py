@@ -16,7 +16,7 @@ from .header_copies import BARE_PATH, CALLER
 from .matching import header, header_matchers, literal, method_matcher, path_matcher, regex
 from .messages import MILLION, UINT32_MAX, duration, http_filter, share, uint
 
-FAULTS_MAX = 8  # the listener has one idle filter for each
+FAULTS_MAX = 8  # the listener has one disabled filter for each possible fault
 CALLERS_MAX = 4096  # buckets of one limit, as in the sidecar
 FILL_S = 3600  # Envoy fills a bucket smoothly, so a long interval only allows fractional rates
 _LIMITS = "envoy.filters.http.local_ratelimit"
@@ -40,7 +40,7 @@ def filter_configs(context: Context, faults: Sequence[pb.Fault]) -> dict[str, Me
 
 
 def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[HeaderMatcher] | None:
-    """These filters match only headers. The path comes last. None: headers cannot express the match."""
+    """Expresses the match as header matchers, with the path last. Returns None if that is impossible."""
     if match.query:
         context.note(subject, "ignores it, because it matches query parameters")
         return None
@@ -50,7 +50,7 @@ def _matchers(context: Context, subject: str, match: pb.HttpMatch) -> list[Heade
     if match.sources:
         found.append(source_matcher(context, list(match.sources)))
     if path := path_matcher(context.plane, match):
-        if not path.prefix:  # the header ends with the query
+        if not path.prefix:  # `:path` includes the query
             whole = literal(path.exact, ignore_case=path.ignore_case) or _without_ends(path.safe_regex.regex)
             path = regex(rf"{whole}(?:\?\C*)?")
         found.append(header(":path", path))
@@ -82,7 +82,7 @@ def _limits(context: Context) -> LocalRateLimit | None:
         if said.per_caller:  # an entry without a value has a bucket for each value
             entries.append(_Entry(key="caller"))
         made.rate_limits.append(_counted(str(at), matchers or [header(CALLER)], said.per_caller))
-        if path := path_matcher(context.plane, said.match):  # also where only the bare path matches
+        if path := path_matcher(context.plane, said.match):  # also count if only the bare path matches
             *others, as_sent = matchers
             bare = [*others, header(":path", as_sent.string_match, invert=True), header(BARE_PATH, path)]
             made.rate_limits.append(_counted(str(at), bare, said.per_caller))

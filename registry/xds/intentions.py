@@ -24,7 +24,7 @@ def rbac_filter(rules: RBAC) -> http_pb2.HttpFilter:
 
 
 DENY_ALL = rbac_filter(RBAC(action=RBAC.ALLOW))
-"""The route overrides this. A new route holds on open connections, but a new listener must drain them."""
+"""The route overrides this filter. A route change covers open connections; a listener change drains them."""
 
 
 def per_route(rules: RBAC) -> rbac_filter_pb2.RBACPerRoute:

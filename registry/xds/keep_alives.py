@@ -1,4 +1,4 @@
-"""How Envoy finds a dead connection to another proxy, as soon as Weft's sidecar would."""
+"""Makes Envoy detect a dead connection to another proxy as quickly as Weft's sidecar does."""
 
 from collections.abc import Sequence
 
@@ -11,8 +11,8 @@ from weft.proxy_rules.routes import targets_of
 from .context import Context
 from .messages import duration, uint
 
-PEER_SILENCE_MS = 6000  # Envoy cannot move new calls to another connection, and keep the old one
-_IPPROTO_TCP, _TCP_USER_TIMEOUT = 6, 18  # of Linux
+PEER_SILENCE_MS = 6000  # Envoy cannot move new calls to another connection while it keeps the old one
+_IPPROTO_TCP, _TCP_USER_TIMEOUT = 6, 18  # Linux's values
 _MAY_BE_GRPC = (pb.PROTOCOL_GRPC, pb.PROTOCOL_HTTP2)
 
 
@@ -23,8 +23,8 @@ def silence_ms(context: Context, members: Sequence[pb.Target]) -> int:
 
 
 def pings(context: Context, members: Sequence[pb.Target]) -> core_pb2.KeepaliveSettings | None:
-    """They pass gateways, and find a process that hangs. A gRPC server without a proxy would end a quiet
-    connection after three of them (gRFC A8). Only our own cluster has such servers for us."""
+    """HTTP/2 PINGs pass through gateways and detect a hung process. Returns None if the callee may be a
+    proxyless gRPC server of our cluster, which closes an idle connection after three PINGs (gRFC A8)."""
     at_home = (it.healthy for one in members if not one.peer for it in context.endpoints[one.id].endpoints)
     if any(at_home) or not any(it.peer for it in members):
         for upstream in context.upstreams.values():
@@ -43,6 +43,6 @@ def tcp_probes(idle_s: int, interval_s: int, count: int) -> UpstreamConnectionOp
 
 
 def tcp_deadline(most_ms: int) -> core_pb2.BindConfig:
-    """For bytes that nobody acknowledges. The kernel sends no probes while such bytes wait."""
+    """Limits how long sent bytes may stay unacknowledged. The kernel sends no keep-alive probes meanwhile."""
     option = core_pb2.SocketOption(level=_IPPROTO_TCP, name=_TCP_USER_TIMEOUT, int_value=most_ms)
     return core_pb2.BindConfig(socket_options=[option])

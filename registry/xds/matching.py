@@ -26,7 +26,7 @@ _TRANSPORT_HEADERS = ("host", "te", "content-type")
 
 
 def regex(pattern: str) -> StringMatcher:
-    """Matches the whole text. The group is for Node, which puts bare anchors around a pattern."""
+    """Matches the whole text. The group is needed because gRPC for Node adds anchors without one."""
     return StringMatcher(safe_regex=RegexMatcher(regex=f"(?:{pattern})"))
 
 
@@ -37,7 +37,7 @@ def literal(text: str, *, ignore_case: bool = False) -> str:
 
 
 def closed(pattern: str) -> str:
-    r"""A user's pattern that more syntax may follow. RE2 lets \Q quote up to the end."""
+    r"""Closes an open \Q in a user's pattern, so that more syntax can follow."""
     tokens = re.findall(r"\\Q.*?(?:\\E|\Z)|\\.", pattern, re.DOTALL)
     is_open = tokens and tokens[-1].startswith(r"\Q") and not tokens[-1].endswith(r"\E")
     return pattern + r"\E" if is_open else pattern
@@ -61,7 +61,7 @@ def fits_grpc(match: pb.HttpMatch) -> bool:
 
 
 def path_matcher(plane: Plane, match: pb.HttpMatch) -> StringMatcher | None:
-    """Tests the path without its query. None: any path."""
+    """Matches the path without its query. Returns None if every path matches."""
     service, method = match.grpc_service, match.grpc_method
     if service and method:
         return StringMatcher(exact=f"/{service}/{method}")
@@ -77,10 +77,10 @@ def path_matcher(plane: Plane, match: pb.HttpMatch) -> StringMatcher | None:
 
 
 def decoded_path_matcher(match: pb.HttpMatch, *, keep_slashes: bool = False) -> StringMatcher | None:
-    """Tests the path as an application reads it, with all escapes undone. None: `path_matcher` does as well.
+    """Matches the percent-decoded path, as an application reads it. Returns None if `path_matcher` suffices.
 
-    Envoy cannot undo the escapes, so the pattern takes both spellings of each literal character.
-    With `keep_slashes`, a slash also stands for several, and for their escapes.
+    Envoy cannot decode the path, so the pattern accepts both spellings of each literal character.
+    With `keep_slashes`, a slash also matches repeated and escaped slashes.
     """
 
     def both(token: re.Match[str]) -> str:

@@ -26,7 +26,7 @@ def packed(message: Message) -> Any:
 
 
 def extension(name: str) -> Any:
-    """An extension with its default settings. It needs no contract."""
+    """Returns an extension with its default settings, which needs no generated message class."""
     return Any(type_url=f"{TYPE_PREFIX}envoy.extensions.{name}")
 
 

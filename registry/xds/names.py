@@ -8,12 +8,12 @@ ENDPOINTS = f"{TYPE_PREFIX}envoy.config.endpoint.v3.ClusterLoadAssignment"
 SECRET = f"{TYPE_PREFIX}envoy.extensions.transport_sockets.tls.v3.Secret"
 
 LEAF_SECRET = "leaf"
-ROOTS_SECRET = "roots"  # of all trust domains, each bound to its own
+ROOTS_SECRET = "roots"  # the roots of all trust domains, each bound to its domain
 CERTIFICATE_PROVIDER = "mesh"
 SERVER_LISTENER_PREFIX = "grpc/server?xds.resource.listening_address="
 SERVER_LISTENER_TEMPLATE = f"{SERVER_LISTENER_PREFIX}%s"
 
-# Consul's names, which dashboards know.
+# These are Consul's names, which existing dashboards use.
 PUBLIC_LISTENER = "public_listener"
 APP_CLUSTER = "local_app"  # HTTP/1.1 and TCP
 APP_HTTP2_CLUSTER = "local_app_http2"

@@ -70,7 +70,7 @@ def _bare_path(path: StringMatcher) -> Permission:
 
 
 def _has_plain_path(context: Context, rule: pb.Intentions.Rule) -> Condition:
-    """Trap 14. A gRPC server needs no such test, because it finds methods by their exact paths."""
+    """Refuses ambiguous paths, which could evade a rule. A gRPC server uses exact paths and needs no test."""
     paths = list(filter(None, (path_matcher(context.plane, it.match) for it in rule.permissions)))
     policy = context.proxy.normalization
     if not paths or policy.disabled or not context.is_envoy:
@@ -96,7 +96,7 @@ class _Translator:
     path: Callable[[StringMatcher], Permission] = _path
 
     def permissions(self, said: Iterable[pb.Permission]) -> Condition:
-        """The first one that matches decides."""
+        """The first matching permission decides."""
         allowed: list[Condition] = []
         denied: list[Condition] = []
         for allows, group in groupby(said, lambda it: it.allow):
@@ -108,7 +108,7 @@ class _Translator:
         return any_of(*allowed)
 
     def has_plain_values(self, rule: pb.Intentions.Rule) -> Condition:
-        """An application trims the blanks around a value. The sidecar refuses them, as HTTP/2 demands."""
+        """Refuses blanks around a header's value, as the sidecar and HTTP/2 do. Applications trim them."""
         names = {it.name for said in rule.permissions for it in said.match.headers if not it.present}
         read = sorted(it for it in names if can_read(self.context.plane, it))
         return negated(any_of(*(self._value(name, it) for name in read for it in _BLANK_AT_AN_END)))

@@ -25,7 +25,7 @@ _SERVER = re.compile(re.escape(SERVER_LISTENER_PREFIX) + r"\[?(?P<host>[^\[\]]+)
 def grpc_resources(
     context: Context, faults: Sequence[pb.Fault], listeners: Iterable[str]
 ) -> Iterator[Message]:
-    """All but the targets' clusters and endpoints."""
+    """Yields all resources except the targets' clusters and endpoints."""
     serves = False
     for name in listeners:
         if found := _SERVER.fullmatch(name):
@@ -40,7 +40,7 @@ def grpc_resources(
 
 
 def _client_listener(context: Context, name: str) -> Listener:
-    """A missing listener would cost each call 15 s. One without routes fails calls at once."""
+    """An unknown upstream gets a listener without routes. A missing listener costs each call 15 s."""
     upstream = unquote(name).partition(":")[0]
     manager = connection_manager(routes_name(upstream))
     if upstream not in context.upstreams:
@@ -49,7 +49,7 @@ def _client_listener(context: Context, name: str) -> Listener:
             f"fails its calls; add the service to Proxy.Upstreams of {context.proxy.service_id}",
         )
         manager.route_config.CopyFrom(route_configuration(name, []))
-        if context.plane is Plane.GRPC_JAVA:  # it reports an empty virtual host as INTERNAL
+        if context.plane is Plane.GRPC_JAVA:  # Java reports an empty virtual host as INTERNAL
             manager.route_config.ClearField("virtual_hosts")
     return Listener(name=name, api_listener=ApiListener(api_listener=packed(manager)))
 

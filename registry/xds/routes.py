@@ -36,7 +36,7 @@ GRPC_ATTEMPTS_MAX = 5  # gRFC A6
 # C-core ends a configured time-out one to two seconds early, so a short one would fail every call.
 # See https://github.com/grpc/grpc/issues/40633.
 CORE_EARLY_MS = 2000
-HOST_PICKS_MAX = 16  # to find an instance that the request has not tried
+HOST_PICKS_MAX = 16  # attempts to pick an instance that the request has not tried yet
 BACKOFF_BASE_MS, BACKOFF_MAX_MS = 25, 250  # the sidecar's defaults
 _UNPROCESSED = ("connect-failure", "refused-stream")  # the sidecar retries these without a policy
 _GRPC_STATUSES = ("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable")
@@ -59,13 +59,13 @@ def upstream_routes(context: Context, name: str) -> RouteConfiguration:
 
 
 def limited_action(timeout_ms: int) -> RouteAction:
-    """Limits the whole stream. Envoy's `timeout` tells a gRPC caller UNAVAILABLE, and defaults to 15 s."""
+    """Limits the whole stream. Envoy's `timeout` is off: it defaults to 15 s and gives gRPC UNAVAILABLE."""
     limit = RouteAction.MaxStreamDuration(max_stream_duration=duration(timeout_ms))
     return RouteAction(timeout=NO_TIMEOUT, max_stream_duration=limit if timeout_ms else None)
 
 
 def _route(context: Context, said: pb.Route) -> Route:
-    """The part that all planes share."""
+    """Builds the part of a route that all data planes share."""
     match = RouteMatch(headers=header_matchers(said.match))
     path = path_matcher(context.plane, said.match) or StringMatcher()
     if path.HasField("safe_regex"):
@@ -148,7 +148,7 @@ def _additions(*edits: pb.HeaderEdits) -> list[core_pb2.HeaderValueOption]:
         made = [it for it in made if it.header.key not in (*edit.remove, *edit.set)]
         for values, replaces in ((edit.set, True), (edit.add, False)):
             for name, value in sorted(values.items()):
-                # The application has no certificate, and no other text may become one of Envoy's variables.
+                # The application has no certificate, hence no URI. Escaping % keeps Envoy's variables out.
                 text = value.replace("%DOWNSTREAM_PEER_URI%", "-").replace("%", "%%")
                 made.append(header_option(name, text, replaces=replaces))
     return made
@@ -231,7 +231,7 @@ def _grpc_route(context: Context, subject: str, said: pb.Route) -> Route | None:
 
 
 def _unmatchable(context: Context, match: pb.HttpMatch) -> str:
-    """The first thing that the client cannot do to decide the match, or ""."""
+    """Returns why the client cannot evaluate the match, or "" if it can."""
     for it in match.headers:
         if not can_read(context.plane, it.name):
             return f"read the header {it.name}"

@@ -10,7 +10,7 @@ from .names import CLUSTER, ENDPOINTS, ROUTE
 
 Resources = dict[str, dict[str, bytes]]  # by type URL and name
 
-STAGE_MS = 250  # between the steps; no acknowledgement says that the balancer is ready
+STAGE_MS = 250  # the pause between the steps, since no ACK reports that the balancer is ready
 
 
 def first_step(old: Resources, new: Resources) -> Resources | None:

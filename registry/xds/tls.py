@@ -18,7 +18,7 @@ _FILES = tls_pb2.CertificateProviderPluginInstance(instance_name=CERTIFICATE_PRO
 
 
 def envoy_server() -> TransportSocket:
-    """Sessions never resume (trap 7)."""
+    """Disables session resumption, which would admit a client whose leaf has expired."""
     common = _envoy_common()
     common.validation_context_sds_secret_config.CopyFrom(_secret(ROOTS_SECRET))
     return _socket(
@@ -32,7 +32,7 @@ def envoy_server() -> TransportSocket:
 
 
 def envoy_client(target: pb.Target, *, names_host: bool = False) -> TransportSocket:
-    """Accepts only the target's identity, under the roots of its own trust domain (trap 8).
+    """Accepts only the target's identity under its own domain's roots, so that no other CA can forge it.
 
     With `names_host`, the SNI is the `hostname` of each endpoint.
     """

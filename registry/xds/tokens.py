@@ -1,4 +1,4 @@
-"""JSON Web Tokens in Envoy. A filter verifies tokens and refuses none. RBAC then reads their claims."""
+"""JSON Web Tokens in Envoy. A filter verifies tokens but never refuses a request. RBAC reads the claims."""
 
 from collections.abc import Iterator
 
@@ -22,7 +22,7 @@ _VERIFY = jwt_pb2.RequirementRule(
 
 
 def token_filters(context: Context) -> Iterator[http_pb2.HttpFilter]:
-    """One for each provider with local keys. A shared filter would try only one provider of an issuer."""
+    """Yields one filter per provider with local keys. A shared filter would try one provider per issuer."""
     for name, said in context.providers.items():
         if said.jwks:
             config = jwt_pb2.JwtAuthentication(providers={name: _provider(said)}, rules=[_VERIFY])

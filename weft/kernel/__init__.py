@@ -1,1 +1,4 @@
-"""The shared kernel: the modules that every root may import. The kernel imports no other root."""
+"""Errors, limits, SPIFFE ids, TLS, file and text readers, logs and tasks, for every root.
+
+The kernel imports no other root. Begin with `errors.py` and `aio.py`.
+"""

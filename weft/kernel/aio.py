@@ -1,4 +1,4 @@
-"""The only place that starts asyncio tasks, so that none is forgotten, and none dies in silence."""
+"""The only module that starts asyncio tasks, so that each task has an owner and no failure is lost."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -9,7 +9,7 @@ import structlog
 log = structlog.get_logger(__name__)
 
 
-AGAIN_S = 3.0  # more than cleaning up takes
+AGAIN_S = 3.0  # between two cancellations of a task; longer than any clean-up
 
 
 class Tasks:
@@ -30,13 +30,13 @@ class Tasks:
             log.error("background task failed", task=task.get_name(), exc_info=error)
 
     async def close(self) -> None:
-        """Cancels what still runs and waits for it to end. Who does not end is told again: grpc.aio forgets a
-        cancellation that comes while it begins a call, and its caller would go on for ever."""
+        """Cancels the running tasks until they have all ended. One cancellation is not enough, because
+        grpc.aio loses a cancellation that arrives while it starts a call."""
         await _end(set(self._running))
 
 
 async def first_of(*works: Coroutine[Any, Any, Any]) -> None:
-    """Runs all until one ends, and cancels the others. Raises what that one raised."""
+    """Runs the coroutines until one ends, cancels the others, and re-raises any exception."""
     tasks = [asyncio.get_running_loop().create_task(work) for work in works]
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

@@ -8,5 +8,5 @@ def doubled(pause_s: float, longest_s: float, times: int = 1) -> float:
 
 
 def jittered(pause_s: float, draw: float) -> float:
-    """Half to all of the pause, so that clients do not return together. `draw` is in [0, 1)."""
+    """Returns 50 to 100 % of the pause, so that clients do not retry together. `draw` is in [0, 1)."""
     return pause_s * (0.5 + 0.5 * draw)

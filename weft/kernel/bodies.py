@@ -1,4 +1,4 @@
-"""Bodies of HTTP answers within a bound. One `read(n)` of a stream gives what has come, maybe half of one."""
+"""Reads HTTP response bodies up to a limit. A single `read(n)` may return only a part of a body."""
 
 from typing import Protocol
 
@@ -6,17 +6,16 @@ from .errors import WeftError
 
 
 class Content(Protocol):
-    """What aiohttp has of a body; `read` answers b"" at its end."""
+    """The body stream of aiohttp. `read` returns b"" at the end."""
 
     async def read(self, n: int = -1, /) -> bytes: ...
 
 
 class BodyTooLarge(WeftError):
-    """More than was asked for comes, and is not read."""
+    """The body exceeds the limit. The rest stays unread."""
 
 
 async def read_up_to(content: Content, most: int) -> bytes:
-    """The first `most` bytes, or the whole where that is less."""
     body = bytearray()
     while len(body) < most and (chunk := await content.read(most - len(body))):
         body += chunk

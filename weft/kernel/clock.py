@@ -14,7 +14,7 @@ class Clock(Protocol):
 
 
 class SystemClock:
-    """The machine's clocks. The data path reads one for each read of a socket, so no method wraps them."""
+    """The machine's clocks. No method wraps them, because the data path calls one for each socket read."""
 
     wall = staticmethod(time.time)
     monotonic = staticmethod(time.monotonic)

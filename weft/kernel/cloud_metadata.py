@@ -24,7 +24,7 @@ def is_metadata(address: IPv4Address | IPv6Address) -> bool:
 
 
 def effective_address(text: str) -> IPv4Address | IPv6Address:
-    """The IPv4 address that an IPv6 one stands for, where it does."""
+    """Parses an address, and unwraps an IPv4 address that is embedded in IPv6."""
     address = ipaddress.ip_address(text.partition("%")[0])
     if not isinstance(address, IPv6Address):
         return address

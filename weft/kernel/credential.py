@@ -1,6 +1,6 @@
-"""The credential of one service instance: what proves to the registry who a sidecar is.
+"""The credential with which a sidecar proves its service instance to the registry.
 
-Registration mints it and shows it once; the registry keeps only `secret_digest`.
+Registration mints the credential and shows it once. The registry keeps only `secret_digest`.
 """
 
 import hashlib
@@ -21,13 +21,13 @@ METADATA_KEY = "weft-credential"
 """gRPC call metadata that carries `<instance key> <secret>`."""
 
 ADDRESSES_HEADER = "X-Weft-Registry-Addresses"
-"""In the answer of `/v1/status/peers`: the addresses that a new credential would have, with commas."""
+"""A response header of `/v1/status/peers`: the comma-separated addresses that a new credential would have."""
 
 SUPERVISED_FILE = "credential"
 """Where a supervisor keeps the credential, in the sidecar's state directory."""
 
 SECRET_ENTROPY_BYTES = 32
-"""256 bits: a plain SHA-256 of it needs no salt and no stretching."""
+"""With 256 random bits, a plain SHA-256 digest needs no salt and no key stretching."""
 
 ADDRESSES_MAX = 16
 _INSTANCE_KEY = re.compile(r"[!-.0-~]+/[!-.0-~]+/[!-~]+")  # printable, no space; the id may hold '/'
@@ -37,10 +37,10 @@ _ADDRESS = re.compile(r"(\[[0-9A-Fa-f:.]+\]|[A-Za-z0-9._-]{1,253}):([1-9][0-9]{0
 
 @dataclass(frozen=True, slots=True)
 class Credential:
-    """Bound to `instance_key`, `<datacenter>/<node>/<service id>`.
+    """The credential of `instance_key`. Raises ConfigError for invalid fields.
 
-    `registry_ca_pem` is the registry's own root, the only one accepted from it;
-    `registry_addresses` are `host:port` of its gRPC listeners. Raises ConfigError on bad content.
+    The sidecar verifies the registry only against `registry_ca_pem`. `registry_addresses` are the `host:port`
+    of the registry's gRPC listeners.
     """
 
     instance_key: str
@@ -114,7 +114,7 @@ class Credential:
 
 
 def load(path: Path) -> Credential:
-    """Reads a credential file. Raises ConfigError, also when others than its owner may read it."""
+    """Raises ConfigError if the file is invalid, or if other users may read it."""
     document = read_secret(path, "credential")
     try:
         return Credential.from_json(document)
@@ -123,7 +123,7 @@ def load(path: Path) -> Credential:
 
 
 def addresses_in(path: Path) -> tuple[str, ...]:
-    """The servers that a credential file names now; none if it does not read. A supervisor updates them."""
+    """Returns the servers in a credential file, or () if it is unreadable. A supervisor updates the file."""
     try:
         return load(path).registry_addresses
     except ConfigError:
@@ -131,19 +131,19 @@ def addresses_in(path: Path) -> tuple[str, ...]:
 
 
 def new_secret(entropy: bytes) -> str:
-    """The secret made of SECRET_ENTROPY_BYTES fresh random bytes."""
+    """`entropy` must be fresh random bytes."""
     if len(entropy) != SECRET_ENTROPY_BYTES:
         raise ValueError(f"a secret is made of {SECRET_ENTROPY_BYTES} bytes, not {len(entropy)}")
     return urlsafe_b64encode(entropy).rstrip(b"=").decode()
 
 
 def secret_digest(secret: str) -> bytes:
-    """What the registry stores of a secret: SHA-256, 32 bytes. Compare with `hmac.compare_digest`."""
+    """The registry stores only this digest. Compare it with `hmac.compare_digest`."""
     return hashlib.sha256(secret.encode()).digest()
 
 
 def parse_metadata(value: str) -> tuple[str, str]:
-    """(instance key, secret) of the metadata entry. Raises ConfigError; the message holds neither."""
+    """Returns the instance key and the secret. Raises ConfigError, whose message shows neither."""
     if len(value) > INSTANCE_KEY_BYTES_MAX + 64:
         raise ConfigError(f"metadata {METADATA_KEY}: too long")
     key, separator, secret = value.partition(" ")

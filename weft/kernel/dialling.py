@@ -1,7 +1,7 @@
-"""The one place that connects to a name. Its addresses race (RFC 8305), so a silent one costs a moment.
+"""The only module that connects to host names.
 
-The first address that accepts TCP wins. The caller sets the deadline. Failures are those of the event loop:
-OSError, or UnicodeError for a malformed name.
+A name's addresses race (RFC 8305), so a silent address costs little time. The first to accept TCP wins. The
+caller sets the deadline. Failures are the event loop's: OSError, or UnicodeError for a malformed name.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 
 from aiohappyeyeballs import AddrInfoType, start_connection
 
-HEAD_START_S = 0.25  # of each address over the next (RFC 8305 section 5); aiohttp and grpcio use the same
+HEAD_START_S = 0.25  # the delay between two addresses (RFC 8305 section 5), as in aiohttp and grpcio
 
 Addresses = Sequence[AddrInfoType]
 AnyProtocol = TypeVar("AnyProtocol", bound=asyncio.BaseProtocol)
@@ -28,9 +28,9 @@ async def look_up(host: str, port: int, kind: socket.SocketKind = socket.SOCK_ST
 async def create_connection(
     factory: Callable[[], AnyProtocol], host: str, port: int, *, among: Addresses | None = None, **tls: Any
 ) -> tuple[asyncio.Transport, AnyProtocol]:
-    """As the loop's method of this name. An IP address goes straight to it, without a thread or a task.
+    """Like `loop.create_connection`. Connecting to an IP address needs no thread and no task.
 
-    A caller with an address policy passes the results of `look_up` that it allows. No others are tried.
+    A caller with an address policy passes the allowed results of `look_up` as `among`. No others are tried.
     """
     loop = asyncio.get_running_loop()
     if _is_ip(host):
@@ -54,7 +54,7 @@ async def create_connection(
 async def open_connection(
     host: str, port: int, *, among: Addresses | None = None, **tls: Any
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """As asyncio's function of this name."""
+    """Like `asyncio.open_connection`."""
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     transport, _ = await create_connection(lambda: protocol, host, port, among=among, **tls)
@@ -62,7 +62,7 @@ async def open_connection(
 
 
 def race_blocking(addresses: Addresses, timeout_s: float | None) -> socket.socket:
-    """A blocking socket with this time-out, which also bounds the race."""
+    """Returns a connected blocking socket. `timeout_s` applies to the race and then to the socket."""
 
     async def race() -> socket.socket:
         try:
@@ -74,7 +74,7 @@ def race_blocking(addresses: Addresses, timeout_s: float | None) -> socket.socke
         return winner
 
     if not _is_on_a_loop():
-        return asyncio.run(race())  # here Ctrl-C ends it
+        return asyncio.run(race())  # in the calling thread, so that Ctrl-C ends the race
     with ThreadPoolExecutor(1) as thread:
         return thread.submit(asyncio.run, race()).result()
 
@@ -87,14 +87,14 @@ async def _race(addresses: Addresses) -> socket.socket:
         winner = await start_connection(addresses, happy_eyeballs_delay=HEAD_START_S)
     except OSError as error:
         raise _cause(error) from None
-    if task.cancelling() > cancellations:  # the library swallows one that comes while it ends the losers
+    if task.cancelling() > cancellations:  # the library loses a cancellation while it closes the losers
         winner.close()
         raise asyncio.CancelledError
     return winner
 
 
 def _cause(error: OSError) -> OSError:
-    """The library lists failures of different kinds only as text. A refusal says most: a host is there."""
+    """Picks one errno from the library's combined message. A refusal wins, since it proves a live host."""
     numbers = [int(it) for it in re.findall(r"\[Errno (\d+)\]", str(error))]
     if not numbers:
         return error

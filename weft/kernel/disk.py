@@ -1,4 +1,4 @@
-"""How much room a disk has."""
+"""Free disk space."""
 
 import shutil
 from pathlib import Path
@@ -6,14 +6,13 @@ from typing import NamedTuple
 
 
 class Space(NamedTuple):
-    """In bytes. `free` leaves out what only root may use."""
+    """Sizes in bytes. `free` excludes the blocks that are reserved for root."""
 
     free: int
     total: int
 
 
 def space_at(path: Path) -> Space | None:
-    """None where the path cannot be looked at."""
     try:
         usage = shutil.disk_usage(path)
     except OSError:

@@ -27,7 +27,7 @@ class InvalidDuration(UsageError):
 
 
 def parse_duration_ns(text: str) -> int:
-    """Nanoseconds. Raises InvalidDuration on anything that Go refuses."""
+    """Raises InvalidDuration for any text that Go refuses."""
     unsigned = text[1:] if text[:1] in ("-", "+") else text
     if unsigned == "0":
         return 0
@@ -44,18 +44,18 @@ def parse_duration_ns(text: str) -> int:
 
 
 def parse_duration_s(text: str) -> float:
-    """Seconds. Raises InvalidDuration."""
+    """Raises InvalidDuration."""
     return parse_duration_ns(text) / 10**9
 
 
 def check_bare(number: float) -> None:
-    """A number without a unit is of nanoseconds. Raises InvalidDuration for one below a millisecond."""
+    """A number without a unit counts nanoseconds. Raises InvalidDuration if it is below a millisecond."""
     if 0 < number < _UNIT_NS["ms"]:
         raise InvalidDuration(f'must be a duration such as "{number:g}s": a bare number counts nanoseconds')
 
 
 def format_duration(seconds: float) -> str:
-    """As Go's Duration.String: `1m30s`, `100ms`, `72h0m0s`, `0s`."""
+    """Formats like Go's Duration.String: `1m30s`, `100ms`, `72h0m0s`, `0s`."""
     ns = round(abs(seconds) * 10**9)
     sign = "-" if seconds < 0 and ns else ""
     if ns < 10**9:

@@ -16,13 +16,13 @@ arise and do not travel further.
 
 
 class WeftError(Exception):
-    """Root of the tree. `exit_code` is what the command line ends with."""
+    """Root of the tree. The command line exits with `exit_code`."""
 
     exit_code = 1
 
 
 class UsageError(WeftError):
-    """Expected. The input is wrong; the message names the field and the mend."""
+    """Expected. The input is wrong. The message names the field and the remedy."""
 
     exit_code = 2
 
@@ -44,11 +44,11 @@ class DataDirProblem(EnvironmentProblem):
 
 
 class Unavailable(WeftError):
-    """Expected. A peer did not answer; trying again later is right."""
+    """Expected. A peer did not answer. The caller may retry later."""
 
 
 class InvariantBroken(WeftError):
-    """Unexpected. A bug in Weft: something that cannot happen did."""
+    """Unexpected. A bug in Weft has broken an invariant."""
 
     exit_code = 70
 

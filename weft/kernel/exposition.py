@@ -68,7 +68,7 @@ def _weight(parameters: list[str]) -> float:
 
 
 def write(families: Iterable[Family], form: Format = Format.TEXT, *, floats: bool = False) -> Iterator[str]:
-    """The page in pieces of whole lines. Only OpenMetrics shows exemplars. `floats` writes 1 as 1.0."""
+    """Yields the page in whole lines. Only OpenMetrics shows exemplars. `floats` writes 1 as 1.0."""
     for family in families:
         yield _heading(family, form)
         for values, value in family.rows:

@@ -1,4 +1,4 @@
-"""Files that are read up to a bound. Those that hold secrets: mode 0600, replaced whole or not at all."""
+"""Reads files up to a size limit, and writes secret files atomically with mode 0600."""
 
 import os
 import stat
@@ -15,10 +15,9 @@ from .text import decode, token_text
 
 
 def read_bounded(source: Path | BinaryIO, label: str, bytes_max: int = PRIVATE_FILE_BYTES_MAX) -> bytes:
-    """The content of a file, or of one that is open and stays so; no more than `bytes_max` of it is read.
+    """Reads a path or an open file. Raises ConfigError if the file is missing, unreadable or too large.
 
-    `label` names it in messages ("--tls-ca /etc/weft/ca.pem"). Raises ConfigError when it is missing,
-    unreadable or larger.
+    `label` names the file in messages, such as "--tls-ca /etc/weft/ca.pem".
     """
     with _naming(label), source.open("rb") if isinstance(source, Path) else nullcontext(source) as file:
         is_large = isinstance(source, Path) and os.fstat(file.fileno()).st_size > bytes_max
@@ -36,15 +35,13 @@ def read_private(
     *,
     may_be_pipe: bool = False,
 ) -> bytes:
-    """The content of a file that only its owner may read, `bytes_max` of it at most.
+    """Like `read_bounded`, but requires a regular file without the permission bits of `forbidden_mode`.
 
-    `what` names the content in messages ("credential"). `forbidden_mode` is of permission bits that must
-    not be set. Raises ConfigError when the file is missing,
-    unreadable, too large, not a regular file, or open to group or others.
+    `what` names the content in messages, such as "credential".
     """
     label = f"{what} file {path}"
     with _naming(label), path.open("rb") as file:
-        mode = os.fstat(file.fileno()).st_mode  # of the open file: the name may be swapped meanwhile
+        mode = os.fstat(file.fileno()).st_mode  # not the path, which someone may replace meanwhile
         if not (stat.S_ISREG(mode) or (may_be_pipe and stat.S_ISFIFO(mode))):
             raise ConfigError(f"{label}: is not a regular file; give the path of one")
         if mode & forbidden_mode:
@@ -55,7 +52,6 @@ def read_private(
 
 
 def read_text(source: Path | BinaryIO, label: str, bytes_max: int = PRIVATE_FILE_BYTES_MAX) -> str:
-    """As `read_bounded`, for text in any usual spelling."""
     return decode(read_bounded(source, label, bytes_max), label)
 
 
@@ -67,13 +63,12 @@ def read_secret(
     *,
     may_be_pipe: bool = False,
 ) -> str:
-    """As `read_private`, for text in any usual spelling."""
     content = read_private(path, what, bytes_max, forbidden_mode, may_be_pipe=may_be_pipe)
     return decode(content, f"{what} file {path}", is_secret=True)
 
 
 def read_token(path: Path, *, may_be_empty: bool = False) -> str:
-    """The one token of a file or pipe that only its owner may read. Raises ConfigError."""
+    """Reads one token from a file or pipe that only its owner may read. Raises ConfigError."""
     label = f"token file {path}"
     token = token_text(read_secret(path, "token", may_be_pipe=True), label)
     if not token and not may_be_empty:
@@ -82,7 +77,7 @@ def read_token(path: Path, *, may_be_empty: bool = False) -> str:
 
 
 def read_certificates(path: Path, option: str) -> bytes:
-    """As plain PEM. Raises ConfigError."""
+    """Returns plain PEM. Raises ConfigError."""
     label = f"{option} {path}"
     return pem.certificates(read_bounded(path, label), label)
 
@@ -94,7 +89,6 @@ def read_key(path: Path, option: str) -> bytes:
 
 @contextmanager
 def _naming(label: str) -> Iterator[None]:
-    """What the machine refuses is a ConfigError that says of which file."""
     try:
         yield
     except OSError as error:
@@ -102,17 +96,16 @@ def _naming(label: str) -> Iterator[None]:
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Writes `path` as `written_whole` does. Raises as it."""
+    """Replaces `path` atomically, with mode 0600. Raises EnvironmentProblem."""
     with written_whole(path) as file:
         file.write(data)
 
 
 @contextmanager
 def written_whole(path: Path) -> Iterator[BinaryIO]:
-    """A new file of mode 0600 that becomes `path` when the block ends well: after a crash that holds the old
-    content or the new, never a part.
+    """Yields a new file of mode 0600, which replaces `path` if the block succeeds.
 
-    Raises EnvironmentProblem when the machine does not allow it.
+    After a crash, `path` holds the whole old or the whole new content. Raises EnvironmentProblem.
     """
     try:
         handle, scratch = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # 0600 from the start
@@ -133,7 +126,7 @@ def written_whole(path: Path) -> Iterator[BinaryIO]:
 
 
 def _sync_directory(directory: Path) -> None:
-    """Without it the rename itself may be lost with the power."""
+    """Makes a rename survive a power failure."""
     handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(handle)

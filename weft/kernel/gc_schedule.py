@@ -1,17 +1,16 @@
-"""When the garbage collector may look at what lives long.
+"""Schedules the garbage collection of long-lived objects.
 
-A full collection walks every object: with 100,000 rows that is 100 ms and more in which no event loop, and
-so no election timer, runs. Rows are freed by their reference counts and need no walk. So collections of the
-older generations are taken out of the allocator's hands: what has survived in some number is looked at once
-and frozen, moved where no collection looks.
+A full collection walks every object. With 100,000 rows it blocks the event loop, and so the election timer,
+for 100 ms or more. Reference counting frees rows without that walk. So this module turns off the automatic
+collection of older generations. It collects the survivors once, and then freezes them with `gc.freeze`.
 
-Nor does the allocator keep the youngest generation small. It counts what is made less what is freed, so
-while rows take the place of frozen rows it sees nothing, and walks tens of thousands of objects in the end.
-Where very much comes to live at once, as in a restore, it is rows, which are no garbage: they are frozen
-unseen (`freeze`), for to look at them would be the very walk that this is to prevent.
+Python's own trigger does not keep the youngest generation small either. It counts allocations minus
+deallocations, which cancel out while new rows replace frozen rows. Tens of thousands of objects pile up.
 
-What is frozen and later dies as a cycle is never freed. Freezing happens once per growth of 10,000 objects,
-so that is at most the connections that were open at those moments.
+A burst of new objects, as in a restore, consists of live rows. They are frozen without a collection.
+
+A frozen reference cycle is never freed. A freeze happens once per 10,000 new objects, so the leak is at most
+the connections that were open at those moments.
 """
 
 import asyncio
@@ -20,34 +19,33 @@ import time
 
 PERIOD_S = 0.1
 WORK_S = 0.02
-"""CPU time between two counts of the survivors. An idle process makes few, and a count takes up to 1 ms."""
+"""CPU time between two counts of the survivors. A count takes up to 1 ms, and an idle process needs none."""
 
 GROWTH_OBJECTS = 10_000
-"""Survivors that are collected one last time and frozen: about 5 ms of work."""
+"""This many survivors are collected one last time and frozen, which takes about 5 ms."""
 
 BURST_OBJECTS = 25_000
-"""Survivors that are frozen unseen: to walk them takes more than 10 ms."""
+"""This many survivors are frozen without a collection, which would take more than 10 ms."""
 
-_YOUNG = 2_000  # objects made and not freed between two collections of the young
+_YOUNG = 2_000  # net allocations between two collections of the youngest generation
 _NEVER = 1_000_000_000
 
 
 class Collector:
-    """Takes the place of automatic collections, but for those of the young, for the life of the process."""
+    """Replaces the automatic collection of older generations for the life of the process."""
 
     def __init__(self) -> None:
         gc.set_threshold(_YOUNG, _NEVER, _NEVER)
-        freeze()  # the modules
+        freeze()  # the imported modules live for ever
 
     async def run(self) -> None:
-        """Never returns."""
         due_s = 0.0
         while True:
             await asyncio.sleep(PERIOD_S)
             if time.process_time() < due_s:
                 continue
             due_s = time.process_time() + WORK_S
-            survivors = len(gc.get_objects())  # not the frozen ones
+            survivors = len(gc.get_objects())  # excludes frozen objects
             if survivors >= BURST_OBJECTS:
                 freeze()
             elif survivors >= GROWTH_OBJECTS:
@@ -61,5 +59,5 @@ def settle() -> None:
 
 
 def freeze() -> None:
-    """Freezes what there is, garbage too, unseen. Takes no time."""
+    """Freezes all objects at once, garbage included."""
     gc.freeze()

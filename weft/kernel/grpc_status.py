@@ -1,4 +1,4 @@
-"""gRPC's statuses: their names, and which of them say that the called side has failed."""
+"""The names of gRPC statuses, and the statuses that count as a failure of the callee."""
 
 STATUSES = (
     *("OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS"),
@@ -8,5 +8,5 @@ STATUSES = (
 """Names by number (gRPC, "Status codes and their use")."""
 
 FAILED = frozenset((2, 4, 12, 13, 14, 15))
-"""As OpenTelemetry's conventions for server spans name them: UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED,
+"""The errors of OpenTelemetry's conventions for server spans: UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED,
 INTERNAL, UNAVAILABLE, DATA_LOSS."""

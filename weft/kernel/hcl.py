@@ -1,4 +1,4 @@
-"""Sans-IO. Text that people write as HCL or as JSON: ACL rules, config entries, service definitions.
+"""Sans-IO. Parses HCL or JSON: ACL rules, config entries, service definitions.
 
 The dialect is HCL 1, which Consul reads: nothing is evaluated (`${...}` is text), commas between
 attributes are allowed, and blocks may stand inside of lists. (HCL 2, which the libraries on PyPI parse,
@@ -22,23 +22,23 @@ from typing import NamedTuple, NoReturn
 from .errors import UsageError
 from .text import BOM, json_fault, place, with_lf
 
-TEXT_BYTES_MAX = 512 * 1024  # of one document; the largest sensible ones are a tenth of it
-DEPTH_MAX = 32  # nested deeper than this is no configuration, and reading recurses
+TEXT_BYTES_MAX = 512 * 1024  # ten times the largest sensible document
+DEPTH_MAX = 32  # the parser recurses, and no real configuration nests deeper
 NUMBER_CHARS_MAX = 64  # no port, weight or count is longer; int() is quadratic
 
 Value = None | bool | int | float | str | list["Value"] | dict[str, "Value"]
 
 
 class InvalidText(UsageError):
-    """Expected. Neither HCL nor JSON; the message says where."""
+    """Expected. The text is neither HCL nor JSON. The message gives the position."""
 
 
 Repeated = Callable[[str, Sequence[Value]], Value]
-"""Makes one value of those that one key of JSON has. May raise ValueError."""
+"""Merges the values of a repeated key. May raise ValueError."""
 
 
 def every(key: str, values: Sequence[Value]) -> Value:
-    """As HCL 1 reads it: blocks and lists add up, of plain values the last one counts. Raises ValueError."""
+    """Merges like HCL 1: blocks and lists are joined, and the last plain value wins. Raises ValueError."""
     blocks = [isinstance(value, dict | list) for value in values]
     if not any(blocks):
         return values[-1]
@@ -55,10 +55,10 @@ def loads(
     repeated: Repeated = every,
     as_stored: bool = False,
 ) -> dict[str, Value]:
-    """The value of a document: JSON if it begins with a brace, else HCL. An empty one is {}.
+    """Parses a document as JSON if it begins with a brace, else as HCL. An empty document gives {}.
 
-    `repeated` decides what a key says that comes more than once. `as_stored` reads as 0.1.0 did, for text in
-    the log, whose result must not change: HCL may not repeat an attribute, and `\\xNN` is a character.
+    `repeated` merges the values of a repeated key. `as_stored` parses like 0.1.0, because text in the log
+    must keep its meaning. HCL may then not repeat an attribute, and `\\xNN` is a character.
     Raises InvalidText, which names `what` and, where it can, the line.
     """
     if len(text.encode(errors="replace")) > bytes_max:
@@ -152,7 +152,7 @@ _ESCAPES = {"n": "\n", "t": "\t", "r": "\r", "a": "\a", "b": "\b", "f": "\f", "v
 
 
 class _Reader:
-    """Recursive descent over the tokens of one document. Without `repeated` it reads as stored."""
+    """A recursive-descent parser of HCL. `repeated=None` selects the `as_stored` mode of `loads`."""
 
     def __init__(self, text: str, what: str, repeated: Repeated | None) -> None:
         self._repeated = repeated
@@ -160,13 +160,12 @@ class _Reader:
         self._what = what
         self._tokens = self._scan()
         self._depth = 0
-        # Objects that labels or repetition made, by id: the document holds them all until the end.
+        # The ids of containers that labels or repeated blocks created. The document keeps them alive.
         self._labelled: set[int] = set()
         self._queues: set[int] = set()
         self._now = next(self._tokens)
 
     def document(self) -> dict[str, Value]:
-        """The whole text."""
         return self._body("end")
 
     # Tokens
@@ -207,7 +206,7 @@ class _Reader:
     # Values
 
     def _body(self, end: str) -> dict[str, Value]:
-        """Attributes and blocks up to the token `end`."""
+        """Parses attributes and blocks up to the token `end`."""
         self._depth += 1
         if self._depth > DEPTH_MAX:
             self._refuse(self._now.at, f"nests deeper than {DEPTH_MAX}")
@@ -237,7 +236,7 @@ class _Reader:
         return self._unquote(token) if token.kind == "string" else token.text
 
     def _place(self, found: dict[str, Value], path: list[str], value: Value, at: int) -> None:
-        """Puts a value where its key and labels say. Labels of one key join, blocks queue up."""
+        """Stores a value under its key and labels. Labels share one object; repeated blocks form a list."""
         for label in path[:-1]:
             inner = found.setdefault(label, {})
             if not isinstance(inner, dict) or (inner and id(inner) not in self._labelled):
@@ -330,7 +329,7 @@ class _Reader:
 
 
 def _as_utf8(octets: str) -> str:
-    """Escapes of bytes spell UTF-8, as in Go. Where they do not, each is a character."""
+    """Decodes byte escapes as UTF-8, like Go. If that fails, each byte becomes one character."""
     try:
         return octets.encode("latin-1").decode()
     except UnicodeDecodeError:
@@ -338,7 +337,7 @@ def _as_utf8(octets: str) -> str:
 
 
 def _heredoc(body: str, margin: str) -> str:
-    """Its lines, without the indentation of the closing mark if all of them have it."""
+    """Removes the indentation of the closing mark from the lines, if all lines have it."""
     lines = body.split("\n")[:-1]
     if not all(line.startswith(margin) for line in lines):
         return body

@@ -1,8 +1,6 @@
-"""Latency as sidecars count it and the registry adds it up: calls by how long they took.
+"""Latency histograms. Sidecars fill them, and the registry adds them bucket by bucket.
 
-Entry i of a histogram counts calls of up to BOUNDS_S[i] seconds, the last entry those that took longer. Both
-sides hold the same bounds: two histograms are added entry by entry.
-
+Bucket i counts the calls of up to BOUNDS_S[i] seconds. The last bucket counts all longer calls.
 Sidecars count by FINE_BOUNDS_S, which subdivide BOUNDS_S. Prometheus and older versions get the coarse form.
 """
 
@@ -11,9 +9,9 @@ from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from itertools import accumulate, pairwise
 
-# Upper bounds, seconds: a local hop is well under 1 ms, a slow call seconds.
+# Upper bounds in seconds. A local hop takes well under 1 ms, and a slow call takes seconds.
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-_GROWTH_MAX = 1.1  # from one fine bound to the next, so the middle is within 5 % of both
+_GROWTH_MAX = 1.1  # the ratio of two adjacent fine bounds; it keeps a bucket's middle within 5 % of both
 
 
 def _subdivided(bounds: Sequence[float]) -> Iterator[float]:
@@ -23,7 +21,7 @@ def _subdivided(bounds: Sequence[float]) -> Iterator[float]:
     yield bounds[-1]
 
 
-# Reports name these by position, so they never change.
+# Reports refer to these bounds by position, so the bounds must never change.
 FINE_BOUNDS_S = tuple(_subdivided((0.0001, 0.00025, *BOUNDS_S, 25.0, 50.0, 100.0)))
 FINE_BUCKETS = len(FINE_BOUNDS_S) + 1
 _CUTS = (0, *(FINE_BOUNDS_S.index(bound) + 1 for bound in BOUNDS_S), FINE_BUCKETS)
@@ -36,21 +34,20 @@ _MIDDLES_S = (
 
 
 def coarsened(fine: Sequence[int]) -> list[int]:
-    """The same calls by BOUNDS_S."""
+    """Converts fine buckets to the buckets of BOUNDS_S."""
     return [sum(fine[start:end]) for start, end in pairwise(_CUTS)]
 
 
 def fine_quantiles_s(first: int, fine: Sequence[int], shares: Sequence[float]) -> list[float]:
-    """Quantiles of the fine buckets from `first` on, in seconds: within 5 % from 0.1 ms to 100 s."""
+    """`fine` begins at bucket number `first`. The error is at most 5 % between 0.1 ms and 100 s."""
     ranks = list(accumulate(fine))
     return [_MIDDLES_S[first + bisect_left(ranks, share * ranks[-1])] for share in shares]
 
 
 def quantile_s(buckets: Sequence[int], share: float) -> float:
-    """How long at most the fastest `share` (0 to 1) of the calls took, in seconds; 0.0 where there are none.
+    """Returns the quantile `share` (0 to 1), or 0.0 for an empty histogram.
 
-    Calls are taken to lie evenly within their entry, as Prometheus does. Of those beyond the last bound no
-    more is known than the bound.
+    Like Prometheus, it interpolates linearly within a bucket, and never exceeds the last bound.
     """
     rank = share * sum(buckets)
     if not rank:

@@ -1,6 +1,6 @@
-"""Sans-IO. How the answer to a token's deletion names what the token had obtained.
+"""Sans-IO. The response to a token's deletion lists the credentials that the token had obtained.
 
-The body stays Consul's `true`, so headers carry the names.
+The body must stay Consul's `true`, so headers carry the list.
 """
 
 from collections.abc import Mapping, Sequence
@@ -13,7 +13,7 @@ NAMES_BYTES_MAX = 2048  # a reverse proxy may allow only 4 KiB for all headers
 
 
 class Holders(NamedTuple):
-    """`names` are the first of `total`. `unlinked` counts the cluster's credentials without a known token."""
+    """`names` may be fewer than `total`. `unlinked` counts the credentials whose token is unknown."""
 
     total: int
     names: Sequence[str]

@@ -26,7 +26,7 @@ _WEFT_FOLDER = _real(__file__.rsplit(os.sep, 3)[0])
 
 
 def leave_working_directory() -> None:
-    """Takes it off the path of this process. PYTHONPATH stays as it is, for the application."""
+    """Takes the working directory off `sys.path`. PYTHONPATH stays unchanged for the application."""
     if not sys.flags.safe_path and _is_local(sys.path[0]):
         del sys.path[0]
     if named := os.environ.get("PYTHONPATH"):

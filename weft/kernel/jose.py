@@ -30,7 +30,7 @@ def pyjwt() -> Any:
 
 
 def older_name(algorithm: object) -> object:
-    """`EdDSA` for both of its names; any other as it is."""
+    """Maps `Ed25519` to `EdDSA`, and returns any other name unchanged."""
     return ED25519[0] if algorithm in ED25519 else algorithm
 
 
@@ -61,7 +61,7 @@ def header_of(token: str) -> dict[str, Any] | None:
 
 
 def signed_claims(token: str, keys: Iterable[tuple[PublicKey, Sequence[str]]]) -> dict[str, Any] | None:
-    """The claims, if one of the keys has signed them with one of the algorithms beside it."""
+    """Returns the claims if one of the keys verifies the token. Each key comes with its algorithms."""
     jwt = pyjwt()
     for key, algorithms in keys:
         try:

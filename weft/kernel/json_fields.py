@@ -1,4 +1,4 @@
-"""Sans-IO. What the readers of JSON objects share: the spelling of keys, and the check of a field's type."""
+"""Sans-IO. Key spelling and type checks, shared by all readers of JSON objects."""
 
 from typing import TypeVar
 

@@ -1,4 +1,4 @@
-"""What Weft needs from Linux, and not every Python offers.
+"""Linux system calls and constants that some builds of Python lack.
 
 conda-forge builds Python against the headers of an old kernel, so `os` and `socket` lack these names there.
 """
@@ -16,8 +16,8 @@ _MEMFD_CREATE = {"x86_64": 319, "aarch64": 279, "riscv64": 279, "ppc64le": 360, 
 
 
 def require() -> None:
-    """Raises EnvironmentProblem on a kernel that is too old. It makes the call, because vendors add new calls
-    to kernels with old version numbers."""
+    """Raises EnvironmentProblem if the kernel is too old. It tries the system call instead of reading the
+    version, because vendors backport system calls."""
     try:
         os.close(pidfd_open(os.getpid()))
     except OSError as error:
@@ -37,7 +37,7 @@ def memfd_create(name: str, *, inheritable: bool = False) -> int:
 
 
 def pidfd_open(pid: int) -> int:
-    """A descriptor that becomes readable when the process ends. Raises OSError, as ProcessLookupError."""
+    """Returns a descriptor that becomes readable when the process ends. Raises OSError."""
     return os.pidfd_open(pid) if hasattr(os, "pidfd_open") else _syscall(_PIDFD_OPEN, pid, 0)
 
 

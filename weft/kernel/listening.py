@@ -19,18 +19,18 @@ _ANSWER_BYTES = 32_768  # the most that the kernel sends at once
 class Listener(NamedTuple):
     host: str
     is_dual_stack: bool
-    is_full: bool  # its backlog is, so a connection would hang
+    is_full: bool  # the backlog is full, so a connection would hang
     inode: int
 
     def takes(self, host: str) -> bool:
-        """Whether it gets connections to `host`, an address of this machine."""
+        """Whether the listener accepts connections to `host`, an address of this machine."""
         if ":" in host:
             return self.host in (host, "::")
         return self.host in (host, "0.0.0.0") or (self.host == "::" and self.is_dual_stack)
 
 
 def listeners(port: int) -> list[Listener]:
-    """Empty also where the kernel does not tell. So only a connection can prove that nobody listens."""
+    """Also returns [] if the query fails, so only a connection can prove that nobody listens."""
     try:
         return [it for family in (socket.AF_INET, socket.AF_INET6) for it in _listeners(family, port)]
     except OSError:

@@ -1,4 +1,4 @@
-"""What this process logs, for whoever follows it live: bounded, and lossy before it would wait."""
+"""Streams this process's log to live readers. A slow reader loses events and never blocks the log."""
 
 import asyncio
 from collections import deque
@@ -7,12 +7,12 @@ from contextlib import contextmanager
 
 from structlog.typing import EventDict, WrappedLogger
 
-EVENTS_MAX = 1024  # that a slow reader is behind; then the oldest are dropped, and their number is told
-READERS_MAX = 8  # people who look; each holds some 100 KiB at worst
+EVENTS_MAX = 1024  # per reader; beyond this, the oldest events are dropped and counted
+READERS_MAX = 8  # each reader holds about 100 KiB at worst
 
 
 class Reader:
-    """Events of one follower, oldest first. They have been redacted."""
+    """The queue of redacted events for one reader, oldest first."""
 
     def __init__(self) -> None:
         self._events: deque[EventDict] = deque()
@@ -27,7 +27,7 @@ class Reader:
         self._came.set()
 
     async def next(self, wait_s: float) -> list[EventDict]:
-        """What came, after a wait where nothing has yet; nothing at the latest after `wait_s`."""
+        """Returns the queued events. Waits up to `wait_s` if the queue is empty."""
         try:
             async with asyncio.timeout(wait_s):
                 await self._came.wait()
@@ -40,8 +40,7 @@ class Reader:
 
 
 class Feed:
-    """A processor of structlog, which passes every event on unchanged, from whichever thread; readers are
-    served on the loop that they began on."""
+    """A structlog processor that copies each event, from any thread, to each reader's event loop."""
 
     def __init__(self) -> None:
         self._readers: dict[Reader, asyncio.AbstractEventLoop] = {}
@@ -67,4 +66,3 @@ class Feed:
 
 
 FEED = Feed()
-"""Of this process: logging is one for all of it."""

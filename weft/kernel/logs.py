@@ -37,8 +37,8 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=True),
     ]
-    # Plain tracebacks: the pretty ones print local variables, and those hold secrets. Redaction is last
-    # before rendering, so that it also reads them.
+    # Tracebacks are plain, because pretty ones print local variables, which may hold secrets.
+    # Redaction comes after them, so that it covers tracebacks too.
     ending: list[Processor] = [structlog.processors.format_exc_info, redact, FEED, _renderer(out, style)]
     structlog.configure(
         processors=[*shared, *ending],
@@ -58,14 +58,14 @@ def configure(level: str = "info", stream: TextIO | None = None, style: str = "a
 
 
 def _is_no_late_tls_write(record: logging.LogRecord) -> bool:
-    """uvloop's TLS may answer a peer whose socket has just closed, and calls that fatal. Nothing is lost."""
+    """Drops the harmless "fatal" error that uvloop logs when TLS writes to a socket that has just closed."""
     error = record.exc_info[1] if record.exc_info else None
     is_closed = isinstance(error, RuntimeError) and str(error).endswith("the handler is closed")
     return not (is_closed and record.getMessage().startswith("Fatal error on SSL protocol"))
 
 
 class _Lossy:
-    """A stream that loses what cannot be written: a full disk or a reader that has gone ends no program."""
+    """A stream that ignores write errors, so that a full disk or a closed pipe cannot end the program."""
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
@@ -84,7 +84,7 @@ class _Lossy:
 
 
 def redact(_logger: WrappedLogger, _method: str, event: EventDict) -> EventDict:
-    """Hides what is named like a secret, and what looks like one inside text (`?token=`, keys)."""
+    """Hides fields with a secret's name, and secrets inside text, such as `?token=` or private keys."""
     for key, value in event.items():
         if _SECRET_KEY.search(key):
             event[key] = REDACTED
@@ -111,7 +111,7 @@ def _renderer(out: _Lossy, style: str) -> Processor:
 
 
 def _escaped(event: EventDict) -> EventDict:
-    """The renderer shows all other values by their repr."""
+    """Escapes strings. The renderer shows all other values by their repr, which is safe."""
     return {
         key: printable(value, keeps_lines=key == "exception") if isinstance(value, str) else value
         for key, value in event.items()

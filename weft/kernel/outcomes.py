@@ -13,22 +13,22 @@ NO_GRPC_STATUS, OK, CANCELLED = -1, 0, 1
 NO_STATUS_CLASS, CLIENT_ERRORS, SERVER_ERRORS, OTHER_STATUS_CLASS = 0, 4, 5, 6
 
 GIVEN_UP_S = 0.15
-"""A caller that cancels sooner has changed its mind, as with a hedged call. It did not tire of waiting."""
+"""A cancellation before this time is deliberate, as in a hedged call. A later one counts as given up."""
 
 UNANSWERED_SHARE_MAX = 0.9
-"""Hedging cannot explain more quick cancellations. Above this share of all calls they count as given up."""
+"""Above this share of all calls, quick cancellations count as given up. Hedging cannot explain so many."""
 
 
 class Outcome(StrEnum):
     OK = "ok"
-    CLIENT_ERROR = "client_error"  # the answer blames the request; sidecars refuse calls this way too
+    CLIENT_ERROR = "client_error"  # the request is at fault; this includes refusals by sidecars
     FAILED = "failed"
     GIVEN_UP = "given_up"  # the caller waited, got no answer, and left
-    CANCELLED = "cancelled"  # quickly, or after the answer had begun
+    CANCELLED = "cancelled"  # the caller cancelled early, or after the answer had begun
 
     @property
     def is_bad(self) -> bool:
-        """Whether it counts against the called service."""
+        """Whether the outcome counts against the called service."""
         return self in (Outcome.FAILED, Outcome.GIVEN_UP)
 
 

@@ -9,13 +9,13 @@ from urllib.parse import urlsplit
 
 from .errors import ConfigError
 
-RACE_S = 2.0  # a start waits this long for a server that is away
+RACE_S = 2.0  # how long start-up waits for an unreachable server
 
 
 def own_address(servers: Iterable[str], current: str = "", *, races: bool = False) -> str:
-    """`current` while it leads to any of the servers; else the address towards the first that has a route.
+    """Returns `current` if it reaches any server, else the source address for the first routable server.
 
-    It blocks while names are resolved. `races` as in `towards`. Raises ConfigError.
+    Blocks while it resolves names. See `towards` for `races`. Raises ConfigError.
     """
     servers = tuple(servers)
     found: dict[str, str | OSError] = {}
@@ -34,7 +34,7 @@ def own_address(servers: Iterable[str], current: str = "", *, races: bool = Fals
 
 
 def is_own(address: str) -> bool:
-    """Whether this machine has the address now. A name counts as its own."""
+    """Whether this machine has the IP address now. Returns True for any host name."""
     if not _is_ip(address):
         return True
     try:
@@ -46,9 +46,9 @@ def is_own(address: str) -> bool:
 
 
 def has_moved(address: str, server: str) -> bool:
-    """Whether this machine has lost `address`, and reaches `server` from another.
+    """Whether this machine has lost `address`, and reaches `server` from another address.
 
-    A connection from the old address is dead then. Without a new one it may only be interrupted.
+    Connections from the old address are then dead. Without a new address, they may still recover.
     """
     return not is_own(address) and isinstance(towards(server), str)
 
@@ -67,10 +67,10 @@ def _split(server: str) -> tuple[str, int | None]:
 
 
 def towards(server: str, current: str = "", races: bool = False) -> str | OSError:
-    """The source address of the first route to the server, or `current` if any of its routes has that one.
+    """Returns the source address of the first route to the server, or `current` if any route uses it.
 
-    A name's addresses may have different sources, as with IPv6 and IPv4. With `races`, the first address that
-    accepts a connection then decides. Otherwise nothing is sent.
+    A name's addresses may need different sources, as with IPv6 and IPv4. With `races`, the first address that
+    accepts a connection then decides. Without `races`, no packet is sent.
     """
     try:
         addresses = socket.getaddrinfo(*_split(server), type=socket.SOCK_STREAM)

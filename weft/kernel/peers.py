@@ -3,7 +3,7 @@
 import hashlib
 
 PEERING, GATEWAYS = "peering", "gateways"
-"""Words of `Hello.features`."""
+"""Values of `Hello.features`."""
 
 _GROUP = "group:"  # no peer's name contains a colon
 
@@ -32,7 +32,7 @@ def split_source(text: str) -> tuple[str, str, str]:
 
 
 def cluster_sni(trust_domain: str) -> str:
-    """What follows the first label in the SNI of every instance of a cluster."""
+    """The SNI suffix that all instances of a cluster share."""
     return f"{_label(trust_domain)}.weft"
 
 
@@ -47,15 +47,15 @@ def target_sni(trust_domain: str, target_id: str) -> str:
 
 
 def server_name(datacenter: str) -> str:
-    """The DNS name that says: a server of this datacenter."""
+    """The DNS name that all servers of a datacenter share."""
     return f"server.{datacenter}.weft"
 
 
 def tunnel_name(address: str) -> str:
-    """What a server asks its mesh gateway for. It is not the address, so that `no_proxy` never matches."""
+    """The name that a server asks its mesh gateway for. It hides the address from `no_proxy` rules."""
     return f"{_label(address)}.tunnel.weft"
 
 
 def _label(text: str) -> str:
-    """A hash, because a label has at most 63 characters and no case (trap 39)."""
+    """Hashes the text, because a DNS label has at most 63 characters and ignores case."""
     return hashlib.sha256(text.encode()).hexdigest()[:32]

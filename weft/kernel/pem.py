@@ -1,4 +1,4 @@
-"""Sans-IO. Certificates and keys as people bring them, made into the plain PEM that every library reads.
+"""Sans-IO. Converts users' certificates and keys to the plain PEM that every library reads.
 
 Text outside the blocks is skipped, whatever its encoding (RFC 7468 section 2). `label` names the source in
 messages, and every function raises ConfigError.
@@ -16,13 +16,13 @@ _LINE_CHARS = 64
 
 
 def certificates(data: bytes, label: str) -> bytes:
-    """All certificates of a PEM file in their order, or the one of a DER file."""
+    """Returns all certificates of a PEM or DER file, in order."""
     found = [_clean(kind, body, label) for kind, body in _blocks(data, label) if kind.endswith("CERTIFICATE")]
     return b"".join(found) or _der_certificate(data, label)
 
 
 def private_key(data: bytes, label: str) -> bytes:
-    """The first private key of a PEM file, or that of a DER file."""
+    """Returns the first private key of a PEM or DER file."""
     for kind, body in _blocks(data, label):
         if kind == "ENCRYPTED PRIVATE KEY" or "4,ENCRYPTED" in body:
             raise _encrypted(label)
@@ -32,7 +32,7 @@ def private_key(data: bytes, label: str) -> bytes:
 
 
 def _blocks(data: bytes, label: str) -> Iterator[tuple[str, str]]:
-    """The kind and the content of each. A block without an end is refused: the file may be half written."""
+    """Yields each block's kind and content. Refuses a block without END, as in a half-written file."""
     text = data.decode(encoding_of(data), "replace")
     boundaries = _BOUNDARY.finditer(text)
     for begin in boundaries:
@@ -70,7 +70,7 @@ def _der_key(data: bytes, label: str) -> bytes:
 
     try:
         key = forms.load_der_private_key(data, None)
-    except TypeError:  # it asks for a password
+    except TypeError:  # the key needs a password
         raise _encrypted(label) from None
     except (ValueError, UnsupportedAlgorithm):
         raise ConfigError(f"{label}: is not a private key; give a PEM file that holds one") from None

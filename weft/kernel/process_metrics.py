@@ -1,4 +1,4 @@
-"""What a process uses, under the names of Prometheus's client libraries. The figures come from /proc."""
+"""A process's resource usage from /proc, under the metric names of Prometheus's client libraries."""
 
 import os
 import resource

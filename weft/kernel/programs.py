@@ -1,7 +1,7 @@
-"""Programs that a process with gRPC in it starts.
+"""Starts child processes from a process that uses gRPC.
 
-uvloop forks to start one, and a fork runs the handlers of gRPC, which can hang the child or end it. The
-standard library's `subprocess` starts programs without them.
+uvloop starts a child with fork, which runs gRPC's fork handlers. They can hang or kill the child. The
+standard library's `subprocess` does not run them.
 """
 
 import asyncio
@@ -17,22 +17,22 @@ from .linux import pidfd_open
 
 
 def ourselves() -> list[str]:
-    """How this program was started, without its arguments: by another path the same may not be found."""
+    """Returns the command that started this program, without arguments. Another path might not find it."""
     words = [it for it in sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1] if it != "-P"]
     is_script = words[-1:] == sys.argv[:1]  # Python then adds the script's folder, not the working directory
     return [sys.executable, *words] if is_script else [*python(), *words]
 
 
 def current_version() -> list[str]:
-    """As `ourselves`, but of the version that the program links to now. Each version has its own Python."""
+    """Like `ourselves`, but for the version that the symlink names now. Each version has its own Python."""
     words = ourselves()
     is_linked = words[1:] == sys.argv[:1] and Path(words[1]).is_symlink()
     return words[1:] if is_linked else words
 
 
 async def started(command: Sequence[str], **how: Any) -> "subprocess.Popen[bytes]":
-    """`how` is what Popen takes. In a thread, which cannot be cancelled: what it starts then is ended.
-    Raises OSError."""
+    """Runs Popen in a thread. Raises OSError. A thread cannot be cancelled, so a cancellation waits for the
+    child and kills it."""
     starting = asyncio.get_running_loop().run_in_executor(
         None, lambda: subprocess.Popen(command, stdin=subprocess.DEVNULL, **how)
     )
@@ -46,7 +46,7 @@ async def started(command: Sequence[str], **how: Any) -> "subprocess.Popen[bytes
 
 
 async def ended(pid: int) -> None:
-    """Waits for the end of a process, not by a thread: it would keep us from ending before our successor."""
+    """Waits until a process ends. A waiting thread would keep this process alive until its successor ends."""
     loop, over = asyncio.get_running_loop(), asyncio.Event()
     try:
         descriptor = pidfd_open(pid)

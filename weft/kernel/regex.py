@@ -1,4 +1,4 @@
-"""Regular expressions that users write: RE2, whose time is linear in the text, with bounds on the rest."""
+"""Users' regular expressions. RE2 matches in linear time, and this module limits their size."""
 
 import re
 from collections.abc import Iterator
@@ -10,23 +10,23 @@ import re2
 
 from .errors import UsageError
 
-PATTERN_CHARS_MAX = 1024  # the longest that a person reads
-PROGRAM_BYTES_MAX = 1024 * 1024  # of one compiled pattern, its caches included (RE2's default is 8 MiB)
-REQUEST_BYTES_MAX = 1024 * 1024  # of all patterns of one write: about 50 ms to compile
-READ_BYTES_MAX = 128 * 1024  # of all patterns of one read, which needs no token
-_REMEMBERED = 1024  # compiled patterns: a few KiB each
+PATTERN_CHARS_MAX = 1024  # nobody can read a longer pattern
+PROGRAM_BYTES_MAX = 1024 * 1024  # per compiled pattern, caches included; RE2's default is 8 MiB
+REQUEST_BYTES_MAX = 1024 * 1024  # all patterns of one write request; they take about 50 ms to compile
+READ_BYTES_MAX = 128 * 1024  # all patterns of one read request, which needs no token
+_REMEMBERED = 1024  # cached patterns, a few KiB each
 _INSTRUCTION_BYTES = 8
-_PATTERN_BYTES = 256  # of the objects around a program
+_PATTERN_BYTES = 256  # the overhead of each compiled pattern
 _CLASS_BYTES = 4096  # RE2 expands a Unicode class even where it compiles to nothing, as in \pL{0}
 _CLASS = re.compile(r"\\[pP]|-(?:\\x\{|[^\x00-\x7f])")
 
 
 class InvalidPattern(UsageError):
-    """Expected. Not a regular expression of RE2, or too large a one."""
+    """Expected. The pattern is not valid RE2, or is too large."""
 
 
 class Pattern:
-    """One compiled expression. The text may be anything; patterns see it as UTF-8."""
+    """One compiled expression. It matches any text as UTF-8."""
 
     __slots__ = ("_compiled", "size_bytes", "text")
 
@@ -48,7 +48,7 @@ class Pattern:
         return self._compiled.search(text) is not None
 
     def groups_in(self, text: str) -> tuple[str, ...]:
-        """The first part that matches, then its groups ("" for those that took no part); () for none."""
+        """Returns the first match and its groups, or () without a match. An unused group is ""."""
         found = self._compiled.search(text)
         return (found[0], *(group or "" for group in found.groups())) if found else ()
 
@@ -79,7 +79,7 @@ class _Budget:
         self._seen: set[str] = set()
 
     def spend(self, text: str) -> None:
-        """Equal patterns count once. The result does not depend on what is remembered."""
+        """Equal patterns count once. The result does not depend on the cache."""
         if text in self._seen:
             return
         self._seen.add(text)
@@ -104,8 +104,8 @@ _BUDGET: ContextVar[_Budget | None] = ContextVar("pattern budget", default=None)
 
 @contextmanager
 def pattern_budget(bytes_max: int = REQUEST_BYTES_MAX) -> Iterator[None]:
-    """All patterns that the block compiles share one budget. Only entrances use it, and never around an
-    `await`: stored patterns must always compile."""
+    """All patterns that the block compiles share one budget. Use it only to validate a request, and never
+    around an `await`, because stored patterns must always compile."""
     token = _BUDGET.set(_Budget(bytes_max))
     try:
         yield

@@ -3,10 +3,10 @@
 import hashlib
 
 METRICS = "metrics"
-"""In `Hello.features`: the sidecar answers scrapes."""
+"""A value of `Hello.features`: the sidecar answers scrapes."""
 
 SCRAPE_TIMEOUT_S = 8.0  # Prometheus waits 10 s by default
-GZIP_BYTES_MAX = 3 * 1024 * 1024  # of a compressed page; it must fit in one gRPC message
+GZIP_BYTES_MAX = 3 * 1024 * 1024  # a compressed page must fit in one gRPC message
 PAGE_BYTES_MAX = 64 * 1024 * 1024  # a sidecar at its limit of series writes about 15 MiB
 
 

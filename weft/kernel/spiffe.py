@@ -22,7 +22,7 @@ _AGENT = re.compile(
 
 
 class InvalidSpiffeId(UsageError):
-    """Expected. The text is not the SPIFFE id of a service, or of an agent, where one is asked for."""
+    """Expected. The text is not a SPIFFE id of the required kind (service or agent)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ class UntrustedPeer(WeftError):
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """What a verified chain proves. `not_after_unix_s` is when the leaf ends or grows too old."""
+    """A verified service. At `not_after_unix_s` its leaf expires or exceeds the age limit."""
 
     identity: SpiffeId
     serial: int
@@ -31,7 +31,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class AgentPeer:
-    """As Peer, of a node's agent."""
+    """A verified agent."""
 
     identity: AgentId
     serial: int
@@ -57,11 +57,11 @@ class Verifier:
         self._leaf_ages_max_s = leaf_ages_max_s or {}
 
     def verify(self, chain_der: Sequence[bytes], now: datetime) -> SpiffeId:
-        """The identity that the chain (leaf first) proves at `now` (aware). Raises UntrustedPeer."""
+        """Returns the identity of the chain (leaf first). `now` has a time zone. Raises UntrustedPeer."""
         return self.peer(chain_der, now).identity
 
     def peer(self, chain_der: Sequence[bytes], now: datetime) -> Peer:
-        """As `verify`, with the leaf's serial and end. Raises UntrustedPeer."""
+        """Like `verify`, but also returns the leaf's serial and expiry. Raises UntrustedPeer."""
         leaf, *intermediates = _parse(chain_der)
         identity = spiffe_id(leaf)
         self._check(leaf, intermediates, identity, now)
@@ -74,7 +74,7 @@ class Verifier:
         return Peer(identity, leaf.serial_number, ends)
 
     def agent(self, chain_der: Sequence[bytes], now: datetime) -> AgentPeer:
-        """The agent that the chain proves; a service's certificate proves none. Raises UntrustedPeer."""
+        """Verifies an agent's chain. Raises UntrustedPeer, also for a service's certificate."""
         leaf, *intermediates = _parse(chain_der)
         identity = _agent_id(leaf)
         self._check(leaf, intermediates, identity, now)
@@ -101,9 +101,9 @@ def issued_unix_s(leaf: x509.Certificate) -> float:
 
 
 def spiffe_id(leaf: x509.Certificate) -> SpiffeId:
-    """The SPIFFE id of a leaf: its only URI SAN (X.509-SVID 2). Proves nothing by itself.
+    """Returns the leaf's only URI SAN (X.509-SVID 2), without verifying the leaf.
 
-    Raises UntrustedPeer when there is none, more than one, or no service id.
+    Raises UntrustedPeer unless there is exactly one URI, and it names a service.
     """
     try:
         return SpiffeId.parse(_only_uri(leaf))
@@ -169,7 +169,7 @@ def _check_path(
     except (verification.VerificationError, ValueError) as error:
         raise UntrustedPeer(f"the certificate of {identity} does not verify: {_one_line(error)}") from error
     for signer in path[1:]:
-        # X.509-SVID 3.1: a signing certificate may itself bear an id, which is that of its trust domain.
+        # X.509-SVID 3.1: if a signing certificate has an id, the id names its trust domain.
         for uri in _uri_names(signer):
             if uri != f"spiffe://{identity.trust_domain}":
                 raise UntrustedPeer(f"the certificate of {identity} is signed by {uri[:200]}")
@@ -186,7 +186,7 @@ def _uri_names(certificate: x509.Certificate) -> list[str]:
 
 
 def _leaf_key_usage(policy: verification.Policy, certificate: x509.Certificate, usage: x509.KeyUsage) -> None:
-    """X.509-SVID 4.3: a leaf signs handshakes, and neither certificates nor lists."""
+    """X.509-SVID 4.3: a leaf may sign handshakes, but not certificates or CRLs."""
     if not usage.digital_signature or usage.key_cert_sign or usage.crl_sign:
         raise ValueError("key usage of a leaf is digitalSignature, and never keyCertSign or cRLSign")
 
@@ -194,7 +194,7 @@ def _leaf_key_usage(policy: verification.Policy, certificate: x509.Certificate, 
 def _any_names(
     policy: verification.Policy, certificate: x509.Certificate, names: x509.SubjectAlternativeName
 ) -> None:
-    """Which names is decided by `spiffe_id`; other CAs mark the extension critical or not."""
+    """Accepts any names, since `spiffe_id` checks them. CAs differ on whether the extension is critical."""
 
 
 def _one_line(error: Exception) -> str:

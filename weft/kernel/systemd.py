@@ -1,4 +1,4 @@
-"""What a service manager is told, by the protocol of sd_notify(3); nothing where none listens."""
+"""Notifies the service manager, if there is one, by the protocol of sd_notify(3)."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,7 @@ from collections.abc import Mapping
 
 
 def notify(*lines: str) -> None:
-    """Sends `READY=1` and the like. Failures say nothing: a manager that has gone cannot be told."""
+    """Sends lines such as `READY=1`. Ignores failures, since the manager may be gone."""
     address = os.environ.get("NOTIFY_SOCKET", "")
     if not address.startswith(("/", "@")):
         return
@@ -18,15 +18,15 @@ def notify(*lines: str) -> None:
 
 
 def below(environment: Mapping[str, str]) -> dict[str, str]:
-    """For a child process, which must not speak to the manager in our place."""
+    """Returns the environment for a child process, which must not notify the manager."""
     ours = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
     return {name: value for name, value in environment.items() if name not in ours}
 
 
 def watchdog_s() -> float:
-    """How often `WATCHDOG=1` is wanted, in seconds: half of what WatchdogSec= says. 0: not at all.
+    """Returns the interval for `WATCHDOG=1`: half of WatchdogSec, or 0 without a watchdog.
 
-    WATCHDOG_PID is not looked at: a successor that took over serves under the same unit.
+    Ignores WATCHDOG_PID, because a successor process serves under the same unit after a hand-over.
     """
     try:
         return max(0.0, int(os.environ.get("WATCHDOG_USEC", "0")) / 2_000_000)
@@ -35,7 +35,7 @@ def watchdog_s() -> float:
 
 
 async def feed_watchdog() -> None:
-    """For ever, where one is set: the manager restarts a process whose event loop hangs."""
+    """Pings the watchdog, if one is set. The manager then restarts a process whose event loop hangs."""
     if interval_s := watchdog_s():
         while True:
             notify("WATCHDOG=1")

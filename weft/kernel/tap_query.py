@@ -1,8 +1,8 @@
-"""What a tap of live requests asks for, as it is written: on a sidecar's admin port and to the registry.
+"""Parses the query of a tap (a live view of requests), for a sidecar's admin port and for the registry.
 
-`status` (a gRPC status by name or number, an HTTP status, `5xx`; several with commas), `method`, `path` (what
-it begins with), `source`, `destination`, `direction`, `failed` say which requests; `rate` (requests a second)
-and `seconds` how much.
+The filters are `status`, `method`, `path` (a prefix), `source`, `destination`, `direction` and `failed`.
+`status` is a comma-separated list of gRPC statuses (names or numbers), HTTP statuses and classes like `5xx`.
+`rate` (requests a second) and `seconds` limit the tap.
 """
 
 import math
@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl
 from .errors import UsageError
 from .grpc_status import STATUSES
 
-RATE, RATE_MAX = 100.0, 1000.0  # requests a second that one tap may be told of; building one costs some 20 us
+RATE, RATE_MAX = 100.0, 1000.0  # requests a second per tap; each record costs about 20 us
 SECONDS, SECONDS_MAX = 60.0, 3600.0  # a tap that was forgotten ends by itself
 VALUE_CHARS_MAX = 1024
 FIELDS_MAX = 16
@@ -23,21 +23,21 @@ FIELDS = ("status", *_TEXTS, "direction", "failed", "rate", "seconds")
 
 
 class InvalidTapQuery(UsageError):
-    """Expected. Which field of the query is wrong, and what it may be."""
+    """Expected. The message names the wrong field and its allowed values."""
 
 
 @dataclass(frozen=True, slots=True)
 class TapFilter:
-    """What a tap wants to see. Everything that is set must hold; one of the statuses is enough."""
+    """A request must match every field that is set, and any one of the statuses."""
 
     grpc_statuses: frozenset[int] = frozenset()
     http_statuses: frozenset[int] = frozenset()
-    method: str = ""  # of HTTP, or the last part of a gRPC path
+    method: str = ""  # an HTTP method, or the last segment of a gRPC path
     path_prefix: str = ""
     source: str = ""
     destination: str = ""
     direction: str = ""  # "inbound", "outbound"
-    failed: bool = False  # only those that failed or were given up
+    failed: bool = False  # only calls that failed or were given up
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ class TapQuery:
 
 
 def parse_tap(query: str) -> TapQuery:
-    """Of a URL's query. Raises InvalidTapQuery."""
+    """Parses a URL query string. Raises InvalidTapQuery."""
     said = _said(query)
     seconds = _number(said.pop("seconds", ""), "seconds", SECONDS, SECONDS_MAX)
     rate = _number(said.pop("rate", ""), "rate", RATE, RATE_MAX)

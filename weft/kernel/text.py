@@ -1,6 +1,6 @@
-"""Sans-IO. The one way in for text that people give: files, variables and arguments.
+"""Sans-IO. Decodes all text that users supply in files, variables and arguments.
 
-Editors and shells save the same text in many spellings. All of them give the same result here. `label` names
+Editors and shells differ in encodings and line ends. All variants give the same result here. `label` names
 the source in messages, and every function raises ConfigError.
 """
 
@@ -19,7 +19,7 @@ _MARKS = (  # UTF-32 first: its mark begins with that of UTF-16
     ((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE), "UTF-16"),
 )
 _NUMBER = re.compile(r"(0|[1-9][0-9]{0,14})(\.[0-9]{1,15})?")
-_TOKEN = re.compile(r"[!-~]+")  # what may stand in a header as it is
+_TOKEN = re.compile(r"[!-~]+")  # safe in an HTTP header
 
 
 def encoding_of(data: bytes) -> str:
@@ -50,12 +50,11 @@ def with_lf(text: str) -> str:
 
 
 def trimmed(text: str) -> str:
-    """One value, without the white space and the byte order mark that came with it."""
     return text.strip().lstrip(BOM).strip()
 
 
 def token_text(text: str, label: str) -> str:
-    """One token; "" where there is none. No message shows it."""
+    """Returns the trimmed token, which may be empty. No error message shows it."""
     token = trimmed(text)
     if token and not _TOKEN.fullmatch(token):
         raise ConfigError(
@@ -66,7 +65,7 @@ def token_text(text: str, label: str) -> str:
 
 
 def as_number(value: Any) -> Any:
-    """80 for the `80.0` and `"80"` that scripts and templates write; what is no number stays as it is."""
+    """Converts `80.0` and `"80"`, as scripts and templates write them, to 80. Other values stay unchanged."""
     if isinstance(value, str) and _NUMBER.fullmatch(value):
         value = float(value)
     return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 2**53 else value
@@ -89,7 +88,7 @@ def parse_json(text: str, label: str) -> Any:
 
 
 def json_fault(text: str, at: int, reason: str) -> str:
-    """Where JSON went wrong, with the mend for the usual slips."""
+    """Describes the position of a JSON error, with a remedy for common mistakes."""
     if text.startswith(("//", "/*", "#"), at):
         reason = "JSON has no comments; remove this one"
     elif text.startswith(("}", "]"), at) and text[:at].rstrip().endswith(","):
@@ -103,6 +102,6 @@ def place(text: str, at: int) -> str:
 
 
 def body_as_utf8(body: bytes) -> bytes:
-    """The JSON body of a request, which `curl --data-binary @FILE` sends as the file was saved."""
-    is_marked = body[:1] in (b"\xef", b"\xfe", b"\xff")  # no JSON begins so
+    """Converts a JSON request body to UTF-8. `curl --data-binary @FILE` sends the file's own encoding."""
+    is_marked = body[:1] in (b"\xef", b"\xfe", b"\xff")  # a byte order mark; JSON never begins with these
     return decode(body, "the body", is_secret=True).encode() if is_marked else body

@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 
 def rfc3339(moment: datetime | float, precision: str = "seconds", *, zone: str = "Z") -> str:
-    """A number counts Unix seconds. `precision` is a `timespec` of `isoformat`, and `zone` spells UTC."""
+    """A number means Unix seconds. `precision` is a `timespec` of `isoformat`; `zone` is the UTC suffix."""
     utc = moment.astimezone(UTC) if isinstance(moment, datetime) else datetime.fromtimestamp(moment, UTC)
     return utc.isoformat(timespec=precision).replace("+00:00", zone)
 

@@ -1,6 +1,6 @@
-"""TLS contexts between processes of the mesh: 1.3 only, both sides proven, sessions never resumed.
+"""TLS contexts between processes of the mesh: mutual TLS 1.3 without session resumption.
 
-A context cannot forget a root, so each change of leaf or bundle makes a new one.
+A context cannot forget a root, so each change of leaf or bundle needs a new context.
 """
 
 import os
@@ -20,13 +20,12 @@ ALPN = ("h2",)
 def server_context(
     chain_pem: bytes, key_pem: bytes, roots_pem: Sequence[bytes], alpn: Sequence[str] = ALPN
 ) -> ssl.SSLContext:
-    """For accepting peers, which must show a certificate under one of `roots_pem`.
+    """Returns a context that requires a client certificate under one of `roots_pem`. Raises ConfigError.
 
-    Loading several trust domains is not enough to tell them apart: check the chain with
-    `weft.kernel.svid.Verifier` after the handshake. Raises ConfigError on unusable material.
+    TLS does not bind a root to its trust domain. Check the chain with `svid.Verifier` after the handshake.
     """
     context = _context(ssl.PROTOCOL_TLS_SERVER, chain_pem, key_pem, roots_pem, alpn)
-    # A resumed session skips the certificate: it was accepted after the client's leaf had expired.
+    # A resumed session skips the certificate check, so it would admit a client whose leaf has expired.
     context.num_tickets = 0
     return context
 
@@ -34,15 +33,12 @@ def server_context(
 def client_context(
     chain_pem: bytes, key_pem: bytes, roots_pem: Sequence[bytes], alpn: Sequence[str] = ALPN
 ) -> ssl.SSLContext:
-    """For connecting to peers. An SVID names no host; `weft.kernel.svid.Verifier` says who answered.
-
-    Raises ConfigError on unusable material.
-    """
+    """An SVID names no host, so the caller must check the peer with `svid.Verifier`. Raises ConfigError."""
     return _context(ssl.PROTOCOL_TLS_CLIENT, chain_pem, key_pem, roots_pem, alpn)
 
 
 def https_server_context(chain_pem: bytes, key_pem: bytes) -> ssl.SSLContext:
-    """For HTTP clients, which prove themselves by token. Raises ConfigError on unusable material."""
+    """Asks for no client certificate, since HTTP clients authenticate by token. Raises ConfigError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.options |= ssl.OP_NO_TICKET | ssl.OP_NO_COMPRESSION
@@ -65,10 +61,7 @@ def trust_file(context: ssl.SSLContext, path: Path, option: str) -> None:
 
 
 def peer_chain(tls: ssl.SSLObject | ssl.SSLSocket) -> list[bytes]:
-    """The certificates the peer presented, DER, leaf first; empty when it presented none.
-
-    `tls` is what an asyncio transport calls `ssl_object`.
-    """
+    """Returns the peer's certificates as DER, leaf first. `tls` is the `ssl_object` of a transport."""
     if hasattr(tls, "get_unverified_chain"):  # public from Python 3.13
         return list(tls.get_unverified_chain())
     inner: Any = tls._sslobj  # type: ignore[union-attr]  # 3.11 and 3.12 have it under this name
@@ -102,7 +95,7 @@ def _load_key(context: ssl.SSLContext, chain_pem: bytes, key_pem: bytes) -> None
 
 @contextmanager
 def _as_file(data: bytes) -> Iterator[str]:
-    """`ssl` loads keys from paths only; an anonymous memory file has one and never reaches a disk."""
+    """Yields the path of an in-memory file. `ssl` loads keys only from paths, and keys must stay off disk."""
     handle = memfd_create("weft-key")
     try:
         with os.fdopen(handle, "wb", closefd=False) as file:

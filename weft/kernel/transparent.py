@@ -1,10 +1,10 @@
-"""Sans-IO. What the registry, the sidecar and the redirect rules agree on about a transparent proxy."""
+"""Sans-IO. Constants of the transparent proxy that the registry, the sidecar and the redirect rules share."""
 
 import re
 from ipaddress import IPv4Address, IPv4Network
 
 TRANSPARENT = "transparent"
-"""A value of `Proxy.Mode`, and a word of `Hello.features`."""
+"""A value of `Proxy.Mode` and of `Hello.features`."""
 
 VIRTUAL_RANGE = IPv4Network("240.0.0.0/4")
 """Consul's range for virtual addresses: class E, which no network routes (RFC 1112, 4)."""
@@ -17,7 +17,7 @@ _SPARED_PORTS = {22: "SSH", 53: "DNS"}
 
 
 def real_address(text: str) -> tuple[str, int]:
-    """Reads an `IP:PORT` that may be redirected. Raises ValueError, which says why not."""
+    """Parses `IP:PORT`. Raises ValueError if the address is malformed or must not be redirected."""
     host, _, digits = text.partition(":")
     try:
         ip = IPv4Address(host)

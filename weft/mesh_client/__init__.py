@@ -1,7 +1,10 @@
-"""The client of weft.mesh.v1. A sidecar uses it for itself, and an agent for each xDS proxy."""
+"""The client of weft.mesh.v1. A sidecar uses it for itself, and an agent uses it for each xDS proxy.
+
+Begin with `session.py`, which calls the registry. `identity.py` renews the certificate.
+"""
 
 DATA_PLANE_KEY = "weft-data-plane"
-"""In the initial metadata of a subscription whose server takes DataPlane reports."""
+"""A server that accepts DataPlane reports sets this key in the subscription's initial metadata."""
 
 PROBLEMS_MAX = 16
-"""An Ack names so many parts that failed alone, and counts the rest."""
+"""An Ack lists at most this many problems, and counts the rest."""

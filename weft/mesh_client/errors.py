@@ -10,7 +10,7 @@ class CredentialRejected(UsageError):
 
 
 class RegistryUnreachable(Unavailable):
-    """Expected. The registry did not answer; what is served already stays served."""
+    """Expected. The registry did not answer. The proxy keeps its current configuration."""
 
 
 class CallBroken(RegistryUnreachable):

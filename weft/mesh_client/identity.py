@@ -39,7 +39,7 @@ class Counters(Protocol):
 
 
 class AgeLimit(Protocol):
-    """A peer refuses leaves that are older. 0 means no limit."""
+    """A peer refuses leaves older than `leaf_age_max_s`. 0 means no limit."""
 
     @property
     def leaf_age_max_s(self) -> int: ...
@@ -70,10 +70,7 @@ Sign = Callable[[bytes], Awaitable[mesh_pb2.SignCertificateResponse]]
 
 
 class Identity:
-    """Obtains certificates by `sign` (CSR in DER to answer), and the next one before the last is old.
-
-    `next_server` makes `sign` ask another server.
-    """
+    """Obtains and renews certificates. `sign` takes a DER CSR; `next_server` points it at another server."""
 
     def __init__(
         self,
@@ -102,11 +99,11 @@ class Identity:
         self._alarm.ring_by(due)
 
     def signed_by(self, svid: Svid, signing_key_id: bytes) -> None:
-        """Told which root signs now. Where it is not the one that signed `svid`, renews soon."""
+        """Schedules an early renewal if `svid` is not signed by the current root, `signing_key_id`."""
         if not signing_key_id or not svid.signer or svid.signer == signing_key_id:
             return
         if self._hurried_for == signing_key_id + svid.signer:
-            return  # the time is drawn once, or every change of the configuration would draw again
+            return  # draw the time only once, not at every change of the configuration
         self._hurried_for = signing_key_id + svid.signer
         soon = renewal_after_rotation(self._clock.wall(), svid.not_after, self._rng.random())
         log.info("the signing root has changed", renew_at=_iso(soon))
@@ -127,10 +124,10 @@ class Identity:
         return svid
 
     async def keep_fresh(self, svid: Svid, take: Callable[[Svid], None]) -> None:
-        """Renews for ever, handing each new certificate to `take`. Raises CredentialRejected.
+        """Renews for ever, and passes each new certificate to `take`. Raises CredentialRejected.
 
-        Where our clock and the CA's differ, a new certificate may not be valid here. A valid one stays in
-        use then, and the new one waits for its beginning.
+        If our clock differs from the CA's, a new certificate may not be valid here yet. The old certificate
+        then stays in use while it is valid, and the new one waits for its notBefore.
         """
         waiting: list[Svid] = []
         is_settled = svid.is_valid_at(self._clock.wall())
@@ -166,7 +163,7 @@ class Identity:
 
 
 def _best(newest_first: Sequence[Svid], now: float) -> Svid:
-    """The newest that is valid, else the one that will be valid first, else the newest."""
+    """Returns the newest valid certificate, else the first to become valid, else the newest."""
     valid = (it for it in newest_first if it.is_valid_at(now))
     early = [it for it in newest_first if now < it.not_before]
     return next(valid, None) or min(early, key=lambda it: it.not_before, default=newest_first[0])
@@ -175,7 +172,7 @@ def _best(newest_first: Sequence[Svid], now: float) -> Svid:
 def read_answer(
     key: ec.EllipticCurvePrivateKey, chain_der: Sequence[bytes], received_at: float, draw: float
 ) -> Svid:
-    """The certificate as signed. Raises RegistryUnreachable when it is not one for `key`."""
+    """Builds the Svid. Raises RegistryUnreachable if the leaf is unusable or certifies another key."""
     try:
         leaf = x509.load_der_x509_certificate(chain_der[0])
         identity = spiffe_id(leaf)
@@ -199,7 +196,7 @@ def read_answer(
 
 
 def svid_of_pem(pem: bytes, now: float) -> Svid:
-    """What `chain_pem + key_pem` says; due for renewal at `now`. Raises ValueError, RegistryUnreachable."""
+    """Parses `chain_pem + key_pem`. Renewal is due at `now`. Raises ValueError, RegistryUnreachable."""
     chain = [
         certificate.public_bytes(serialization.Encoding.DER)
         for certificate in x509.load_pem_x509_certificates(pem)
@@ -211,7 +208,6 @@ def svid_of_pem(pem: bytes, now: float) -> Svid:
 
 
 def _signer(leaf: x509.Certificate) -> bytes:
-    """Whose key signed it; b"" where it does not say."""
     try:
         names = leaf.extensions.get_extension_for_class(x509.AuthorityKeyIdentifier).value
     except (x509.ExtensionNotFound, ValueError):
@@ -220,7 +216,7 @@ def _signer(leaf: x509.Certificate) -> bytes:
 
 
 def _csr(key: ec.EllipticCurvePrivateKey) -> bytes:
-    """Names nobody: the credential says who we are."""
+    """The CSR has no names, because the credential determines the identity."""
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).sign(key, hashes.SHA256())
     return request.public_bytes(serialization.Encoding.DER)
 

@@ -10,13 +10,13 @@ from ..kernel.clock import Clock
 from ..kernel.limits import CLOCK_SKEW_S
 from .renewal import clock_ahead_s, is_valid_at, skew_pause_s
 
-LOOK_S = 2.0  # how late a jump of the wall clock is noticed
+LOOK_S = 2.0  # the interval of the check for jumps of the wall clock
 
 log = structlog.get_logger(__name__)
 
 
 class Alarm:
-    """Rings when the next certificate is due. Tell it of each one that comes."""
+    """Rings when a renewal is due. The owner calls `received` for each new certificate."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -31,7 +31,7 @@ class Alarm:
         self._sooner.set()
 
     def received(self, not_before: float, not_after: float) -> None:
-        """A certificate has just been signed. While the CA's clock differs from ours, renewals are spaced."""
+        """Records a new certificate. Slows renewals down while the CA's clock differs from ours."""
         now, now_s = self._clock.wall(), self._clock.monotonic()
         self._origin_s = now - now_s
         ahead_s = clock_ahead_s(not_before, not_after, now)
@@ -50,7 +50,7 @@ class Alarm:
         self._quiet_until_s = now_s + skew_pause_s(now_s - self._skewed_since_s, not_after - not_before)
 
     async def wait(self) -> None:
-        """Returns at the earliest time that was asked for, or when the wall clock has jumped."""
+        """Returns at the earliest time passed to `ring_by`, or when the wall clock jumps."""
         while abs(jump_s := self._origin_now_s() - self._origin_s) <= CLOCK_SKEW_S:
             left_s = max(self._at - self._clock.wall(), self._quiet_until_s - self._clock.monotonic())
             if left_s <= 0:

@@ -1,4 +1,4 @@
-"""The line to the registry: gRPC over TLS, the registry's own root pinned, the credential on every call."""
+"""The gRPC connection to the registry. TLS pins the registry's root; every call carries the credential."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
@@ -22,8 +22,8 @@ from .errors import CallBroken, CredentialRejected, RegistryUnreachable
 
 SIGN_TIMEOUT_S = 10.0  # a signature takes milliseconds; a leader election seconds
 DETAIL_CHARS_MAX = 300
-ADDRESS_LOOK_S = 1.0  # a proxy is unreachable until it hears of its machine's new address
-_OUTDATED = ("certificate has expired", "certificate is not yet valid")  # as gRPC's TLS says it
+ADDRESS_LOOK_S = 1.0  # short, because a proxy is unreachable until it learns its machine's new address
+_OUTDATED = ("certificate has expired", "certificate is not yet valid")  # gRPC's TLS error texts
 Resources = Mapping[str, mesh_pb2.Resource]
 
 _OPTIONS: tuple[tuple[str, Any], ...] = (
@@ -31,11 +31,11 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
     # A registry that vanished without a FIN is noticed within 40 s.
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 10_000),
-    ("grpc.http2.ping_timeout_ms", 10_000),  # what newer gRPC goes by, else 60 s
+    ("grpc.http2.ping_timeout_ms", 10_000),  # newer gRPC uses this time-out, which defaults to 60 s
     ("grpc.http2.max_pings_without_data", 0),
-    # The waiting between attempts is ours (renewal.backoff_s): gRPC's own must not add to it.
+    # `renewal.backoff_s` sets the pause between attempts. gRPC's own back-off must not add to it.
     ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 2_000),  # no pause: the time for a handshake
+    ("grpc.min_reconnect_backoff_ms", 2_000),  # despite its name, the handshake time-out
     ("grpc.max_reconnect_backoff_ms", 1_000),
     ("grpc.enable_retries", 0),
     # A proxy named in the environment is meant for web browsers, not for the control plane.
@@ -44,10 +44,10 @@ _OPTIONS: tuple[tuple[str, Any], ...] = (
 
 
 class Session:
-    """Calls the registry at one of its addresses; `next_address` moves on to another.
+    """Calls the registry at one of its addresses. `next_address` moves on to another.
 
-    `newest` gives the addresses as they are now, or none if they are not known. Every method raises
-    RegistryUnreachable, or CredentialRejected when the registry refuses us.
+    `newest` returns the current addresses, or () if they are unknown. Every call raises RegistryUnreachable,
+    or CredentialRejected if the registry refuses the credential.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class Session:
         self._addresses = tuple(addresses or credential.registry_addresses)
         self._turn = 0
         self._channel: grpc.aio.Channel | None = None
-        self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # of the open subscription
+        self._outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] | None = None  # None unless subscribed
         self._subscription: Any = None
 
     @property
@@ -70,7 +70,7 @@ class Session:
         return self._addresses[self._turn % len(self._addresses)]
 
     async def next_address(self) -> None:
-        """The next call goes to the address after this one, or to the first of new addresses."""
+        """Moves on to the next address, or to the first address if the list has changed."""
         if (newest := tuple(self._newest())) and newest != self._addresses:
             self._addresses, self._turn = newest, 0
             await self.close()
@@ -84,7 +84,6 @@ class Session:
             await channel.close(grace=None)
 
     async def sign(self, csr_der: bytes) -> mesh_pb2.SignCertificateResponse:
-        """Our certificate for the key of this CSR."""
         request = mesh_pb2.SignCertificateRequest(csr_der=csr_der)
         with self._translated():
             return await self._stub().SignCertificate(
@@ -94,8 +93,7 @@ class Session:
     async def subscribe(
         self, hello: mesh_pb2.Hello, take: Callable[[mesh_pb2.Delta], Awaitable[mesh_pb2.Ack]]
     ) -> NoReturn:
-        """Hands each delta to `take` and sends the Ack it answers; returns never. What `take` raises
-        ends the stream and travels on."""
+        """Passes each delta to `take`, and sends the Ack that it returns. An exception ends the stream."""
         outbox: asyncio.Queue[mesh_pb2.SubscribeRequest] = asyncio.Queue()
         outbox.put_nowait(mesh_pb2.SubscribeRequest(hello=hello))
         self._outbox, tasks = outbox, Tasks()
@@ -124,9 +122,9 @@ class Session:
         told: AsyncIterator[observe_pb2.Observation],
         asked: Callable[[observe_pb2.ObservationRequest], None],
     ) -> NoReturn:
-        """Sends what `told` yields and hands each request to `asked`; returns never.
+        """Sends the observations, and passes each request of the server to the callback.
 
-        When `told` ends, the server reads the rest and ends the stream.
+        When the iterator ends, the server reads the remaining messages and ends the stream.
         """
         async with self._stream(self._stub().Observe, told) as stream:
             async for request in stream:
@@ -134,12 +132,12 @@ class Session:
         raise RegistryUnreachable(f"registry {self.address} ended the stream")
 
     def tell(self, open_: mesh_pb2.Open) -> None:
-        """Sends what is open, if there is a subscription to send it on."""
+        """Reports the open requests of a draining instance, if a subscription is active."""
         if self._outbox is not None and self._outbox.empty():
             self._outbox.put_nowait(mesh_pb2.SubscribeRequest(open=open_))
 
     async def report(self, data_plane: mesh_pb2.DataPlane) -> None:
-        """Sends the state of an xDS client, if the subscription's server takes it. An older one does not."""
+        """Reports the state of an xDS client, unless the server is too old to accept it."""
         stream, outbox = self._subscription, self._outbox
         if stream and outbox and DATA_PLANE_KEY in await stream.initial_metadata():
             outbox.put_nowait(mesh_pb2.SubscribeRequest(data_plane=data_plane))
@@ -152,8 +150,8 @@ class Session:
 
     @asynccontextmanager
     async def _stream(self, method: Any, told: AsyncIterator[Any]) -> AsyncIterator[Any]:
-        """What the registry answers while it is sent what `told` yields. Given to grpc.aio, that iterator
-        would be waited for after the end of its call."""
+        """Opens a bidirectional call, and sends the messages from a task of its own. If grpc.aio got the
+        iterator, it would keep waiting on it after the call has ended."""
         stream, tasks = method(metadata=self._metadata), Tasks()
         tasks.spawn(_send(stream, told), "what the registry is told")
         try:
@@ -165,30 +163,29 @@ class Session:
 
     @contextmanager
     def _translated(self) -> Iterator[None]:
-        """Around each call: what gRPC raises is said in our terms, with the address that was called."""
+        """Converts gRPC's exceptions to Weft's errors, which name the server's address."""
         address = self.address
         try:
             yield
         except grpc.aio.AioRpcError as error:
-            if _is_cancelled():  # it came while the call was begun, and grpc.aio has forgotten it
+            if _is_cancelled():  # grpc.aio lost the cancellation while it started the call
                 raise asyncio.CancelledError from None
             raise _of_rpc(error, address) from None
         except asyncio.CancelledError:
             if _is_cancelled():
                 raise
-            # Nobody cancels us: `next_address` or `close` took the channel from under the call.
+            # This task was not cancelled: `next_address` or `close` closed the call's channel.
             raise RegistryUnreachable(f"registry {address}: the connection was given up") from None
 
 
 def merged(held: Resources, delta: mesh_pb2.Delta) -> dict[str, mesh_pb2.Resource]:
-    """What `delta` makes of the resources held."""
     removed = frozenset(delta.removed)
     kept = {name: resource for name, resource in held.items() if name not in removed}
     return kept | {resource.name: resource for resource in delta.upserts}
 
 
 def applied(delta: mesh_pb2.Delta, problems: Sequence[str]) -> mesh_pb2.Ack:
-    """The answer to a delta that was taken, but for the parts that `problems` name."""
+    """Returns the Ack of an accepted delta. `problems` names the parts that the proxy could not use."""
     more = [f"{len(problems) - PROBLEMS_MAX} more"] if len(problems) > PROBLEMS_MAX else []
     return mesh_pb2.Ack(nonce=delta.nonce, problems=[*problems[:PROBLEMS_MAX], *more])
 
@@ -215,7 +212,7 @@ def _of_rpc(error: grpc.aio.AioRpcError, address: str) -> CredentialRejected | R
 
 
 async def _send(stream: Any, told: AsyncIterator[Any]) -> None:
-    """Until the stream ends: its reader says why."""
+    """Ignores write errors, because the stream's reader reports why it ended."""
     with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
         async for each in told:
             await stream.write(each)

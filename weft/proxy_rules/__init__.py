@@ -1,5 +1,5 @@
-"""Sans-IO. What a proxy can obey. These rules stand nowhere else.
+"""Sans-IO. The only validation rules for a proxy's configuration. Begin with `usable.py`.
 
-The API refuses a write by them, a cluster refuses what a peer sends by them, and `usable` applies them to
-each configuration before a sidecar or an xDS client gets it. A refusal never repeats a header's value.
+The API applies these rules to writes, and a cluster applies them to a peer's exports. `usable` applies them
+before a sidecar or an xDS client gets a configuration. An error message never shows a header's value.
 """

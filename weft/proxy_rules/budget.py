@@ -1,4 +1,4 @@
-"""How much routing one proxy gets, and the share that one upstream may take of it."""
+"""Size limits for the routing configuration of one proxy and of one upstream."""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -25,7 +25,7 @@ class Cost(NamedTuple):
         return Cost(self[0] + other[0], self[1] + other[1], self[2] + other[2])
 
     def share_of(self, budget: "Cost") -> float:
-        """Above 1 where it does not fit."""
+        """The result is above 1 if the cost exceeds the budget."""
         return max(self[0] / budget[0], self[1] / budget[1], self[2] / budget[2])
 
     def __str__(self) -> str:
@@ -36,10 +36,10 @@ PROXY_BUDGET = Cost(12 * _MIB, 32_768, 4096)
 """Routes, targets and endpoints of one proxy. Sidecars of 0.1.0 take 16 MiB and 4,096 targets."""
 
 IMPORTS_BUDGET = Cost(*(it // 2 for it in PROXY_BUDGET))
-"""The part of it for upstreams that lead to peers, so that peers cannot crowd out our own services."""
+"""The limit for all upstreams that lead to peers, so that peers cannot crowd out our own services."""
 
 UPSTREAM_BUDGET = Cost(2 * _MIB, 4096, 512)
-"""What config entries may make of one service, without its instances."""
+"""The limit for the routes and targets of one service, without its instances."""
 
 
 def check_cost(cost: Cost, budget: Cost) -> None:
@@ -49,7 +49,7 @@ def check_cost(cost: Cost, budget: Cost) -> None:
 
 
 def check_rings(targets: Iterable[pb.Target]) -> None:
-    """Of one service. Every caller must build these rings, and waits meanwhile. Raises Unusable."""
+    """Limits a service's hash rings, since each caller blocks while it builds them. Raises Unusable."""
     most = UPSTREAM_BUDGET.targets * RING_SIZE_DEFAULT
     if sum(min(it.ring_size_min, RING_POINTS_MAX) for it in targets) > most:
         raise Unusable(
@@ -58,7 +58,7 @@ def check_rings(targets: Iterable[pb.Target]) -> None:
 
 
 def cost_of(routes: Iterable[pb.Route]) -> Cost:
-    """With the compiled size of their patterns. It stops counting beyond a proxy's budget."""
+    """Includes the compiled size of the routes' patterns. Stops compiling once PROXY_BUDGET is exceeded."""
     total, patterns = Cost(), set[str]()
     for route in routes:
         total = total.plus(Cost(route.ByteSize(), len(route.splits) + len(route.mirrors)))

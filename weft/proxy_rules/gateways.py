@@ -16,7 +16,7 @@ ROLES = ("terminating-gateway", "ingress", "mesh-gateway")
 
 
 def check_listener(host: str, port: int, taken: Container[str]) -> None:
-    """`taken` has the "host:port" of other listeners, which would get this one's calls."""
+    """`taken` holds the "host:port" of other listeners. A shared address would misdirect calls."""
     values.listen_host(host)
     values.port(port)
     require(f"{host}:{port}" not in taken, f"listens on {host}:{port}, as another listener does")
@@ -28,7 +28,7 @@ def check_egress_rule(said: pb.Egress.Rule) -> None:
 
 
 def check_ingress_port(said: pb.Ingress.Port) -> None:
-    """All but its rules."""
+    """Does not check the port's rules."""
     values.port(said.port)
     at_most(said, max_request_headers_kb=HEADERS_KB_MAX)
     if said.HasField("tls"):
@@ -51,7 +51,7 @@ def check_trusted_proxy(block: str) -> None:
 
 
 def check_mesh_peer(said: pb.MeshGateway.Peer, own_suffix: str) -> None:
-    """A connection to our own cluster could come back for ever (trap 40)."""
+    """A mesh gateway cannot count hops, so a connection to our own cluster could loop for ever."""
     require(said.sni_suffix != own_suffix, "names our own cluster as a peer")
 
 

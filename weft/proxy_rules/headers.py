@@ -9,21 +9,21 @@ FORWARDED = frozenset(
 )
 """An ingress gateway takes these only from a trusted proxy."""
 FORBIDDEN = frozenset((CALLER, b"x-original-url", b"x-rewrite-url"))
-"""No client may send these. Some frameworks prefer the last two to the path that rules have read."""
+"""No client may send these. Some frameworks let the last two override the path that was authorised."""
 REBASING = frozenset((b"script_name", b"path_info"))
-"""gunicorn takes these from a loopback client, and then serves another path than rules have read."""
+"""gunicorn accepts these from a loopback client, and then serves a path that was not authorised."""
 
-DASHES_MAX = 8  # of a name: each doubles its spellings
-DOTS_MAX = 5  # each triples them
+DASHES_MAX = 8  # per header name; each dash doubles the number of spellings
+DOTS_MAX = 5  # up to this many dashes are also spelt as dots; each dash then triples the spellings
 
 
 def vouched_for(payload_headers: Iterable[str]) -> frozenset[bytes]:
-    """Every spelling of what an ingress gateway owns. `payload_headers` are those of JWT providers."""
+    """Returns every spelling of the headers that an ingress gateway owns, JWT payload headers included."""
     return spellings((*FORWARDED, *FORBIDDEN, *(it.encode() for it in payload_headers if it)))
 
 
 def spellings(names: Iterable[bytes]) -> frozenset[bytes]:
-    """The names with any mix of `-`, `_` and `.`. CGI and its heirs read the first two alike, and PHP all."""
+    """Returns the names with every mix of `-`, `_` and `.`. CGI equates the first two, and PHP all three."""
     found = set(names)
     for name in tuple(found):
         first, *rest = name.replace(b"_", b"-").replace(b".", b"-").split(b"-", DASHES_MAX)

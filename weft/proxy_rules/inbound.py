@@ -1,4 +1,4 @@
-"""Rules for the proxy itself, and for what it asks of requests that arrive. Each raises Unusable."""
+"""Rules for the proxy's own settings and its inbound policies. Each check raises Unusable."""
 
 from collections.abc import Container
 from urllib.parse import urlsplit
@@ -13,19 +13,19 @@ from .targets import CONNECT_TIMEOUT_MS_MAX, CONNECTIONS_MAX
 from .values import DAY_MS, PPM_MAX, Unusable, at_most, count, require
 
 ANY_SERVICE = "*"
-HEADERS_KB_MAX = 1024  # one caller may have a head of that size in memory
+HEADERS_KB_MAX = 1024  # each caller may hold a header block of this size in memory
 BUFFERED_MB_MAX = 65_536  # a larger number is a mistaken unit
-BUFFERED_MB_MIN = 16  # workers share it
+BUFFERED_MB_MIN = 16  # all workers share this memory
 SILENCE_MS_DEFAULT = 30_000  # KeepAliveTimeout
-SILENCE_MS_MIN = 3000  # of a peer: it takes a PING, and time for the answer
+SILENCE_MS_MIN = 3000  # enough time to send a PING to a peer and get the answer
 KEEP_ALIVE_MS_DEFAULT = 1000  # towards the application: gunicorn closes an idle connection after 2 s
 APP_CHECKS_MAX = 16
-LIMITS_MAX = 512  # each is matched with each new head
+LIMITS_MAX = 512  # the proxy matches each rate limit against each new header block
 FAULTS_MAX = 256
-PERMISSIONS_MAX = 256  # of one intention; asked in turn for each new head
-PROVIDERS_MAX = 64  # of one requirement
+PERMISSIONS_MAX = 256  # per intention; the proxy tries them in order for each new header block
+PROVIDERS_MAX = 64  # per JWT requirement
 CLAIMS_MAX = 64
-DEPTH_MAX = 16  # of a claim's path
+DEPTH_MAX = 16  # segments in a claim's path
 LOCATIONS_MAX = 16
 FETCH_MS_MAX = 60_000
 FETCH_RETRIES_MAX = 100
@@ -36,7 +36,7 @@ _OTLP_SCHEMES = ("http", "https", "grpc", "grpcs")
 
 
 def check_proxy(said: pb.Proxy, *, is_gateway: bool) -> None:
-    """Its identity and addresses. A gateway whose listeners come from a config entry has no port."""
+    """A gateway needs no public port, because its listeners may come from a config entry."""
     values.instance_key(said.instance_key)
     own, named = values.identity(said.spiffe_id), (said.trust_domain, said.datacenter, said.service)
     require(
@@ -56,7 +56,7 @@ def check_proxy(said: pb.Proxy, *, is_gateway: bool) -> None:
 
 
 def check_serving(said: pb.Proxy) -> None:
-    """How it reads requests and uses the application."""
+    """Checks the settings for reading requests and for connecting to the application."""
     values.protocol(said.app_protocol)
     at_most(said, max_inbound_connections=CONNECTIONS_MAX, max_request_headers_kb=HEADERS_KB_MAX)
     at_most(said, local_connect_timeout_ms=CONNECT_TIMEOUT_MS_MAX, max_buffered_mb=BUFFERED_MB_MAX)
@@ -113,7 +113,7 @@ def check_fault(said: pb.Fault) -> None:
 
 
 def check_source(said: pb.Intentions.Rule) -> None:
-    """No caller can prove a source that fails this."""
+    """Refuses a source that no caller's certificate could match."""
     service = "any" if said.source == ANY_SERVICE else said.source
     try:
         SpiffeId(said.source_trust_domain, said.source_datacenter or "any", service)
@@ -138,7 +138,7 @@ def check_jwt(owner: pb.Intentions | pb.Intentions.Rule | pb.Permission, provide
 
 
 def check_requirement(said: pb.JwtRequirement) -> None:
-    """One that names no provider must not pass for one that asks nothing."""
+    """Refuses a requirement without providers, which a proxy could mistake for "no token needed"."""
     require(said.providers, "asks for a token of no provider")
     count("providers", said.providers, PROVIDERS_MAX)
     for provider in said.providers:

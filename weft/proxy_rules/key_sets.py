@@ -10,12 +10,10 @@ from . import values
 from .values import Unusable, require
 
 JWKS_BYTES_MAX = 256 * 1024
-KEYS_MAX = 64  # of one set; a token without a key id is tried with each
+KEYS_MAX = 64  # per set; a token without a key id is tried with every key
 
 
 class Key(NamedTuple):
-    """One key of a set and what it may sign with."""
-
     key: PublicKey
     algorithms: tuple[str, ...]
     key_id: str

@@ -9,14 +9,14 @@ PARAMETERS = r"(?:;[^/?]*)?(/)(?:;[^/?]*/)*|;[^/?]*|\?.*"
 the query: `/;/admin;a/x?q` becomes `/admin/x`. Python and RE2 read this pattern alike."""
 
 SLASH = "(?:/|%2[Ff]|%5[Cc])"
-"""What some application reads as `/`."""
+"""Spellings that some applications read as `/`."""
 ODD_SLASH = "//|%2[Ff]|%5[Cc]"
-"""What KeepSlashes lets through."""
+"""The spellings that KeepSlashes lets through."""
 HIDDEN_SEGMENT = rf"{SLASH}\.\.?(?:{SLASH}|;|%3[Bb]|$)|;[^/]*%(?:2[Ff]|5[Cc])"
-"""What it still refuses, once plain dot segments are followed: a dot segment or the end of a parameter that
-only an escaped slash marks. Such a path could leave the prefix that a rule allows."""
+"""KeepSlashes still refuses these: a dot segment or a parameter that only an escaped slash delimits. Such a
+path could leave the prefix that a rule allows. Plain dot segments are resolved before this test."""
 
 
 def sendable_path(path: str) -> str:
-    """With escapes for spaces and for what is not ASCII (RFC 3986 section 2.1)."""
+    """Percent-encodes spaces and non-ASCII characters (RFC 3986 section 2.1)."""
     return quote(path, safe=_VISIBLE)

@@ -1,4 +1,4 @@
-"""The problems of one configuration, and the two ways in which a part fails alone."""
+"""Collects the problems of one configuration, and removes or repairs the bad parts."""
 
 from collections.abc import Callable
 from typing import Any
@@ -8,7 +8,7 @@ from weft.pb.mesh.v1 import mesh_pb2 as pb
 from .values import Unusable
 
 LEFT_OUT, LAST_GOOD, DENIES = "left out", "the last good version stays", "denies"
-MENDED = "*"  # ends the version of a changed resource, so that no server takes it for its own
+MENDED = "*"  # the version suffix of a repaired resource, so that no server mistakes it for the original
 
 
 class Report:
@@ -37,7 +37,7 @@ class Report:
             del items[most:]
 
     def mended(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
-        """`mend` changes a copy, and adds a problem for each change. Without one, this is `resource`."""
+        """Returns a copy that `mend` has repaired, or `resource` itself if `mend` reports no problem."""
         before, made = len(self.problems), pb.Resource()
         made.CopyFrom(resource)
         mend(made)
@@ -46,7 +46,7 @@ class Report:
 
 
 def trouble(check: Callable[..., None], *values: Any) -> str:
-    """Why the check fails; "" where it passes."""
+    """Returns the check's error message, or "" if the check passes."""
     try:
         check(*values)
     except Unusable as error:

@@ -9,17 +9,17 @@ from . import values
 from .values import DAY_MS, NAME_BYTES_MAX, PERCENT_MAX, PPM_MAX, Unusable, at_most, count, require
 
 ALL = 10_000  # the sum of a route's weights: hundredths of a percent
-SPLITS_MAX = 256  # of one route
+SPLITS_MAX = 256  # per route
 MIRRORS_MAX = 8
-EDITS_MAX = 256  # of a route or a split
+EDITS_MAX = 256  # header edits per route or split
 TERMS_MAX = 64  # header conditions, query conditions, methods or sources of one match
 HASH_INPUTS_MAX = 16
 COOKIE_TTL_S_MAX = 10 * 365 * 86_400
 ATTEMPTS_MAX = 100
 BUDGET_MIN_MAX = 10_000
 
-# Entries in the log are read by these two, so a change needs a new command level.
-BODY_BYTES_MAX = 1024 * 1024  # of one request that is kept for a retry
+# Servers validate log entries with these two constants, so a change needs a new command level.
+BODY_BYTES_MAX = 1024 * 1024  # the largest request body that a proxy keeps for a retry
 RETRY_ON = (
     *("connect-failure", "refused-stream", "reset", "5xx", "gateway-error", "retriable-4xx"),
     *("cancelled", "deadline-exceeded", "internal", "resource-exhausted", "unavailable"),
@@ -29,7 +29,7 @@ FIXED_HEADERS = frozenset(
     ("connection", "content-length", "grpc-status", "grpc-timeout", "host", "keep-alive", "proxy-connection",
      "te", "transfer-encoding", "upgrade", "x-forwarded-client-cert")
 )  # fmt: skip
-"""The frame switch depends on these, or they concern one connection."""
+"""Rules may not edit these headers. They are hop-by-hop, or the frame switch depends on them."""
 
 
 def check_route(said: pb.Route) -> None:
@@ -53,7 +53,7 @@ def check_route(said: pb.Route) -> None:
 
 
 def targets_of(said: pb.Route) -> Iterator[str]:
-    """The ids that a route names, with repetitions."""
+    """Yields the target ids of a route, duplicates included."""
     yield from (it.target for it in said.splits)
     yield from (it.target for it in said.mirrors)
 
@@ -83,7 +83,7 @@ def check_match(said: pb.HttpMatch) -> None:
 
 
 def patterns_of(said: pb.HttpMatch) -> Iterator[str]:
-    """As a sidecar runs them."""
+    """Yields the patterns with the flags that a sidecar adds."""
     if said.HasField("path_regex"):
         yield "(?i)" * said.case_insensitive + said.path_regex
     yield from ("(?i)" * it.ignore_case + it.regex for it in said.headers if it.HasField("regex"))

@@ -7,29 +7,29 @@ from . import values
 from .routes import check_hash
 from .values import DAY_MS, NAME_BYTES_MAX, PERCENT_MAX, at_most, count, require
 
-ENDPOINTS_MAX = 10_000  # of one target; each holds a connection when it is in use
-STAND_INS = 4  # connections for which a gateway chooses the instance, where a stale import has none
-GATEWAYS_MAX = 1024  # of one target; a dial sorts them all
+ENDPOINTS_MAX = 10_000  # per target; each endpoint in use holds a connection
+STAND_INS = 4  # extra connections for a stale import; the peer's gateway chooses their instance
+GATEWAYS_MAX = 1024  # per target; each dial sorts all gateways
 FAILOVER_MAX = 128  # targets in one list
 WEIGHT_MAX = 65_535  # as in Consul
-CONNECTIONS_MAX = 1_000_000  # of a circuit breaker: a larger number limits nothing
+CONNECTIONS_MAX = 1_000_000  # a higher circuit breaker would limit nothing
 PENDING_MAX = 65_536  # requests in one queue
-PENDING_DEFAULT = 16_384  # all that an instance takes may arrive before the first connection is up
+PENDING_DEFAULT = 16_384  # an instance's full load may arrive before the first connection is up
 FAILURES_MAX = 10_000
-REQUESTS_MAX = 1_000_000  # that a rate is taken of
+REQUESTS_MAX = 1_000_000  # caps the minimum request volume of outlier detection
 RING_SIZE_DEFAULT, RING_SIZE_MAX = 1024, 8 * 1024 * 1024  # as in Envoy
-RING_POINTS_MAX = 65_536  # that a proxy builds, whatever the size: each costs a hash
-CHOICES_MAX = 100  # of least request
+RING_POINTS_MAX = 65_536  # a proxy builds no more points, whatever the ring size; each point costs a hash
+CHOICES_MAX = 100  # instances that least-request balancing compares
 PROBE_THRESHOLD_MAX = 1000
 GRPC_SERVICE_BYTES_MAX = 127  # a health check writes the length in one octet
 SOCKET_MODE_MAX = 0o777
 
 CONNECT_TIMEOUT_MS_MAX = 60_000
-"""Longer than any useful SYN retry. Entries in the log are read by it, so a change needs a new level."""
+"""Longer than any useful SYN retry. Log entries are validated with it, so a change needs a new level."""
 
 
 def check_upstream(name: str, said: pb.Upstream, *, must_listen: bool) -> None:
-    """All but its routes."""
+    """Does not check the upstream's routes."""
     values.peer_name(said.peer)
     destination = qualified(said.name, said.peer)
     require(destination == name, f"is of destination {destination[:80]!r}")
@@ -56,7 +56,7 @@ def check_identity(name: str, said: pb.Target, endpoints: pb.Endpoints) -> None:
 
 
 def check_settings(said: pb.Target) -> None:
-    """All of a target but its identity."""
+    """Checks everything except the target's identity."""
     values.known("balance", said.balance, pb.Target.Balance.values())
     count("fail-over targets", said.failover, FAILOVER_MAX)
     check_hash(said.hash)
@@ -100,7 +100,7 @@ def check_endpoint(said: pb.Endpoint, *, behind_gateways: bool = False) -> None:
 
 
 def gateway_replicas(said: pb.Endpoints) -> frozenset[tuple[str, int, int]]:
-    """The healthy gateways on the way to the endpoints. A peer of 0.2.0 numbers no replicas."""
+    """Returns the healthy gateways on the way to the endpoints. A 0.2.0 peer sends no replica numbers."""
     found = (it for it in (*said.gateways, *said.onward_gateways) if it.healthy)
     return frozenset((it.address, it.port, number) for it in found for number in it.replicas or (0,))
 

@@ -1,6 +1,7 @@
-"""Makes a configuration that a proxy can obey out of the one that it was sent.
+"""Turns the configuration that a server sent into one that a proxy can obey.
 
-Intentions, roots and revocations never wait for routing (trap 43). Each bad part fails alone and is named.
+Each bad part fails alone and is reported. Otherwise one team's bad route could block the intentions, roots
+and revocations of other teams' proxies.
 """
 
 from collections import defaultdict
@@ -27,7 +28,7 @@ _NAMED = frozenset(("bundle", "upstream", "target", "endpoints", "jwt-provider",
 NOTHING: Resources = {}
 
 ByKind = dict[str, dict[str, pb.Resource]]
-"""Kind -> what follows "/" in the name -> resource."""
+"""Resources by kind, then by the part of their name after "/"."""
 
 
 class InvalidResource(WeftError):
@@ -43,7 +44,7 @@ class Usable(NamedTuple):
 
 
 def usable(resources: Resources, last: Resources = NOTHING) -> Usable:
-    """`last` is the previous result. Raises InvalidResource only where that lacks the resource too."""
+    """`last` is the previous result. Raises InvalidResource if an essential resource has no good version."""
     report = Report()
     sound = {
         name: it for name, it in resources.items() if report.passes(name, LEFT_OUT, _check_kind, name, it)
@@ -97,7 +98,7 @@ class _Sorter:
         return made
 
     def _put_alone(self, resource: pb.Resource, mend: Callable[[pb.Resource], None]) -> pb.Resource:
-        """For a resource whose rules read no other one. It needs no second look while it stays the same."""
+        """Like `_put`, for a resource that depends on no other. An unchanged resource skips the checks."""
         if resource != self._last.get(resource.name):
             return self._put(resource, mend)
         self._made[resource.name] = resource

@@ -1,4 +1,4 @@
-"""The usable part of a gateway's role. One port, rule, service or peer fails alone."""
+"""Repairs a gateway's configuration. A bad port, rule, service or peer does not affect the others."""
 
 from collections.abc import Container, Sequence
 
@@ -37,7 +37,7 @@ def mend_ingress(report: Report, said: pb.Ingress, last: pb.Ingress, upstreams: 
 def _rule(
     report: Report, said: _Rule, old: Sequence[_Rule], new: Sequence[_Rule], upstreams: Container[str]
 ) -> _Rule | None:
-    """Without a guarded rule, its requests would fall through to an open one. So it stays, and refuses."""
+    """A bad rule with a guard stays and refuses, or its requests would fall through to an unguarded rule."""
     why = trouble(gateways.check_ingress_rule, said, upstreams)
     if not why:
         return said
@@ -45,7 +45,7 @@ def _rule(
     if said.jwt or said.refuses:
         report.add(where, why, "refuses what it matches")
         return _refusing(said, upstreams)
-    if not trouble(check_route, said.route):  # only its service is missing; no other one may get its calls
+    if not trouble(check_route, said.route):  # the service is missing; no other may get its calls
         report.add(where, why, "refuses what it matches")
         return _refusing(said, ())
     usable = [
@@ -57,7 +57,7 @@ def _rule(
 
 
 def _refusing(said: _Rule, upstreams: Container[str]) -> _Rule:
-    """It matches at least what `said` was meant to, and still guards the same services against detours."""
+    """Returns a refusing rule that matches at least the same requests, and guards the same services."""
     match = said.route.match
     if trouble(check_match, match):
         path = match.path_prefix or match.path_exact

@@ -1,4 +1,4 @@
-"""The usable part of what guards a service. A doubt always ends in a denial."""
+"""Repairs a service's inbound policies. An unusable access rule always denies."""
 
 from collections.abc import Container
 
@@ -11,14 +11,14 @@ from .targets import check_health_check
 
 
 def mend_provider(report: Report, name: str, said: pb.JwtProvider) -> None:
-    """A bad provider loses its keys. Its payload header stays, since no caller may send that."""
+    """A bad provider loses its keys. It keeps its payload header, so that callers still cannot forge it."""
     if not report.passes(f"jwt-provider/{name}", "accepts no token", inbound.check_provider, name, said):
         header = "" if trouble(check_editable, said.forward_header) else said.forward_header
         said.CopyFrom(pb.JwtProvider(name=name, forward_header=header))
 
 
 def mend_intentions(report: Report, where: str, said: pb.Intentions, providers: Container[str]) -> None:
-    """`providers` are the names of those with keys."""
+    """`providers` names the JWT providers that have keys."""
     report.keep(where, said.rules, inbound.check_source)
     denies_all = not report.passes(where, f"{DENIES} all", inbound.check_jwt, said, providers)
     if denies_all:
@@ -37,7 +37,7 @@ def deny(rule: pb.Intentions.Rule) -> None:
 
 
 def mend_filters(report: Report, where: str, said: pb.Proxy, last: pb.Proxy) -> None:
-    """The parts that config entries add to a proxy. `last` is its last good version, or empty."""
+    """Repairs rate limits, faults, checks and telemetry. `last` is the last good version, or empty."""
     limits = {it.name: it for it in last.rate_limits}
     for it in said.rate_limits:
         named = f"{where}: rate limit {it.name[:80]}"

@@ -1,4 +1,4 @@
-"""The usable part of upstreams and targets. A bad one keeps its last good version, or is left out."""
+"""Repairs upstreams and targets. A bad resource falls back to its last good version, or is left out."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -15,7 +15,7 @@ _IDENTITY = ("id", "service", "subset", "datacenter", "trust_domain", "spiffe_id
 
 
 class Outbound:
-    """Collects targets, then upstreams, in `made`. A resource that equals its last good version is sound."""
+    """Collects targets, then upstreams. A resource that equals its last good version needs no new check."""
 
     def __init__(self, report: Report, last: Resources) -> None:
         self.made: dict[str, pb.Resource] = {}
@@ -23,7 +23,7 @@ class Outbound:
         self._last = last
 
     def add_targets(self, said: Resources, endpoints: Resources) -> None:
-        """Both are by target id."""
+        """Both mappings are keyed by target id."""
         for name, resource in said.items():
             self._add_target(name, resource, endpoints.get(name))
         for name in endpoints.keys() - said.keys():
@@ -70,7 +70,7 @@ class Outbound:
                 raise Unusable(f"'target/{it[:200]}' is missing")
 
     def _adopt(self, *target_ids: str) -> None:
-        """A last good route may lead to targets that the registry sends no more."""
+        """Restores the targets that a last good route needs, if the registry no longer sends them."""
         waiting = list(target_ids)
         while waiting:
             if not self._has(it := waiting.pop()):
@@ -122,7 +122,7 @@ class Outbound:
 
 
 def last_good(bad: pb.Route, old: Sequence[pb.Route], new: Sequence[pb.Route]) -> pb.Route | None:
-    """A route's name is its position, which moves. So an old route with the same match comes first."""
+    """Finds a bad route's old version by its match, else by its name. Names are positions, so they shift."""
     if same := next((it for it in old if it.match == bad.match), None):
         return same
     named = next((it for it in old if it.name == bad.name), None)
@@ -153,7 +153,7 @@ def _named(said: pb.Upstream) -> list[str]:
 
 
 def _listener(said: pb.Upstream) -> str:
-    """Its address; "" without one."""
+    """Returns the upstream's listening address, or ""."""
     return said.bind_socket_path or (f"{said.bind_address}:{said.bind_port}" if said.bind_port else "")
 
 

@@ -59,13 +59,13 @@ def text(what: str, value: str, bytes_max: int = TEXT_BYTES_MAX) -> None:
 
 
 def name(what: str, value: str) -> None:
-    """A name for people and for labels of metrics."""
+    """Checks a name that appears in messages and in metric labels."""
     require(value and value.isprintable(), f"{what} has no name that can be shown")
     text(f"the name of {what}", value, NAME_BYTES_MAX)
 
 
 def ascii_text(what: str, value: str, without: str = "") -> None:
-    """Text that can stand in a header or a path as it is. gRPC takes only ASCII there."""
+    """Checks text that goes unescaped into a header or a path. gRPC accepts only ASCII there."""
     text(what, value)
     if not (value.isascii() and value.isprintable()) or any(it in value for it in without):
         but = f" other than {without!r}" if without else ""
@@ -78,7 +78,7 @@ def port(value: int) -> None:
 
 
 def listen_host(host: str) -> None:
-    """An IP address, because a name could resolve to an unexpected one."""
+    """Requires an IP address, because a name could resolve to an unexpected address."""
     require(_is_ip(host), f"address {host[:80]!r} to listen on is not an IP address")
 
 
@@ -95,7 +95,7 @@ def socket_path(path: str) -> None:
 
 
 def peer_name(value: str) -> None:
-    """Our name for a cluster, or "" for our own."""
+    """A peer name is our name for another cluster. "" means our own cluster."""
     if value and not _is_label(value):
         raise Unusable(f"peer {value[:80]!r} is not a DNS label")
 

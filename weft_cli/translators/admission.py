@@ -29,15 +29,15 @@ from .redirect_ports import assign_ports
 from .source import Field
 
 INTENTIONS = "service-intentions"
-ENTRY_STEPS, LOOKUP_STEPS = 50, 5  # to read an entry again, and for each entry that its chain asks for
+ENTRY_STEPS, LOOKUP_STEPS = 50, 5  # the cost of parsing an entry again, and of each lookup by its chain
 DENY_ALL = {"Name": "*", "Action": "deny"}
 _ESSENTIAL = re.compile(
     r"\b(Match|Matches|Sources|JWT|Filter|Hosts|Hostnames?|Ports?|Name|Service|ServiceSubset|Peer"
     r"|Namespace|Partition)\b"
 )
-"""Fields that select requests or targets. Without one, the rest of its entry would mean something else."""
+"""Fields that select requests or targets. Removing such a field would change the meaning of its entry."""
 _ADAPTED = ("service-router", "service-splitter", "service-defaults", "exported-services")
-"""Kinds that may lose their one spelling after the first check."""
+"""Kinds that are edited after the first check, and so must be normalised again."""
 _HOST = re.compile(r"[\w.-]+", re.ASCII)
 _ENVOY_VARIABLE = re.compile(r"%[A-Z_]{3,}[%(]")
 _GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|RequestNormalization)\b")
@@ -45,7 +45,7 @@ _GUARD = re.compile(r"jwt-provider/|\b(TLS|EnvoyExtensions|ExtAuthz|ExtProc|Requ
 
 
 def normal(entry: Json) -> Json:
-    """The one spelling of a config entry. Raises InvalidEntry."""
+    """Returns the canonical form of a config entry. Raises InvalidEntry."""
     shown: Json = show(taken(orjson.dumps(entry)))
     if shown["Kind"] == INTENTIONS:
         sources = ({key: value for key, value in it.items() if key != "Type"} for it in shown["Sources"])
@@ -58,7 +58,7 @@ def _place(source: Json) -> tuple[str, str]:
 
 
 def finish(plan: Plan) -> Plan:
-    """Removes and reports what a registry would refuse, and what no translator has read."""
+    """Removes and reports the items that a registry would refuse. Also reports all unread fields."""
     entries = [it for it in plan.items if it.kind in KINDS]
     for key in entries:
         plan.spend_on(plan.items[key], plan.origins[key])
@@ -100,7 +100,7 @@ def finish(plan: Plan) -> Plan:
 
 
 def pruned(plan: Plan, kind: type, part: Json, origin: Field) -> Json:
-    """One resource's part of a shared entry, without what Weft refuses. That resource gets the notes."""
+    """Removes the settings that Weft refuses from one part of a shared entry. `origin` gets the notes."""
     for path, reason in list(_prune(kind, part, "")):
         plan.note(Level.DROPPED, Field(None, origin.resource, path=f"(as {path})"), reason)
     return part
@@ -119,7 +119,6 @@ def file_name(folder: str, name: str) -> str:
 
 
 def define(plan: Plan, name: str, definition: Json, origin: Field, folder: str = "") -> None:
-    """Adds a service definition."""
     plan.spend_on(definition, origin)
     file = file_name(folder, name)
     plan.definitions[file], plan.origins[Key("definition", file)] = definition, origin
@@ -230,7 +229,7 @@ def _limit_gateways(plan: Plan) -> None:
 
 
 def _require_providers(plan: Plan) -> None:
-    """A registry refuses intentions that name a missing JWT provider. The service would then have none."""
+    """Denies all callers if intentions name a missing JWT provider. A registry would refuse that entry."""
     for key, entry in [it for it in plan.items.items() if it[0].kind == INTENTIONS]:
         holders = (entry, *(it for source in entry["Sources"] for it in source.get("Permissions", ())))
         names = {it["Name"] for each in holders for it in each.get("JWT", {}).get("Providers", ())}

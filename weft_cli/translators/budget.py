@@ -1,6 +1,6 @@
-"""Bounds the work of one translation. References, lists and rules multiply, even in a small input.
+"""Limits the work of one translation. References, lists and rules multiply, even in a small input.
 
-A step is about a microsecond, or 64 characters. Code pays before it builds a product.
+A step is about a microsecond, or 64 characters. Callers charge the budget before they expand anything.
 """
 
 from collections.abc import Iterator
@@ -9,15 +9,15 @@ from typing import Any
 from weft.kernel.errors import UsageError
 
 STEPS_MIN = 1_000_000  # for the smallest input
-STEPS_PER_CHAR = 50  # of the input: a mesh whose 256 services all have limits for each other needs 24
+STEPS_PER_CHAR = 50  # per input character; 256 services that all have limits for each other need 24
 STEPS_MAX = 100_000_000  # for the largest input
 CHARS_PER_STEP = 64
-DEPTH_MAX = 100  # of lists and objects within each other; the readers recurse
+DEPTH_MAX = 100  # the nesting of lists and objects; the readers recurse
 
 
 class Budget:
     def __init__(self, input_chars: int | None = None) -> None:
-        """None is for the answers of a running registry, which has bounded them itself."""
+        """None grants the maximum. It is for input from a running registry, which has limits of its own."""
         earned = STEPS_MAX if input_chars is None else STEPS_MIN + STEPS_PER_CHAR * input_chars
         self._steps = self._left = min(earned, STEPS_MAX)
 
@@ -31,7 +31,7 @@ class Budget:
             )
 
     def spend_on(self, value: Any, steps_each: int, *place: str) -> None:
-        """Pays for each value within `value`, as often as it occurs. Raises UsageError, RecursionError."""
+        """Charges for each occurrence of each nested value. Raises UsageError, RecursionError."""
         level = [value]
         for _ in range(DEPTH_MAX + 1):
             nested = [it for it in level if isinstance(it, dict | list)]
@@ -46,7 +46,6 @@ class Budget:
 
 
 def members(values: list[Any]) -> Iterator[Any]:
-    """What the lists and objects among `values` hold."""
     for it in values:
         if isinstance(it, dict | list):
             yield from it.values() if isinstance(it, dict) else it

@@ -14,16 +14,16 @@ WRITE_ORDER = (
     *("service-resolver", "service-splitter", "service-router"),
 )
 """Kinds that others depend on. Intentions come before anything that opens a way to a service."""
-_WRITE_ONLY = {"inline-certificate": "PrivateKey", "query": "Token"}  # reads hide them
+_WRITE_ONLY = {"inline-certificate": "PrivateKey", "query": "Token"}  # the API never returns these fields
 
 
 class Change(NamedTuple):
     key: Key
-    fields: tuple[str, ...]  # that differ; none if the registry lacks the item
+    fields: tuple[str, ...]  # the fields that differ; empty if the registry lacks the item
 
 
 class Balance(NamedTuple):
-    """The planned items of one kind, and those of them that the registry holds."""
+    """Counts and hashes of one kind's planned items, in the plan and in the registry."""
 
     kind: str
     planned: int

@@ -16,7 +16,7 @@ from weft.kernel.text import json_fault
 from .budget import DEPTH_MAX, members
 
 FILE_BYTES_MAX = 32 * 1024 * 1024  # the state of a large Terraform project
-ALIASED_VALUES_MAX = 200_000  # of one file: nested aliases multiply
+ALIASED_VALUES_MAX = 200_000  # per file, because nested aliases multiply
 CHARS_PER_VALUE = 100  # a long text counts as several values
 _LOADER = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _NULLS = ("", "~", "null", "Null", "NULL")
@@ -63,7 +63,7 @@ def is_too_deep(level: list[Any]) -> bool:
 
 
 def _json(text: str) -> Iterator[Any]:
-    """A file may hold several answers in a row, as `>>` leaves them."""
+    """A file may hold several JSON documents in a row, as `>>` writes them."""
     decoder, at = json.JSONDecoder(object_pairs_hook=_mapping), 0
     while start := _NOT_BLANK.search(text, at):
         value, at = decoder.raw_decode(text, start.start())

@@ -14,7 +14,7 @@ _USUAL_WEIGHTS = {"Passing": 1, "Warning": 1}
 
 
 def among(instances: Iterable[Json]) -> list[Json]:
-    """Of rows as `health/service` shows them. A service with a proxy needs an agent in Weft."""
+    """Picks the external services from `health/service` rows. A service with a proxy needs an agent."""
     rows = [it for it in instances if all(check.get("CheckID") != NODE_ALIVE_ID for check in it["Checks"])]
     servers = {it["Node"]["Node"] for it in rows if it["Service"]["Service"] == SERVER_SERVICE}
     proxied = {
@@ -34,7 +34,7 @@ def name_of(instance: Json) -> str:
 
 
 def registration(instance: Json) -> Json:
-    """The body of `catalog/register`, in one spelling."""
+    """Returns the canonical body of `catalog/register`."""
     node, service = instance["Node"], instance["Service"]
     made = {it: service[it] for it in (*_SERVICE, "Meta") if service.get(it)}
     if service.get("Weights") not in (None, _USUAL_WEIGHTS):

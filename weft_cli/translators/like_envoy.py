@@ -1,4 +1,4 @@
-"""All three sources run Envoy. Sets what makes Weft's proxies act as it did, and reports the rest."""
+"""Makes Weft's proxies behave like Envoy, which all three source meshes run, and reports the differences."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ FORWARDED = (
 
 
 def adapt(plan: Plan) -> None:
-    """Of entries in their one spelling. What it adds may have another."""
+    """Expects entries in canonical form. The caller must normalise them again afterwards."""
     for key, entry in list(plan.items.items()):
         if key.kind == "service-router":
             _router(plan, key, entry.get("Routes", ()))
@@ -68,7 +68,7 @@ def _queries(plan: Plan, key: Key, http: Json) -> None:
 
 
 def _decode(plan: Plan, key: Key, condition: Json, exact: str, pattern: str) -> None:
-    """Envoy compares a query as it came, and Weft after decoding."""
+    """Decodes a query condition. Envoy compares the raw query, but Weft compares the decoded query."""
     decoded = {it: unquote_plus(condition[it]) for it in ("Name", exact) if it in condition}
     is_plain = all(it.isprintable() for it in decoded.values())
     if is_plain:

@@ -9,7 +9,7 @@ from .budget import CHARS_PER_STEP, Budget
 from .source import Field
 
 Json = dict[str, Any]
-OUTPUT_STEPS = 8  # to copy, check and write one value
+OUTPUT_STEPS = 8  # the cost of copying, checking and writing one value
 
 
 class Level(StrEnum):
@@ -27,7 +27,7 @@ class Note(NamedTuple):
 
 
 class Key(NamedTuple):
-    kind: str  # of a config entry, or as `policy` and `key`
+    kind: str  # a kind of config entry, or a table such as `policy` or `key`
     name: str
 
     def __str__(self) -> str:
@@ -35,12 +35,12 @@ class Key(NamedTuple):
 
 
 class Target(NamedTuple):
-    """What a translator needs to know of the Weft cluster. The defaults are those of `weft server`."""
+    """The settings of the Weft cluster that a translator needs. The defaults are those of `weft server`."""
 
     datacenter: str = "dc1"
-    allows_calls: bool = False  # without an intention
+    allows_calls: bool = False  # the default for calls without an intention
     has_acls: bool = True
-    allows_requests: bool = False  # without an ACL rule
+    allows_requests: bool = False  # the default for requests without an ACL rule
 
 
 @dataclass
@@ -48,27 +48,27 @@ class Plan:
     target: Target
     budget: Budget = field(default_factory=Budget)
     items: dict[Key, Json] = field(default_factory=dict)  # bodies for the HTTP API
-    definitions: dict[str, Json] = field(default_factory=dict)  # of services, by file name
+    definitions: dict[str, Json] = field(default_factory=dict)  # service definitions by file name
     aliases: dict[str, str] = field(default_factory=dict)  # old host name -> service
     origins: dict[Key, Field] = field(default_factory=dict)
-    sources: dict[Key, dict[str, Field]] = field(default_factory=dict)  # all resources in a config entry
+    sources: dict[Key, dict[str, Field]] = field(default_factory=dict)  # the resources behind each entry
     _resources: dict[str, Field] = field(default_factory=dict)
     _left_out: set[str] = field(default_factory=set)
     _partial: set[str] = field(default_factory=set)
     _notes: dict[Note, None] = field(default_factory=dict)
 
     def read(self, resource: Field) -> Field:
-        """Counts a resource of the source."""
+        """Registers a source resource for the tally and for the report of unread fields."""
         self._resources[resource.resource] = resource
         resource.budget = self.budget
         return resource
 
     def spend(self, steps: int, about: Field) -> None:
-        """Pays for work that reads no field. Raises UsageError."""
+        """Charges the budget for work other than reading fields. Raises UsageError."""
         self.budget.spend(steps, about.file, about.resource)
 
     def spend_on(self, value: Any, about: Field) -> None:
-        """Pays for a value that is checked and written. Raises UsageError."""
+        """Charges the budget for checking and writing a value. Raises UsageError."""
         self.budget.spend_on(value, OUTPUT_STEPS, about.file, about.resource)
 
     def put(self, key: Key, body: Json, origin: Field) -> None:
@@ -83,18 +83,18 @@ class Plan:
         return self.items[key]
 
     def note(self, level: Level, about: Field | str, text: str) -> None:
-        """Only a step for the user leaves a resource whole."""
+        """Adds a note. Every level except TODO marks the resource as partly translated."""
         self._add(level, about, text)
         if level != Level.TODO:
             self._partial.add(about if isinstance(about, str) else about.resource)
 
     def note_sources(self, level: Level, key: Key, text: str) -> None:
-        """A note for each resource that has a part in an item."""
+        """Adds a note to each resource that contributes to an item."""
         for it in (self.sources.get(key) or {"": self.origins[key]}).values():
             self.note(level, it, text)
 
     def remark(self, about: Field, text: str) -> None:
-        """Reports a change that alters no answer, if the field is present."""
+        """Reports a change that does not affect responses, if the field is present."""
         if about:
             about.take()
             self._add(Level.CHANGED, about, text)
@@ -114,7 +114,7 @@ class Plan:
                 self._left_out.add(about.resource)
 
     def leave_out(self, about: Field, text: str) -> None:
-        """Reports a resource of which the plan keeps nothing that works."""
+        """Reports a resource as left out, because no working part of it remains."""
         self.note(Level.DROPPED, about, text)
         self._left_out.add(about.resource)
 

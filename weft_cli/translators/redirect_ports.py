@@ -8,7 +8,7 @@ from weft.kernel.transparent import LISTENER_PORT, TRANSPARENT
 from .plan import Json, Level, Plan
 
 PORT_KEY = "OutboundListenerPort"
-FURTHER_PORTS = range(15_101, 21_000)  # above the ports of the egress proxy and of xDS, below sidecars' own
+FURTHER_PORTS = range(15_101, 21_000)  # above the egress proxy's and xDS ports, and below SIDECAR_PORTS
 
 
 def assign_ports(plan: Plan) -> None:

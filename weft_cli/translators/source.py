@@ -14,7 +14,7 @@ _UNKNOWN = re.compile("\0([^\0]*)\0")
 
 
 def unknown(parameter: str) -> str:
-    """Stands for a value that only the deployed stack has. It is an error only if a translator reads it."""
+    """Returns a placeholder for a value that only the deployed stack knows. Reading it is an error."""
     return f"\0{parameter}\0"
 
 
@@ -30,10 +30,10 @@ class Field:
 
     def __init__(self, value: Any, resource: str, file: str = "", path: str = "") -> None:
         self.value = value
-        self.resource = resource  # as `virtualNode/cart`
+        self.resource = resource  # such as `virtualNode/cart`
         self.file = file
         self.path = path
-        self.budget: Budget | None = None  # of a resource that a plan has read; each reading then pays
+        self.budget: Budget | None = None  # `Plan.read` sets it; each access then charges it
         self._root = self
         self._children: dict[str | int, Field] = {}
         self._is_read = False
@@ -64,7 +64,7 @@ class Field:
         return self.value
 
     def skip(self, *keys: str) -> None:
-        """Marks members that configure nothing, such as timestamps."""
+        """Marks members as read that configure nothing, such as timestamps."""
         for key in keys:
             self[key].take()
 
@@ -80,7 +80,7 @@ class Field:
         return self.text() or self.refuse("is missing")
 
     def choice(self, *choices: str) -> str:
-        """One of the words, in any case. The first is the default."""
+        """Returns the matching choice, ignoring case. The first choice is the default."""
         word = self.text(choices[0]).lower()
         found = next((it for it in choices if it.lower() == word), "")
         return found or self.refuse(f"must be one of {', '.join(choices)}")

@@ -11,8 +11,8 @@ from .admission import pruned
 from .plan import Json, Key, Level, Plan, compact
 from .source import Field
 
-PENDING_REQUESTS_MAX = 65_536  # what the registry takes
-REQUESTS_MAX = 1_000_000  # likewise; a higher limit stands for none
+PENDING_REQUESTS_MAX = 65_536  # the registry's maximum
+REQUESTS_MAX = 1_000_000  # the registry's maximum; a higher limit becomes no limit
 OTHER_DEFAULTS = (
     "By default, Weft ejects an instance after 5 failures in a row, "
     f"and lets {PENDING_DEFAULT} requests wait. Without a RetryBudget, it retries a fifth of the requests "
@@ -29,7 +29,7 @@ Weighted = Sequence[tuple[int, Json]]  # relative weights, each with the fields 
 
 
 def destination(plan: Plan, splitter: str, targets: Weighted, origin: Field) -> Json:
-    """Where a route leads. Weights belong to a route, so several targets get a splitter of their own."""
+    """Returns a route's destination. Weights are per route, so several targets get their own splitter."""
     if len(targets) == 1:
         return dict(targets[0][1])
     if not any(weight for weight, _ in targets):
@@ -56,7 +56,7 @@ def redirect(plan: Plan, name: str, targets: Weighted, origin: Field) -> Json:
 
 
 def percentages(weights: Sequence[int]) -> list[float]:
-    """Steps of 0.01 that sum to 100, by the largest remainder."""
+    """Converts weights to multiples of 0.01 that sum to 100, by the largest remainder method."""
     total = sum(weights)
     steps = [weight * ALL // total for weight in weights]
     for at in sorted(range(len(weights)), key=lambda it: -(weights[it] * ALL % total))[: ALL - sum(steps)]:
@@ -65,15 +65,14 @@ def percentages(weights: Sequence[int]) -> list[float]:
 
 
 def protocol_of(plan: Plan, service: str) -> str:
-    """As the plan declares it so far."""
     return str(plan.items.get(Key("service-defaults", service), {}).get("Protocol", ""))
 
 
 def limits(plan: Plan, protocol: str, connections: Field, pending: Field, requests: Field) -> Json:
-    """Envoy's circuit breakers. Sidecars multiplex, so Weft's MaxConnections would limit no call.
+    """Translates Envoy's circuit breakers. For TCP, see `limit_tcp`.
 
-    Envoy's does not limit HTTP/2 either. A service without a declared protocol counts as HTTP/1.1.
-    For TCP, see `limit_tcp`.
+    Sidecars multiplex, so Weft's MaxConnections would limit no call. Envoy's connection limit does not limit
+    HTTP/2 calls either. A service without a declared protocol counts as HTTP/1.1.
     """
     most, waiting = requests.integer(), min(pending.integer(), PENDING_REQUESTS_MAX)
     if not connections.integer() or protocol in ("http2", "grpc"):
@@ -92,7 +91,7 @@ def limits(plan: Plan, protocol: str, connections: Field, pending: Field, reques
 
 
 def limit_tcp(plan: Plan, service: str, connections: Field) -> None:
-    """App Mesh and Istio hold each instance to the limit."""
+    """App Mesh and Istio apply the connection limit to each instance."""
     if 0 < connections.integer() <= REQUESTS_MAX:
         plan.entry("service-defaults", service, connections)["MaxInboundConnections"] = connections.integer()
         text = (
@@ -103,7 +102,7 @@ def limit_tcp(plan: Plan, service: str, connections: Field) -> None:
 
 
 def override(plan: Plan, callers: Iterable[str], service: str, settings: Json, origin: Field) -> None:
-    """Weft keeps ejection and connection limits with each caller."""
+    """Copies ejection and connection limits to each caller, since Weft configures them per caller."""
     names, settings = sorted(callers), pruned(plan, UpstreamConfig, settings, origin)
     if settings and not names:
         text = "The input names no caller. Set ejection and limits in the UpstreamConfig of each caller."

@@ -13,15 +13,15 @@ from ..source import unknown, unknowns
 APP_MESH = "AWS::AppMesh::"
 TASK = "AWS::ECS::TaskDefinition"
 STACK = "AWS::CloudFormation::Stack"
-TEXT_CHARS_MAX = 65_536  # of a computed value: nested substitutions multiply
-_UNDER_WAY = object()  # stands for a value while it is evaluated
+TEXT_CHARS_MAX = 65_536  # limits a computed value, because nested substitutions multiply
+_UNDER_WAY = object()  # marks a value during its evaluation, to detect cycles
 _VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 
 
 def resources(
     templates: Sequence[Document], given: Mapping[str, str], budget: Budget
 ) -> Iterator[tuple[str, str, str, Any]]:
-    """File, logical id, type and evaluated properties of what concerns the mesh. Raises UsageError."""
+    """Yields the file, logical id, type and evaluated properties of each mesh resource. Raises UsageError."""
     exports: dict[str, Any] = {}
     for is_last_pass in (False, True):  # the first pass finds the exports, in whatever order the files come
         for file, body, _ in templates:
@@ -86,7 +86,7 @@ class _Template:
         return self._paid(self._known[path])
 
     def _paid(self, value: Any) -> Any:
-        """A reference shares its value, but whoever reads it later reads each use."""
+        """Charges the budget for each use of a shared value, because later code walks each use."""
         self._budget.spend_on(value, 1, self._file, self.place)
         return value
 
@@ -152,7 +152,7 @@ class _Template:
             return None
         if parameter := self._section("Parameters").get(name):
             kind = parameter.get("Type", "")
-            default = None if kind.startswith("AWS::SSM::") else parameter.get("Default")  # only a path
+            default = None if kind.startswith("AWS::SSM::") else parameter.get("Default")  # an SSM path
             if (value := self._given.get(name, default)) is None:
                 return unknown(name)
             return [it.strip() for it in _text(value).split(",")] if "List" in kind else value
@@ -165,7 +165,7 @@ class _Template:
         if resource.get("Type", "").startswith(APP_MESH):
             kind = resource["Type"].removeprefix(APP_MESH)
             if attribute == f"{kind}Name":
-                return logical  # CloudFormation made a name up, so any name will do
+                return logical  # CloudFormation generates the name, so any name will do
             if attribute in ("", "Arn"):
                 return f"{kind[:1].lower()}{kind[1:]}/{self._reference(f'{logical}.{kind}Name')}"
         return unknown(name)

@@ -13,7 +13,7 @@ from . import cloudformation
 from .kubernetes import Manifests
 
 KINDS = ("gatewayRoute", "route", "virtualNode", "virtualService", "virtualRouter", "virtualGateway", "mesh")
-"""A child comes before its parent, whose name it also carries."""
+"""A child kind comes before its parent, because a child also carries its parent's name."""
 TASK = "taskDefinition"
 _PARENTS = {"route": "virtualRouterName", "gatewayRoute": "virtualGatewayName"}
 _BY_TYPE = {canonical(it): it for it in KINDS}
@@ -31,7 +31,7 @@ class _Found(NamedTuple):
     kind: str
     body: Any
     logical_id: str = ""
-    is_listed: bool = False  # by `list-*`, which gives only names
+    is_listed: bool = False  # it comes from `list-*`, which gives only names
 
 
 def read_export(plan: Plan, documents: Sequence[Document], given: Mapping[str, str], mesh: str) -> Export:
@@ -113,7 +113,7 @@ def _all(plan: Plan, documents: Sequence[Document], given: Mapping[str, str]) ->
 
 
 def _of_api(top: Field) -> Iterator[_Found]:
-    """Answers of `describe-*` and `list-*`, and the input of `create-*`."""
+    """Reads the output of `describe-*` and `list-*`, and the input of `create-*`."""
     if top["spec"] and not top["apiVersion"]:
         kind = next((it for it in KINDS if top[f"{it}Name"]), "")
         if not kind or (kind == "mesh" and any(top["spec"][it] for it in ("listeners", "provider"))):
@@ -127,7 +127,7 @@ def _of_api(top: Field) -> Iterator[_Found]:
 
 
 def _terraform(module: Field) -> Iterator[_Found]:
-    """A state file, or a module of `terraform show -json`."""
+    """Reads a state file, or a module of `terraform show -json`."""
     for resource in module["resources"]:
         name = resource["type"].text()
         kind = name.startswith("aws_appmesh_") and _BY_TYPE.get(canonical(name.removeprefix("aws_appmesh_")))
@@ -142,7 +142,7 @@ def _terraform(module: Field) -> Iterator[_Found]:
 
 
 def _as_api(value: Any) -> Any:
-    """Terraform names lists in the singular, and stores zeros for what is not set."""
+    """Converts to the API's form. Terraform names lists in the singular, and stores unset fields as zeros."""
     if isinstance(value, list):
         return [_as_api(it) for it in value]
     if not isinstance(value, dict):

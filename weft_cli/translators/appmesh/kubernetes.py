@@ -22,7 +22,7 @@ class Manifests:
         self._kinds: dict[str, dict[tuple[str, str], Field]] = defaultdict(dict)  # by namespace and name
 
     def add(self, top: Field) -> None:
-        """Workloads and Services say nothing that a virtual node lacks."""
+        """Ignores workloads and Services, since virtual nodes hold the same facts."""
         kind, (group, _, version) = top["kind"].required(), top["apiVersion"].text().rpartition("/")
         if kind.endswith("List"):
             if top["metadata"]["continue"]:
@@ -71,7 +71,7 @@ class Manifests:
                 yield resource.file, "route", head | route
 
     def _spec(self, spec: Field, namespace: str, without: tuple[str, ...] = ()) -> Json:
-        """References become names."""
+        """Copies a spec, and replaces its references with names."""
         made: Json = {}
         for key, it in spec.pairs():
             kind = key[:-3]
@@ -140,7 +140,7 @@ class Manifests:
         )
 
     def _owner(self, kind: str, owners: list[Field], resource: Field) -> Field:
-        """The one whose selector fits the resource's namespace."""
+        """Returns the owner whose selector matches the resource's namespace."""
         name = _namespace(resource)
         if namespace := self._kinds["namespace"].get(("default", name)):
             labels = namespace["metadata"]["labels"].text_map() | {"kubernetes.io/metadata.name": name}

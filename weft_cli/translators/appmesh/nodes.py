@@ -133,7 +133,7 @@ def ip_preference(plan: Plan, discovery: Field) -> None:
 
 
 def proxy_settings(plan: Plan, spec: Field) -> None:
-    """What virtual nodes and virtual gateways share."""
+    """Translates the settings that virtual nodes and virtual gateways share."""
     for backend in (spec["backendDefaults"], *(it["virtualService"] for it in spec["backends"])):
         plan.remark(backend["clientPolicy"]["tls"], _OWN_CERTIFICATES)
     log = spec["logging"]["accessLog"]["file"]

@@ -28,7 +28,7 @@ class Route(NamedTuple):
     protocol: str
     spec: Field
     port: int  # 0 for every listener
-    match: Json  # as a service-router has it
+    match: Json  # in the form of a service-router
 
 
 def by_parent(plan: Plan, resources: dict[str, Field]) -> dict[str, list[Route]]:

@@ -18,7 +18,7 @@ from .export import TASK, Export, read_export
 from .nodes import Listener
 
 FIRST_ADDRESS = IPv4Address("127.0.0.12")  # Docker's resolver has 127.0.0.11
-RESOLVER_ADDRESSES = ("127.0.0.53", "127.0.0.54")  # of systemd
+RESOLVER_ADDRESSES = ("127.0.0.53", "127.0.0.54")  # systemd-resolved listens here
 _NODE_VARIABLES = ("APPMESH_RESOURCE_ARN", "APPMESH_VIRTUAL_NODE_NAME")
 
 
@@ -59,8 +59,8 @@ class _Mesh:
             name: nodes.listeners(self._service_name(name), it) for name, it in export["virtualNode"].items()
         }
         self._routes = routes.by_parent(plan, export["route"])
-        self._fronts: dict[str, list[Listener]] = {}  # of each virtual service
-        self._behind: dict[str, set[str]] = defaultdict(set)  # a front's service -> those that it leads to
+        self._fronts: dict[str, list[Listener]] = {}  # the listeners of each virtual service
+        self._behind: dict[str, set[str]] = defaultdict(set)  # the services that each listener routes to
         self._callers: dict[str, set[str]] = defaultdict(set)
         self._used: set[str] = set()
         addresses = (str(FIRST_ADDRESS + it) for it in range(2**23))
@@ -193,7 +193,7 @@ class _Mesh:
             return []
         for front in fronts:
             self._calls(caller, front.service, origin)
-        if self._options.is_transparent and len(fronts) == 1:  # a redirect does not tell ports apart
+        if self._options.is_transparent and len(fronts) == 1:  # the transparent proxy ignores the port
             self._plan.aliases[host] = host
             return [{"DestinationName": host}]
         address = self._addresses[host]
@@ -242,7 +242,7 @@ def _egress(plan: Plan, rule: Field) -> None:
 
 
 def _task(plan: Plan, task: Field) -> None:
-    """Says which definition an ECS task needs."""
+    """Adds a note that names the service definition for an ECS task."""
     for variable in (it for each in task["containerDefinitions"] for it in _known(each, "environment")):
         if unknowns(variable.value) or variable["name"].value not in _NODE_VARIABLES:
             continue

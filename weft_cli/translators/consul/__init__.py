@@ -1,1 +1,1 @@
-"""Translates the state of a Consul datacenter, and plans the bridge to it."""
+"""Translates the state of a Consul datacenter (`translate.py`), and plans the bridge to it (`bridge.py`)."""

@@ -1,10 +1,11 @@
-"""What each registry must hold, so that services of Consul and Weft find and call each other.
+"""Plans the rows of both registries that let services of Consul and Weft find and call each other.
 
     caller in Weft ──▶ egress gateway ──▶ Consul's proxy `mesh-bridge` ──▶ service in Consul
     caller in Consul ──▶ Consul's proxy for the service ──▶ Weft's sidecar `mesh-bridge` ──▶ service in Weft
 
 The first hop ends in the caller's mesh, which routes the call and applies the service's intentions to the
-real caller. The far mesh must not route again, so each subset has a lane of its own.
+real caller. A *lane* is the path to one service in the far mesh. The far mesh must not route again, so each
+subset has a lane of its own.
 """
 
 from collections import defaultdict
@@ -31,15 +32,15 @@ KINDS = (*CHAIN_KINDS, INTENTIONS, TERMINATING_GATEWAY)
 """The config entries that the bridge reads."""
 LANES_TO_CONSUL_MAX = 1024  # the services of one egress gateway
 LOOPBACK = "127.0.0.1"
-Ports = Callable[[str], int]  # gives each name a port of this machine, and always the same
+Ports = Callable[[str], int]  # maps each name to a stable local port
 
 
 @dataclass(frozen=True)
 class Side:
-    """What one registry holds."""
+    """The current state of one registry."""
 
-    node: str  # of its agent on the bridge's machine
-    address: str  # of that node
+    node: str  # the node of the registry's agent on the bridge's machine
+    address: str  # that node's address
     instances: Sequence[Json]  # as `health/service` shows them
     entries: Mapping[Key, Json]
     local: Mapping[str, Json]  # the agent's services, by id
@@ -67,12 +68,12 @@ class Side:
 
 @dataclass
 class Wanted:
-    """The bridge's part of one registry. An empty one stands for no bridge."""
+    """The rows that the bridge needs in one registry. An empty value removes the bridge."""
 
     proxies: dict[str, Json] = field(default_factory=dict)  # registrations with the agent, by id
     instances: dict[tuple[str, str], Json] = field(default_factory=dict)  # in the catalog, by node and id
     entries: dict[Key, Json] = field(default_factory=dict)
-    callees: set[str] = field(default_factory=set)  # that the bridge may call
+    callees: set[str] = field(default_factory=set)  # the services that the bridge may call
     failover: dict[str, str] = field(default_factory=dict)  # lane -> the service that fails over to it
 
 
@@ -139,7 +140,7 @@ class Bridge:
         return [it for it in lanes if it.subset or it.service not in divided]
 
     def _closing_lanes(self) -> Iterator[Lane]:
-        """Lanes to Weft that leave Consul in this round. They serve until the next, so callers can notice."""
+        """Yields the lanes that leave Consul in this round. They serve late callers until the next."""
         staying = {it.name for it in self.to_weft}
         for name, proxy in self._consul.local.items():
             if name.endswith(VIA_WEFT) and mark_of(proxy) and name not in staying:
@@ -155,7 +156,7 @@ class Bridge:
         return fit[:most]
 
     def _caller(self, far: Side, wanted: Wanted, lanes: list[Lane], suffix: str) -> None:
-        """The proxy that makes the calls in the far mesh. A redirect passes by routers and splitters."""
+        """Adds the proxy that makes the calls in the far mesh. A redirect bypasses routers and splitters."""
         upstreams = []
         for lane in lanes:
             wanted.callees.add(lane.service)
@@ -200,7 +201,7 @@ class Bridge:
         )
 
     def _copy_intentions(self, lane: Lane) -> None:
-        """The bridge's own calls fail over too, from the round in which it may make them."""
+        """Copies a service's intentions to its lane. The bridge is allowed too, since its calls fail over."""
         entry = self._weft.entries.get(Key(INTENTIONS, lane.service), {"Kind": INTENTIONS, "Sources": []})
         sources = list(entry["Sources"])
         if lane.service in self.in_weft.callees and all(it["Name"] != BRIDGE for it in sources):
@@ -212,8 +213,8 @@ class Bridge:
     def _consul_proxy(self, lane: Lane) -> None:
         """In Consul, a lane is one more proxy of the service, with the labels of an instance behind it."""
         model = lane.healthy[0]["Service"]
-        # It shares the name of the other proxies. Consul 1.20 leaves an endpoint in Envoy if the last proxy
-        # of one name goes while a proxy of another name stays.
+        # The lane uses the name of the service's other proxies. Consul 1.20 leaves a stale endpoint in Envoy
+        # if the last proxy of one name goes while a proxy of another name stays.
         others = (it["Service"] for it in self._consul.in_mesh.get(lane.service, ()))
         names = (it["Service"] for it in (self._consul.local.get(lane.name, {}), *others) if it.get("Kind"))
         proxy = {"DestinationServiceName": lane.service, "LocalServicePort": self._port(lane.name)}
@@ -297,7 +298,7 @@ def _is_transparent(side: Side) -> bool:
 
 
 def _direct(side: Side) -> Json:
-    """Only where it is needed: Consul before 1.10 refuses the field."""
+    """Sets the mode only if needed, because Consul before 1.10 refuses the field."""
     return {"Mode": "direct"} if _is_transparent(side) else {}
 
 

@@ -46,7 +46,7 @@ def _marked(service: Json, content: Json) -> Json:
 
 
 def _permissions(side: Side, wanted: Wanted) -> Iterator[Step]:
-    """A denial of the bridge is the operator's, and stays."""
+    """Updates the intentions that allow the bridge. An operator's intention that denies the bridge stays."""
     entries = (
         it for key, it in side.entries.items() if key.kind == INTENTIONS and not is_of_bridge(key.name)
     )

@@ -10,7 +10,7 @@ _SEE = "see --definitions"
 
 
 def stand_ins(plan: Plan, service: Field, checks: Sequence[Json]) -> Json:
-    """The checks of a definition. They keep their ids, which heartbeats and sessions name."""
+    """Returns the checks for a definition. They keep their ids, since heartbeats and sessions use them."""
     made = []
     for it in checks:
         probe, text = _probe(service.value, it)

@@ -1,7 +1,7 @@
-"""Service definitions, from the files and registrations of Consul's agents.
+"""Builds service definitions from the files and registrations of Consul's agents.
 
-The catalog does not have them: it lacks the targets of checks. Consul's own proxies never carry over, or
-Weft would take the Envoys for its sidecars.
+The catalog is not enough, because it lacks the targets of checks. Consul's own proxies never carry over, or
+Weft would mistake those Envoys for its sidecars.
 """
 
 from collections import defaultdict
@@ -53,7 +53,7 @@ def define_all(
     file_checks: Sequence[tuple[str, Json]],
     defaults: Defaults,
 ) -> set[str]:
-    """Returns the names of the services. `file_checks` stand beside the services in their files."""
+    """Returns the names of the services. `file_checks` are the top-level checks of the files."""
     names, beside = set[str](), defaultdict(list)
     for file, body in file_checks:
         beside[Field(body, "check", file)["ServiceID"].text()].append(Field(body, "check", file))
@@ -130,7 +130,7 @@ def _separate_proxies(services: Collection[Field]) -> dict[Field, Field]:
 
 
 def _as_part(plan: Plan, service: Field, check: Field) -> Json:
-    """Alone, a check without an id goes by its name."""
+    """Converts a top-level check to a service's check. Its name is its default id."""
     if check["Token"]:
         plan.note(Level.TODO, service, _NO_TOKEN)
     own = {key: it for key, it in check.value.items() if canonical(key) not in _CHECK_HEAD}

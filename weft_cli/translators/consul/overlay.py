@@ -1,11 +1,11 @@
-"""What the bridge adds to the user's own config entries. A comparison ignores it, and a write keeps it."""
+"""The bridge's additions to the user's config entries. A comparison ignores them, and a write keeps them."""
 
 from collections.abc import Collection
 
 from ..admission import INTENTIONS
 from ..plan import Json, compact
 
-BRIDGE = "mesh-bridge"  # the caller's name on the far side, and the Meta key of what the bridge registers
+BRIDGE = "mesh-bridge"  # the caller's name in the far mesh, and the Meta key of the bridge's registrations
 GATEWAY = "mesh-bridge-gateway"
 VIA_CONSUL, VIA_WEFT = "-via-consul", "-via-weft"
 RESOLVER = "service-resolver"
@@ -20,7 +20,7 @@ def is_of_bridge(name: str) -> bool:
 
 
 def without_bridge(entry: Json) -> Json | None:
-    """The user's part of an entry; None if there is none. Fail-over comes back as lists of targets."""
+    """Returns the user's part of an entry, or None. Fail-over is normalised to lists of targets."""
     if is_of_bridge(entry.get("Name", "")):
         return None
     if entry["Kind"] == INTENTIONS:

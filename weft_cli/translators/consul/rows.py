@@ -1,4 +1,4 @@
-"""The rows of Consul's HTTP API, which Weft serves too: their names, their one spelling, and their writes."""
+"""Names, canonical forms and write requests for the rows of Consul's HTTP API, which Weft also serves."""
 
 from collections.abc import Mapping
 from datetime import datetime
@@ -22,8 +22,8 @@ GRANTS = ("Policies", "Roles", "ServiceIdentities", "NodeIdentities", "Templated
 class Table(NamedTuple):
     listing: str
     path: str
-    id: str  # the field that follows `path`
-    fields: tuple[str, ...]  # that carry over
+    id: str  # the field whose value is appended to `path`
+    fields: tuple[str, ...]  # the fields that carry over
     detail: str = ""  # a field that the listing may lack
 
 
@@ -68,7 +68,7 @@ class Request(NamedTuple):
 
 
 def key_of(kind: str, row: Json) -> Key:
-    """Ids differ between two registries, so a row goes by its name or its content."""
+    """Identifies a row by its name or content, because ids differ between two registries."""
     if kind == external.KIND:
         return Key(kind, external.name_of(row))
     if kind == "binding-rule":
@@ -82,7 +82,7 @@ def is_built_in(row: Json) -> bool:
 
 
 def shape(kind: str, row: Json) -> Json:
-    """A row of TABLES as it is written and compared. Raises WeftError where Weft would refuse it."""
+    """Returns the canonical form of a row of TABLES. Raises WeftError if Weft would refuse the row."""
     if kind == external.KIND:
         return external.registration(row)
     body: Json = compact({it: row.get(it) for it in TABLES[kind].fields})
@@ -109,7 +109,7 @@ def shape(kind: str, row: Json) -> Json:
 
 
 def comparable(rows: Mapping[Key, Json]) -> dict[Key, Json]:
-    """What users have written to Weft, in the spelling of a plan."""
+    """Returns the rows that users have written to Weft, in the canonical form of a plan."""
     found = {}
     for key, row in rows.items():
         if key.kind not in TABLES:
@@ -121,7 +121,7 @@ def comparable(rows: Mapping[Key, Json]) -> dict[Key, Json]:
 
 
 def write_request(key: Key, body: Json, old: Json) -> Request:
-    """`old` is the stored row, or empty. Keys go in transactions instead."""
+    """`old` is the stored row, or empty. KV keys are written by transactions instead."""
     if key.kind not in TABLES:
         return Request("PUT", "/v1/config", {"cas": old.get("ModifyIndex", 0)}, keeping_bridge(body, old))
     table = TABLES[key.kind]

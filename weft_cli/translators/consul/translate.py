@@ -1,4 +1,4 @@
-"""Sorts what a Consul datacenter holds into what Weft takes and what it does not."""
+"""Turns the state of a Consul datacenter into a plan, and reports the parts that Weft cannot take."""
 
 import base64
 import re
@@ -47,21 +47,21 @@ _LIFE_MIN = timedelta(milliseconds=2 * TOKEN_TTL_MS_MIN)  # leaves time between 
 
 @dataclass(frozen=True, slots=True)
 class Dump:
-    """What was read from Consul."""
+    """The state that was read from Consul."""
 
     settings: Target
     now: datetime
-    kinds: Collection[str]  # that were asked for
+    kinds: Collection[str]  # the kinds that the user selected
     rows: Mapping[Key, Json]
     is_whole: bool = True  # the token may read everything
     needs_list_right: bool = False
     others: Sequence[str] = ()  # datacenters, peerings, namespaces and partitions, as `peering/west`
     agents: Sequence[Agent] = ()
     files: Sequence[tuple[str, Json]] = ()  # service definitions, each with its file
-    file_checks: Sequence[tuple[str, Json]] = ()  # that stand beside them
-    instances: Sequence[Json] = ()  # of the catalog, as `health/service` shows them
+    file_checks: Sequence[tuple[str, Json]] = ()  # the top-level checks of those files
+    instances: Sequence[Json] = ()  # the catalog's instances, as `health/service` shows them
     nodes: Sequence[Json] = ()  # as `catalog/nodes` shows them
-    empty_nodes: Collection[str] = ()  # that have no service
+    empty_nodes: Collection[str] = ()  # nodes without a service
 
 
 def translate(dump: Dump, target: Target) -> Plan:
@@ -143,7 +143,7 @@ def _external(plan: Plan, key: Key, instance: Json) -> None:
 
 
 def _row(plan: Plan, key: Key, row: Json, refused: Collection[Key], now: datetime) -> bool:
-    """Whether the plan takes it."""
+    """Adds a row to the plan. Returns False if the row stays behind."""
     unknown = {name: it for name, it in row.items() if name not in (*TABLES[key.kind].fields, *_BOOKKEEPING)}
     resource = plan.read(Field(compact(unknown), str(key)))
     if not (reason := _obstacle(plan, key, row, refused, now)):
@@ -225,14 +225,14 @@ def _entry(plan: Plan, key: Key, body: Json, consul: Target, defaults: Defaults)
         )
         return
     if key.kind == RESOLVER and set(filter(body.get, body)) <= {"Kind", "Name", *_BOOKKEEPING}:
-        return  # it says what holds without it
+        return  # an empty resolver has no effect
     for target in (it for _, each in resource["Failover"].pairs() for it in each["Targets"]):
         if target["Datacenter"].text(here) != here:
             plan.drop(target["Datacenter"], "It has no effect. Peer the clusters, and use Peer.")
     upstreams = resource["UpstreamConfig"]
     for it in filter(None, (upstreams["Defaults"], *upstreams["Overrides"])):
         made = settings(plan, it, it.value, defaults.protocol(it["Name"].text()) if it["Name"] else "")
-        it.value.clear()  # it is a part of `body`
+        it.value.clear()  # edit in place, because the value is a part of `body`
         it.value.update(made)
     if body.pop("Mode", "") == "transparent":
         plan.note(Level.TODO, resource["Mode"], "The definitions carry the mode. Set up `weft redirect`.")

@@ -1,4 +1,4 @@
-"""Settings of upstreams that Weft takes under Consul's name, but that would act otherwise."""
+"""Upstream settings that have the same name in Consul and Weft, but a different effect."""
 
 from collections.abc import Mapping
 from copy import deepcopy
@@ -14,7 +14,7 @@ _NO_SHARED_LIMIT = "It would limit no call. Set MaxConcurrentRequests for each H
 
 
 class Defaults:
-    """What Consul's service-defaults and proxy-defaults say."""
+    """Looks up Consul's service-defaults and proxy-defaults."""
 
     def __init__(self, rows: Mapping[Key, Json]) -> None:
         self._rows = rows
@@ -32,7 +32,7 @@ class Defaults:
 
 
 def settings(plan: Plan, config: Field, kept: Json, protocol: str) -> Json:
-    """`kept` is the part of `config` that Weft reads. An empty `protocol` stands for several upstreams."""
+    """Adapts the supported part of `config`. An empty `protocol` means that it covers several upstreams."""
     made, limits = deepcopy(kept), config["Limits"]
     enforcing = config["PassiveHealthCheck"]["EnforcingConsecutive5xx"]
     if 0 < enforcing.integer() < 100:

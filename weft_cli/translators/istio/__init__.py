@@ -1,1 +1,1 @@
-"""Translates the networking, security and telemetry resources of Istio."""
+"""Translates the networking, security and telemetry resources of Istio. Begin with `translate.py`."""

@@ -37,7 +37,7 @@ def subset(labels: Mapping[str, str]) -> Json:
 
 
 class Destinations:
-    """`callers` has the upstreams of each service with workloads; None stands for all."""
+    """`callers` maps each service with workloads to its upstreams. None means all services."""
 
     def __init__(
         self, mesh: Inventory, outside: Outside, callers: Mapping[str, Collection[str] | None]
@@ -71,7 +71,7 @@ class Destinations:
             plan.drop(it["trafficPolicy"], "The policy of a service holds for all its subsets.", level)
 
     def add_policies(self, gateways: Collection[str]) -> None:
-        """After the routes, which find the ports of outside hosts. As in Istio, one policy counts."""
+        """Call after the routes, which find the ports of outside hosts. As in Istio, one policy wins."""
         mesh = self._mesh
         for name, rules in self._ruled.items():
             shared = (mesh.services[name].namespace, mesh.options.root_namespace)

@@ -17,17 +17,17 @@ _PROTOCOLS = {"HTTP": "http", "HTTPS": "http", "HTTP2": "http2", "GRPC": "grpc",
 
 
 class Listener(NamedTuple):
-    gateway: str  # in Weft
+    gateway: str  # the name of Weft's api-gateway
     name: str
     port: int
     is_tcp: bool
-    namespace: str  # of the VirtualServices that may attach, or `*`
+    namespace: str  # VirtualServices of this namespace may attach; `*` means all
     host: str
-    source: str  # the Gateway
+    source: str  # the name of Istio's Gateway
 
 
 def gateways(mesh: Inventory, resources: list[Field]) -> dict[str, list[Listener]]:
-    """The listeners of each Gateway. Those that select one ingress share its ports, under the first name."""
+    """Returns each Gateway's listeners. Gateways of one ingress share its ports and the first one's name."""
     owners: dict[object, str] = {}
     sections: dict[str, dict[tuple[int, str], Json]] = {}
     found = {}
@@ -42,7 +42,7 @@ def gateways(mesh: Inventory, resources: list[Field]) -> dict[str, list[Listener
 
 
 def _gateway(mesh: Inventory, resource: Field, made: dict[tuple[int, str], Json]) -> list[Listener]:
-    """Adds to `made`, the listeners of its api-gateway by port and host."""
+    """Adds a Gateway's servers to the listeners of its api-gateway, which are keyed by port and host."""
     plan, source, found = mesh.plan, mesh.name(resource), []
     name, earlier = mesh.gateways[source], set(made)
     plan.spend(len(made), resource)
@@ -70,7 +70,7 @@ def _gateway(mesh: Inventory, resource: Field, made: dict[tuple[int, str], Json]
             plan.drop(server, "An earlier server has this port for another use. Give this one its own port.")
             continue
         for namespace, _, host in (it.lower().rpartition("/") for it in server["hosts"].texts()):
-            # Istio pools the hosts of a plaintext port. There, only the routes name them.
+            # Istio pools the hosts of a plaintext port, so only the routes select by host.
             hostname = host if has_tls and host != "*" and protocol != "tcp" else ""
             if (port, hostname) not in made and len(made) == LISTENERS_MAX:
                 plan.note(
@@ -102,9 +102,9 @@ def _tls(mesh: Inventory, tls: Field, gateway: str) -> Json:
 def attach(
     mesh: Inventory, outside: Outside, resource: Field, listeners: list[Listener], added: set[tuple[str, str]]
 ) -> bool:
-    """Binds a VirtualService to the listeners that admit it. Returns whether any does.
+    """Binds a VirtualService to the listeners that admit it. Returns False if none does.
 
-    `added` gathers the routers that have its routes, each with the Gateway if its matches name any.
+    `added` records the routers that already have its routes, per Gateway if its matches name Gateways.
     """
     plan, is_bound = mesh.plan, False
     names_gateways = any(it["gateways"] for route in resource["spec"]["http"] for it in route["match"])
@@ -143,14 +143,14 @@ def attach(
 
 
 def report_unmatched(mesh: Inventory) -> None:
-    """After all VirtualServices, since several may share a host."""
+    """Call after all VirtualServices are attached, since several may share a host."""
     for key in [it for it in mesh.plan.items if it.kind == "http-route"]:
         for source in mesh.plan.sources[key].values() if is_open(mesh, key.name) else ():
             mesh.plan.note(Level.CHANGED, source, NO_MATCH)
 
 
 def move_forwarded(mesh: Inventory) -> None:
-    """Only a gateway's own rule may edit X-Forwarded-Proto and its like. It takes what all routes share."""
+    """Moves X-Forwarded edits that all routes share to the gateway's rule. No other rule may make them."""
     plan = mesh.plan
     for key in [it for it in plan.items if it.kind == "http-route"]:
         routes = plan.items[Key("service-router", key.name)]["Routes"]

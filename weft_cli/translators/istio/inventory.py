@@ -41,7 +41,7 @@ HALF_NAME = "Istio takes a host with a dot as it is, so this names no Service. W
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    namespace: str = "default"  # its services keep their bare names
+    namespace: str = "default"  # services of this namespace get no suffix
     root_namespace: str = "istio-system"
     trust_domain: str = "cluster.local"
     identities: Sequence[tuple[str, str]] = ()  # `<namespace>/<service account>` and a service
@@ -56,8 +56,8 @@ class Workload(NamedTuple):
     ports: dict[str, int]  # by name
     address: str
     resource: Field
-    is_machine: bool = False  # its ports have the names of the service's ports
-    has_principal: bool = True  # Istio has a proxy for it
+    is_machine: bool = False  # a machine's ports are named after the service's ports
+    has_principal: bool = True  # the workload has an Istio proxy
 
 
 @dataclass
@@ -69,8 +69,8 @@ class Service:
     target_port: str = ""  # a number, or the name of a workload's port
     workloads: list[Workload] = field(default_factory=list)
     port_name: str = ""
-    is_declared: bool = False  # by a Service or a ServiceEntry
-    is_outside: bool = False  # an egress gateway stands for it
+    is_declared: bool = False  # a Service or a ServiceEntry declares it
+    is_outside: bool = False  # it is reached through an egress gateway
     has_retry_limit: bool = False
 
     def port_of(self, workload: Workload) -> int:
@@ -133,7 +133,7 @@ class Inventory:
         return name if namespace == self.options.namespace else f"{name}.{namespace}"
 
     def service(self, host: str, resource: Field) -> Service:
-        """The service that a resource means by a host name."""
+        """Resolves a host name in a resource to its service."""
         name, namespace = host, self.namespace(resource)
         if host.endswith(_DOMAIN) or "." not in host:
             short, _, own = host.removesuffix(_DOMAIN).partition(".")
@@ -143,11 +143,11 @@ class Inventory:
         return self.services.setdefault(name, Service(name, namespace, resource))
 
     def is_half_name(self, host: str) -> bool:
-        """As `reviews.default`. A pod's resolver completes such a name, but Istio takes it as it is."""
+        """Whether the host is like `reviews.default`, which a pod's resolver completes but Istio does not."""
         return host not in self.hosts and host.removesuffix(".svc") + _DOMAIN in self.hosts
 
     def add_aliases(self) -> None:
-        """Each name that Kubernetes resolves. A plain name means the service of the caller's namespace."""
+        """Adds an alias for each name that Kubernetes resolves. A plain name depends on the namespace."""
         plan, plain = self.plan, {it.namespace: dict[str, str]() for it in self.workloads}
         for host, name in self.hosts.items():
             plan.aliases[host] = name
@@ -256,7 +256,7 @@ class Inventory:
         for it in self.workloads:
             if it.resource not in served:
                 name = it.labels.get("app", it.resource["metadata"]["name"].text())
-                while self.service(name, it.resource).is_declared:  # whose selector leaves it out
+                while self.service(name, it.resource).is_declared:  # that Service does not select it
                     name += "-unselected"
                 self.service(name, it.resource).workloads.append(it)
 
@@ -297,7 +297,7 @@ class Inventory:
 
 
 def _has_proxy(pod: Field, namespace: Field | None) -> bool:
-    """By Istio's rules of injection. A namespace that the input lacks counts as one with injection."""
+    """Applies Istio's injection rules. A namespace that the input lacks is assumed to have injection."""
     spec, own = pod["spec"], pod["metadata"]["labels"].text_map()
     if any(
         it["name"].text() == "istio-proxy" for key in ("containers", "initContainers") for it in spec[key]
@@ -317,7 +317,7 @@ def _has_proxy(pod: Field, namespace: Field | None) -> bool:
 
 
 def protocol_named(word: str) -> str:
-    """Of a port's name or protocol, in lower case. Empty where sidecars must detect it."""
+    """Maps a port's lower-case name or protocol to Weft's protocol. "" lets sidecars detect it."""
     word = "http" if word.startswith("grpc-web") else word.partition("-")[0]
     return "tcp" if word in _OPAQUE else _PROTOCOLS.get(word, "")
 

@@ -1,4 +1,4 @@
-"""Narrows the search for what a label selector selects."""
+"""An index that finds the candidates for a label selector."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

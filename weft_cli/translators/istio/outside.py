@@ -1,4 +1,4 @@
-"""Hosts outside the mesh. Sidecars route only to services, so a host with rules becomes one.
+"""Hosts outside the mesh. Sidecars route only to services, so a host with rules becomes a service.
 
 Its instances go into the catalog, and an egress gateway dials them.
 """
@@ -34,7 +34,7 @@ class Outside:
         return host in self._by_host
 
     def called(self, host: str) -> Service:
-        """The service that the host's name now leads to. It has the first port for plain HTTP."""
+        """Returns the service that the host's name now leads to. It uses the first plain HTTP port."""
         service = self.service(host, 0)
         self._mesh.hosts[host] = service.name
         self._plan.entry("service-defaults", service.name, service.origin)["VirtualPort"] = service.port
@@ -47,7 +47,7 @@ class Outside:
         return list(self._links.get(host, {}).values())
 
     def service(self, host: str, number: int) -> Service:
-        """Of one port; 0 is the port of `called`. A port that the ServiceEntry lacks gets no instances."""
+        """Returns the service for one port of a host. 0 or an unknown port selects the port of `called`."""
         resource = self._by_host[host]
         ports = list(resource["spec"]["ports"])
         usual = next((it for it in ports if _protocol(it) not in ("", "tcp")), ports[0])["number"].integer()
@@ -66,7 +66,7 @@ class Outside:
         return links[number].service
 
     def originate_tls(self, link: Link, tls: Field) -> None:
-        """`tls` is that of a DestinationRule."""
+        """`tls` comes from a DestinationRule."""
         if tls["mode"].choice("DISABLE", "SIMPLE", "MUTUAL", "ISTIO_MUTUAL") == "DISABLE":
             return
         files = {"CertFile": tls["clientCertificate"].text(), "KeyFile": tls["privateKey"].text()}
@@ -131,7 +131,7 @@ class Outside:
         hosts, numbers = sorted({it[0] for it in places}), sorted({it[1] for it in places})
         self._allow(f"{service.name}-instances", hosts, numbers, resource)
         plan.entry("terminating-gateway", GATEWAY, resource).setdefault("Services", []).append(link.settings)
-        plan.entry("service-resolver", service.name, resource)  # which gives it a virtual address
+        plan.entry("service-resolver", service.name, resource)  # a resolver gives it a virtual address
         if _protocol(port):
             plan.entry("service-defaults", service.name, resource)["Protocol"] = _protocol(port)
         text = "Its calls now pass `weft gateway egress`. Run that where no alias hides the host's name."

@@ -52,7 +52,7 @@ class Router:
                 self._fault(route, match)
 
     def tcp(self) -> bool:
-        """Whether a TCP route applies."""
+        """Adds the first TCP route that applies. Returns False if there is none."""
         for route in self._resource["spec"]["tcp"]:
             if not route["match"] or any(self._match(it, route) == {} for it in route["match"]):
                 targets = [(it["weight"].integer(), self._target(it["destination"])) for it in route["route"]]
@@ -62,7 +62,7 @@ class Router:
         return False
 
     def _match(self, match: Field, route: Field) -> Json | None:
-        """None if it does not apply here, or if Weft cannot express it."""
+        """Returns None if the match does not apply here, or if Weft cannot express it."""
         match.skip("name")
         http: Json = {f"Path{it}": match["uri"][it].text() for it in _TESTS}
         http["CaseInsensitive"] = match["ignoreUriCase"].flag() and bool(
@@ -215,7 +215,7 @@ def route_count(mesh: Inventory, name: str) -> int:
 
 
 def merge_routes(mesh: Inventory, name: str, start: int) -> None:
-    """Where VirtualServices share a host of a gateway, Istio tries the routes for all requests last."""
+    """If VirtualServices share a gateway's host, Istio tries their catch-all routes last."""
     routes = mesh.plan.items[Key("service-router", name)]["Routes"]
     end = next((at for at in range(start, len(routes)) if _takes_all(routes[at])), len(routes))
     routes[:] = sorted(routes[: end + 1], key=_takes_all)  # no request reaches the routes behind `end`

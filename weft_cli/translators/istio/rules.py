@@ -30,19 +30,19 @@ NOBODY = Identity("", "")
 
 
 class Callee(NamedTuple):
-    ports: frozenset[int]  # of its workloads
-    issuers: Mapping[str, str]  # of its JWT providers, by the provider's name
+    ports: frozenset[int]  # the ports of the callee's workloads
+    issuers: Mapping[str, str]  # the issuer of each JWT provider, by provider name
 
 
 class Rule:
     def __init__(
         self, mesh: Inventory, rule: Field, action: str, callee: Callee, known: Collection[Identity]
     ) -> None:
-        """`known` are the identities of the callers that the input names."""
+        """The last argument holds the identities of all callers in the input."""
         self._mesh, self._rule, self._callee, self._known = mesh, rule, callee, known
         self.action, self.origin = action, rule
         self.accounts: set[str] = set()
-        """The service accounts that it may treat unlike an unknown caller; `*` stands for all."""
+        """The service accounts that the rule may treat differently from an unknown caller. `*` means all."""
         self._headers: list[Json] = []
         self._claims: list[Json] = []
         conditions = [self._condition(it) for it in rule["when"]]
@@ -53,7 +53,7 @@ class Rule:
             self._requests = []
 
     def permissions(self, caller: Collection[Identity | None]) -> list[Json]:
-        """`caller` are the identities of one service. None is an identity that the input does not name."""
+        """`caller` holds the identities of one service. None is an identity that the input does not name."""
         tokens: list[list[str]] = [[]] if self._sources is None else []
         self._spend(1 + len(self._sources or ()) * len(caller))
         for tests, principals in self._sources or ():
@@ -84,7 +84,7 @@ class Rule:
         return None
 
     def _source(self, item: Field) -> list[tuple[list[tuple[str, bool, list[str]]], list[str]]]:
-        """The tests on the caller, and the principals of which its JWT must have one."""
+        """Returns the tests on the caller, and the accepted principals of its JWT."""
         source, tests = item["source"], []
         for kind, is_negated in product(_SOURCE_TESTS, (False, True)):
             if patterns := source[f"not{kind}" if is_negated else kind]:

@@ -82,7 +82,7 @@ def _peer_mode(mesh: Inventory, resource: Field) -> str:
 
 
 def _deny_nameless(mesh: Inventory, strict: Field, names: Collection[str]) -> None:
-    """STRICT kept out the workloads without a proxy, and in Weft they have one."""
+    """Denies the workloads without an Istio proxy. STRICT kept them out, but in Weft they get a sidecar."""
     namespace, labels = mesh.namespace(strict), _labels(strict)
     for service in mesh.services.values():
         mesh.plan.spend(1, strict)
@@ -117,7 +117,7 @@ def _guess_service(mesh: Inventory, resource: Field) -> None:
 
 
 def _selected(mesh: Inventory, resource: Field) -> list[tuple[Service, bool]]:
-    """The services that a policy applies to, each with whether it applies to all of its workloads."""
+    """Returns the services that a policy selects. The flag is True if it selects all of their workloads."""
     plan, labels, namespace = mesh.plan, _labels(resource), mesh.namespace(resource)
     is_global, found = namespace == mesh.options.root_namespace, []
     if resource["spec"]["targetRef"] or resource["spec"]["targetRefs"]:
