@@ -1,6 +1,5 @@
-"""The HTTP API `/v1`, as Consul's clients know it.
+"""The HTTP API: Consul's `/v1` endpoints and Weft's additions.
 
-`routes` is the one table of what exists; `server` turns a request into a handler's call and an answer
-into bytes; `respond` is the one mapping from errors to statuses. Reads are pure functions of a State,
-and `blocking` repeats them when something they read has changed.
+Start with `routes.py`, which lists the endpoints, and `server.py`, which takes a request to its handler.
+`http/` holds the code that all routes share. The other folders hold the handlers, by subject.
 """

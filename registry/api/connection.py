@@ -25,7 +25,7 @@ from ..limits.source import source_of
 from .repeated_reads import Done
 
 SWEEP_S = 2.0
-_ACKED_AT, _NOT_SENT_AT = 120, 144  # of tcpi_bytes_acked (64 bits) and tcpi_notsent_bytes (32)
+_ACKED_AT, _NOT_SENT_AT = 120, 144  # offsets of tcpi_bytes_acked (64 bits) and tcpi_notsent_bytes (32)
 FULL = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
 
@@ -140,13 +140,13 @@ class Connection(RequestHandler):
         return Limit.SLOW_READER if self._stalls(now) else None
 
     def _stalls(self, now: float) -> bool:
-        """Whether it is owed something, and takes next to nothing of it."""
+        """Whether response bytes are pending and the client reads them too slowly."""
         assert self._wire is not None
-        held = self._wire.get_extra_info("socket")  # None: a TLS transport has closed, and is about to say so
-        if held is None or held.family == socket.AF_UNIX:  # only TCP tells what the client has taken
+        held = self._wire.get_extra_info("socket")  # None if a TLS transport has just closed
+        if held is None or held.family == socket.AF_UNIX:  # only TCP reports the client's progress
             return False
         may_owe = self._paused or self._wire.is_closing() or self._wire.get_write_buffer_size()
-        if not may_owe and not self._is_tls:  # a TLS transport hides what waits beneath it
+        if not may_owe and not self._is_tls:  # a TLS transport hides the buffer below it
             self._due_at = None
             return False
         sent, waits = progress(self._wire)
@@ -159,12 +159,12 @@ class Connection(RequestHandler):
         if now >= self._due_at:
             if waits or self._wire.get_write_buffer_size():
                 return True
-            self.abort()  # it has all, and does not hang up
+            self.abort()  # the client has the whole response, but does not close
         return False
 
     @property
     def is_parked(self) -> bool:
-        """Whether it serves a blocking query."""
+        """Whether the connection serves a blocking query."""
         request = self._current_request
         if request is None or request.method != "GET":
             return False
@@ -176,16 +176,15 @@ class Connection(RequestHandler):
 
 
 def extended(due_at: float, taken_bytes: int, now: float) -> float:
-    """Gives a client time to read what its kernel has taken. TCP reports that in steps of 100 KiB or more."""
+    """Extends the deadline for acknowledged bytes. TCP reports progress in steps of 100 KiB or more."""
     return min(due_at + taken_bytes / bounds.READ_BYTES_PER_S_MIN, now + bounds.STALLS_SAVED * bounds.STALL_S)
 
 
 def progress(wire: asyncio.Transport) -> tuple[int, int]:
-    """Bytes that the other end has acknowledged since the connection began, and those that the kernel has and
-    may not send yet: what Linux (4.6 and later) says in struct tcp_info."""
+    """Returns the total of acknowledged bytes, and the kernel's unsent bytes. Needs Linux 4.6 or later."""
     handle = wire.get_extra_info("socket").fileno()
     if handle < 0:
-        return 0, 0  # gone; the loop is about to say so
+        return 0, 0  # the socket has just closed
     kernel = socket.socket(socket.AF_INET, socket.SOCK_STREAM, fileno=handle)
     try:
         info = kernel.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _NOT_SENT_AT + 4)
@@ -225,7 +224,7 @@ class Connections(web.Server):
         return Connection(self, self, loop=self._loop, **self._kwargs)
 
     def take(self, connection: Connection) -> bool:
-        """A place for it; False: there is none."""
+        """Registers the connection. Returns False if a connection limit is reached."""
         if limit := self._limits.connections.enter(connection.source):
             self._limits.refused(limit, connection.source)
             return False

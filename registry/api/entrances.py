@@ -1,7 +1,7 @@
-"""The first stop of a request on the plain HTTP listener for other machines, and on the Unix socket.
+"""Rewrites requests from the Unix socket and from the plain HTTP listener for other machines.
 
-Each entrance rewrites a request into one that the loopback listener could have got. What it adds travels
-with the request, so a server judges a forwarded one in the same way.
+A rewritten request looks like one from the loopback listener. An agent forwards the added headers, so a
+server applies the same rules.
 """
 
 import ipaddress
@@ -33,28 +33,29 @@ class Entrances:
         self._proxied = {host for it in ui.addresses for host in it.hosts}
 
     async def socket(self, request: web.BaseRequest) -> web.BaseRequest:
-        """Whoever may open the file is a program of this machine. Clients send any Host."""
+        """Treats a client of the Unix socket as a local program. Such clients send an arbitrary Host."""
         headers = copied_headers(request)
         if headers.get("Host", "").lower() not in self._proxied:
             headers["Host"] = LOOPBACK
         return request.clone(headers=headers, remote=LOOPBACK)
 
     async def plain(self, request: web.BaseRequest) -> web.BaseRequest:
-        """The caller is remote, and has no token but its own. Raises Forbidden, and as `caller_by`."""
+        """Marks the request as remote and denies it the default token. Raises Forbidden, and as
+        `caller_by`."""
         headers = copied_headers(request)
-        if headers.get("Host", "").lower() not in self._proxied:  # the gate judges a reverse proxy
+        if headers.get("Host", "").lower() not in self._proxied:  # the browser gate checks proxies
             self._check_host(headers)
         headers.popall("Upgrade", None)
         headers.add(origin.PASSED_ON_FOR, "unknown")
         headers[origin.PLAIN] = "true"
         headers["X-Consul-Token"] = token_of("", headers) or ANONYMOUS_SECRET
-        # An agent learns the default policy with the token's rights. The gate then checks it.
+        # This look-up refreshes an agent's copy of the default policy, which the browser gate then checks.
         with suppress(TokenUnknown):
             await caller_by(self._parts, token_of(request.query.get("token", ""), headers))
         return request.clone(headers=headers)
 
     async def shared(self, request: web.BaseRequest) -> web.BaseRequest:
-        """For a plain listener that has taken the loopback listener's port. Raises as `plain`."""
+        """Serves a port that the plain listener shares with loopback clients. Raises as `plain`."""
         own = request.transport.get_extra_info("sockname") if request.transport else None
         is_local = own and own[0] == LOOPBACK and origin.is_loopback(request.remote or "")
         if is_local and _name(request.headers.get("Host", "")) not in self._names:
@@ -62,7 +63,7 @@ class Entrances:
         return await self.plain(request)
 
     def _check_host(self, headers: CIMultiDict[str]) -> None:
-        """A web page can make its own name resolve to us (DNS rebinding), but no address."""
+        """Refuses unknown host names, to prevent DNS rebinding. An IP address cannot be rebound."""
         name = _name(headers.get("Host", ""))
         if name not in self._names and name != "localhost" and not _is_address(name):
             raise Forbidden(f"Host {name[:100]!r} is not served: add it with --plain-http-host")

@@ -1,7 +1,7 @@
 """The server's end of the links on which agents send their requests.
 
-A link gives no rights. Each request on it becomes a copy of the request that opened the link, so it has the
-same peer, and it passes the same guards, limits and audit as one on a connection of its own.
+A link grants no rights. Each request is cloned from the request that opened the link, so it has the same peer
+address. It passes the same guards, limits and audit as any other request.
 """
 
 import asyncio
@@ -37,10 +37,10 @@ from .repeated_reads import Replied
 log = structlog.get_logger(__name__)
 
 SILENT_S = 30.0  # an agent pings every second
-CREDIT_S = 120.0  # for one part; the slowest client that an agent serves takes 16 s
-CLOSE_S = 0.5  # for the agent's answer to the end of the WebSocket
-TOKENS_EVERY_S = 0.5  # between two searches for parked queries whose token is deleted
-TARGET_CHARS_MAX = 32 * 1024  # twice what an agent takes from its client
+CREDIT_S = 120.0  # the wait for one part's credit; the slowest client that an agent serves takes 16 s
+CLOSE_S = 0.5  # the wait for the agent's WebSocket close frame
+TOKENS_EVERY_S = 0.5  # the pause between searches for blocking queries whose token was deleted
+TARGET_CHARS_MAX = 32 * 1024  # twice the limit that an agent sets for its clients
 HEADERS_MAX = 160  # an agent takes 128 from its client, and adds a few
 
 Serve = Callable[[web.BaseRequest, bytes], Awaitable[Reply]]
@@ -66,9 +66,9 @@ class Links:
         self._tasks.spawn(self._watch_tokens(), "tokens of carried queries")
 
     async def accept(self, request: web.BaseRequest) -> web.StreamResponse | None:
-        """Serves a link until it ends. None if the request opens none.
+        """Serves a link until it ends. Returns None if the request does not open a link.
 
-        No link passes a proxy, because the requests on it would lack the proxy's headers.
+        A link through a proxy is refused, because its requests would lack the proxy's headers.
         """
         socket = web.WebSocketResponse(
             timeout=CLOSE_S,
@@ -93,7 +93,7 @@ class Links:
         return socket
 
     async def close(self, within_s: float) -> None:
-        """Tells the agents to go. Each hangs up when it has the answers to its writes."""
+        """Asks the agents to disconnect. Each agent first waits for the responses to its writes."""
         self._is_leaving = True
         await self._tasks.close()
         for link in self._open:
@@ -106,7 +106,7 @@ class Links:
             link.abort()
 
     async def _watch_tokens(self) -> None:
-        """One parked query may stand for many clients, so a deleted token ends it at once."""
+        """Ends a blocking query as soon as its token is deleted, because many clients may share the query."""
         index = self.parts.log.view().index
         with suppress(NotReady):  # the log closes
             while True:
@@ -146,7 +146,7 @@ class _Carried:
 
 
 class _Link:
-    """Each entry of `_running` takes the place of the connection that it would need without the link."""
+    """One agent's link. Each running request counts as one connection against the limits."""
 
     def __init__(self, links: Links, opening: web.BaseRequest, socket: web.WebSocketResponse) -> None:
         self._links = links
@@ -181,7 +181,7 @@ class _Link:
         return [it for it in self._running.values() if it.secret]
 
     def judge_again(self, carried: _Carried) -> None:
-        """Begins the request anew, which refuses and audits it as any other."""
+        """Restarts the request, so that the usual path refuses and audits it."""
         if carried.task:
             carried.task.cancel()
             again = self._running[carried.id] = _Carried(carried.id, carried.request, carried.body)
@@ -302,7 +302,7 @@ class _Link:
         return self._opening.clone(method=ask.method, rel_url=url, headers=headers)
 
     async def _send(self, carried: _Carried, block: bytes) -> None:
-        """As fast as the agent's client takes it. Raises ConnectionResetError."""
+        """Sends the block in parts as the agent grants credit. Raises ConnectionResetError."""
         credited = carried.credited = carried.credited or asyncio.Event()
         for begin in range(0, len(block), PART_BYTES):
             part = block[begin : begin + PART_BYTES]

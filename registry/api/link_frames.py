@@ -14,16 +14,16 @@ from msgspec import Meta, Raw, Struct, msgpack
 PATH = "/v1/internal/link"
 PROTOCOL = "weft-link.1"  # a new kind of frame needs a new name here
 
-REQUEST_BYTES_MAX = 1024 * 1024  # of one encoded request; the API takes bodies of half this size
+REQUEST_BYTES_MAX = 1024 * 1024  # per encoded request; the API accepts bodies of half this size
 PART_BYTES = 64 * 1024  # other answers wait for one part at most
-WINDOW_BYTES = 256 * 1024  # of one answer, sent and not yet taken by its client
+WINDOW_BYTES = 256 * 1024  # per response: bytes sent that the client has not yet read
 MESSAGE_BYTES_MAX = REQUEST_BYTES_MAX + 2 * PART_BYTES
-MESSAGE_FRAMES_MAX = 256  # they are handled in one turn of the event loop
+MESSAGE_FRAMES_MAX = 256  # one turn of the event loop handles a whole message
 QUEUE_BYTES = 1024 * 1024  # above it, a server waits for the agent to read
 
 
 class Frame(Struct, array_like=True, gc=False):
-    """Frames with an `id` belong to the request to which the agent gave that number."""
+    """The `id` of a frame is the number that the agent gave to the request."""
 
 
 class Ask(Frame, tag=1):
@@ -34,11 +34,11 @@ class Ask(Frame, tag=1):
     body: bytes
 
     def __repr__(self) -> str:
-        return f"Ask({self.id})"  # never the token
+        return f"Ask({self.id})"  # hides the token
 
 
 class Cancel(Frame, tag=2):
-    """Nobody waits for the answer, or for its rest."""
+    """The client no longer wants the response."""
 
     id: int
 
@@ -55,7 +55,7 @@ class Ping(Frame, tag=4):
 
 
 class Answer(Frame, tag=5):
-    """Unless it `is_whole`, the body is empty and parts follow."""
+    """A response. If `is_whole` is false, `body` is empty and `Part` frames follow."""
 
     id: int
     status: int
@@ -65,14 +65,14 @@ class Answer(Frame, tag=5):
 
 
 class Part(Frame, tag=6):
-    """An empty one ends the answer."""
+    """A piece of a response body. Empty `data` ends the body."""
 
     id: int
     data: bytes
 
 
 class Broken(Frame, tag=7):
-    """The answer ends before it is whole."""
+    """The response was aborted before its end."""
 
     id: int
 
@@ -84,14 +84,14 @@ class Declined(Frame, tag=8):
 
 
 class Pong(Frame, tag=9):
-    """Also the server's first frame. `last_contact_s` is the time since it heard the leader."""
+    """Answers a `Ping`, and opens the link. `last_contact_s` is the time since contact with the leader."""
 
     last_contact_s: float
     trust_domain: str
 
 
 class Leaving(Frame, tag=10):
-    """The server stops. It finishes what it has begun, and declines the rest."""
+    """The server is stopping. It finishes running requests and declines new ones."""
 
 
 _BOUND = Meta(max_length=MESSAGE_FRAMES_MAX)
@@ -101,7 +101,7 @@ encode = msgpack.Encoder(enc_hook=lambda name: "".join(name)).encode  # names of
 
 
 class Outbox:
-    """The frames of one turn of the event loop leave as one message. `run` has to run."""
+    """Sends the frames of one turn of the event loop as one message. The owner must call `run`."""
 
     def __init__(self) -> None:
         self._frames: deque[bytes] = deque()

@@ -1,7 +1,6 @@
-"""`GET /v1/openapi.json`: the route table as an OpenAPI 3.0 document, made of the table itself.
+"""`GET /v1/openapi.json`: an OpenAPI 3.0 document, generated from the route table.
 
-It says what can be called, with which parameters, and which statuses may come. Bodies of answers are
-Consul's, and described by Consul's documentation.
+It lists paths, parameters and statuses. Consul's documentation describes the response bodies.
 """
 
 from collections.abc import Callable
@@ -91,11 +90,11 @@ _OWN: dict[str, dict[str, Json]] = {
     "/v1/operator/raft/transfer-leader": {"id": _TEXT},
     "/v1/snapshot": {"report": _BOOL, "replace-cluster": _BOOL},
 }
-"""Parameters of one path alone."""
+"""The query parameters that are specific to a path."""
 
 
 def serve(routes: Callable[[], tuple[Route, ...]]) -> CallHandler:
-    """The handler; `routes` is asked at the first request."""
+    """Returns the handler, which builds the document at the first request."""
     made = cache(lambda: document(routes()))
 
     async def handler(call: Call) -> Reply:
@@ -105,7 +104,7 @@ def serve(routes: Callable[[], tuple[Route, ...]]) -> CallHandler:
 
 
 def document(routes: tuple[Route, ...]) -> Json:
-    """Deterministic: paths and methods in the order of their names."""
+    """Sorts paths and methods, so the document is deterministic."""
     paths: dict[str, Json] = {}
     for route in sorted(routes, key=lambda route: (route.path, route.method)):
         prefix, colon, name = route.path.partition(":")

@@ -1,7 +1,6 @@
-"""The one table of what the API serves. 404, 405 and OPTIONS come from it.
+"""The table of all routes. The responses 404, 405 and OPTIONS derive from it.
 
-A path that ends in `:name` takes the rest of the request's path, slashes included: check and service
-ids may hold them.
+A final `:name` matches the rest of the path, including slashes, which check and service ids may contain.
 """
 
 from collections.abc import Mapping
@@ -132,7 +131,7 @@ ROUTES: tuple[Route, ...] = (
 
 
 class RouteTable:
-    """Finds routes. Exact paths come before those with a name, longer prefixes before shorter ones."""
+    """Finds routes. An exact path wins over a prefix, and a longer prefix wins over a shorter one."""
 
     def __init__(self, routes: tuple[Route, ...]) -> None:
         self._exact: dict[str, dict[str, Route]] = {}
@@ -143,7 +142,7 @@ class RouteTable:
             methods[route.method] = route
 
     def find(self, path: str) -> tuple[Mapping[str, Route], str]:
-        """Routes by method and the name in the path. Raises NotFound."""
+        """Returns the path's routes by method, and the path's parameter. Raises NotFound."""
         if path in self._exact:
             return self._exact[path], ""
         end = len(path)
@@ -153,14 +152,14 @@ class RouteTable:
         raise NotFound(UNKNOWN if path.startswith("/v1/") else WITHOUT_V1)
 
     def knows(self, path: str) -> bool:
-        """Whether there is a route, by whatever method."""
+        """Whether the path has a route for any method."""
         try:
             return bool(self.find(path))
         except NotFound:
             return False
 
     def route(self, method: str, path: str) -> tuple[Route, str]:
-        """The route and the name in the path. Raises NotFound, WrongMethod."""
+        """Returns the route and the path's parameter. Raises NotFound, WrongMethod."""
         methods, name = self.find(path)
         if method not in methods:
             raise WrongMethod(method, sorted(methods))

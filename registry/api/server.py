@@ -1,6 +1,6 @@
-"""The HTTP listener: bytes in, one route, bytes out.
+"""The HTTP server. It takes each request through limits, guards, its handler and the audit log.
 
-Every error of a request ends in `respond.refuse`; nothing here writes a query string to a log.
+`respond.refuse` maps every error to a response. Query strings may hold tokens, so they are never logged.
 """
 
 import asyncio
@@ -55,8 +55,8 @@ log = structlog.get_logger(__name__)
 HEADER_BYTES_MAX = 16 * 1024
 FILE_BLOCK_BYTES = 256 * 1024
 KEEPALIVE_S = 75.0
-BACKLOG = 1024  # connections that wait to be taken
-SHUTDOWN_S = 2.0  # parked queries are ended, and nothing else takes long
+BACKLOG = 1024  # connections that wait to be accepted
+SHUTDOWN_S = 2.0  # blocking queries are aborted, and no other request takes long
 
 
 _WITH_QUERY_META = ("/v1/acl/", "/v1/snapshot", "/v1/operator/", "/v1/connect/", "/v1/query")
@@ -75,11 +75,11 @@ class Ahead(Shortcut, Protocol):
 
 
 Admit = Callable[[], Awaitable[Caller]]
-"""Looks up who asks, as of the moment; raises what a refusal is."""
+"""Resolves the caller's current rights, and raises if the route's guard refuses them."""
 
 
 class Api:
-    """Serves a route table. `parts` are the rooms that handlers use; what it lacks goes `elsewhere`."""
+    """Serves a route table. `elsewhere` handles all other paths: an agent forwards them to a server."""
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class Api:
         self._listeners: list[asyncio.Server] = []
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
-        """Listens, also more than once; answers the port (0 takes a free one). Raises PortTaken."""
+        """Adds a listener and returns its port. Port 0 picks a free port. Raises PortTaken."""
         if self._connections is None:
             self._connections = self._accepting(self.handle, self._ahead or self._repeated)
             self._connections.begin()
@@ -128,7 +128,7 @@ class Api:
         return bound
 
     def behind(self, entrance: Callable[[web.BaseRequest], Awaitable[web.BaseRequest]]) -> Connections:
-        """The connections of another listener. `entrance` rewrites each request, or raises its refusal."""
+        """Returns a protocol factory for another listener. `entrance` rewrites or refuses each request."""
 
         async def handle(request: web.BaseRequest) -> web.StreamResponse:
             try:
@@ -162,7 +162,7 @@ class Api:
         await self._repeated.close()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        """An answer that breaks off ends the connection, so that it cannot pass for the whole."""
+        """Aborts the connection if a response breaks off, so that the client cannot take it as complete."""
         try:
             return await self._handle(request)
         except ConnectionResetError:
@@ -193,7 +193,7 @@ class Api:
         return await self._respond(request, reply)
 
     def _opens_link(self, request: web.BaseRequest) -> bool:
-        """Never for a browser: the gate has taken those, as their WebSockets name an Origin."""
+        """A browser never gets here: its WebSocket sends an Origin, so the browser gate handles it."""
         return request.path == link_frames.PATH and request.method == "GET" and self._parts.is_server
 
     async def _carried(self, request: web.BaseRequest, body: bytes) -> Reply:
@@ -237,11 +237,11 @@ class Api:
         return web.Response(status=reply.status, body=reply.body, headers=headers)
 
     async def _audited(self, request: web.BaseRequest, carried: bytes | None = None) -> Reply:
-        """The answer, once the line that tells of it is safe where one is called for."""
+        """Serves the request. A successful write returns only after its audit line is written."""
         noted, audit = AuditContext(), self._parts.audit
         try:
             reply = await self._served(request, noted, carried)
-        except asyncio.CancelledError:  # the client has gone; what it asked for may be done
+        except asyncio.CancelledError:  # the client has disconnected, but its write may have committed
             if noted.has_line(None):
                 audit.record(noted.event(request, None))
             raise
@@ -254,7 +254,7 @@ class Api:
         if noted.is_write and reply.status < 400:
             try:
                 if noted.route and noted.route.rescues:
-                    audit.check()  # a disk that is known to be full is not waited for
+                    audit.check()  # do not wait for a disk that is known to be full
                 await audit.written()
             except AuditUnavailable as error:
                 if not (noted.route and noted.route.rescues):
@@ -277,7 +277,7 @@ class Api:
             return refuse(error)
 
     async def _hand_on(self, request: web.BaseRequest, to: Elsewhere) -> web.StreamResponse | Reply:
-        """Raises ConnectionResetError where an answer that had begun broke off."""
+        """Raises ConnectionResetError if the response breaks off after it has begun."""
         try:
             self._check(request)
             if self._ahead and not self._gate.concerns(request):
@@ -309,7 +309,7 @@ class Api:
         update = partial(catch_up, self._parts, route, query, secret, self._parts.clock.monotonic())
         judge = partial(reads.admit, self._parts, route, name, secret, noted=noted)
         admit = partial(self._parts.admit, secret, judge)
-        caller = await admit()  # rights come before work
+        caller = await admit()  # authorise before doing any work
         query.check_scope(self._parts.datacenter, takes_peer=takes_peer(route))
         if peer := query.peer():
             route = await self._imports.route(route, peer, caller)
@@ -329,7 +329,7 @@ class Api:
             if route.needs is Requires.BODY
             else b""
         )
-        is_current = await update()  # a body may take its time
+        is_current = await update()  # the token may have changed while the body arrived
         caller = await admit()
 
         async def admit_again() -> Caller:
@@ -341,9 +341,9 @@ class Api:
         who = (caller, ReadFilter(caller), upload, keeps, source, is_from_here, is_current)
         call = Call(query, name, request.headers, body, self._parts, *who)
         reply = await self._act(route, call, noted)
-        if reply.stream or reply.file:  # trap 26
+        if reply.stream or reply.file:  # a long response must not outlive its token
             return replace(reply, stream=_while_admitted(reply, admit_again))
-        if not route.changes:  # an answer may have taken its time; what is done is told
+        if not route.changes:  # a slow read checks its token again; a write always reports its result
             await (admit_again if route.gives_secrets else admit)()
         return sifted(reply, caller, call.read_filter)
 
@@ -369,7 +369,7 @@ def _options(query: Query, request: web.BaseRequest) -> blocking.QueryOptions:
 
 
 def _filter(route: Route, query: Query) -> Callable[[Row], bool]:
-    """What `?filter=` says. Raises BadRequest where nothing can be filtered, InvalidFilter."""
+    """Compiles `?filter=`. Raises InvalidFilter, or BadRequest if the route has no filter."""
     text = query.text("filter")
     if not text.strip():
         return keeps_all
@@ -382,7 +382,7 @@ def _filter(route: Route, query: Query) -> Callable[[Row], bool]:
 async def _send_stream(
     request: web.BaseRequest, status: int, stream: AsyncIterator[bytes], headers: Mapping[str, str]
 ) -> web.StreamResponse:
-    """As it comes; a client that goes away ends it, one that is slow is waited for."""
+    """Streams a response at the client's pace. A disconnect closes the stream."""
     response = web.StreamResponse(status=status, headers=headers)
     try:
         await response.prepare(request)
@@ -395,15 +395,18 @@ async def _send_stream(
 
 
 async def _taken(blocks: AsyncIterator[bytes], admit: Admit) -> AsyncIterator[bytes]:
-    """An upload; who sent it is looked up again before anything can be done with the whole."""
+    """Yields an upload's blocks, then checks the token again before the handler can use the upload."""
     async for block in blocks:
         yield block
     await admit()
 
 
 async def _while_admitted(reply: Reply, admit: Admit) -> AsyncIterator[bytes]:
-    """A long answer, for as long as its caller may have it. A stream then ends in order; a file breaks off,
-    as it must not pass for the whole. Raises ConnectionResetError."""
+    """Yields a long response, and checks the token before each part.
+
+    If the check fails, a stream ends normally. A file raises ConnectionResetError, so that the client cannot
+    take it as complete.
+    """
     parts = reply.stream or _blocks(cast(IO[bytes], reply.file))
     async with aclosing(cast(AsyncGenerator[bytes, None], parts)):
         async for part in parts:

@@ -1,1 +1,1 @@
-"""`/v1/acl/*`: tokens, policies, roles, auth methods and binding rules."""
+"""`/v1/acl/*`: tokens, policies, roles, auth methods and binding rules. Start with `routes.py`."""

@@ -1,4 +1,4 @@
-"""Bodies of requests about the access control list. What reads answer, a client may send back."""
+"""Parses the bodies of ACL requests. A client may send back the JSON that a read returned."""
 
 import uuid
 from collections.abc import Iterable
@@ -33,13 +33,13 @@ _ECHOED = ("Hash", "CreateIndex", "ModifyIndex", "CreateTime", "Namespace", "Par
 
 
 def echoed(fields: Fields) -> None:
-    """Takes what the registry decides."""
+    """Accepts and ignores the fields that the registry sets itself."""
     for name in _ECHOED:
         fields.raw(name)
 
 
 def token(fields: Fields, state: State, now_ms: int) -> tuple[Token, str]:
-    """The token as it is asked for, without accessor and seal, and its SecretID ("": make one)."""
+    """Returns the requested token, not yet sealed, and its SecretID. An empty SecretID asks for a new one."""
     echoed(fields)
     accessor, secret = fields.text("AccessorID"), fields.text("SecretID")
     ttl_s = fields.duration_s("ExpirationTTL")
@@ -80,7 +80,7 @@ def policy(fields: Fields) -> Policy:
 
 
 def _long_text(fields: Fields, name: str) -> str:
-    """Its bound is that of what reads it."""
+    """Reads a string of any length. The parser of the rules enforces the limit."""
     value = fields.raw(name)
     if value is None:
         return ""
@@ -130,7 +130,7 @@ def binding_rule(fields: Fields) -> BindingRule:
 
 
 def grants(fields: Fields, state: State) -> Grants:
-    """Links by ID or by name. Raises BadRequest where one leads nowhere."""
+    """Resolves policies and roles by ID or name. Raises BadRequest for an unknown policy or role."""
     links = fields.children("Policies", _link)
     roles = fields.children("Roles", _link)
     return Grants(
@@ -182,5 +182,4 @@ def _templated_policy(fields: Fields) -> TemplatedPolicy:
 
 
 def new_id(entropy: bytes) -> str:
-    """A UUID of 16 random bytes."""
     return str(uuid.UUID(bytes=entropy, version=4))

@@ -1,4 +1,4 @@
-"""What the handlers of `/v1/acl/*` have in common."""
+"""Helpers that the handlers of `/v1/acl/*` share."""
 
 from ...catalog.state import State
 from ...identity.authenticator import Authenticator
@@ -11,7 +11,7 @@ DEFAULT_TOKEN_HEADER = "X-Weft-Default-Token"
 
 
 def enabled(call: Call) -> Authenticator:
-    """Raises AclDisabled where there is no access control."""
+    """Raises AclDisabled if access control is off."""
     if call.parts.server.authenticator is None:
         raise AclDisabled
     return call.parts.server.authenticator
@@ -22,7 +22,7 @@ def newest(call: Call) -> State:
 
 
 def own_secret(call: Call) -> str:
-    """The token that the client sent; "" where it sent none, and an agent has added its default token."""
+    """Returns the token that the client sent, or "" if an agent added its default token."""
     return "" if DEFAULT_TOKEN_HEADER in call.headers else token_of(call.query.text("token"), call.headers)
 
 

@@ -1,4 +1,4 @@
-"""`/v1/acl/login` and `/v1/acl/logout`: tokens for those who prove who they are."""
+"""`/v1/acl/login` and `/v1/acl/logout`: exchange a bearer token for an ACL token, and revoke it."""
 
 from dataclasses import replace
 
@@ -59,7 +59,7 @@ async def token_for_bearer(
     )
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], Mode.CREATE))
     written = get_token(newest(call), accessor)
-    if written is None:  # deleted at the same moment
+    if written is None:  # deleted concurrently
         raise missing("token")
     return written, secret
 
@@ -77,9 +77,9 @@ async def _proven(call: Call, token: str, config: JwtConfig, now_s: float) -> Be
 
 
 def _wish(fields: Fields) -> tuple[str, str, str]:
-    """Method, bearer's token, and the description that the metadata make, as in Consul."""
+    """Returns the auth method, the bearer token, and a description made of the metadata as in Consul."""
     name = fields.text("AuthMethod")
-    bearer = fields.raw("BearerToken")  # bounded where it is read
+    bearer = fields.raw("BearerToken")  # the JWT parser limits its length
     meta = fields.text_mapping("Meta")
     if len(meta) > META_PAIRS_MAX:
         raise Forbidden("Permission denied: too much metadata")

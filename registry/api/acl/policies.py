@@ -1,4 +1,4 @@
-"""`/v1/acl/polic*`."""
+"""`/v1/acl/policy` and `/v1/acl/policies`."""
 
 from dataclasses import replace
 
@@ -67,6 +67,6 @@ async def delete(call: Call) -> Reply:
 async def _set(call: Call, row: Policy, mode: Mode) -> Reply:
     await call.parts.writer.propose(lambda stamp: set_acl(stamp, [row], mode))
     written = get_policy(newest(call), row.id)
-    if written is None:  # deleted at the same moment
+    if written is None:  # deleted concurrently
         raise missing("policy")
     return call.json(views.policy(written))

@@ -32,7 +32,7 @@ from ..http.views import Json
 from . import bodies, views
 from .context import enabled, fresh_id, missing, newest, own_secret
 
-SECRET_CHARS_MIN = 8  # what is shorter is guessed; a UUID has 36
+SECRET_CHARS_MIN = 8  # a shorter secret is easy to guess; a UUID has 36
 _CLONE = "/clone"
 
 
@@ -59,8 +59,11 @@ async def bootstrap(call: Call) -> Reply:
 
 
 def _reset_index(call: Call, authenticator: Authenticator) -> int:
-    """The index to bootstrap at. Raises Forbidden where a management token was made, or given to any server,
-    and no operator has written down when."""
+    """Returns the reset index that an operator has written.
+
+    Raises Forbidden if that index differs from the last bootstrap's. Before the first bootstrap, raises
+    Forbidden if any server was configured with a management token.
+    """
     state, reset = call.parts.log.view(), authenticator.reset_index()
     done_at = bootstrapped_at(state)
     servers = (it.service.meta for it in registered(state))
@@ -84,7 +87,7 @@ async def index(call: Call) -> Reply:
     rows = [
         row
         for row in (*anonymous, *found[TOKENS].values())
-        if not 0 < row.expires_ms <= now_ms  # the row outlasts its token where a clock has jumped
+        if not 0 < row.expires_ms <= now_ms  # after a clock jump, an expired token may keep its row
         and (not policy or policy in row.grants.policies)
         and (not role or role in row.grants.roles)
         and (not method or row.auth_method == method)
@@ -165,7 +168,7 @@ async def change(call: Call) -> Reply:
 
 
 async def _clone(call: Call, accessor: str) -> Reply:
-    """A new secret for what an existing token may do."""
+    """Creates a token with the same rights and a new secret."""
     old = _known(call, accessor)
     wish = decode_object(call.body) if call.body.strip() else {}
     description = read_whole(wish, "", _description)
@@ -217,7 +220,7 @@ def _known(call: Call, accessor: str) -> Token:
 
 
 def _sealed(call: Call, row: Token, secret: str) -> tuple[Token, str]:
-    """With the given secret or a new one. Raises BadRequest, InvalidCommand on one that could be guessed."""
+    """Seals `secret`, or a new secret, into the row. A weak secret raises BadRequest or InvalidCommand."""
     secret = secret or fresh_id(call)
     refuse_stand_in("SecretID", secret)
     if secret == ANONYMOUS_SECRET:
@@ -237,7 +240,7 @@ def _opened(call: Call, row: Token) -> str:
 
 
 def _secret_for(call: Call, row: Token) -> str:
-    """Only who may write tokens sees their secrets. A server that is cut off cannot tell who still may."""
+    """Only acl:write reveals a secret. A cut-off server hides it, as that right may have been revoked."""
     return (
         _opened(call, row) if call.is_current and call.caller.may.allows("acl", "", Access.WRITE) else HIDDEN
     )
@@ -246,6 +249,6 @@ def _secret_for(call: Call, row: Token) -> str:
 def _shown(call: Call, accessor: str, secret: str) -> Json:
     found = newest(call)
     row = get_token(found, accessor)
-    if row is None:  # deleted at the same moment
+    if row is None:  # deleted concurrently
         raise missing("token")
     return views.token(row, found, secret)

@@ -38,7 +38,7 @@ def token(row: Token, state: State, secret: str) -> Json:
 
 
 def expanded(row: Token, state: State) -> Json:
-    """What `?expanded` adds: every policy and role that the token leads to, whole."""
+    """Returns the fields that `?expanded` adds: the token's policies and roles in full."""
     roles = [role for it in row.grants.roles if (role := get_role(state, it))]
     ids = dict.fromkeys((*row.grants.policies, *(it for role in roles for it in role.grants.policies)))
     return {
@@ -57,7 +57,7 @@ def policy(row: Policy) -> Json:
 
 
 def policy_stub(row: Policy) -> Json:
-    """As policies are listed: without their rules."""
+    """Lists show a policy without its rules."""
     return {"ID": row.id, "Name": row.name, "Description": row.description} | _tail(row)
 
 
@@ -92,7 +92,7 @@ def auth_method(row: AuthMethod) -> Json:
 
 
 def auth_method_stub(row: AuthMethod) -> Json:
-    """As methods are listed: without their configuration."""
+    """Lists show an auth method without its configuration."""
     shown = auth_method(row)
     del shown["Config"]
     return shown
@@ -113,7 +113,6 @@ def binding_rule(row: BindingRule) -> Json:
 
 
 def template(row: Template) -> Json:
-    """The schema says what variables it takes."""
     schema = ""
     if row.takes_name:
         schema = orjson.dumps(
@@ -137,7 +136,7 @@ def templates() -> Json:
 
 
 def _grants(row: Grants, state: State) -> Json:
-    """Links to what is gone are not shown."""
+    """Omits links to deleted policies and roles."""
     return {
         "Policies": [
             {"ID": found.id, "Name": found.name} for it in row.policies if (found := get_policy(state, it))
@@ -170,5 +169,5 @@ def _indexes(indexes: Indexes) -> Json:
 
 
 def _hash(content: Any) -> str:
-    """Changes with the content; clients compare it and know nothing of how it is made."""
+    """Clients only compare hashes, so the algorithm need not be Consul's."""
     return base64.b64encode(hashlib.blake2b(orjson.dumps(content), digest_size=32).digest()).decode()

@@ -24,7 +24,7 @@ def watched(path: str, handler: CallHandler, guard: Guard) -> Route:
         known = reply.body if index <= after_index else None
         while after_index and reply.body == known and (left_s := deadline - parts.clock.monotonic()) > 0:
             await parked(call, (WATCH_ACL,), index, left_s)
-            if call.is_current:  # a server that is cut off meanwhile must show no secret (trap 44)
+            if call.is_current:  # a server that was cut off during the wait must show no secret
                 await parts.log.read_index()
             call = replace(call, caller=await caller_now(call))
             guard.check(call.caller, call.name, parts.agent.node.name)
@@ -38,5 +38,5 @@ async def _look(handler: CallHandler, call: Call) -> tuple[int, Reply]:
     index = call.parts.log.view().index_of(WATCH_ACL)
     try:
         return index, await handler(call)
-    except NotFound as error:  # it may come
+    except NotFound as error:  # the query waits for the object to be created
         return index, refuse(error)

@@ -1,1 +1,1 @@
-"""`/v1/agent/*`: this process and its services."""
+"""`/v1/agent/*`: this process and its services. Start with `routes.py`."""

@@ -1,4 +1,4 @@
-"""`/v1/agent/condition`: what `weft doctor` compares between the servers. An agent forwards it."""
+"""`/v1/agent/condition`: the facts that `weft doctor` compares between servers. Agents forward this route."""
 
 from weft.kernel.disk import space_at
 from weft.kernel.timestamps import rfc3339_ms

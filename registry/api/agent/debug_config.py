@@ -4,7 +4,7 @@ from ... import CONSUL_VERSION
 from ..http.handling import Parts
 from ..http.views import Json
 
-OFF = -1  # Consul's port of a listener that is not there
+OFF = -1  # Consul reports this port for a disabled listener
 
 
 def debug_config(parts: Parts) -> Json:

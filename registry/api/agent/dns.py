@@ -1,7 +1,7 @@
-"""`/v1/internal/dns`: one DNS query in bytes, as agents pass it on (in the shape of RFC 8484, 4.1: `?dns=`).
+"""`/v1/internal/dns`: agents forward a DNS query in `?dns=`, encoded as in RFC 8484, 4.1.
 
-The token of the request says what may be told, as in the rest of the API; `?transport=udp` bounds the answer
-as a datagram. `?agent-node=` names the node that asks. Recursors are the agent's own matter.
+The request's token limits the records. `?transport=udp` limits the answer to a datagram's size.
+`?agent-node=` names the asking node. The agent queries recursors itself.
 """
 
 import base64

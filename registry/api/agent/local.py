@@ -1,4 +1,4 @@
-"""`/v1/agent/*`: what is registered on this node, and its checks."""
+"""`/v1/agent/*`: the services and checks of this node."""
 
 from weft import __version__
 from weft.kernel.timestamps import rfc3339_ms
@@ -77,7 +77,7 @@ async def checks(call: Call) -> Reply:
 
 
 def _last_passing(call: Call, row: Check) -> dict[str, str]:
-    """When a check that does not pass did so last: beyond Consul's fields, for whoever looks for a cause."""
+    """Returns the time when a failing check last passed. Weft adds this field for troubleshooting."""
     ago_s = None if row.status == PASSING else call.parts.runner.passed_ago_s(row)
     if ago_s is None:
         return {}
@@ -122,7 +122,7 @@ async def register_check(call: Call) -> Reply:
     await call.parts.agent.register_check(
         spec, call.caller, is_from_here=call.is_from_here, is_plain=is_plain(call.headers)
     )
-    if spec.type == "alias":  # which looks by the rights of this token
+    if spec.type == "alias":  # an alias check reads its target with this token
         secret = token_of(call.query.text("token"), call.headers)
         await call.parts.tokens.remember(check_key(spec.id or spec.name), secret)
     call.parts.runner.sync()

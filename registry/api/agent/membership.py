@@ -1,4 +1,4 @@
-"""`/v1/agent/{join,leave,force-leave}`: what is left of them without gossip."""
+"""`/v1/agent/{join,leave,force-leave}`. They do less than in Consul, because Weft has no gossip."""
 
 from collections.abc import Collection
 

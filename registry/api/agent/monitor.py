@@ -1,6 +1,6 @@
-"""`/v1/agent/{monitor,metrics/stream}`: what this process logs and measures, as it happens.
+"""`/v1/agent/{monitor,metrics/stream}`: live logs and metrics of this process.
 
-Weft's own parameter `seconds` ends the answer after so long; without it, it ends when the client goes.
+A stream ends when the client disconnects, or after `?seconds=`, a parameter that Weft adds.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ _RANKS = {"debug": 0, "info": 1, "warning": 2, "error": 3, "critical": 3}
 _SHOWN = {"warning": "WARN", "critical": "ERROR"}
 _NAMED = ("timestamp", "level", "event")
 SECONDS_MAX = 24 * 3600.0
-WAIT_S = 1.0  # how late a withdrawn token, and the end, are noticed
+WAIT_S = 1.0  # a stream checks its token and its deadline this often
 METRICS_EVERY_S = 10.0  # Consul's interval
 
 
@@ -100,6 +100,6 @@ async def _measured(call: Call, seconds: float) -> AsyncIterator[bytes]:
 
 
 def _reads(call: Call) -> Callable[[Caller], bool]:
-    """What the caller must be allowed for as long as the answer lasts."""
+    """Returns the permission check that the caller must keep passing during the stream."""
     name = call.parts.agent.node.name
     return lambda caller: caller.may.allows("agent", name, Access.READ)

@@ -1,4 +1,4 @@
-"""The routes of `/v1/agent/*` that tell of the process, and change how it takes part."""
+"""The routes of this process, its services and its checks."""
 
 from ..http.permission import (
     AGENT_READ,

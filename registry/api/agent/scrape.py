@@ -1,4 +1,4 @@
-"""What a central Prometheus asks for: the list of targets, and the metrics of each sidecar.
+"""Endpoints for a central Prometheus: the list of targets, and the metrics of each sidecar.
 
 A sidecar's labels name its callers and upstreams, so both routes need `service:read` on every service.
 """

@@ -1,6 +1,6 @@
-"""`/v1/agent/service/:id`: one service of this node, and waiting until it is another (`?hash=`).
+"""`/v1/agent/service/:id`: one service of this node.
 
-Nothing but the definition counts, so checks wake no waiting client.
+`?hash=` blocks until the service's definition changes. A change of a check does not end the wait.
 """
 
 import hashlib
@@ -21,8 +21,8 @@ from ..http.views import Json, agent_service
 async def service(call: Call) -> Reply:
     """Returns a local service. With `?hash=`, blocks until the service's hash differs.
 
-    The query watches only this node. It resolves the token again for each read (trap 26). `?xds` adds
-    the xDS port, and needs service:write on the service behind the proxy.
+    The query watches only this node. It resolves the token again after each wait, in case it was revoked.
+    `?xds` adds the xDS port, and needs service:write on the service behind the proxy.
     """
     name, known = call.needed("Missing service ID"), call.query.text("hash")
     parts = call.parts
@@ -52,5 +52,4 @@ def _look(call: Call, caller: Caller, name: str) -> Json:
 
 
 def content_hash(shown: Json) -> str:
-    """16 hexadecimal digits of what a client sees."""
     return hashlib.sha256(orjson.dumps(shown, option=orjson.OPT_SORT_KEYS)).hexdigest()[:16]

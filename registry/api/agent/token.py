@@ -30,19 +30,23 @@ async def put(call: Call) -> Reply:
 
 
 def _check_rule(call: Call) -> None:
-    """A rule must allow it: who is restricted by the default token could take it away, if the default policy
-    "allow" were enough. Raises PermissionDenied."""
+    """Raises PermissionDenied without an explicit agent:write rule or acl:write.
+
+    If the default policy "allow" were enough, a client could remove the default token that restricts it.
+    """
     if not call.caller.may.grants("agent", call.parts.agent.node.name, Access.WRITE):
         call.caller.require("acl", "", Access.WRITE)
 
 
 async def _check_default(call: Call, secret: str) -> None:
-    """The default token speaks for all who come without one, over the network too. One that may write the
-    access control list is set only by who may do so himself, and not by mistake. Raises PermissionDenied."""
+    """Only a caller with acl:write may set a default token that has acl:write. Raises PermissionDenied.
+
+    The default token applies to all requests without a token, including remote ones.
+    """
     try:
         meant = await caller_by(call.parts, secret)
     except (TokenUnknown, NoServers, NotReady):
-        return  # allows nothing now; Consul takes it too
+        return  # the token grants nothing now, and Consul accepts it too
     if meant.may.allows("acl", "", Access.WRITE):
         call.caller.require("acl", "", Access.WRITE)
 

@@ -1,1 +1,1 @@
-"""Nodes, services and their health."""
+"""Nodes, services and their health. Start with `health.py` for reads and `write.py` for writes."""

@@ -1,4 +1,4 @@
-"""Nodes, services and checks as bodies of `/v1/catalog/register` and `/v1/txn` name them."""
+"""Parses nodes, services and checks in the bodies of `/v1/catalog/register` and `/v1/txn`."""
 
 from dataclasses import replace
 
@@ -20,7 +20,7 @@ _ECHOED = (
     "LocallyRegisteredAsSidecar",
     "Locality",
 )
-"""What a client sends back that it was given once."""
+"""Clients send these fields back from an earlier read. The parser ignores them."""
 
 
 def node(fields: Fields, datacenter: str, *, meta: str = "Meta") -> Node:
@@ -47,7 +47,8 @@ def service(fields: Fields, home: NodeRef) -> Service:
     if spec.sidecar or spec.checks:
         raise Undecodable("Service has no Check and no SidecarService here: register them beside it")
     row = spec.service
-    return replace(row, proxy=None) if row.proxy == Proxy("") else row  # as those that are no proxy show it
+    # Reads show an empty Proxy for an ordinary service, and clients send it back.
+    return replace(row, proxy=None) if row.proxy == Proxy("") else row
 
 
 def check(fields: Fields, node_name: str) -> Check:
@@ -71,9 +72,9 @@ def check(fields: Fields, node_name: str) -> Check:
 
 def _definition(fields: Fields) -> CheckDefinition:
     for name in ("IntervalDuration", "TimeoutDuration", "DeregisterCriticalServiceAfterDuration"):
-        fields.raw(name)  # the same as those without "Duration", in the shape of old clients
+        fields.raw(name)  # old clients repeat each duration under these names
     fields.raw("SessionName")  # sessions do not set the status of checks here
     for name in ("ScriptArgs", "Args"):
-        if fields.raw(name):  # an agent would run what its own operator never allowed
+        if fields.raw(name):  # the agent's operator never allowed this script
             raise Undecodable(f"{fields.path(name)}: script checks are registered with their agent only")
     return read_definition(fields)

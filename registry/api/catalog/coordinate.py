@@ -1,4 +1,4 @@
-"""`/v1/coordinate/*`: where nodes are on the network, as far as somebody has said so."""
+"""`/v1/coordinate/*`: the network coordinates that clients have reported for nodes."""
 
 from collections.abc import Iterable
 
@@ -21,7 +21,7 @@ from ..http.respond import Reply
 from ..http.views import Json
 
 UNKNOWN = Coordinate("", vec=(0.0,) * DIMENSIONS, error=1.5, height=1e-5)
-"""Where a node is taken to be before anybody measured (the origin, with Consul's first error)."""
+"""The coordinate of an unmeasured node: the origin, with Consul's initial error."""
 
 
 def datacenters(reading: ReadRequest) -> Answer:
@@ -52,7 +52,7 @@ def _answer(reading: ReadRequest, body: object) -> Answer:
 
 
 def _measured(state: State, rows: Iterable[Node]) -> list[Json]:
-    """From a made-up coordinate, `consul rtt` would print a time that nobody measured."""
+    """Omits unmeasured nodes, because `consul rtt` would print an invented time for them."""
     return [_shown(state, row.name) for row in rows if (row.name,) in state[COORDINATES]]
 
 

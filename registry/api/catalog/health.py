@@ -31,8 +31,11 @@ def connect(reading: ReadRequest) -> Answer:
 
 
 def mesh_endpoints(reading: ReadRequest) -> Read[tuple[ServiceEntry, ...]]:
-    """What stands in the mesh for a service. It takes a right to read that service, whatever the names of
-    its proxies are; without it there is nothing (Consul's rule)."""
+    """Returns the service's proxies and native instances.
+
+    As in Consul, the list is empty unless the caller may read the service itself, whatever its proxies'
+    names.
+    """
     name = reading.needed("Missing service name")
     found = read_connect_nodes(reading.state, name)
     return found if read_rights.service_name(reading.caller.may, name) else replace(found, rows=())
@@ -56,7 +59,6 @@ def selected(rows: Iterable[ServiceEntry], query: Query) -> list[ServiceEntry]:
 
 
 def has_meta(node: Node, wanted: dict[str, str]) -> bool:
-    """Whether a node has all these key-value pairs."""
     return all(node.meta.get(key) == value for key, value in wanted.items())
 
 

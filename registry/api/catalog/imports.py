@@ -1,4 +1,4 @@
-"""`?peer=` on catalog and health reads: the usual handlers, run on what that peer exports to us."""
+"""`?peer=` on catalog and health reads. The usual handlers run on the rows that the peer exports."""
 
 import asyncio
 from dataclasses import replace
@@ -18,10 +18,10 @@ from ..http.route import Route
 from . import health, listings
 
 AGE_HEADER = "X-Weft-Peer-Age"
-"""Milliseconds since the peer last confirmed what we hold of it; 0 while the stream is live."""
+"""Milliseconds since the peer last confirmed the imported rows; 0 while the stream is live."""
 
 ENTRIES_PER_STEP = 64
-"""Decoded between two turns of the event loop: a few milliseconds."""
+"""Decoding this many entries blocks the event loop for a few milliseconds."""
 
 
 class _Scope(Enum):
@@ -54,16 +54,14 @@ def takes_peer(route: Route) -> bool:
 
 
 class ImportReads:
-    """Of one server."""
-
     def __init__(self, parts: Parts) -> None:
         self._parts = parts
         self._catalogs = PeerCatalogs()
 
     async def route(self, route: Route, peer: str, caller: Caller) -> Route:
-        """The route as it reads the peer's rows.
+        """Returns a copy of the route that reads the peer's rows.
 
-        To decode 10,000 instances at once would stop the leader's heartbeats, so wide reads do it in steps.
+        Decoding 10,000 instances at once would stop the leader's heartbeats, so wide reads decode in steps.
         """
         scope = _SCOPES[route.handler]
         if scope is not _Scope.SERVICE and any(
@@ -78,7 +76,7 @@ class ImportReads:
         return replace(route, handler=partial(self._read, cast(ReadHandler, route.handler), scope, peer))
 
     def with_age(self, found: Answer, peer: str, caller: Caller) -> Answer:
-        """Apart from the handler, because answers are cached and the age moves on."""
+        """Adds the age header. The handler cannot add it, because the handler's answers are cached."""
         state = self._parts.log.view()
         if not may_read_imported(caller.may, "service") or not established_peer(state, peer):
             return found
@@ -103,7 +101,7 @@ class ImportReads:
         return answer(state.read(None, key), handler(inner).body)
 
     def _view(self, state: State, peer: str, scope: _Scope, name: str) -> tuple[str, State]:
-        """The name as the peer spells it, and the rows that the read may meet."""
+        """Returns the name as the peer spells it, and a state with the rows that the read needs."""
         known = self._catalogs.of(state, peer)
         if scope is _Scope.NODES:
             return name, peer_state(state, peer, (), filter(None, map(known.node, known.nodes.exact)))

@@ -1,4 +1,4 @@
-"""`/v1/catalog/*`: nodes, services and instances, health left aside."""
+"""`/v1/catalog/*`: nodes, services and instances, without their health."""
 
 import re
 from dataclasses import replace

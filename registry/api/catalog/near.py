@@ -1,4 +1,4 @@
-"""`?near=`: rows in the order of round-trip times from a node, as far as coordinates are known."""
+"""`?near=` sorts rows by the round-trip time from a node, estimated from coordinates."""
 
 from collections.abc import Callable, Iterable
 from typing import TypeVar
@@ -16,9 +16,10 @@ R = TypeVar("R")
 def in_order(
     reading: ReadRequest, found: Read[T], rows: Iterable[R], node_of: Callable[[R], str]
 ) -> tuple[Read[T], list[R]]:
-    """The rows as they are to be shown, and what the order was read from besides: an answer that depends on
-    coordinates is another one when they move. A node that the caller may not read is as one that nobody
-    knows: the order would tell where it is."""
+    """Returns the read, which now also watches the coordinates, and the sorted rows.
+
+    The rows stay unsorted if the caller may not read the node, because the order would reveal its position.
+    """
     near = reading.query.text("near")
     if not near:
         return found, list(rows)

@@ -1,4 +1,4 @@
-"""What it takes to change the catalog itself, and not by way of the agent (Consul's rules)."""
+"""Consul's permission rules for direct writes to the catalog."""
 
 from ...acl.access import Access
 from ...acl.caller import Caller
@@ -12,16 +12,17 @@ from ...local_services.permission import may_change_service, may_write_check
 
 
 def write_node(caller: Caller, state: State, row: Node) -> None:
-    """A node that says what it said needs no permission: services are registered with their node."""
+    """An unchanged node needs no permission, because every service registration repeats its node."""
     if not same_content(row, state[NODES].get((row.name,))):
         caller.require("node", row.name, Access.WRITE)
 
 
 def delete(caller: Caller, state: State, node: str, service_id: str, check_id: str) -> None:
-    """The most specific of the three; what is not there is its node's matter. Whoever may write the node may
-    take anything off it: its agent has no right to services that it must take away (Consul's rule).
+    """Requires write access to the check, else the service, else the node. A missing row needs node:write.
 
-    An operator may delete the rows of a server that is gone. A server that runs writes them again."""
+    As in Consul, node:write may delete any row of the node: its agent must remove services that it has no
+    right to. A server's rows also need operator:write. A running server writes them again.
+    """
     if is_of_server(state, node, "" if check_id else service_id, check_id):
         caller.require("operator", "", Access.WRITE)
     if caller.may.allows("node", node, Access.WRITE):

@@ -44,7 +44,7 @@ def list_all(reading: ReadRequest) -> Answer:
 
 
 def _listed(may: Authorizer, row: PreparedQuery) -> bool:
-    """Queries without a name are known by id only, except to who may do everything."""
+    """Only a token with acl:write may list unnamed queries."""
     if row.is_named:
         return may.allows("query", row.name, Access.READ)
     return may.allows("acl", "", Access.WRITE)
@@ -122,13 +122,13 @@ async def _propose(call: Call, row: PreparedQuery, *, update: bool) -> None:
 
 
 def _require(caller: Caller, row: PreparedQuery, access: Access) -> None:
-    """Whoever knows the id of a query without a name may do with it what they like (Consul's rule)."""
+    """As in Consul, knowing the id of an unnamed query grants full access to it."""
     if row.is_named:
         caller.require("query", row.name, access)
 
 
 def _require_found(caller: Caller, row: PreparedQuery, access: Access) -> None:
-    """The same of a query that was asked for by its id."""
+    """Like `_require`, for a query that the client looked up by its id."""
     if row.is_named:
         caller.require_found("query", row.name, access)
 
@@ -158,9 +158,9 @@ def _row(call: Call, query_id: str, old: PreparedQuery | None) -> PreparedQuery:
 
 
 def _owner(call: Call, secret: str, before: str) -> str:
-    """The token is kept by its accessor id: its secret would lie in the log (trap 28).
+    """Returns the accessor id of the query's token. Storing the secret would expose it in the log.
 
-    Whoever changes a query keeps the token that it has only if it is theirs, or they may do everything.
+    An update may keep the existing token only if the caller uses that token or has acl:write.
     """
     authenticator = call.parts.server.authenticator
     if not secret or authenticator is None:
@@ -203,7 +203,7 @@ def _with_nulls(service: Json) -> Json:
 
 
 def _failover(fields: Fields) -> Json:
-    """Raises BadRequest, in Consul's words where it has any."""
+    """Raises BadRequest, with Consul's text if Consul has the same check."""
     nearest, datacenters = fields.integer("NearestN"), list(fields.texts("Datacenters"))
     targets = list(fields.children("Targets", _target))
     if nearest < 0:
@@ -261,7 +261,7 @@ def _executed(reading: ReadRequest, name: str) -> Answer:
     kept = sorted(rows, key=lambda _: reading.parts.draw())
     near = reading.query.text("near") or wish["Near"]
     node = reading.node if near == "_agent" else near
-    if node and read_rights.node_name(reader.may, node):  # the order tells where the node is
+    if node and read_rights.node_name(reader.may, node):  # the order reveals the node's position
         kept = distance.nearest_first(state, kept, node, reading.parts.draw)
     limit = reading.query.unsigned("limit") or len(kept)
     body = {
@@ -275,8 +275,10 @@ def _executed(reading: ReadRequest, name: str) -> Answer:
 
 
 def _reader(reading: ReadRequest, query: PreparedQuery) -> Caller:
-    """Whose rights count: those of the token that the query was given, or the caller's. A token that has gone
-    may nothing."""
+    """Returns the caller of the query's own token, or the request's caller if the query has no token.
+
+    Raises Forbidden if the query's token was deleted.
+    """
     authenticator = reading.parts.server.authenticator
     if not query.owner or authenticator is None:
         return reading.caller

@@ -1,4 +1,4 @@
-"""`/v1/catalog/register` and `/v1/catalog/deregister`: the catalog itself, by those who are no agent."""
+"""`/v1/catalog/register` and `/v1/catalog/deregister`: direct writes to the catalog."""
 
 from contextlib import suppress
 from dataclasses import replace
@@ -47,7 +47,7 @@ async def register(call: Call) -> Reply:
     permission.write_node(call.caller, state, row)
     may_register(call.caller, state, services, checks)
     if (services or checks) and is_server_node(state, row.name):
-        row = state[NODES].get((row.name,)) or row  # clients repeat the node in their own words
+        row = state[NODES].get((row.name,)) or row  # ignore the client's version of a server's node
     check_node(state, row)
     check_rows(state, row.address, services, checks)
     bound = Registrar(call.caller, call.is_from_here).bound(checks, services, state)
@@ -70,7 +70,7 @@ def _registration(fields: Fields, datacenter: str) -> Registration:
 
 
 def _completed(row: Node, state: State, *, skip: bool) -> Node:
-    """With what is known of the node already."""
+    """Completes the row from the stored node."""
     old = state[NODES].get((row.name,))
     if skip and old:
         return old

@@ -1,1 +1,1 @@
-"""Consul's mesh API: config entries, intentions, certificates and peerings."""
+"""Consul's mesh API: config entries, intentions, certificates and peerings. Start with `config.py`."""

@@ -1,7 +1,6 @@
-"""`/v1/connect/ca/configuration`: what the CA goes by, and the wish for a new root.
+"""`/v1/connect/ca/configuration`: the CA's settings. Weft adds `PUT ...?rotate`, which requests a new root.
 
-As Consul's, with the provider "consul" for the built-in CA. Weft's own: `PUT ...?rotate` asks for a new
-root. What Consul has and this CA has not is refused with its name, never taken and ignored.
+A setting of Consul that this CA lacks is refused by name, never ignored.
 """
 
 import re
@@ -64,7 +63,7 @@ def _view(row: Authority) -> Json:
 
 
 def _state(row: Authority) -> dict[str, str]:
-    """Where a rotation stands. Read-only."""
+    """Returns the progress of the root rotation. Clients cannot write it."""
     state = {"Rotation": row.phase.name.lower()}
     if row.phase is Phase.SWITCHED:
         state["OldRootRetiresAt"] = rfc3339(row.retire_at_ms // 1000)
@@ -94,7 +93,7 @@ def _read(fields: Fields, row: Authority) -> CaSettings:
         raise BadRequest("Provider State is read-only: leave it out, or send what is answered")
     if fields.boolean("ForceWithoutCrossSigning"):
         raise BadRequest("ForceWithoutCrossSigning: this CA always cross-signs its next root; leave it out")
-    for name in ("CreateIndex", "ModifyIndex"):  # echoes of what was read
+    for name in ("CreateIndex", "ModifyIndex"):  # clients send these back from a read
         fields.integer(name)
     return fields.child("Config", lambda config: _settings(config, row.settings)) or row.settings
 
@@ -137,5 +136,5 @@ def _cas(call: Call) -> int:
 
 
 def _go(ms: int) -> str:
-    """As people write it, `72h`: Consul gives back the text that it was given."""
+    """Formats `72h` rather than `72h0m0s`, because Consul returns the text that the user wrote."""
     return re.sub(r"(?<=h)0m0s$|(?<=m)0s$", "", format_duration(ms / 1000))

@@ -37,7 +37,7 @@ def _root(row: CaRoot) -> Json:
     return {
         "ID": row.id,
         "Name": row.name,
-        "SerialNumber": int(row.serial_number) & UINT64_MAX,  # Go reads a uint64, as it writes one
+        "SerialNumber": int(row.serial_number) & UINT64_MAX,  # Go clients decode a uint64
         "SigningKeyID": row.signing_key_id,
         "ExternalTrustDomain": row.trust_domain.partition(".")[0],
         "NotBefore": rfc3339_ms(row.not_before_ms),
@@ -69,7 +69,7 @@ async def leaf(call: Call) -> Reply:
             return call.json(_leaf(held), headers)
         wait_s = min(left_s, leaves.renews_in_s(held))
         caller = await parked(call, (WATCH_ROOTS, WATCH_REVOCATIONS), state.index, wait_s)
-        caller.require("service", service, Access.WRITE)  # before another key is made
+        caller.require("service", service, Access.WRITE)  # check before the CA issues another key
 
 
 def _leaf(held: CachedLeaf) -> Json:

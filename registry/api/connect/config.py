@@ -64,7 +64,7 @@ async def _write_of(call: Call) -> tuple[Entry, Builder]:
 
 
 def _check_redirect(entry: Entry, here: str) -> None:
-    """Only here: entries that are stored, and commands of the log, may have it. Raises BadRequest."""
+    """Raises BadRequest. Only the API checks this, because stored entries may have such a redirect."""
     to = entry.redirect if isinstance(entry, ServiceResolver) else None
     if to and to.datacenter not in ("", here):
         raise BadRequest(
@@ -74,7 +74,7 @@ def _check_redirect(entry: Entry, here: str) -> None:
 
 
 def _check_exports(entry: Entry) -> None:
-    """Only here, as `_check_redirect`. Raises BadRequest."""
+    """Raises BadRequest. Only the API checks this, because stored entries may have such an export."""
     if isinstance(entry, ExportedServices) and any(it.name == SERVER_SERVICE for it in entry.services):
         raise BadRequest(
             f'exported-services: "{SERVER_SERVICE}" is the servers, which are never exported: leave it out'
@@ -93,7 +93,7 @@ async def delete(call: Call) -> Reply:
 
 
 async def _tried(call: Call, build: Builder, entry: Entry | None) -> Command:
-    """Most of what is impossible is refused here. What races into impossibility is refused when applied."""
+    """Validates the command in a dry run. The state machine checks again, in case of a concurrent write."""
     command, before = call.parts.writer.stamped(build), call.parts.log.view()
     after = dry_run(before, command)
     if entry:
@@ -102,7 +102,7 @@ async def _tried(call: Call, build: Builder, entry: Entry | None) -> Command:
 
 
 async def _propose(call: Call, build: Builder, entry: Entry | None = None) -> bool:
-    """False where `cas` lost."""
+    """Returns False if the compare-and-set fails."""
     try:
         await call.parts.writer.propose_stamped(await _tried(call, build, entry))
     except Conflict:
@@ -174,7 +174,7 @@ def _shown(entry: Entry, indexes: Indexes) -> Json:
 
 
 def _intentions(seen: IntentionsEntry) -> Json:
-    """With what the table of intentions knows of each source."""
+    """Adds each source's precedence, id and times from the table of intentions."""
     shown = _shown(seen.entry, seen.indexes)
     shown["Sources"] = [
         {
@@ -191,7 +191,7 @@ def _intentions(seen: IntentionsEntry) -> Json:
 
 
 def _kind_and_name(path: str) -> tuple[str, str]:
-    """`kind`, or `kind/name`. Raises BadRequest for a kind that there is not."""
+    """Splits `kind` or `kind/name`. Raises BadRequest for an unknown kind."""
     kind, _, name = path.partition("/")
     if kind:
         try:

@@ -1,4 +1,4 @@
-"""What it takes to read or write a config entry (Consul's rules, and for kinds of our own what is alike)."""
+"""Permissions for config entries. The rules are Consul's, extended to Weft's own kinds."""
 
 from collections.abc import Iterator
 
@@ -13,14 +13,14 @@ from ...config_entries.service_defaults import ProxyDefaults
 
 
 def may(authorizer: Authorizer, kind: str, name: str, access: Access) -> bool:
-    """Entries of a service go by the service, intentions by theirs, those of the whole mesh by `mesh`."""
+    """A service's entries need `service` rights, intentions need `intention`, and all others need `mesh`."""
     if kind == SERVICE_INTENTIONS:
         return authorizer.allows_intention(name, access)
     return _serves_a_proxy(authorizer, kind, access) or authorizer.allows(*_resource(kind, name), access)
 
 
 def _serves_a_proxy(authorizer: Authorizer, kind: str, access: Access) -> bool:
-    """Whoever may run a sidecar may read its defaults: a service's token builds Envoy's bootstrap."""
+    """Any service:write may read proxy-defaults, because a service's token builds Envoy's bootstrap."""
     return (
         kind == ProxyDefaults.KIND
         and access is Access.READ
@@ -46,15 +46,14 @@ def require(caller: Caller, kind: str, name: str, access: Access) -> None:
 
 
 def require_write(caller: Caller, entry: Entry) -> None:
-    """Whoever sends calls of their own service to another one must be able to read that. Raises
-    PermissionDenied."""
+    """The caller must also be able to read each service that the entry names. Raises PermissionDenied."""
     require(caller, entry.kind, entry.name, Access.WRITE)
     for service in sorted({*_sent_to(entry)} - {"", entry.name}):
         caller.require("service", service, Access.READ)
 
 
 def _sent_to(entry: Entry) -> Iterator[str]:
-    """Services that get calls by this entry, or whose figures it depends on; "" is its own."""
+    """Yields the services that the entry routes to or measures. "" means the entry's own service."""
     match entry:
         case ServiceRouter():
             for to in (route.destination for route in entry.routes if route.destination):

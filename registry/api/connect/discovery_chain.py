@@ -1,4 +1,4 @@
-"""`/v1/discovery-chain/:service`: what becomes of calls to a service, compiled."""
+"""`/v1/discovery-chain/:service`: the compiled routing graph of a service."""
 
 from dataclasses import dataclass
 from functools import partial
@@ -16,7 +16,7 @@ from ..http.handling import Answer, ReadRequest, answer
 
 @dataclass(frozen=True, slots=True)
 class Overrides:
-    """What a caller's upstream says instead of the entries."""
+    """Settings of a caller's upstream that override the config entries."""
 
     protocol: str = ""
     connect_timeout_s: float = 0.0

@@ -1,4 +1,4 @@
-"""`/v1/exported-services` and `/v1/imported-services`: what crosses to and from peers."""
+"""`/v1/exported-services` and `/v1/imported-services`: the services shared with peers."""
 
 from ...catalog.feature_level import SERVER_SERVICE
 from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_imports

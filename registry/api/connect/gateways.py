@@ -1,4 +1,4 @@
-"""Gateways in the HTTP API: which lead to which services, and what is special about their config entries."""
+"""The services behind each gateway, and the special handling of gateways' config entries."""
 
 from dataclasses import replace
 from typing import TypeVar
@@ -73,7 +73,7 @@ def _row(kind: str, gateway: str, service: str, optional: Json) -> Json:
 
 
 def for_log(call: Call, entry: Entry) -> Entry:
-    """A client's entry as it is proposed. Raises InvalidEntry."""
+    """Prepares an entry for the log: seals a private key, or checks capacity. Raises InvalidEntry."""
     if not isinstance(entry, InlineCertificate | Route):
         return entry
     state = call.parts.log.view()

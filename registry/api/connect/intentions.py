@@ -21,7 +21,7 @@ from ..http.respond import Reply
 from ..http.views import intention
 
 NOT_FOUND = "Intention not found"
-# What reads answer, a client may send back: the query string and the registry decide these.
+# Clients send these fields back from a read. The query string and the registry decide their values.
 _ECHOED = (
     "ID",
     "SourceNS",
@@ -162,7 +162,7 @@ def service_name(text: str) -> str:
 def read_body(fields: Fields, source: str, destination: str) -> Intention:
     for name in _ECHOED:
         fields.raw(name)
-    # To ignore one of these would allow our own service of that name.
+    # If these fields were ignored, the intention would allow the local service of that name.
     peer, group = fields.text("SourcePeer"), fields.text("SourceSamenessGroup")
     if peer and group:
         raise BadRequest("SourceSamenessGroup must be omitted if SourcePeer is specified")

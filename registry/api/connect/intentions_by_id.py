@@ -82,8 +82,7 @@ async def _old(call: Call) -> Intention:
 
 
 def _require(caller: Caller, row: Intention, access: Access) -> None:
-    """Raises PermissionDenied, which names the service only to who may read its intentions: it was not named
-    by who asks."""
+    """Raises PermissionDenied. The error names the service only if the caller may read its intentions."""
     if caller.may.allows_intention(row.destination, Access.READ):
         caller.require_intention(row.destination, access)
     else:
@@ -91,7 +90,7 @@ def _require(caller: Caller, row: Intention, access: Access) -> None:
 
 
 def _find(state: State, intention_id: str) -> Intention | None:
-    """Raises BadRequest for what is no id."""
+    """Raises BadRequest if the id is not a UUID."""
     intention_id = checked_id(intention_id, "intention")
     return next((row for row in state[INTENTIONS].values() if row.id == intention_id), None)
 

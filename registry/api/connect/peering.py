@@ -1,4 +1,4 @@
-"""`/v1/peering/*` and `/v1/peerings`: Consul's calls, and under `Link` what ACTIVE does not say."""
+"""`/v1/peering/*` and `/v1/peerings`. Weft adds the field `Link`, which details the connection's health."""
 
 from typing import NamedTuple
 
@@ -132,7 +132,7 @@ def list_all(reading: ReadRequest) -> Answer:
 
 
 def _peering(reading: ReadRequest, link: PeerLink, keys: list[WatchKey]) -> Json:
-    """Adds the watch keys of its lists of services to `keys`."""
+    """Also appends the watch keys of the imported and exported services to `keys`."""
     state, keep, name = reading.state, reading.read_filter.keep, link.name
     row = state[PEERINGS].get((name,)) or Peering(name)
     contact = reading.parts.server.peer_links.contact(link)

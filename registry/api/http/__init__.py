@@ -1,1 +1,1 @@
-"""What all routes share: requests, guards, blocking reads and responses."""
+"""The code that all routes share. It imports no handler. Start with `route.py` and `handling.py`."""

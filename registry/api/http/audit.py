@@ -1,4 +1,4 @@
-"""What the audit log says of an HTTP request: every write but heartbeats, and every refusal."""
+"""Audit events of HTTP requests. The log records every denial, and every write except heartbeats."""
 
 from dataclasses import dataclass, field
 
@@ -15,7 +15,7 @@ FORBIDDEN = 403
 
 @dataclass(slots=True)
 class AuditContext:
-    """What becomes known of a request while it is served."""
+    """Collects the facts for a request's audit event."""
 
     route: Route | None = None
     trail: Trail = field(default_factory=Trail)
@@ -26,13 +26,13 @@ class AuditContext:
         return self.route is not None and self.route.is_audited
 
     def has_line(self, status: int | None) -> bool:
-        """`status` is None where the client has gone. A heartbeat needs an error or a change for its line."""
+        """A heartbeat is audited only if it fails or writes. `status` is None if the client disconnected."""
         if self.route and self.route.is_heartbeat and self.trail.command is None:
             return status is not None and status >= 400
         return self.is_write or status == FORBIDDEN
 
     def event(self, request: web.BaseRequest, status: int | None) -> Event:
-        """`status` is None where nobody was left to be answered. Paths hold no secret; queries may."""
+        """Omits the query string, which may hold a secret. `status` is None if the client disconnected."""
         peer = request.transport.get_extra_info("peername") if request.transport else None
         path = request.rel_url.path
         return Event(
@@ -61,7 +61,6 @@ class AuditContext:
 
 
 def _address(peer: tuple[str, int] | None) -> str:
-    """As `host:port`; of IPv6 as `[host]:port`."""
     if not peer:
         return ""
     host, port = peer[:2]

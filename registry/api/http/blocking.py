@@ -1,8 +1,7 @@
-"""Reads: how sure a read must be, and blocking queries.
+"""Consistency modes and blocking queries.
 
-A blocking query is repeated until its index passes the client's, or the time is out. Each look is as sure
-as the first one, so a server that has lost the cluster says so instead of answering from the past. Each look
-goes by the rights that the token has then (trap 26).
+A blocking query repeats its read until the index passes the client's index or the wait ends. Each repeat
+checks consistency and the token again, so a lost leader or a revoked token gives an error.
 """
 
 from collections.abc import Callable
@@ -21,7 +20,8 @@ JITTER_SHARE = 16  # as in Consul: up to wait/16 more, so that clients do not al
 
 @dataclass(frozen=True, slots=True)
 class QueryOptions:
-    """What a client asks of a read. `after_index` 0 never waits; `max_stale_s` bounds a stale answer."""
+    """A read's options. An `after_index` of 0 never blocks; `max_stale_s` limits the age of a stale
+    answer."""
 
     consistency: Consistency
     max_stale_s: float | None = None
@@ -30,9 +30,9 @@ class QueryOptions:
 
 
 async def gate(log: Log, consistency: Consistency, max_stale_s: float | None = None) -> Consistency:
-    """Returns when `log.view()` may be answered; answers how sure it then is. Raises NotReady.
+    """Waits until `log.view()` is consistent enough, and returns the effective mode. Raises NotReady.
 
-    A stale read that would be older than `max_stale_s` is made sure by the leader instead.
+    A stale read that would be older than `max_stale_s` uses the default mode instead.
     """
     if consistency is Consistency.STALE:
         if max_stale_s is None or log.status().last_contact_s <= max_stale_s:
@@ -51,11 +51,10 @@ async def read(
     monotonic: Callable[[], float],
     parked: Callable[[], AbstractContextManager[None]] = nullcontext,
 ) -> tuple[Answer, Consistency]:
-    """What `look` finds, once its index is above the client's or the wait and jitter are over; at once where
-    there is nothing to wait on, as for executed queries (in Consul too).
+    """Repeats `look` until its index passes the client's, or the wait and its jitter are over.
 
-    Waits on the keys that were read and nothing wider, inside of what `parked` gives. Raises NotReady, and
-    what `parked` does.
+    An answer without watch keys returns at once, as an executed prepared query does in Consul. The context
+    manager `parked` surrounds each wait, and may raise. Raises NotReady.
     """
     deadline = monotonic() + wish.wait_s * (1 + draw() / JITTER_SHARE)
     while True:
@@ -72,8 +71,10 @@ async def read(
 
 
 async def parked(call: Call, keys: tuple[WatchKey, ...], after_index: int, wait_s: float) -> Caller:
-    """For handlers that wait themselves: returns once one of `keys` has moved or the wait is over, with who
-    asks by then. Raises TooManyWatches, and as `caller_now`."""
+    """Waits for a change of `keys` or the time-out, and returns the caller with its current rights.
+
+    Raises TooManyWatches, and as `caller_now`.
+    """
     with call.parts.limits.watch(call.caller.accessor_id, call.source):
         await call.parts.log.wait(keys, after_index, wait_s)
     return await caller_now(call)

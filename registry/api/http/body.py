@@ -1,4 +1,4 @@
-"""Bodies of requests: bounded in size, and in the time that they may take to arrive."""
+"""Reads request bodies, with limits on size and time."""
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable
@@ -13,7 +13,7 @@ BODY_BYTES_MAX = 512 * 1024  # Consul's bound for values; a definition takes a f
 
 
 async def blocks_of(request: web.BaseRequest, carried: bytes | None = None) -> AsyncIterator[bytes]:
-    """The body as it comes. Raises TooSlow where a block does not."""
+    """Yields the body in blocks. Raises TooSlow if a block is late."""
     if carried is not None:
         yield carried
         return
@@ -22,7 +22,6 @@ async def blocks_of(request: web.BaseRequest, carried: bytes | None = None) -> A
 
 
 async def _in_time(block: Awaitable[bytes]) -> bytes:
-    """Raises TooSlow."""
     try:
         async with asyncio.timeout(bounds.BODY_TIMEOUT_S):
             return await block
@@ -33,9 +32,9 @@ async def _in_time(block: Awaitable[bytes]) -> bytes:
 async def read_body(
     request: web.BaseRequest, too_large: type[BodyTooLarge] = BodyTooLarge, *, carried: bytes | None = None
 ) -> bytes:
-    """The body within its bound. Raises BodyTooLarge before it has taken in more, TooSlow.
+    """Returns the whole body. Raises TooSlow, or BodyTooLarge as soon as the body exceeds the limit.
 
-    `carried` is the body of a request that came whole, on an agent's link.
+    `carried` is a body that has already arrived, as on an agent's link.
     """
     size = request.content_length or 0 if carried is None else len(carried)
     if size > BODY_BYTES_MAX:

@@ -1,4 +1,4 @@
-"""Brings a process up to date before it judges the token of a request (trap 44)."""
+"""Brings a process up to date before it checks a token. A lagging follower could accept a deleted token."""
 
 import shutil
 
@@ -12,7 +12,8 @@ FULL_BELOW_BYTES = 1024 * 1024  # one command may need more
 
 
 async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrived: float) -> bool:
-    """Returns whether the state is as new as the request. Raises NotReady where the route needs that."""
+    """Returns whether the state is as new as the request. Raises NotReady if the route refuses older
+    state."""
     role = parts.role
     if not isinstance(role, ServerParts):  # in an outage, the agent's down policy decides
         await role.ask(secret, arrived if route.changes else 0.0)
@@ -24,7 +25,7 @@ async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrive
         return True
     if await role.admission.catch_up():
         return True
-    if route.rescues and is_disk_full(parts):  # `rescue` finds who can judge the token
+    if route.rescues and is_disk_full(parts):  # `rescue` lets another server check the token
         return False
     if route.outage is Outage.OPERATOR and not is_operator(role, secret):
         raise CutOff
@@ -34,7 +35,8 @@ async def catch_up(parts: Parts, route: Route, query: Query, secret: str, arrive
 
 
 def is_disk_full(parts: Parts) -> bool:
-    """The log finds out only when a write fails, and without a leader it writes next to nothing."""
+    """Also checks the free space: the log notices only when a write fails, and it seldom writes without a
+    leader."""
     if parts.log.status().is_disk_full:
         return True
     folder = parts.server.data_dir

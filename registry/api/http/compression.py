@@ -1,4 +1,4 @@
-"""gzip for answers. A megabyte takes up to 50 ms, and the event loop is the election timer (trap 24)."""
+"""gzip for responses. A megabyte takes up to 50 ms, which would delay Raft's timers on the event loop."""
 
 import asyncio
 import gzip

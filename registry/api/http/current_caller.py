@@ -1,4 +1,4 @@
-"""Who a caller is by now: what is parked, or still being answered, looks again (trap 26)."""
+"""Resolves a token again during a blocking query or a stream, because it may have been revoked."""
 
 from collections.abc import Callable
 
@@ -11,19 +11,21 @@ from .handling import Call, Parts
 
 
 async def caller_by(parts: Parts, secret: str) -> Caller:
-    """Who has this token. An agent asks a server first, since it only knows what it was told last. Raises
-    TokenUnknown; NoServers, NotReady, PermissionDenied where nobody could be asked."""
+    """Resolves a token. An agent first asks a server, because its cache may be old.
+
+    Raises TokenUnknown. Raises NoServers, NotReady or PermissionDenied if no server can answer.
+    """
     return await parts.admit(secret, lambda state: caller_of(parts.callers, state, secret))
 
 
 async def caller_now(call: Call) -> Caller:
-    """Who has the token of a call, else the agent's own one. Raises as `caller_by`."""
+    """Resolves the call's token, or else the default token. Raises as `caller_by`."""
     secret = token_of(call.query.text("token"), call.headers) or call.parts.tokens.of("default")
     return await caller_by(call.parts, secret)
 
 
 async def may_still(call: Call, allowed: Callable[[Caller], bool]) -> bool:
-    """Whether the stream that a call began may go on; not where nobody can say who its caller is."""
+    """Whether the call's stream may continue. Returns False if the token cannot be resolved."""
     try:
         return allowed(await caller_now(call))
     except (TokenUnknown, NoServers, NotReady, PermissionDenied):

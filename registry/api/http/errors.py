@@ -1,4 +1,4 @@
-"""What a request can be refused for. The texts are those that Consul's clients compare.
+"""The errors that refuse a request. The texts are those that Consul's clients compare.
 
 ApiError            expected: the caller's request
 ├── BadRequest      400
@@ -31,7 +31,7 @@ class BadRequest(ApiError):
 
 
 class AclDisabled(ApiError):
-    """Expected. There is no access control here; py-consul and others go by the status."""
+    """Expected. Access control is off. Clients such as py-consul detect this by the status."""
 
     def __init__(self) -> None:
         super().__init__("ACL support disabled")
@@ -90,14 +90,14 @@ class MissingParameter(ApiError):
 
 
 class CasInvalid(ApiError):
-    """Expected. `?cas=` or `?flags=` is no number; Consul answers 500 here."""
+    """Expected. `?cas=` or `?flags=` is not a number; Consul answers 500 here."""
 
     def __init__(self, text: str) -> None:
         super().__init__(f'strconv.ParseUint: parsing "{text[:50]}": invalid syntax')
 
 
 class EntryUnreadable(ApiError):
-    """Expected. The body is not of the shape of a config entry."""
+    """Expected. The body cannot be decoded as a config entry."""
 
 
 class NameTaken(ApiError):

@@ -1,4 +1,4 @@
-"""What a handler gets and gives. Routes say which of the two kinds it is."""
+"""The arguments and results of handlers: `ReadRequest` to `Answer` for reads, else `Call` to `Reply`."""
 
 import asyncio
 import time
@@ -60,7 +60,7 @@ class Minter(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ServerParts:
-    """What only a server has. Agents forward the routes that need it."""
+    """The components that only a server has. Agents forward the routes that need them."""
 
     tls: ServerTls
     admission: Admission
@@ -77,8 +77,8 @@ class ServerParts:
     secrets: SecretsKeeper
     cluster_info: ClusterInfo
     dns: DnsResolver  # answers on behalf of agents
-    key_sets: KeySets  # of auth methods
-    members: Members | None  # None with etcd, which keeps its own
+    key_sets: KeySets  # the signing keys of auth methods
+    members: Members | None  # None with etcd, which manages its own members
     authenticator: Authenticator | None  # None without ACLs
     to_leader: LeaderClient | None  # None in `weft dev`
     saver: SnapshotSaver | None  # None without scheduled snapshots
@@ -88,35 +88,35 @@ class ServerParts:
 
 @dataclass(frozen=True, slots=True)
 class Parts:
-    """What the API has in every process."""
+    """The components that handlers use, in both servers and agents."""
 
-    role: ServerParts | RemoteTokenLookup  # an agent has only a way to ask servers about tokens
+    role: ServerParts | RemoteTokenLookup  # an agent asks the servers about tokens
     log: Log
     writer: Writer
     agent: LocalServices
     runner: CheckRunner
     credentials: Minter
-    definitions: DefinitionFiles  # of this machine
+    definitions: DefinitionFiles  # this machine's service definitions
     clock: Clock
     draw: Callable[[], float]  # in [0, 1)
     entropy: Entropy
-    default_allow: bool  # what is decided where no intention matches
-    key_list_policy: bool = False  # reading many keys at once takes the right to list them
+    default_allow: bool  # the decision if no intention matches
+    key_list_policy: bool = False  # a recursive read of keys needs key:list
     xds_port: Callable[[], int] = lambda: -1  # -1: xDS is not served
     listeners: Callable[[], Mapping[str, str]] = dict  # HOST:PORT of "http", "https" and "dns"
-    leaving: asyncio.Event = field(default_factory=asyncio.Event)  # set: the process is to end
-    tokens: AgentTokens = field(default_factory=AgentTokens)  # of this agent itself
+    leaving: asyncio.Event = field(default_factory=asyncio.Event)  # set to stop the process
+    tokens: AgentTokens = field(default_factory=AgentTokens)  # this agent's own tokens
     audit: Audit = field(default_factory=Unaudited)
     limits: Limits = field(default_factory=lambda: Limits(LimitSettings(), time.monotonic))
 
     @property
     def callers(self) -> Callers | None:
-        """None: everybody on this machine may do everything."""
+        """Returns None if ACLs are off. Every local client may then do everything."""
         return self.role.authenticator if isinstance(self.role, ServerParts) else self.role
 
     @property
     def default_policy(self) -> str:
-        """Of access control, where no rule matches."""
+        """The ACL decision if no rule matches."""
         callers = self.callers
         return "deny" if callers and not callers.default_allow else "allow"
 
@@ -143,30 +143,30 @@ class Parts:
 
 
 def keeps_all(_row: Row) -> bool:
-    """What `?filter=` says where there is none."""
+    """The filter of a request without `?filter=`."""
     return True
 
 
 @dataclass(frozen=True, slots=True)
 class ReadRequest:
-    """One look at a State. Handlers of reads are pure: they may be repeated when something moves."""
+    """The argument of a read handler. Read handlers are pure, because a blocking query repeats them."""
 
     state: State
     query: Query
-    name: str  # the last segment of the path, where the route has one
+    name: str  # the path's parameter, if the route has one
     parts: Parts
     caller: Caller
-    read_filter: ReadFilter  # of lists: keeps what the caller may read
-    keeps: Callable[[Row], bool] = keeps_all  # `?filter=`, asked about rows as they are answered
-    body: bytes = b""  # of a read by POST
+    read_filter: ReadFilter  # drops the rows that the caller may not read
+    keeps: Callable[[Row], bool] = keeps_all  # `?filter=`, applied to each row's JSON
+    body: bytes = b""  # only a read by POST has a body
 
     @property
     def node(self) -> str:
-        """Where the request was made (AGENT_NODE)."""
+        """The node whose agent or server first received the request."""
         return self.query.text(AGENT_NODE) or self.parts.agent.node.name
 
     def needed(self, message: str) -> str:
-        """The name. Raises BadRequest with Consul's text for an empty one."""
+        """Returns the path's parameter. Raises BadRequest with `message` if it is empty."""
         if not self.name:
             raise BadRequest(message)
         return self.name
@@ -174,25 +174,24 @@ class ReadRequest:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a read found. `body` becomes JSON, or is sent as it is when `content_type` is set."""
+    """The result of a read. `body` is encoded as JSON unless `content_type` is set."""
 
     body: Any
     index: int
     keys: tuple[WatchKey, ...]
     content_type: str = ""
-    exact: bool = False  # the index has no order: any other one has moved
-    missing: str | None = None  # 404 with this text, and the index all the same
+    exact: bool = False  # the index is a hash, so any different value means a change
+    missing: str | None = None  # respond 404 with this text, and still send the index
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
 def answer(found: Read[Any], body: Any) -> Answer:
-    """`body` was made of the rows of `found`."""
     return Answer(body, found.index, found.keys)
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """One request that acts, or asks the agent."""
+    """The argument of every handler that is not a pure read of the state."""
 
     query: Query
     name: str
@@ -200,20 +199,20 @@ class Call:
     body: bytes
     parts: Parts
     caller: Caller
-    read_filter: ReadFilter  # of lists: keeps what the caller may read
-    upload: AsyncIterator[bytes] | None = None  # the body of a route that takes it in blocks
-    keeps: Callable[[Row], bool] = keeps_all  # as in Reading
-    source: str = ""  # whom limits count it to
-    is_from_here: bool = False  # asked by a program of this machine (`origin`)
+    read_filter: ReadFilter  # drops the rows that the caller may not read
+    upload: AsyncIterator[bytes] | None = None  # the streamed body of an UPLOAD route
+    keeps: Callable[[Row], bool] = keeps_all  # `?filter=`, applied to each row's JSON
+    source: str = ""  # the client's address, as the limits count it
+    is_from_here: bool = False  # the client is a program on this machine
     is_current: bool = False  # the server has caught up with the leader for this request
 
     @property
     def node(self) -> str:
-        """Where the request was made (AGENT_NODE)."""
+        """The node whose agent or server first received the request."""
         return self.query.text(AGENT_NODE) or self.parts.agent.node.name
 
     def needed(self, message: str) -> str:
-        """The name. Raises BadRequest with Consul's text for an empty one."""
+        """Returns the path's parameter. Raises BadRequest with `message` if it is empty."""
         if not self.name:
             raise BadRequest(message)
         return self.name

@@ -1,8 +1,8 @@
-"""Who may speak to a loopback listener: this machine's programs, and no web page.
+"""Protects a loopback listener from web pages.
 
-A page in a browser can send requests to 127.0.0.1 by any name that resolves there (DNS rebinding), and
-cross-origin writes without reading the answer. The Host must therefore name loopback, and a request that
-says it comes from a page must come from this origin. `--ui-origin` adds a reverse proxy's host and origin.
+A page can reach 127.0.0.1 by any name that resolves there (DNS rebinding), and can send blind cross-origin
+writes. So the Host must name loopback, and an Origin must be the listener's own. `--ui-origin` adds a reverse
+proxy's host and origin.
 """
 
 import ipaddress
@@ -42,7 +42,7 @@ def check_page(headers: Mapping[str, str], scheme: str, origins: Container[str])
         raise Forbidden(f"Requests of web pages from another origin are not served. {_PROXY_HINT}")
 
 
-@lru_cache(256)  # each request asks, and parsing an address is slow
+@lru_cache(256)  # called for each request, and parsing an address is slow
 def names_loopback(host: str) -> bool:
     """Whether a Host header (`name`, `name:port`, `[v6]:port`) means this machine's loopback."""
     name, port = split_port(host)

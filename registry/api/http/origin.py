@@ -1,4 +1,4 @@
-"""Where a request comes from: this machine, or another one. What was asked for here may use loopback."""
+"""Decides whether a request is local. Only a local client may register a check that targets loopback."""
 
 import ipaddress
 from collections.abc import Mapping
@@ -10,12 +10,11 @@ PASSED_ON_FOR = "X-Forwarded-For"
 PLAIN = "X-Weft-Plain-Http"
 """Marks a request that came by `--plain-http-address`."""
 _OF_PROXIES = ("Forwarded", "X-Forwarded-Client-Cert")
-"""What else proxies say; where they do, a request that comes by loopback may be anybody's."""
+"""Other headers that proxies add. A loopback request with such a header may come from anywhere."""
 
 
 def is_from_here(peer: str, headers: MultiMapping[str]) -> bool:
-    """Whether a program of this machine asks, by loopback. `peer` is where the connection comes from. What a
-    proxy or an agent passes on counts by where it came from first: headers only take trust away."""
+    """Whether `peer` and every forwarded hop are loopback addresses. Headers can only reduce trust."""
     named = ",".join(headers.getall(PASSED_ON_FOR, ()))
     hops = [peer, *(it.strip() for it in named.split(",") if it.strip())]
     return all(map(is_loopback, hops)) and not any(name in headers for name in _OF_PROXIES)
@@ -27,11 +26,11 @@ def is_plain(headers: Mapping[str, str]) -> bool:
 
 
 def passed_on(peer: str, headers: MultiMapping[str]) -> str:
-    """The value of `X-Forwarded-For` with which a request goes on."""
+    """Returns the `X-Forwarded-For` value for forwarding the request."""
     return ", ".join([*headers.getall(PASSED_ON_FOR, ()), peer or "unknown"])
 
 
-@lru_cache(256)  # each request asks, and parsing an address is slow
+@lru_cache(256)  # called for each request, and parsing an address is slow
 def is_loopback(text: str) -> bool:
     try:
         address = ipaddress.ip_address(text.partition("%")[0])

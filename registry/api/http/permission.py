@@ -1,8 +1,6 @@
-"""What each route asks of its caller. Every route has a `Guard`: one without does not type-check.
+"""The permissions of routes. Every route has a `Guard`, or it does not type-check.
 
-A guard either names what must be allowed before the handler runs, or says that the handler sees to it: lists
-leave out what the caller may not read (`sieved`), and some writes know what they touch only from their body
-(`inside`).
+A guard either names a permission that the server checks first, or leaves the check to the handler.
 """
 
 from dataclasses import dataclass
@@ -13,18 +11,16 @@ from ...acl.caller import Caller
 
 
 class GuardKind(Enum):
-    """Who asks for permission."""
-
-    OPEN = auto()  # nobody: what the route tells is for everyone
-    BEFORE = auto()  # the server, before the handler runs
-    SIEVED = auto()  # the handler, row by row
-    INSIDE = auto()  # the handler, once it knows what it is about
+    OPEN = auto()  # the route is public
+    BEFORE = auto()  # the server checks before the handler runs
+    SIEVED = auto()  # the handler drops the rows that the caller may not read
+    INSIDE = auto()  # the handler checks, since the resource may depend on the body
 
 
 class Label(Enum):
-    """What names the one thing that is asked for."""
+    """The source of the resource's name in a permission check."""
 
-    NONE = auto()  # there is only one
+    NONE = auto()  # the resource has no name, like `operator`
     NAME = auto()  # the end of the path
     NODE = auto()  # this agent's node
 
@@ -37,7 +33,7 @@ class Guard:
     label: Label = Label.NONE
 
     def check(self, caller: Caller, name: str, node: str) -> None:
-        """Raises PermissionDenied. `name` is the end of the path, `node` this agent's."""
+        """Raises PermissionDenied. `name` is the path's parameter, and `node` is this agent's node."""
         if self.how is GuardKind.BEFORE:
             labels = {Label.NONE: "", Label.NAME: name, Label.NODE: node}
             caller.require(self.resource, labels[self.label], self.access)

@@ -23,7 +23,7 @@ _MAX_AGE = re.compile(r"(max-age|stale-if-error)=\d{1,10}|must-revalidate|no-cac
 
 
 class Consistency(StrEnum):
-    """How sure a read must be; the value goes into X-Consul-Effective-Consistency."""
+    """A read's consistency mode. The value goes into X-Consul-Effective-Consistency."""
 
     DEFAULT = "leader"
     STALE = "stale"
@@ -31,7 +31,7 @@ class Consistency(StrEnum):
 
 
 class Query:
-    """A query string. Where a key is repeated and one value is meant, the first counts."""
+    """A query string. If a single-valued key is repeated, the first value counts."""
 
     __slots__ = ("_values",)
 
@@ -49,7 +49,6 @@ class Query:
         return tuple(self._values.getall(name, ()))
 
     def pairs(self) -> Iterable[tuple[str, str]]:
-        """All of it, in order."""
         return self._values.items()
 
     def boolean(self, name: str) -> bool:
@@ -69,7 +68,7 @@ class Query:
         return int(text or 0)
 
     def unsigned(self, name: str) -> int | None:
-        """A number of 64 bits; None where there is no such key. Raises CasInvalid."""
+        """Returns an unsigned 64-bit number, or None if the key is absent. Raises CasInvalid."""
         text = self._values.get(name)
         if text is None:
             return None
@@ -78,7 +77,7 @@ class Query:
         return int(text)
 
     def encoded(self) -> str:
-        """The whole of it, for messages: without the token (trap 28)."""
+        """Returns the query string for error messages, without the secret `token`."""
         return urlencode([(key, value) for key, value in self._values.items() if key != "token"])
 
     def wait_s(self) -> float:
@@ -96,7 +95,7 @@ class Query:
         return {key: value for key, _, value in pairs}
 
     def consistency(self, headers: Mapping[str, str]) -> Consistency:
-        """Raises BadRequest where the flags exclude each other."""
+        """Raises BadRequest if the flags conflict."""
         stale = self.flag("stale") or self.max_stale_s() is not None
         if self.flag("cached"):
             _check_cache_control(headers.get("Cache-Control", ""))
@@ -108,7 +107,7 @@ class Query:
         return Consistency.STALE if stale else Consistency.DEFAULT
 
     def max_stale_s(self) -> float | None:
-        """How old a stale answer may be, in seconds; None does not bound it. Raises BadRequest."""
+        """Returns the greatest allowed age of a stale answer, or None for no limit. Raises BadRequest."""
         text = self.text("max_stale")
         try:
             return parse_duration_s(text) if text else None
@@ -116,17 +115,14 @@ class Query:
             raise BadRequest(f'Invalid max_stale value "{text}"') from None
 
     def peer(self) -> str:
-        """Whose rows to read; "" is this cluster. Raises BadRequest."""
+        """Returns the peer to read from, or "" for this cluster. Raises BadRequest."""
         peer = self.text("peer")
         if peer and not PEER_NAME.fullmatch(peer):
             raise BadRequest(f'Invalid query parameter: "peer": {PEER_NAME_HINT}')
         return "" if peer == "default" else peer
 
     def check_scope(self, datacenter: str, *, takes_peer: bool = False) -> None:
-        """Refuses what this registry does not hold: other datacenters and tenants.
-
-        Raises NoSuchDatacenter or BadRequest.
-        """
+        """Raises NoSuchDatacenter for another datacenter, and BadRequest for another tenant."""
         if not self._values:
             return
         if self.text("dc") not in ("", datacenter):
@@ -143,7 +139,7 @@ def _check_cache_control(header: str) -> None:
 
 
 def checked_id(text: str, kind: str) -> str:
-    """The id in a path. Raises BadRequest for what is none: clients take a 404 for an empty answer."""
+    """Raises BadRequest unless `text` is a UUID. Clients would take a 404 for an empty result."""
     try:
         return str(uuid.UUID(text))
     except ValueError:

@@ -1,9 +1,7 @@
-"""Answers of reads, kept as the bytes that are sent: the same question by a caller with the same rights costs
-its encoding once, and so does a change that many parked queries wait for.
+"""Caches the encoded answers of reads, so that repeated reads and woken blocking queries share one encoding.
 
-A key holds every input of the answer: the path, the whole query but for what says how to wait, and what the
-caller may do (traps 11 and 26). An answer counts as long as nothing that it was made of has moved: then its
-index is the one that the state gives for the same things now.
+A key holds every input of the answer: the path, the query and the caller's rights. Otherwise one caller could
+get another's rows. An entry is valid until one of its watch keys moves.
 """
 
 from dataclasses import dataclass, replace
@@ -18,22 +16,22 @@ from .query import Query
 from .respond import json_bytes
 
 BYTES_MAX = 32 * 1024 * 1024
-"""Of all bodies, not counting their compressed forms; then those asked for least lately go."""
+"""The total size of the uncompressed bodies. Above it, the cache evicts the least recently used entries."""
 
 ENTRIES_MAX = 8192
 ENTRY_BYTES_MAX = 1024 * 1024
-"""A larger answer is sent and forgotten: a few of them would push out all others."""
+"""A larger answer is not cached, because a few of them would evict all others."""
 
 _NOT_THE_ANSWERS = frozenset(
     ("index", "wait", "stale", "consistent", "max_stale", "cached", "leader", "token")
 )
-"""Parameters about when to answer, and who asks: who asks is in the key by what he may do."""
+"""These parameters do not change the body. The key holds the token's rights instead of the token."""
 
 
 class Key(Struct, frozen=True):
-    """`may` is one object for one set of policies (`acl.resolve`), so it stands for what they say."""
+    """`acl.resolve` returns one `Authorizer` for each set of policies, so `may` identifies the rights."""
 
-    path: str  # of the route
+    path: str  # the route's pattern
     name: str
     query: tuple[tuple[str, str], ...]
     may: Authorizer
@@ -41,7 +39,7 @@ class Key(Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class CachedAnswer:
-    """An answer with its body encoded, and whether the caller was shown less than there is."""
+    """An encoded answer. `left_out` is true if ACLs removed rows."""
 
     answer: Answer
     left_out: bool
@@ -52,14 +50,12 @@ def key_of(path: str, name: str, query: Query, may: Authorizer) -> Key:
 
 
 class ReadCache:
-    """Of one server."""
-
     def __init__(self) -> None:
-        self._kept: dict[Key, CachedAnswer] = {}  # the one asked for last at the end
+        self._kept: dict[Key, CachedAnswer] = {}  # least recently used first
         self._bytes = 0
 
     def find(self, key: Key, state: State) -> CachedAnswer | None:
-        """What is kept and still so."""
+        """Returns the cached answer if it is still current."""
         kept = self._kept.pop(key, None)
         if kept is None:
             return None
@@ -70,7 +66,7 @@ class ReadCache:
         return kept
 
     def keep(self, key: Key, found: Answer, *, left_out: bool, pretty: bool) -> Answer:
-        """The answer with its body as bytes, kept for the next who asks."""
+        """Encodes the answer's body, caches the result and returns it."""
         encoded = replace(found, body=Encoded(json_bytes(found.body, pretty=pretty)))
         kept = CachedAnswer(encoded, left_out)
         if _size(kept) > ENTRY_BYTES_MAX:

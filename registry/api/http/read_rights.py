@@ -1,4 +1,4 @@
-"""What it takes to be shown a row of a list (Consul's rules): what `Sieve.keep` asks."""
+"""Predicates for `ReadFilter.keep`: whether a token may read a row, by Consul's rules."""
 
 from weft.kernel.peers import split_qualified
 
@@ -21,7 +21,7 @@ def service_name(may: Authorizer, name: str) -> bool:
 
 
 def mesh_name(may: Authorizer, name: str) -> bool:
-    """`orders` or `orders@west`. Not for names of the catalog, which may hold an `@` of their own."""
+    """Checks `orders` or `orders@west`. Do not pass catalog names, which may contain a literal `@`."""
     return may_read_imported(may, "service") if split_qualified(name)[1] else service_name(may, name)
 
 
@@ -49,11 +49,11 @@ def instance_key(may: Authorizer, key: str) -> bool:
 
 
 def check(may: Authorizer, row: Check) -> bool:
-    """A check of a service goes by the service, one of a node by the node; health says both."""
+    """Every check needs node:read. A service's check also needs service:read."""
     return node_name(may, row.node) and (not row.service_id or service_name(may, row.service_name))
 
 
 def intention(may: Authorizer, row: Intention) -> bool:
-    """Shown to who may read either end. A right to our `web` says nothing about a peer's or a group's."""
+    """The right to read either end is enough. A source in a peer or a sameness group does not count."""
     ends = (row.destination,) if row.source_peer or row.source_group else (row.destination, row.source)
     return any(may.allows_intention(name, Access.READ) for name in ends)

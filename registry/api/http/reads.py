@@ -22,7 +22,7 @@ from .route import Route
 
 
 class ParsedRead(NamedTuple):
-    """What a request asks. It holds nothing of the catalog, and no rights."""
+    """A parsed read request. It holds no catalog state and no resolved rights."""
 
     route: Route
     name: str
@@ -30,7 +30,7 @@ class ParsedRead(NamedTuple):
     options: blocking.QueryOptions
     keeps: Callable[[Row], bool]
     body: bytes
-    secret: str  # of the token
+    secret: str  # the token's secret
 
 
 class Turn:
@@ -65,7 +65,7 @@ class Reads:
         self._cache = ReadCache()
 
     async def read(self, asked: ParsedRead, source: str, noted: AuditContext) -> Reply:
-        """Each look resolves the token again, so a parked query answers by the rights at its end."""
+        """Resolves the token for each attempt, so a blocking query uses the rights at the time it ends."""
         caller = EVERYBODY
         read_filter = ReadFilter(caller)
 
@@ -143,7 +143,7 @@ def query_meta(status: Status, index: int) -> dict[str, str]:
 
 
 def sifted(reply: Reply, caller: Caller, read_filter: ReadFilter) -> Reply:
-    """Tells that a list is not all there is; the anonymous are not told (Consul's rule)."""
+    """Adds a header if ACLs removed rows. As in Consul, anonymous callers do not get the header."""
     if not read_filter.left_out or caller.is_anonymous:
         return reply
     return replace(reply, headers={**reply.headers, "X-Consul-Results-Filtered-By-ACLs": "true"})

@@ -1,7 +1,7 @@
-"""Reads that a backup consists of. A server answers them even while its disk is full.
+"""The reads that make up a backup. A server answers them even while its disk is full.
 
-Such a server hears nothing from the leader, so its state may be old. It asks the other servers, and passes
-on the newest answer. Its own state serves when no other server has a newer one.
+Such a server cannot store new entries, so its state may be old. It asks the other servers and returns the
+newest answer. It uses its own state if no other server has a newer one.
 """
 
 import asyncio
@@ -29,14 +29,14 @@ from .route import Route, secret
 
 INDEX, CONSISTENCY = "X-Consul-Index", "X-Consul-Effective-Consistency"
 CURRENT, STALE = "leader", "stale"
-ASK_S = 6.0  # a server without a leader takes 3 s to find that out, and an agent waits for 10
+ASK_S = 6.0  # a server takes 3 s to notice that it has no leader, and an agent waits for 10 s
 
 Rank = tuple[bool, int]
 """Whether an answer is current, and the index of its state."""
 
 
 def rescue(route: Route) -> Route:
-    """The route of a read that hands out secrets, and whose handler reads this server's state."""
+    """Makes a route work with a full disk. The route returns secrets from this server's state."""
     handler = cast(CallHandler, route.handler)
 
     @wraps(handler)
@@ -58,7 +58,7 @@ def rescue(route: Route) -> Route:
 
 
 def _is_alone(call: Call) -> bool:
-    """Nobody can write without the only voter."""
+    """A sole voter's state is current, because no write can commit without it."""
     status = call.parts.log.status()
     return status.is_disk_full and len(status.peers) == 1 and status.applied_index == status.last_index
 
@@ -72,7 +72,7 @@ async def _caught_up(call: Call) -> bool:
 
 
 async def _from_others(call: Call, path: str, token: str) -> Reply | None:
-    """None where this server's state is as new as any. Raises Forbidden, NotReady."""
+    """Returns the newest answer of another server, or None to use our state. Raises Forbidden, NotReady."""
     client, log = call.parts.server.to_leader, call.parts.log
     if client is None or FORWARDED in call.headers:
         return None

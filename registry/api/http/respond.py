@@ -75,12 +75,12 @@ class Reply:
     content_type: str = TEXT_TYPE
     headers: Mapping[str, str] = field(default_factory=dict)
     file: IO[bytes] | None = None  # sent after `body`, in blocks, and then closed
-    encoded: Encoded | None = None  # the same body, where others are sent it too
-    stream: AsyncIterator[bytes] | None = None  # instead of a body: sent as it comes
+    encoded: Encoded | None = None  # the cached form of `body`, which shares its compression
+    stream: AsyncIterator[bytes] | None = None  # streamed instead of `body`
 
 
 def json_bytes(value: object, *, pretty: bool) -> bytes:
-    """Compact JSON without a final newline, or indented by four spaces with one."""
+    """Returns compact JSON. With `pretty`, indents by four spaces and ends with a newline."""
     body = orjson.dumps(value)
     if pretty:
         body = json.dumps(json.loads(body), indent=4, ensure_ascii=False).encode() + b"\n"
@@ -147,7 +147,7 @@ _ANSWERS: tuple[tuple[type[WeftError], int, str], ...] = (
 
 
 def refuse(error: Exception) -> Reply:
-    """The answer to a request that ended with an error. What is no WeftError is a bug, and logged."""
+    """Maps an error to its response. Any error other than a WeftError is a bug, and is logged."""
     for kind, status, text in _ANSWERS:
         if isinstance(error, kind):
             return Reply(status, text.format(error).encode(), headers=_headers(error))
@@ -172,7 +172,8 @@ def headers_of(reply: Reply, default_policy: str) -> dict[str, str]:
 
 
 def compressed(reply: Reply, accept_encoding: str) -> Reply:
-    """The reply as gzip where the client takes it and it pays. A large body may become a stream."""
+    """Applies gzip if the client accepts it and the body is large enough. A large body may become a
+    stream."""
     if reply.file or len(reply.body) < GZIP_BYTES_MIN or "gzip" not in accept_encoding.lower():
         return reply
     if "Content-Encoding" in reply.headers:

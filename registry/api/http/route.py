@@ -1,4 +1,4 @@
-"""What the route table is made of."""
+"""`Route`, and the functions that build the rows of the route tables."""
 
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -10,20 +10,20 @@ from .permission import OPEN, Guard
 
 
 class Requires(Enum):
-    """What serving a route takes."""
+    """The input that a route's handler needs."""
 
-    NOTHING = auto()  # answered from what this agent knows
-    STATE = auto()  # a consistent view of the catalog: index headers, may block
+    NOTHING = auto()  # the handler uses this process's own data
+    STATE = auto()  # a consistent view of the catalog; the read may block
     BODY = auto()  # the request's body, and a leader that takes writes
-    UPLOAD = auto()  # the same with a body that is taken in blocks
+    UPLOAD = auto()  # like BODY, but the body is streamed
 
 
 class Outage(Enum):
-    """Whom a server serves while it is cut off. Otherwise it catches up before it judges a token."""
+    """The clients that a server still serves while it cannot catch up with the leader."""
 
     NOBODY = auto()
-    OPERATOR = auto()  # the management token of its own file, which no write can delete
-    STALE = auto()  # clients that say ?stale
+    OPERATOR = auto()  # the management token in the server's own file, which no write can delete
+    STALE = auto()  # clients that send ?stale
     EVERYBODY = auto()
     UNGATED = auto()  # the server never catches up: the answer is public, or may be old as in DNS
 
@@ -35,23 +35,23 @@ class Route:
     handler: ReadHandler | CallHandler
     needs: Requires
     guard: Guard
-    outage: Outage = Outage.NOBODY  # reads of the STATE have the gate of `blocking` instead
-    at_leader: bool = False  # other servers ask the leader, unless the client says ?stale
-    filters: Struct | None = None  # fields that `?filter=` may ask for; None: there is no such parameter
-    too_large: type[BodyTooLarge] = BodyTooLarge  # what is said to a body over its bound
-    is_kept: bool = False  # answers of the read depend on the catalog only, and are kept as bytes (`memo`)
-    gives_secrets: bool = False  # a read that hands out keys or everything there is: audited as writes are
-    rescues: bool = False  # a backup needs it, so a full disk does not stop it (`rescue`)
+    outage: Outage = Outage.NOBODY  # STATE routes use `blocking.gate` instead
+    at_leader: bool = False  # followers forward the request, unless it has ?stale
+    filters: Struct | None = None  # the fields for `?filter=`; None if the route has no filter
+    too_large: type[BodyTooLarge] = BodyTooLarge  # the error for an oversized body
+    is_kept: bool = False  # answers depend only on the catalog, so `read_cache` may store them
+    gives_secrets: bool = False  # a read that returns keys or the whole state; audited like a write
+    rescues: bool = False  # backups need the route, so it works with a full disk (`rescue`)
     is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
 
     @property
     def changes(self) -> bool:
-        """Whether it is a write, for limits."""
+        """Whether the rate limits count the request as a write."""
         return self.needs in (Requires.BODY, Requires.UPLOAD)
 
     @property
     def is_audited(self) -> bool:
-        """Whether each request is told of in the audit log, and not only the refused ones."""
+        """Whether the audit log records every request, and not only denials."""
         return self.gives_secrets or self.changes
 
 
@@ -83,12 +83,12 @@ def secret(route: Route) -> Route:
 
 
 def of_process(route: Route) -> Route:
-    """It changes this process only, so an operator can use it in an outage."""
+    """Marks a route that changes only this process, so an operator can use it in an outage."""
     return replace(route, outage=Outage.OPERATOR)
 
 
 def diagnostic(route: Route) -> Route:
-    """It shows no secret and changes nothing, and people need it most in an outage."""
+    """Marks a route that works in an outage. It must show no secret and change nothing."""
     return replace(route, outage=Outage.EVERYBODY)
 
 

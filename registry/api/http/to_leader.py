@@ -1,4 +1,4 @@
-"""Requests that only the leader can answer. Another server sends them on."""
+"""Forwards the requests that only the leader can answer."""
 
 import asyncio
 from contextlib import suppress
@@ -26,7 +26,7 @@ def is_for_leader(parts: Parts, route: Route, query: Query) -> bool:
 
 
 async def ask_leader(parts: Parts, request: web.BaseRequest, secret: str, body: bytes) -> Reply | None:
-    """None if this server leads by now. Raises NotReady, also when the sender was wrong about who leads."""
+    """Returns None if this server has become the leader. Raises NotReady, also rather than forward twice."""
     if FORWARDED in request.headers:
         raise NotReady("the leader has changed; retry later")
     if not request.path.startswith(RENEWAL):
@@ -58,7 +58,7 @@ async def _ask(parts: Parts, request: web.BaseRequest, secret: str, body: bytes)
     leader = parts.server.to_leader
     assert leader is not None  # for the type checker
     sent = CIMultiDict(request.headers)
-    sent["X-Consul-Token"] = secret  # this agent's own where the client has none
+    sent["X-Consul-Token"] = secret  # may be this server's default token
     found = await leader.http(request.method, request.raw_path, sent, body)
     headers = dict(found.headers)
     return Reply(found.status, found.body, headers.pop("Content-Type", ""), headers)

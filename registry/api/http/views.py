@@ -1,4 +1,4 @@
-"""Catalog rows as Consul's JSON. Keys, their order and where null stands are Consul's."""
+"""Catalog rows as JSON. The keys, their order and the use of null follow Consul."""
 
 from collections.abc import Mapping
 from typing import Any
@@ -59,7 +59,7 @@ def _opaque(raw: bytes) -> Any:
 
 
 def health_service(row: Service, virtual: str = "", peer: str = "") -> Json:
-    """As `Service` in health/service."""
+    """Returns the `Service` object of /v1/health/service."""
     return {
         **_head(row, virtual),
         "Weights": _weights(row),
@@ -73,7 +73,7 @@ def health_service(row: Service, virtual: str = "", peer: str = "") -> Json:
 
 
 def agent_service(row: Service) -> Json:
-    """As in agent/services."""
+    """Returns a row of /v1/agent/services."""
     shown = {
         **_head(row),
         "Weights": _weights(row),
@@ -101,7 +101,7 @@ def _head(row: Service, virtual: str = "") -> Json:
 
 
 def catalog_service(entry: ServiceEntry, virtual: str = "", peer: str = "") -> Json:
-    """As in catalog/service; `ID` is the node's."""
+    """Returns a row of /v1/catalog/service. `ID` is the node's id."""
     on, row = entry.node, entry.service
     return {
         "ID": on.id,
@@ -131,7 +131,7 @@ def catalog_service(entry: ServiceEntry, virtual: str = "", peer: str = "") -> J
 
 
 def health_entry(entry: ServiceEntry, state: State, peer: str = "") -> Json:
-    """As in health/service."""
+    """Returns a row of /v1/health/service."""
     return {
         "Node": node(entry.node, peer),
         "Service": health_service(entry.service, virtual_address(state, entry.service.connects_to), peer),
@@ -140,7 +140,7 @@ def health_entry(entry: ServiceEntry, state: State, peer: str = "") -> Json:
 
 
 def proxy(row: Proxy | None) -> Json:
-    """The Proxy object, with what was only kept to be echoed."""
+    """Returns the `Proxy` object, including fields that Weft stores but does not use."""
     shown: Json = {"Mode": "", "MeshGateway": {}, "Expose": {}}
     if row is None:
         return shown
@@ -196,8 +196,11 @@ def check(row: Check) -> Json:
 
 
 def catalog_check(row: Check, state: State, peer: str = "") -> Json:
-    """With the definition that was registered for a monitor to run. Checks that a node runs itself show none,
-    as their headers may be secret: agents keep theirs, and those of servers are in the catalog."""
+    """Includes the definition of a check that an external monitor runs.
+
+    A check that its own node runs shows no definition, because its headers may be secret. Agents never upload
+    those definitions, but the catalog holds those of servers.
+    """
     shown, it = check(row), row.definition
     if peer:
         return shown | _peer_name(peer)
@@ -209,7 +212,7 @@ def catalog_check(row: Check, state: State, peer: str = "") -> Json:
 
 
 def _type(it: CheckDefinition) -> str:
-    """Consul tells it from the definition where the registration does not say."""
+    """Infers the check's type from its definition, as Consul does."""
     kinds = {"http": it.http, "tcp": it.tcp, "udp": it.udp, "grpc": it.grpc, "h2ping": it.h2ping}
     return next((name for name, target in kinds.items() if target), "os_service" if it.os_service else "ttl")
 

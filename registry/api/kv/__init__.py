@@ -1,1 +1,1 @@
-"""Keys, sessions, transactions and events."""
+"""Keys, sessions, transactions and events. Start with `keys.py`."""

@@ -1,4 +1,4 @@
-"""`/v1/event/*`: user events, which whoever lists them on a node that they are for is told of."""
+"""`/v1/event/*`: user events. A node lists the events whose filters match it."""
 
 import base64
 import uuid
@@ -56,7 +56,7 @@ def readable(may: Authorizer, row: Event) -> bool:
 
 
 def index_of(event_id: str) -> int:
-    """Of the last event: no order, only a difference (as in Consul)."""
+    """As in Consul, the index is a hash of the last event's id. It changes but does not grow."""
     number = uuid.UUID(event_id).int
     return (number >> 64) ^ (number & _HALF) or 1
 

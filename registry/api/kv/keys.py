@@ -39,12 +39,14 @@ MISSING_SESSION = "missing session"
 _SLASHES = re.compile(r"/(\.?/)+")
 RAW_TYPE = "text/plain"
 RAW_HEADERS = {"X-Content-Type-Options": "nosniff", "Content-Security-Policy": "sandbox"}
-"""A value is anybody's bytes: a browser that is led here must not run them."""
+"""A value is untrusted, so a browser must not run it."""
 
 
 def permit(caller: Caller, verb: int, key: str, *, key_list_policy: bool) -> None:
-    """What an operation takes, here and in transactions. Of many keys those are shown that may be read; with
-    the policy it takes the right to list them as well. Raises PermissionDenied."""
+    """Checks one operation, also for transactions. Raises PermissionDenied.
+
+    A recursive read is filtered by key later. With `key_list_policy`, it also needs key:list.
+    """
     if verb == KvOp.DELETE_TREE:
         caller.require_all("key", key, Access.WRITE)
     elif verb != KvOp.GET_TREE:
@@ -81,7 +83,7 @@ def _get(reading: ReadRequest) -> Answer:
 
 
 def _names(reading: ReadRequest) -> Answer:
-    """None at all is an empty list at the root, and 404 elsewhere (as in Consul)."""
+    """As in Consul, an empty result is `[]` at the root and 404 under any other prefix."""
     found, rows = _under(reading)
     prefix = _key(reading.name, is_prefix=True)
     if not rows and prefix:
@@ -91,7 +93,7 @@ def _names(reading: ReadRequest) -> Answer:
 
 
 def _cut(keys: Iterable[str], prefix: str, separator: str) -> Iterator[str]:
-    """Names up to the first separator behind the prefix, each once; keys come in order."""
+    """Cuts each key at the first separator after the prefix, and drops duplicates. `keys` is sorted."""
     last = None
     for key in keys:
         if separator and (at := key.find(separator, len(prefix))) >= 0:
@@ -102,7 +104,7 @@ def _cut(keys: Iterable[str], prefix: str, separator: str) -> Iterator[str]:
 
 
 def _under(reading: ReadRequest) -> tuple[Read[tuple[KeyValue, ...]], list[KeyValue]]:
-    """What there is under the prefix, and what of it the caller may read."""
+    """Returns all rows under the prefix, and those that the caller may read."""
     prefix = _key(reading.name, is_prefix=True)
     _permit(reading, KvOp.GET_TREE, prefix)
     found = read_keys_under(reading.state, prefix)
@@ -118,7 +120,7 @@ def _absent(found: Read[Any]) -> Answer:
 
 
 def shown(row: KeyValue, *, with_value: bool = True) -> Json:
-    """As Consul shows it: an empty value is null, no session is left out."""
+    """As in Consul, an empty value is null, and an unlocked key has no `Session` field."""
     value = base64.b64encode(row.value).decode() if row.value and with_value else None
     return {
         "LockIndex": row.lock_index,

@@ -31,7 +31,7 @@ from ..http.respond import Reply
 from ..http.views import Json
 
 LOCK_DELAY_DEFAULT_S = 15.0
-SECONDS_BELOW = 1000  # a LockDelay below it is meant in seconds, one above it in nanoseconds
+SECONDS_BELOW = 1000  # a smaller LockDelay is in seconds, any other in nanoseconds
 MISSING = "Missing session"
 
 
@@ -46,14 +46,14 @@ async def create(call: Call) -> Reply:
 
 def _wish(fields: Fields, session_id: str, node: str) -> Session:
     for echoed in ("ID", "CreateIndex", "ModifyIndex", "Namespace", "Partition"):
-        fields.raw(echoed)  # the registry says what these are
+        fields.raw(echoed)  # the registry sets these fields
     named = [name for name in ("Checks", "NodeChecks") if fields.has(name)]
     checks = tuple(dict.fromkeys(each for name in named for each in fields.texts(name)))
     return Session(
         session_id,
         fields.text("Node") or node,
         fields.text("Name"),
-        round(min(_lock_delay_s(fields) * 1000, LOCK_DELAY_MS_MAX)),  # Consul takes more, and waits no longer
+        round(min(_lock_delay_s(fields) * 1000, LOCK_DELAY_MS_MAX)),  # Consul also caps it silently
         fields.text("Behavior") or RELEASE,
         _ttl(fields.text("TTL")),
         checks if named else (NODE_ALIVE_ID,),
@@ -66,7 +66,7 @@ def _ttl(text: str) -> str:
     try:
         ns = parse_duration_ns(text or "0")
     except InvalidDuration:
-        return text  # the catalog says what is wrong with it
+        return text  # the catalog reports the error
     if ns and not SESSION_TTL_MS_MIN <= ns / 10**6 <= SESSION_TTL_MS_MAX:
         raise SessionRefused(f"Invalid Session TTL '{ns}', must be between [10s=24h0m0s]")
     return text if ns else ""

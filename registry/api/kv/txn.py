@@ -1,4 +1,4 @@
-"""`/v1/txn`: operations on keys and on the catalog, all of them or none."""
+"""`/v1/txn`: atomic transactions on keys and on the catalog."""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -67,7 +67,8 @@ async def put(call: Call) -> Reply:
 
 
 def _without_session(transaction: pb.Txn) -> txn.Failures:
-    """The log would let nobody unlock a key that nobody holds, and so write it."""
+    """Finds lock operations without a session. Such an unlock would succeed on a free key and overwrite
+    it."""
     locks = (_Verb.LOCK, _Verb.UNLOCK)
     ops = enumerate(transaction.ops)
     return [(number, keys.MISSING_SESSION) for number, op in ops if op.kv.verb in locks and not op.kv.session]
@@ -90,7 +91,7 @@ async def _read(call: Call, transaction: pb.Txn) -> Reply:
 
 
 def _run(draft: Draft, transaction: pb.Txn) -> tuple[list[pb.TxnResult], txn.Failures]:
-    """At once, on a draft that goes nowhere."""
+    """Runs the operations without yielding, on a draft that is never committed."""
     steps = txn.run_ops(draft, transaction)
     while True:
         try:
@@ -106,7 +107,7 @@ def _refused(failures: txn.Failures) -> Reply:
 
 
 def _answer(call: Call, results: list[pb.TxnResult]) -> Json:
-    """What the caller may not read is left out, as in lists."""
+    """Omits the results that the caller may not read."""
     shown = (_shown(call, result) for result in results)
     return {"Results": [each for each in shown if each is not None], "Errors": None}
 
@@ -141,8 +142,10 @@ def _key_value(row: kv_pb2.KeyValue) -> KeyValue:
 
 
 def _permit_all(call: Call, state: State, transaction: pb.Txn) -> None:
-    """Each operation by the rows that it will meet, which those before it may have written. Checks are bound
-    to what their registrar may. Raises PermissionDenied."""
+    """Checks each operation against the state that the earlier operations leave. Raises PermissionDenied.
+
+    Also restricts each registered check to the caller's rights.
+    """
     draft = begin(state, state.index, state.time_ms)
     who = Registrar(call.caller, call.is_from_here)
     for op in transaction.ops:
@@ -225,7 +228,7 @@ def _op(fields: Fields, datacenter: str) -> pb.TxnOp:
         "Check": _check,
     }
     op = fields.child(given[0], readers[given[0]])
-    assert op is not None  # `has` said so
+    assert op is not None  # `has` found the field
     return op
 
 
@@ -263,7 +266,7 @@ def _unsigned(fields: Fields, name: str) -> int:
 
 
 def _verb(fields: Fields, verbs: Mapping[str, Any], kind: str) -> Any:
-    """The number of a verb, of whichever of the two enumerations."""
+    """Returns the verb's protobuf enum value."""
     text = fields.text("Verb")
     if text not in verbs:
         raise Undecodable(f"{fields.path('Verb')}: unknown {kind} verb {text[:40]!r}; use {', '.join(verbs)}")

@@ -1,6 +1,6 @@
-"""`/v1/mesh/canaries` and `/v1/mesh/canary/…`: canaries as they stand, and an operator's word about one.
+"""`/v1/mesh/canaries` and `/v1/mesh/canary/*`: the state of canaries, and an operator's commands.
 
-One begins with its config entry: `PUT /v1/config` of the kind service-canary.
+Writing a service-canary entry to `/v1/config` starts a canary.
 """
 
 from collections.abc import Callable
@@ -50,7 +50,7 @@ def _shown(state: State, row: ConfigEntry, canaries: Canaries) -> Json:
 
 
 def _live(state: State, canary: ServiceCanary, canaries: Canaries) -> Json:
-    """Of the step under way. `Old` is left out where the old version is another service."""
+    """Returns the measurements of the current step. Omits `Old` if the old version is another service."""
     seen = canaries.seen(state, canary)
     step = seen.step
     return {

@@ -1,6 +1,6 @@
-"""`/v1/mesh/chaos/*`: experiments with faults. Weft's own; Consul has none.
+"""`/v1/mesh/chaos/*`: fault injection experiments.
 
-Whoever may write a service may experiment with it. Every request is in the audit log, as are ends.
+An experiment needs service:write on its service. The audit log records each start and end.
 """
 
 from collections.abc import Iterable
@@ -32,12 +32,12 @@ from ..http.handling import Call
 from ..http.respond import Reply
 from ..http.views import Json
 
-DURATION_MS = 5 * 60 * 1000  # where nothing is said
+DURATION_MS = 5 * 60 * 1000  # the default
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExperimentRequest:
-    """The body of a start: a fault as of service-faults, but for its end."""
+    """The body that starts an experiment. `fault` is a rule of service-faults, without its end time."""
 
     name: str = text_field("Name", "Of the experiment.", check=checks.service_name)
     service: str = text_field("Service", "Whose requests.", check=checks.service_name)
@@ -57,7 +57,7 @@ async def start(call: Call) -> Reply:
 
 
 def _asked(call: Call) -> ExperimentRequest:
-    """Raises BadRequest, InvalidEntry, PermissionDenied. Rights come before the fault's patterns."""
+    """Checks rights before it compiles any pattern. Raises BadRequest, InvalidEntry, PermissionDenied."""
     raw = decode_object(call.body)
     call.caller.require("service", Fields(raw).text("Service"), Access.WRITE)
     fault = raw.get("Fault")
@@ -65,7 +65,7 @@ def _asked(call: Call) -> ExperimentRequest:
         raise BadRequest("Fault: is missing: say what is done, as one of service-faults' Faults")
     if any(canonical(key) in ("name", "endsat") for key in fault):
         raise BadRequest("Fault: its Name and EndsAt follow from the experiment: leave them out")
-    # Checked whole once the end is known; until then an end stands for it.
+    # The end time is not known yet, so the validation uses placeholders.
     stand_ins = {"Name": "experiment", "EndsAt": "2026-01-01T00:00:00Z"}
     with pattern_budget():
         asked = read(ExperimentRequest, {**raw, "Fault": {**fault, **stand_ins}}, "")
@@ -108,7 +108,7 @@ async def list_all(call: Call) -> Reply:
 
 
 def _told(row: Experiment, read_filter: ReadFilter) -> Experiment:
-    """Without the conditions on services that may not be read, and what one of them has found."""
+    """Hides the stop conditions on unreadable services, and a stop reason that came from them."""
     conditions = _conditions(row.stop_if)
     kept = read_filter.keep(conditions, lambda may, it: read_rights.service_name(may, it.about(row.service)))
     hides_reason = any(it.has_ended(row.reason) for it in conditions if it not in kept)
@@ -147,7 +147,7 @@ async def stop_all(call: Call) -> Reply:
 
 
 def _refuse_strangers(call: Call) -> None:
-    """Raises PermissionDenied for who may write no service at all."""
+    """Raises PermissionDenied unless the caller may write at least one service."""
     if not call.caller.may.allows_any("service", Access.WRITE):
         raise call.caller.denied("service:write")
 
@@ -179,7 +179,7 @@ def _shown(row: Experiment, found: list[Finding], now_ms: int = 0) -> Json:
 
 
 def _finding(it: Finding) -> Json:
-    """`Value` null: too little was measured to judge."""
+    """`Value` is null if there are too few measurements."""
     value = measure(it.condition, it.tally) if it.tally else None
     return {
         "Condition": str(it.condition),

@@ -1,4 +1,4 @@
-"""`/v1/mesh/dead-ends`: the targets of routes at which calls cannot arrive."""
+"""`/v1/mesh/dead-ends`: route targets that no call can reach."""
 
 from ...acl.access import Access
 from ...acl.authorizer import Authorizer

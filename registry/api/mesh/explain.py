@@ -16,7 +16,7 @@ from .view import described, readable_view
 # The work runs on the server's event loop. `weft explain` runs on the user's machine and has no such limits.
 BODY_BYTES_MAX = 16 * 1024
 PROXIES_MAX = 8
-CONFIG_BYTES_MAX = 256 * 1024  # of all proxies together
+CONFIG_BYTES_MAX = 256 * 1024  # the total for all proxies
 _TOO_LARGE = "this is too large for the server to explain; run `weft explain`"
 
 

@@ -1,4 +1,4 @@
-"""`/v1/mesh/graph`: who calls whom, how often, how well, as the sidecars have measured it lately."""
+"""`/v1/mesh/graph`: recent calls between services, with the rates and errors that sidecars measured."""
 
 from weft.kernel.peers import split_qualified
 
@@ -43,7 +43,7 @@ def _document(view: TrafficView) -> Steps[Json]:
 
 
 def _refused_hosts(view: TrafficView, only: str) -> list[Json]:
-    """Most calls first."""
+    """The hosts with the most calls come first."""
     hosts = (it for it in view.traffic.refused_hosts.items() if only in ("", it[0][0]))
     return [
         {"Source": source, "Host": host, "Requests": requests}

@@ -17,7 +17,7 @@ from ..http.views import Json
 from .service_states import ServiceState, failures, judged
 from .traffic_view import TrafficView, answer_once
 
-MEMBERS_MAX = 20  # names of a folded box
+MEMBERS_MAX = 20  # a folded box lists this many names
 WIDTH_DIGITS_MAX = 5
 
 
@@ -73,7 +73,7 @@ def _width(text: str) -> int | None:
 
 
 def _wanted(view: TrafficView, known: set[str]) -> set[str] | None:
-    """The services that the query asks for; None where it asks for all."""
+    """Returns the services that the query selects, or None for all services."""
     focus, search = view.call.query.text("focus"), view.call.query.text("search").strip().casefold()
     if not (focus or search):
         return None

@@ -1,4 +1,4 @@
-"""`/v1/mesh/proxies`: the sidecars that are connected, and whether each has taken what it was sent."""
+"""`/v1/mesh/proxies`: the connected sidecars, and whether each has accepted its configuration."""
 
 from weft.kernel.timestamps import rfc3339_ms
 from weft.pb.mesh.v1.mesh_pb2 import DataPlane
@@ -29,7 +29,7 @@ async def list_all(call: Call) -> Reply:
     service, state = call.query.text("service"), call.query.text("state")
     found, silent = await call.parts.server.proxies.everywhere()
     rows = [_shown(it) for it in found]
-    if not silent:  # else the missing ones may be there
+    if not silent:  # a missing sidecar could be connected to a silent server
         rows += _absent(call.parts.log.view(), {it.proxy.instance_key for it in found})
     readable = call.read_filter.keep(rows, _is_readable)
     shown = [row for row in readable if service in ("", row["Service"]) and state in ("", row["State"])]
@@ -55,12 +55,12 @@ def _is_readable(may: Authorizer, row: Json) -> bool:
 
 
 def _server(may: Authorizer, name: str) -> str:
-    """A server goes by the name of its node; "" is none."""
+    """Hides the server's name unless the caller may read its node."""
     return name if not name or read_rights.node_name(may, name) else HIDDEN
 
 
 def _absent(state: State, known: set[str]) -> list[Json]:
-    """Sidecars that are registered, and that no server hears."""
+    """Returns the registered sidecars that are connected to no server."""
     found = []
     for row in state[SERVICES].values():
         if row.kind != CONNECT_PROXY or row.proxy is None:

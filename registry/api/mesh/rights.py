@@ -1,7 +1,6 @@
-"""What a token may know of a proxy's compiled view. Its sidecar is told all of it, by its own credential.
+"""Filters a proxy's compiled view by a token's rights. The sidecar itself always receives the whole view.
 
-An upstream is shown to who may read the service, as its discovery chain is; an instance to who may read the
-service and the node, as in health/service.
+An upstream needs service:read, like its discovery chain. An instance needs service:read and node:read.
 """
 
 from collections.abc import Iterator, Mapping
@@ -22,7 +21,7 @@ Resources = Mapping[str, pb.Resource]
 
 
 def readable(found: View, read_filter: ReadFilter) -> View:
-    """The view without what the token may not read. The resources of `found` stay as they are."""
+    """Returns a copy of the view without the parts that the token may not read."""
     upstreams = _kept_upstreams(found.resources, read_filter)
     targets = {it.id: qualified(it.service, it.peer) for it in _reached(found.resources, upstreams)}
     shown = {
@@ -60,7 +59,7 @@ def _kept_upstreams(resources: Resources, read_filter: ReadFilter) -> dict[str, 
 
 
 def _reached(resources: Resources, upstreams: Mapping[str, pb.Upstream]) -> Iterator[pb.Target]:
-    """Targets that calls of these upstreams may come to."""
+    """Yields the targets that these upstreams can reach, including failover targets."""
     waiting = [target for upstream in upstreams.values() for target in _named(upstream)]
     seen = {""}
     while waiting:
@@ -80,7 +79,7 @@ def _named(upstream: pb.Upstream) -> Iterator[str]:
 
 
 def _is_kept(key: str, upstreams: Mapping[str, object], targets: Mapping[str, object]) -> bool:
-    """Of a resource's name, or the name of what an origin is told of. The proxy's own side is told whole."""
+    """Whether to show the resource or origin named `key`. The proxy's inbound side is always shown."""
     kind, _, name = key.partition("/")
     if kind in ("upstream", "route", "split"):
         return name.partition("/")[0] in upstreams
@@ -93,7 +92,7 @@ def _endpoints(resource: pb.Resource, service: str, read_filter: ReadFilter) -> 
 
     made = pb.Resource()
     made.CopyFrom(resource)
-    made.version = ""  # is a digest of what is left out too
+    made.version = ""  # the digest would also cover the hidden endpoints
     del made.endpoints.endpoints[:]
     made.endpoints.endpoints.extend(read_filter.keep(resource.endpoints.endpoints, may_read))
     if not made.endpoints.endpoints:
@@ -102,7 +101,7 @@ def _endpoints(resource: pb.Resource, service: str, read_filter: ReadFilter) -> 
 
 
 def _linked(resource: pb.Resource, read_filter: ReadFilter) -> pb.Resource:
-    """An egress gateway has the intentions and the instances of each linked service."""
+    """Filters an egress gateway's linked services, which include their intentions and instances."""
     if not resource.HasField("terminating_gateway"):
         return resource
 
@@ -125,7 +124,7 @@ def _linked(resource: pb.Resource, read_filter: ReadFilter) -> pb.Resource:
 
 
 def _may_read_routes(may: Authorizer, name: str) -> bool:
-    """A mesh gateway's routes to a service do not say on which nodes they end."""
+    """A mesh gateway's routes do not name their nodes, so they need node:read on all nodes."""
     kind, _, service = name.partition("/")
     return kind != "sni-routes" or (
         read_rights.service_name(may, service) and may.allows_all("node", Access.READ)

@@ -1,4 +1,4 @@
-"""Routes of what Weft has beside Consul, of gateways, exports, usage, and the old forms of intentions."""
+"""The routes of `/v1/mesh/*` and of the service topology."""
 
 from ...filter import rows
 from ..agent import scrape

@@ -67,7 +67,7 @@ def _worst_first(view: TrafficView, rows: list[_Row], rows_max: int) -> list[Jso
 
 
 def _instances(view: TrafficView, name: str, state: ServiceState) -> Iterator[_Row]:
-    """Those of the catalog, and those that have left it since their calls."""
+    """Yields the registered instances, and deregistered instances that had calls."""
     measured = (it for it in view.traffic.instances if it.destination == name)
     flows = {place_of(it): it for it in view.call.read_filter.keep(measured, is_readable)}
     statuses = {(it.node.name, it.service.id): it.status for it in state.entries}
@@ -87,7 +87,7 @@ def _instances(view: TrafficView, name: str, state: ServiceState) -> Iterator[_R
 
 
 def _verdict(figures: Figures, status: str, ejected_by: int) -> tuple[Health, str]:
-    """Denials say nothing about an instance."""
+    """Denied calls do not count against an instance's health."""
     health = health_of(figures, is_allowed=True)
     reasons = ["no calls" if health is Health.IDLE else why(figures, health)]
     if ejected_by:

@@ -16,18 +16,18 @@ from ..http import read_rights
 from ..http.views import Json
 from .traffic_view import TrafficView
 
-SICK_INSTANCES_MAX = 20  # of one service
+SICK_INSTANCES_MAX = 20  # per service
 
 
 @dataclass(slots=True)
 class ServiceState:
-    """`troubled` are the instances whose calls fail or that callers keep out, as far as they are readable."""
+    """`troubled` holds the readable instances that fail calls or that callers have ejected."""
 
     entries: Sequence[ServiceEntry]
     passing: int
     health: Health = Health.IDLE
     inbound: list[Flow] = field(default_factory=list)
-    worst: Flow | None = None  # the calls that make it sick
+    worst: Flow | None = None  # the flow that makes the service unhealthy
     troubled: list[Flow] = field(default_factory=list)
 
     @property
@@ -45,7 +45,7 @@ class ServiceState:
 
 
 def failures(view: TrafficView, services: Sequence[ServiceState]) -> Json:
-    """Where and since when the calls to these services fail."""
+    """Reports which instances of these services fail, and since when."""
     sick = [flow for it in services if it.health < Health.OK for flow in it.inbound if sickness(flow.figures)]
     worst = min((sickness(it.figures) or Health.OK for it in sick), default=None)
     onsets = (it.onset_s for it in sick if it.onset_s is not None and sickness(it.figures) is worst)
@@ -75,7 +75,7 @@ def place_of(instance: Flow) -> Pair:
 
 
 def is_readable(may: Authorizer, instance: Flow) -> bool:
-    """Of an instance whose service is readable."""
+    """Checks only the instance's node. The service must be checked already."""
     if split_qualified(instance.destination)[1]:
         return may_read_imported(may, "node")
     return read_rights.node_name(may, place_of(instance)[0])

@@ -19,9 +19,9 @@ from ..http.respond import Reply
 from .tap_rights import readable
 
 LIMIT_MAX = 100_000
-WAIT_S = 1.0  # how late a withdrawn token, and the end, are noticed
-COUNTED_S = 5.0  # how long sidecars are not counted for servers that have yet to answer
-IDLE_S = 10.0  # an empty line at the latest: proxies and clients see that it lives
+WAIT_S = 1.0  # a tap checks its token and its deadline this often
+COUNTED_S = 5.0  # the count of sidecars waits this long for silent servers
+IDLE_S = 10.0  # an idle stream sends an empty line this often, as a keep-alive
 CONTENT_TYPE = "application/x-ndjson"
 
 
@@ -40,7 +40,7 @@ async def tap(call: Call) -> Reply:
     query = urlencode({"direction": "inbound"} | said)
     asked, limit = parse_tap(query), _limit(call.query.text("limit"))
     for name in filter(None, (asked.filter.source, asked.filter.destination)):
-        if not read_rights.mesh_name(call.caller.may, name):  # else the filter would tell what is hidden
+        if not read_rights.mesh_name(call.caller.may, name):  # the filter could reveal a hidden name
             raise call.caller.denied("service:read", name)
     tap_hub = call.parts.server.tap_hub
     tap_hub.check()
@@ -64,7 +64,7 @@ def _limit(text: str) -> int:
 async def _told(
     call: Call, tap_hub: TapHub, service: str, query: str, asked: TapQuery, limit: int
 ) -> AsyncIterator[bytes]:
-    """Until there were enough, the time is over, or the token is no longer good for it."""
+    """Streams requests until the limit or the deadline is reached, or the token loses its right."""
     clock = call.parts.clock.monotonic
     ends, tasks, reader_may = clock() + asked.seconds, Tasks(), call.caller.may
 
@@ -78,12 +78,12 @@ async def _told(
             tap_hub.follow(reader, tasks)
             sidecars, spoke_at = -1, clock()
             counted_at = spoke_at + COUNTED_S
-            while limit > 0 and (clock() < ends or sidecars < 0):  # the shortest tap tells its count too
+            while limit > 0 and (clock() < ends or sidecars < 0):  # always report the count of sidecars
                 batch = await reader.next(min(WAIT_S, max(0.0, ends - clock())))
-                if not await may_still(call, may):  # now, and not when the wait began
+                if not await may_still(call, may):  # the token may have changed during the wait
                     return
                 if reader.silent and not batch.requests and clock() < min(counted_at, ends):
-                    batch.sidecars = sidecars  # it may be none only because others have yet to answer
+                    batch.sidecars = sidecars  # the count is incomplete until all servers answer
                 batch.requests = [readable(it, reader_may) for it in batch.requests]
                 told, limit = _lines(batch, sidecars, limit)
                 sidecars = batch.sidecars
@@ -95,7 +95,7 @@ async def _told(
 
 
 def _lines(batch: Batch, sidecars: int, limit: int) -> tuple[bytes, int]:
-    """What is sent, and how many requests may follow. What is said about the tap itself is in `tap`."""
+    """Returns the lines to send and the remaining limit. Status lines have the key `tap`."""
     told: list[dict[str, dict[str, object]]] = [{"tap": {"note": note}} for note in batch.notes]
     if batch.sidecars != sidecars:
         told.append({"tap": {"sidecars": batch.sidecars}})

@@ -1,4 +1,4 @@
-"""What a token may know of a tapped request: all but the names of services and nodes that it may not read."""
+"""Hides the services and nodes that a token may not read in a tapped request."""
 
 import orjson
 
@@ -9,11 +9,11 @@ from ...measurements.graph import service_and_subset
 from ..http import read_rights
 
 _SIDES = {"source": ("peer",), "destination": ("authority", "route")}
-"""The ends of a call, and what else tells who they are."""
+"""For each end of a call, the other fields that would identify it."""
 
 
 def readable(request: bytes, may: Authorizer) -> bytes:
-    """`request` is a JSON object, as sidecars tell it."""
+    """`request` is a JSON object from a sidecar."""
     if may.allows_all("service", Access.READ) and may.allows_all("node", Access.READ):
         return request
     told = orjson.loads(request)

@@ -1,4 +1,4 @@
-"""`/v1/internal/ui/service-topology/:service`: what a service calls and who calls it, as it is registered."""
+"""`/v1/internal/ui/service-topology/:service`: a service's registered upstreams and downstreams."""
 
 from collections.abc import Iterator
 from functools import partial
@@ -29,7 +29,7 @@ from ..http.handling import Answer, ReadRequest, answer
 from ..http.views import Json
 from ..ui.catalog import summary
 
-REGISTRATION = "proxy-registration"  # Consul's word for what an upstream of a proxy says
+REGISTRATION = "proxy-registration"  # Consul's `Source` for an upstream that a proxy declares
 
 
 def get(reading: ReadRequest) -> Answer:
@@ -45,20 +45,20 @@ def get(reading: ReadRequest) -> Answer:
         "Upstreams": [_summary(reading, name, service, name) for name in called],
         "Downstreams": [_summary(reading, name, name, service) for name in callers],
     }
-    shown["FilteredByACLs"] = reading.read_filter.left_out  # once all that is shown was looked at
+    shown["FilteredByACLs"] = reading.read_filter.left_out  # must follow all filtering
     keys = (WATCH_SERVICES, WATCH_CHECKS, WATCH_INTENTIONS, WATCH_GROUPS)
     imports = (watch_imported(peer, name) for name, peer in map(split_qualified, called) if peer)
     return answer(state.read(None, *keys, *imports, *_proxies(state)), shown)
 
 
 def _proxies(state: State) -> Iterator[WatchKey]:
-    """Of every service that has some: any of them may come to call this one."""
+    """Returns the watch keys of all proxies, because any proxy may add this service as an upstream."""
     names = dict.fromkeys(row.connects_to for row in state[SERVICES].values() if row.proxy)
     return map(watch_connect, names)
 
 
 def _is_transparent(state: State, service: str) -> bool:
-    """As in Consul: every proxy of the service is."""
+    """As in Consul, a service is transparent if all of its proxies are."""
     return {row.is_transparent for row in state[SERVICES_BY_CONNECT].prefix((service,))} == {True}
 
 

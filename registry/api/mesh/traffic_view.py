@@ -1,4 +1,4 @@
-"""What the endpoints of the figures share: the requested span, a token's view of it, and kept answers."""
+"""Shared code of the traffic endpoints: the time window, filtering by token, and cached answers."""
 
 import math
 from collections.abc import Callable, Iterable
@@ -33,8 +33,8 @@ from ..http.read_cache import key_of
 from ..http.respond import JSON_TYPE, Reply, json_bytes
 from ..http.views import Json
 
-WINDOW_S = 30.0  # where the query says nothing
-ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # kept with one reading; then the oldest go
+WINDOW_S = 30.0  # the default
+ANSWERS_MAX, ANSWER_BYTES_MAX = 64, 16 * 1024 * 1024  # per reading; the oldest answers are evicted
 _UNIX_DIGITS_MAX = 11
 QUANTILES_NOTE = (
     "The history keeps no histograms: p99 is the highest p99 of any edge in any 10 s, "
@@ -43,7 +43,7 @@ QUANTILES_NOTE = (
 
 
 class TrafficView:
-    """Traffic as one token may see it. The window of `wanted_s` ends now if it `is_live`."""
+    """The traffic that one token may see. If `is_live` is true, the window ends now."""
 
     def __init__(self, call: Call, traffic: Traffic | None, wanted_s: float, is_live: bool) -> None:
         self.call = call
@@ -59,7 +59,7 @@ class TrafficView:
         self.may_read = cache(partial(read_rights.mesh_name, call.caller.may))
 
     def flows(self, service: str = "") -> list[Flow]:
-        """All that are readable, or those from and to one service."""
+        """Returns the readable flows, optionally only those from and to `service`."""
         may_read, flows = self.may_read, self.traffic.flows
         return self.call.read_filter.keep(
             [it for it in flows if service in it[:2]] if service else flows,
@@ -79,7 +79,8 @@ class TrafficView:
 
     @cached_property
     def origins(self) -> set[str]:
-        """By all flows. Otherwise the last readable service would get the blame for a hidden one."""
+        """The services where failures begin. Hidden flows count, or a readable service would get the
+        blame."""
         return origins(self.traffic.flows)
 
     def time(self, at_s: float | None) -> str | None:
@@ -124,7 +125,7 @@ class TrafficView:
         }
 
     def _may_know(self, rule: Rule) -> bool:
-        """As `intentions/match`, which shows wildcards too, to who may read the service's intentions."""
+        """As in `intentions/match`, the right to read a service's intentions includes matching wildcards."""
         may = self.call.caller.may
         return self.may_read(rule.service) and (
             not rule.action or may.allows_intention(rule.service, Access.READ)
@@ -171,7 +172,7 @@ def start_note(call: Call) -> str:
 
 
 def covered(call: Call, traffic: Traffic, *own_notes: str) -> Json:
-    """What the figures cover and lack. Only who may read all services learns how many calls they lack."""
+    """Describes the time span and its gaps. The count of missing calls needs read access to all services."""
     aggregator, (lost, not_allowed) = call.parts.server.aggregator, traffic.left_out
     reads_all = call.caller.may.allows_all("service", Access.READ)
     notes = [it for it in own_notes if it]
@@ -205,7 +206,7 @@ def _rule(rule: Rule) -> Json:
 
 
 def _offset_s(call: Call) -> float:
-    """From the time of the measurements to Unix time."""
+    """Returns the offset from the measurements' monotonic clock to Unix time."""
     return call.parts.clock.wall() - call.parts.clock.monotonic()
 
 
@@ -230,7 +231,7 @@ class _Kept(NamedTuple):
 
 
 async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]) -> Reply:
-    """Makes the document once for each reading, query and set of rights (traps 11 and 26)."""
+    """Caches the document by reading, query and rights, so that no caller gets another's view."""
     if not call.caller.may.allows_any("service", Access.READ):
         raise call.caller.denied("service:read")
     reading, wanted_s, is_live = await _reading(call)
@@ -252,7 +253,7 @@ async def answer_once(call: Call, document: Callable[[TrafficView], Steps[Json]]
 
 
 def _stands(kept: _Kept, reading: Reading, state: State) -> bool:
-    """A changed rule shows at once. In a large mesh, instances wait for the next reading."""
+    """Whether a cached answer is valid. In a large mesh, only changed rules and experiments invalidate it."""
     if reading.cheap_at is not None:
         return kept.state is state
     has_same_rules = all(map(is_, deciding_tables(kept.state), deciding_tables(state)))

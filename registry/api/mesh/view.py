@@ -1,4 +1,4 @@
-"""`/v1/mesh/proxy/:service`: what the sidecar of a service is told, and why. Weft's own; Consul has none."""
+"""`/v1/mesh/proxy/:service`: the configuration that a service's sidecar receives, and its origins."""
 
 from collections.abc import Sequence
 
@@ -51,12 +51,12 @@ def readable_view(reading: ReadRequest, service: str, instance: str, without: st
         return bool(reading.read_filter.keep([node], read_rights.node_name))
 
     found = view(reading.state, compiler, service, instance, may_read, ALL_FEATURES - {without})
-    _check(reading.caller, found.resources["proxy"].proxy.service)  # the gateway of a linked service
+    _check(reading.caller, found.resources["proxy"].proxy.service)  # may be the service's egress gateway
     return readable(found, reading.read_filter)
 
 
 def described(reading: ReadRequest, service: str, found: View) -> Json:
-    """All of the response but its resources."""
+    """Returns the response without `Resources`."""
     return {
         "Service": service,
         "Instance": found.instance_key,
@@ -74,12 +74,10 @@ def described(reading: ReadRequest, service: str, found: View) -> Json:
 
 
 def _check(caller: Caller, service: str) -> None:
-    """Raises PermissionDenied."""
+    """Raises PermissionDenied. The intentions must be readable, or the view would misreport who may call."""
     is_operator = caller.may.allows("operator", "", Access.READ)
     caller.require("service", service, Access.READ if is_operator else Access.WRITE)
-    caller.require_intention(
-        service, Access.READ
-    )  # without them the view would say who is let in, and be wrong
+    caller.require_intention(service, Access.READ)
 
 
 def _crossing(reading: ReadRequest, it: Crossing) -> Json:

@@ -1,1 +1,1 @@
-"""Running the cluster: servers, agents, secrets and snapshots."""
+"""Running the cluster: servers, agents, secrets and snapshots. Start with `servers.py`."""

@@ -1,4 +1,4 @@
-"""`/v1/operator/autopilot/*`: rules about dead servers, and how each server is."""
+"""`/v1/operator/autopilot/*`: the rules for removing dead servers, and each server's health."""
 
 from weft.kernel.durations import format_duration
 from weft.kernel.timestamps import rfc3339_ms
@@ -45,7 +45,7 @@ async def change(call: Call) -> Reply:
         cas.isascii() and cas.isdigit() and len(cas) <= 20 and int(cas) < 2**64
     ):
         raise BadRequest(f"Error parsing cas value: {cas[:50]!r} is no index")
-    expected = int(cas) if cas else None  # compared in the log: this server's view may be an old one
+    expected = int(cas) if cas else None  # the state machine compares it; this server's view may be old
     try:
         await call.parts.writer.propose(lambda stamp: configure_autopilot(stamp, settings, expected))
     except Conflict:
@@ -55,7 +55,7 @@ async def change(call: Call) -> Reply:
 
 def _parse(fields: Fields) -> AutopilotConfig:
     for echoed in _ECHOED:
-        fields.raw(echoed)  # they mean nothing here; clients send back what they got
+        fields.raw(echoed)  # ignored; clients send these back from a read
     base = AUTOPILOT_DEFAULT
     return AutopilotConfig(
         cleanup_dead_servers=fields.boolean("CleanupDeadServers", base.cleanup_dead_servers),
@@ -70,7 +70,7 @@ def _ms(fields: Fields, name: str, default_ms: int) -> int:
     value_ms = round(fields.duration_s(name, default_ms / 1000) * 1000)
     if value_ms < 0:
         raise Undecodable(f"{name} must not be negative")
-    return value_ms or default_ms  # Go's client sends 0 for what was not set
+    return value_ms or default_ms  # Go's client sends 0 for an unset field
 
 
 def _count(fields: Fields, name: str, default: int) -> int:
@@ -132,7 +132,7 @@ def _health(call: Call, row: Health) -> Json:
 
 
 def _stable_since_ms(call: Call, row: Health) -> int:
-    """Since when the node's liveness has not changed, as far as the catalog tells."""
+    """Approximates the last change of liveness by the node's last change in the catalog."""
     moved = call.parts.log.view().moved.get(("node", row.server.name))
     now_ms = call.parts.writer.now_ms()
     return min(moved.time_ms, now_ms) if moved else now_ms

@@ -1,4 +1,4 @@
-"""The servers' secrets: their rotation, their backup, and their way to a new server."""
+"""Rotates the servers' secrets, backs them up, and hands them to a new server."""
 
 import structlog
 
@@ -17,7 +17,7 @@ _UNCACHED = {"Cache-Control": "no-store"}
 
 
 def require_management(call: Call) -> None:
-    """Beside the route's acl:write: these secrets make their holder a server. Raises PermissionDenied."""
+    """Requires operator:write on top of acl:write, because these secrets let their holder act as a server."""
     call.caller.require("operator", "", Access.WRITE)
 
 

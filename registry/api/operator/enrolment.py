@@ -1,4 +1,4 @@
-"""`/v1/join-token*` and `/v1/operator/agent*`: what agents join by, and those that have."""
+"""`/v1/join-token*` and `/v1/operator/agent*`: join tokens, and the agents that have joined."""
 
 from typing import NamedTuple
 

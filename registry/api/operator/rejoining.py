@@ -1,4 +1,4 @@
-"""`/v1/join/*`: what an agent asks when no server takes its lease."""
+"""`/v1/join/*`: an agent calls these routes when no server accepts its lease."""
 
 import structlog
 from google.protobuf import json_format

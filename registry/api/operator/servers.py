@@ -17,7 +17,7 @@ from ..http.respond import Reply
 from ..http.views import Json
 
 ALIVE, FAILED = 1, 4  # Serf's numbers, which Consul's clients know
-RAFT_PROTOCOL = "3"  # what Consul's clients expect of current servers
+RAFT_PROTOCOL = "3"  # the version that Consul's clients expect
 
 
 def known_members(call: Call) -> Members:
@@ -37,7 +37,7 @@ def known_servers(call: Call) -> tuple[Server, ...]:
 
 
 def listed_servers(call: Call) -> tuple[Server, ...]:
-    """As `known_servers`, on either engine."""
+    """Like `known_servers`, but also works with etcd."""
     if call.parts.server.members is None:
         return servers_in_catalog(call.parts.log.view(), call.parts.log.status())
     return known_servers(call)
@@ -56,7 +56,7 @@ async def configuration(call: Call) -> Reply:
         }
         for server in known_servers(call)
     ]
-    return call.json({"Servers": rows, "Index": 0})  # as in Consul; the header has the log's
+    return call.json({"Servers": rows, "Index": 0})  # 0 as in Consul; the header has the real index
 
 
 async def remove_peer(call: Call) -> Reply:
@@ -82,7 +82,7 @@ async def transfer_leader(call: Call) -> Reply:
     try:
         await members.transfer(wanted)
     except ChangeRefused:
-        # Whoever took over meanwhile is asked again, and cannot hand over to itself.
+        # A retry may reach the new leader, which refuses a transfer to itself.
         if not wanted or call.parts.log.status().leader_id != wanted:
             raise
     return call.json({"Success": True})

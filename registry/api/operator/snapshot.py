@@ -1,4 +1,4 @@
-"""`/v1/snapshot`: the whole state as one archive, and back. `/v1/operator/backup`: the last good backup."""
+"""`/v1/snapshot` saves and restores the whole state. `/v1/operator/backup` tracks the last good backup."""
 
 import asyncio
 import tempfile
@@ -19,7 +19,7 @@ from ..http.respond import Reply
 from ..http.route import Requires, Route, ask, write
 
 ARCHIVE_TYPE = "application/x-gzip"
-REVIVED_MAX = 10_000  # named in one answer, which then has about a megabyte
+REVIVED_MAX = 10_000  # a report that lists this many secrets has about a megabyte
 
 
 async def save(call: Call) -> Reply:

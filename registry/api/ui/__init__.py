@@ -1,1 +1,1 @@
-"""What the HTTP server has for browsers: the files of the UI, sessions, and `/v1/internal/ui/*`."""
+"""Serves browsers: the UI's files, sessions, and `/v1/internal/ui/*`. Start with `gate.py`."""

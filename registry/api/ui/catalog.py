@@ -20,7 +20,7 @@ from ..http.views import Json
 
 
 class _Readable(NamedTuple):
-    """What the token may read of one node."""
+    """The rows of one node that the token may read."""
 
     node: Node
     entries: list[ServiceEntry]

@@ -35,9 +35,10 @@ class BrowserGate:
         self._prefixes = sorted({it.prefix for it in settings.addresses} - {""}, key=len, reverse=True)
 
     def check(self, request: web.BaseRequest) -> None:
-        """Raises Forbidden for another site's page. Over TLS, only its writes are a danger.
+        """Raises Forbidden for a request from another site's page. Over TLS, only writes are checked.
 
-        A server checks its policy again for an agent, whose knowledge of it may be old."""
+        A server repeats an agent's check of the default policy, because the agent's copy may be old.
+        """
         if is_plain(request.headers) and self._parts.default_policy != "deny":
             raise Forbidden("Plain HTTP is served only while ACLs deny by default: use HTTPS or 127.0.0.1")
         if not request.secure:
@@ -46,7 +47,7 @@ class BrowserGate:
             check_page(request.headers, "https", self._origins)
 
     def concerns(self, request: web.BaseRequest) -> bool:
-        """False for the requests of programs, which need no `enter`."""
+        """Whether the request must pass `enter`. The API requests of ordinary programs need not."""
         headers = request.headers
         is_browser = SESSION_HEADER in headers or "Cookie" in headers or "Origin" in headers
         return is_browser or not request.path.startswith("/v1/") or self._is_proxied(request)

@@ -9,7 +9,7 @@ from . import catalog, intentions, metrics, sessions
 ROUTES: tuple[Route, ...] = (
     kept(read("/v1/internal/ui/catalog-overview", catalog.overview, OPERATOR_READ)),
     kept(read("/v1/internal/ui/config-names", config.names, SIEVED)),
-    # A server that did not know a `?dry-run` of `/v1/config` would write the entry.
+    # This is not `/v1/config?dry-run`, because an older server would ignore the flag and write the entry.
     write("POST", "/v1/internal/ui/config-validate", config.validate, INSIDE),
     kept(read("/v1/internal/ui/intention-summaries", intentions.summaries, SIEVED)),
     diagnostic(ask("/v1/internal/ui/metrics-proxy/:path", metrics.proxy, INSIDE)),
