@@ -1,20 +1,17 @@
-"""One HTTP connection, with the patience that we have for its client.
+"""Limits on HTTP connections.
 
-aiohttp bounds what a head and a body may hold, and how long an idle connection stays. This adds how many
-there may be, and how long a head may take to arrive and an answer to be taken: a sweep over all connections,
-every other second, costs a request nothing. It also offers each parsed request to a `Shortcut`, before
-aiohttp's task sees it.
+aiohttp limits the size of a request head and the life of an idle connection. This module limits the number
+of connections, the time to send a head, and the time to read a response. One task checks all connections
+every other second, so a request needs no timer.
 """
 
 import asyncio
 import socket
 import sys
-from collections.abc import Callable
-from typing import Any, Protocol, cast
+from collections.abc import Awaitable, Callable
+from typing import Any, cast
 
-from aiohttp import web
-from aiohttp.http import RawRequestMessage
-from aiohttp.web_protocol import RequestHandler
+from aiohttp import StreamReader, web
 
 from weft.kernel.aio import Tasks
 
@@ -22,142 +19,106 @@ from ..limits import settings as bounds
 from ..limits.guard import Limits
 from ..limits.refusals import Limit
 from ..limits.source import source_of
-from .repeated_reads import Done
 
 SWEEP_S = 2.0
 _ACKED_AT, _NOT_SENT_AT = 120, 144  # offsets of tcpi_bytes_acked (64 bits) and tcpi_notsent_bytes (32)
 FULL = b"HTTP/1.1 429 Too Many Requests\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
-
-class Shortcut(Protocol):
-    """Answers some requests that have no body."""
-
-    def answer(self, message: RawRequestMessage, is_tls: bool, done: Done) -> None: ...
+Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
 
-class Connection(RequestHandler):
-    """`source` is "" until it has a place, and for Unix sockets."""
+class Connection(asyncio.Protocol):
+    """Passes a transport's events to aiohttp's protocol, and tracks the client's progress."""
 
-    __slots__ = (
-        "_connections",
-        "_due_at",
-        "_early",
-        "_head_since",
-        "_is_tls",
-        "_place",
-        "_sent",
-        "_wire",
-        "source",
-    )
+    transport: asyncio.Transport
 
-    def __init__(self, connections: "Connections", *args: Any, **options: Any) -> None:
-        super().__init__(*args, **options)
+    def __init__(self, connections: "Connections", http: asyncio.Protocol) -> None:
         self._connections = connections
-        self._wire: asyncio.Transport | None = None  # ours to the end; aiohttp forgets it when it closes
-        self._early = b""  # came between a response and the moment that aiohttp's task waits again
-        self._place = self._is_tls = False
-        self._head_since: float | None = None  # when the first byte of a head came that is not whole
-        self._sent = 0  # bytes that the client had taken at the last sweep
-        self._due_at: float | None = None  # when the client must have taken more
-        self.source = ""
+        self._http = http
+        self._loop = asyncio.get_running_loop()
+        self._is_accepted = self._is_tls = self._is_writing_paused = False
+        self._request: web.BaseRequest | None = None  # set while the handler runs
+        self._last_body: StreamReader | None = None
+        self._head_since: float | None = None  # when the first byte of the next request arrived
+        self._swept_at = 0.0
+        self._acked = 0  # bytes that the client had acknowledged at the last sweep
+        self._due_at: float | None = None  # the client must read more by this time
+        self.source = ""  # empty for Unix sockets
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._wire = cast(asyncio.Transport, transport)
+        self.transport = cast(asyncio.Transport, transport)
         peer = transport.get_extra_info("peername")
         self.source = source_of(peer[0]) if peer else ""
         self._is_tls = transport.get_extra_info("sslcontext") is not None
-        if not self._connections.take(self):
-            self._wire.write(FULL)
-            self._wire.close()
-            return
-        self._place = True
-        super().connection_made(transport)
+        self._is_accepted = self._connections.take(self)
+        if self._is_accepted:
+            self._http.connection_made(transport)
+        else:
+            self.transport.write(FULL)
+            self.transport.close()
 
-    def connection_lost(self, exc: BaseException | None) -> None:
-        if self._place:
+    def connection_lost(self, exc: Exception | None) -> None:
+        if self._is_accepted:
             self._connections.drop(self)
-            super().connection_lost(exc)
+            self._http.connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
-        if not self._place:
-            return
-        if self._early:
-            self._early += data
-        elif self._waiter is None and not self._request_in_progress and data.startswith(b"GET "):
-            self._early = data
-            self._loop.call_soon(self._parse_early)
-        else:
-            self._parse(data)
+        if self._is_accepted:
+            if self._head_since is None and self._awaits_head():
+                self._head_since = self._loop.time()
+            self._http.data_received(data)
 
-    def _parse_early(self) -> None:
-        data, self._early = self._early, b""
-        self._parse(data)
+    def eof_received(self) -> bool | None:
+        return self._http.eof_received()
 
-    def _parse(self, data: bytes) -> None:
-        # aiohttp's task sleeps on `_waiter` between requests. It is hidden here, so the parser only queues.
-        waiter, self._waiter = self._waiter, None
-        is_idle = waiter is not None and not waiter.done() and not self._messages
-        try:
-            super().data_received(data)
-        finally:
-            self._waiter = waiter
-        if not is_idle:
-            self._head_since = None
-        elif self._messages:
-            self._head_since = None
-            self._offer()
-        elif self._head_since is None:
-            self._head_since = self._loop.time()
+    def pause_writing(self) -> None:
+        self._is_writing_paused = True
+        self._http.pause_writing()
 
-    def _offer(self) -> None:
-        """aiohttp keeps the first request, which starts its idle timer, and clients that read slowly."""
-        message, payload = self._messages[0]
-        shortcut = self._connections.shortcut
-        is_plain = payload.is_eof() and len(self._messages) == 1 and self._request_count > 1
-        if shortcut and isinstance(message, RawRequestMessage) and is_plain and not self._paused:
-            self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
-            shortcut.answer(message, self._is_tls, self._answered)
-        else:
-            self._answered(None)
+    def resume_writing(self) -> None:
+        self._is_writing_paused = False
+        self._http.resume_writing()
 
-    def _answered(self, response: bytes | None) -> None:
-        """Sends the response to the first request of the queue, and wakes aiohttp's task for the rest."""
-        if self.transport is None or self.transport.is_closing():
-            return
-        if response is not None:
-            self._messages.popleft()
-            parser = getattr(self, "_parser", None)  # aiohttp 3.12 has another name for it
-            if consumed := getattr(parser, "message_consumed", None):  # newer parsers count the queue
-                consumed()
-            self.transport.write(response)
-        if self._messages and self._waiter is not None and not self._waiter.done():
-            self._waiter.set_result(None)
+    def begin_request(self, request: web.BaseRequest) -> None:
+        self._request, self._last_body, self._head_since = request, request.content, None
+
+    def end_request(self) -> None:
+        self._request = None
+
+    def _awaits_head(self) -> bool:
+        """After the handler returns, aiohttp may still write the response or discard an unread body."""
+        is_busy = self._request is not None or self._is_writing_paused
+        return not is_busy and (self._last_body is None or self._last_body.is_eof())
 
     def overdue(self, now: float) -> Limit | None:
-        """What this client has taken too long for."""
-        if self._head_since is not None and now - self._head_since > bounds.HEAD_TIMEOUT_S:
+        """Returns the time limit that the client has exceeded, if any."""
+        since, swept_at, self._swept_at = self._head_since, self._swept_at, now
+        # A head that arrived since the last sweep may be complete, and only wait for a stalled event loop.
+        is_late = since is not None and since < swept_at and now - since > bounds.HEAD_TIMEOUT_S
+        if is_late and not self.transport.is_closing():
             return Limit.SLOW_HEAD
         return Limit.SLOW_READER if self._stalls(now) else None
 
     def _stalls(self, now: float) -> bool:
         """Whether response bytes are pending and the client reads them too slowly."""
-        assert self._wire is not None
-        held = self._wire.get_extra_info("socket")  # None if a TLS transport has just closed
+        held = self.transport.get_extra_info("socket")  # None if a TLS transport has just closed
         if held is None or held.family == socket.AF_UNIX:  # only TCP reports the client's progress
             return False
-        may_owe = self._paused or self._wire.is_closing() or self._wire.get_write_buffer_size()
+        may_owe = (
+            self._is_writing_paused or self.transport.is_closing() or self.transport.get_write_buffer_size()
+        )
         if not may_owe and not self._is_tls:  # a TLS transport hides the buffer below it
             self._due_at = None
             return False
-        sent, waits = progress(self._wire)
+        sent, waits = progress(self.transport)
         if not may_owe and not waits:
             self._due_at = None
             return False
         if self._due_at is None:
-            self._sent, self._due_at = 0, now + bounds.STALL_S
-        self._sent, self._due_at = sent, extended(self._due_at, sent - self._sent, now)
+            self._acked, self._due_at = 0, now + bounds.STALL_S
+        self._acked, self._due_at = sent, extended(self._due_at, sent - self._acked, now)
         if now >= self._due_at:
-            if waits or self._wire.get_write_buffer_size():
+            if waits or self.transport.get_write_buffer_size():
                 return True
             self.abort()  # the client has the whole response, but does not close
         return False
@@ -165,14 +126,13 @@ class Connection(RequestHandler):
     @property
     def is_parked(self) -> bool:
         """Whether the connection serves a blocking query."""
-        request = self._current_request
+        request = self._request
         if request is None or request.method != "GET":
             return False
         return "index" in request.query or "hash" in request.query
 
     def abort(self) -> None:
-        assert self._wire is not None
-        self._wire.abort()
+        self.transport.abort()
 
 
 def extended(due_at: float, taken_bytes: int, now: float) -> float:
@@ -194,20 +154,14 @@ def progress(wire: asyncio.Transport) -> tuple[int, int]:
     return int.from_bytes(acked, sys.byteorder), int.from_bytes(not_sent, sys.byteorder)
 
 
-class Connections(web.Server):
-    """All of a server's, on every port; makes them for the event loop. `sweep` has to run."""
+class Connections:
+    """The protocol factory of HTTP listeners. `options` go to aiohttp's `web.Server`."""
 
-    def __init__(
-        self,
-        handler: Callable[..., Any],
-        limits: Limits,
-        shortcut: Shortcut | None = None,
-        **options: Any,
-    ) -> None:
-        super().__init__(handler, **options)
-        self.shortcut = shortcut
+    def __init__(self, handler: Handler, limits: Limits, **options: Any) -> None:
+        self._handler = handler
+        self._server = web.Server(self._handle, **options)
         self._limits = limits
-        self._open: set[Connection] = set()
+        self._open: dict[asyncio.Transport | None, Connection] = {}
         self._tasks = Tasks()
 
     def begin(self) -> None:
@@ -215,31 +169,47 @@ class Connections(web.Server):
 
     async def end(self) -> None:
         """Drops blocking queries, which would only hold up the shutdown. Their clients ask again."""
-        for connection in list(self._open):
+        for connection in list(self._open.values()):
             if connection.is_parked:
                 connection.abort()
         await self._tasks.close()
 
-    def __call__(self) -> RequestHandler:
-        return Connection(self, self, loop=self._loop, **self._kwargs)
+    def pre_shutdown(self) -> None:
+        self._server.pre_shutdown()
+
+    async def shutdown(self, within_s: float) -> None:
+        await self._server.shutdown(within_s)
+
+    def __call__(self) -> Connection:
+        return Connection(self, self._server())
+
+    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
+        connection = self._open.get(request.transport)
+        if connection is None:  # the connection has closed already
+            return await self._handler(request)
+        connection.begin_request(request)
+        try:
+            return await self._handler(request)
+        finally:
+            connection.end_request()
 
     def take(self, connection: Connection) -> bool:
         """Registers the connection. Returns False if a connection limit is reached."""
         if limit := self._limits.connections.enter(connection.source):
             self._limits.refused(limit, connection.source)
             return False
-        self._open.add(connection)
+        self._open[connection.transport] = connection
         return True
 
     def drop(self, connection: Connection) -> None:
-        self._open.discard(connection)
+        del self._open[connection.transport]
         self._limits.connections.leave(connection.source)
 
     async def _sweep(self) -> None:
         while True:
             await asyncio.sleep(SWEEP_S)
-            now = self._loop.time()
-            for connection in list(self._open):
+            now = asyncio.get_running_loop().time()
+            for connection in list(self._open.values()):
                 if limit := connection.overdue(now):
                     self._limits.refused(limit, connection.source)
                     connection.abort()

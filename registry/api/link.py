@@ -7,7 +7,6 @@ address. It passes the same guards, limits and audit as any other request.
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, nullcontext, suppress
-from functools import partial
 from typing import cast
 
 import structlog
@@ -29,10 +28,8 @@ from . import link_frames as frames
 from .http.errors import BadRequest
 from .http.handling import Parts
 from .http.origin import is_from_here
-from .http.reads import Turn
 from .http.respond import Reply, compressed, headers_of, refuse
 from .link_frames import PART_BYTES, WINDOW_BYTES, Answer, Ask, Cancel, Credit, Outbox, Part, encode
-from .repeated_reads import Replied
 
 log = structlog.get_logger(__name__)
 
@@ -46,17 +43,13 @@ HEADERS_MAX = 160  # an agent takes 128 from its client, and adds a few
 Serve = Callable[[web.BaseRequest, bytes], Awaitable[Reply]]
 """Answers a request whose body has arrived."""
 
-ReadTogether = Callable[[web.BaseRequest, Replied], bool]
-"""Takes a request if it is a plain read, which needs no task of its own."""
-
 
 class Links:
     """All links of one server."""
 
-    def __init__(self, parts: Parts, serve: Serve, read_together: ReadTogether) -> None:
+    def __init__(self, parts: Parts, serve: Serve) -> None:
         self.parts = parts
         self.serve = serve
-        self.read_together = read_together
         self._open: set[_Link] = set()
         self._none_open = asyncio.Event()
         self._is_leaving = False
@@ -234,31 +227,19 @@ class _Link:
         blocks = ask.method == "GET" and "index=" in ask.target
         secret = request.headers.get("X-Consul-Token", "") if blocks else ""
         carried = self._running[ask.id] = _Carried(ask.id, request, ask.body, secret)
-        if blocks or not self._links.read_together(request, partial(self._replied, carried)):
-            self._spawn(carried)
+        self._spawn(carried)
 
     def _finish(self, carried: _Carried) -> None:
         if self._running.get(carried.id) is carried:
             del self._running[carried.id]
             self._parts.limits.connections.leave(self._source)
 
-    def _replied(self, carried: _Carried, reply: Reply | None, turn: Turn) -> None:
-        if self._running.get(carried.id) is not carried:
-            return
-        reply = reply and compressed(reply, carried.request.headers.get("Accept-Encoding", ""))
-        if reply is None or reply.stream or len(reply.body) > PART_BYTES or self._outbox.is_full:
-            self._spawn(carried, reply)
-            return
-        headers = headers_of(reply, turn.default_policy)
-        self._outbox.put(encode(Answer(carried.id, reply.status, headers, reply.body, True)))
-        self._finish(carried)
+    def _spawn(self, carried: _Carried) -> None:
+        carried.task = self._tasks.spawn(self._carry(carried), "carried request")
 
-    def _spawn(self, carried: _Carried, reply: Reply | None = None) -> None:
-        carried.task = self._tasks.spawn(self._carry(carried, reply), "carried request")
-
-    async def _carry(self, carried: _Carried, reply: Reply | None) -> None:
+    async def _carry(self, carried: _Carried) -> None:
         try:
-            reply = reply or await self._links.serve(carried.request, carried.body)
+            reply = await self._links.serve(carried.request, carried.body)
             carried.secret = ""
             await self._answer(carried, reply)
         except Exception as error:

@@ -9,12 +9,12 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from contextlib import aclosing, nullcontext
 from dataclasses import replace
 from functools import partial
-from typing import IO, Protocol, cast
+from typing import IO, cast
 
 import structlog
 from aiohttp import web
 
-from weft.kernel.errors import PortTaken, WeftError
+from weft.kernel.errors import PortTaken
 from weft.kernel.regex import READ_BYTES_MAX, pattern_budget
 
 from ..acl.caller import Caller, PermissionDenied, ReadFilter
@@ -32,7 +32,7 @@ from ..replica.trail import following
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import link_frames
 from .catalog.imports import ImportReads, takes_peer
-from .connection import Connections, Shortcut
+from .connection import Connections, Handler
 from .http import blocking, origin, reads
 from .http.audit import AuditContext
 from .http.body import blocks_of, read_body
@@ -46,7 +46,6 @@ from .http.route import Requires, Route
 from .http.to_leader import ask_leader, is_for_leader
 from .link import Links
 from .redirects import redirect
-from .repeated_reads import RepeatedReads, Replied
 from .routes import ROUTES, RouteTable
 from .ui.gate import BrowserGate
 
@@ -64,16 +63,6 @@ _WITH_QUERY_META = ("/v1/acl/", "/v1/snapshot", "/v1/operator/", "/v1/connect/",
 
 _HEARTBEATS = tuple(f"/v1/agent/check/{it}/" for it in ("pass", "warn", "fail", "update"))
 
-Elsewhere = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
-"""Who answers for what this process does not know: an agent asks a server."""
-
-
-class Ahead(Shortcut, Protocol):
-    """A shortcut to `Elsewhere`, for requests with the headers of one that the gate has let pass."""
-
-    def remember(self, request: web.BaseRequest) -> None: ...
-
-
 Admit = Callable[[], Awaitable[Caller]]
 """Resolves the caller's current rights, and raises if the route's guard refuses them."""
 
@@ -85,26 +74,24 @@ class Api:
         self,
         parts: Parts,
         routes: tuple[Route, ...] = ROUTES,
-        elsewhere: Elsewhere | None = None,
+        elsewhere: Handler | None = None,
         ui: UiSettings = DEFAULT_UI,
-        ahead: Ahead | None = None,
+        _ahead: object = None,
     ) -> None:
         self._parts = parts
         self._table = RouteTable(routes)
         self._elsewhere = elsewhere
-        self._ahead = ahead
         self._gate = BrowserGate(parts, ui)
         self._imports = ImportReads(parts)
         self._reads = Reads(parts, self._imports)
-        self._repeated = RepeatedReads(parts, self._reads)
-        self._links = Links(parts, self._carried, self._read_together)
+        self._links = Links(parts, self._carried)
         self._connections: Connections | None = None
         self._listeners: list[asyncio.Server] = []
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> int:
         """Adds a listener and returns its port. Port 0 picks a free port. Raises PortTaken."""
         if self._connections is None:
-            self._connections = self._accepting(self.handle, self._ahead or self._repeated)
+            self._connections = self._accepting(self.handle)
             self._connections.begin()
             if self._parts.is_server:
                 self._links.begin()
@@ -137,13 +124,12 @@ class Api:
                 return await self._respond(request, refuse(error))
             return await self.handle(request)
 
-        return self._accepting(handle, None)
+        return self._accepting(handle)
 
-    def _accepting(self, handle: Elsewhere, shortcut: Shortcut | None) -> Connections:
+    def _accepting(self, handle: Handler) -> Connections:
         return Connections(
             handle,
             self._parts.limits,
-            shortcut,
             handler_cancellation=True,  # a parked query ends when its client has gone
             access_log=None,
             keepalive_timeout=KEEPALIVE_S,
@@ -159,7 +145,6 @@ class Api:
             await self._connections.end()
             self._connections.pre_shutdown()
             await self._connections.shutdown(SHUTDOWN_S)
-        await self._repeated.close()
 
     async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """Aborts the connection if a response breaks off, so that the client cannot take it as complete."""
@@ -207,26 +192,6 @@ class Api:
                 return refuse(Forbidden("The web UI is not served on an agent's link"))
             request = entered
         return await self._audited(request, body)
-
-    def _read_together(self, request: web.BaseRequest, replied: Replied) -> bool:
-        """Takes a plain read into a batch. False: it must go the ordinary way, which reports any fault."""
-        if request.method != "GET" or self._gate.concerns(request):
-            return False
-        try:
-            self._check(request)
-            route, name = self._table.route("GET", request.rel_url.path)
-            query = Query(request.rel_url.query)
-            if route.needs is not Requires.STATE or query.flag("filter"):
-                return False
-            query.check_scope(self._parts.datacenter)
-            secret = token_of(query.text("token"), request.headers) or self._parts.tokens.of("default")
-            asked = ParsedRead(route, name, query, _options(query, request), keeps_all, b"", secret)
-            if not self._repeated.takes(asked):
-                return False
-        except WeftError:
-            return False
-        self._repeated.read(asked, replied)
-        return True
 
     async def _respond(self, request: web.BaseRequest, reply: Reply) -> web.StreamResponse:
         reply = compressed(reply, request.headers.get("Accept-Encoding", ""))
@@ -276,12 +241,10 @@ class Api:
                 self._parts.limits.refused(limit, source_of(request.remote or ""))
             return refuse(error)
 
-    async def _hand_on(self, request: web.BaseRequest, to: Elsewhere) -> web.StreamResponse | Reply:
+    async def _hand_on(self, request: web.BaseRequest, to: Handler) -> web.StreamResponse | Reply:
         """Raises ConnectionResetError if the response breaks off after it has begun."""
         try:
             self._check(request)
-            if self._ahead and not self._gate.concerns(request):
-                self._ahead.remember(request)
             return await to(request)
         except ConnectionResetError:
             raise
@@ -321,8 +284,6 @@ class Api:
         if route.needs is Requires.STATE:
             body = await read_body(request, carried=carried) if route.method == "POST" else b""
             asked = ParsedRead(route, name, query, _options(query, request), keeps, body, secret)
-            if carried is None and not self._gate.concerns(request):
-                self._repeated.remember(request, asked)
             return await self._reads.read(asked, source, noted)
         body = (
             await read_body(request, route.too_large, carried=carried)

@@ -33,29 +33,6 @@ class ParsedRead(NamedTuple):
     secret: str  # the token's secret
 
 
-class Turn:
-    """What the reads of one turn of the event loop share. Nobody may keep it across an `await`."""
-
-    def __init__(self, parts: Parts) -> None:
-        self.state = parts.log.view()
-        self.status = parts.log.status()
-        self.default_policy = parts.default_policy
-        self.now_s = int(parts.clock.wall())
-        self._parts = parts
-        self._callers: dict[str, Caller] = {}
-
-    def admit(self, asked: ParsedRead) -> Caller:
-        """As `admit`, but resolves each token once."""
-        parts, guard, secret = self._parts, asked.route.guard, asked.secret
-        if guard.how is GuardKind.OPEN:
-            return EVERYBODY
-        caller = self._callers.get(secret)
-        if caller is None:
-            caller = self._callers[secret] = caller_of(parts.callers, self.state, secret)
-        guard.check(caller, asked.name, parts.agent.node.name)
-        return caller
-
-
 class Reads:
     """Answers the reads of one process."""
 
@@ -87,13 +64,6 @@ class Reads:
         if peer := asked.query.peer():
             found = self._imports.with_age(found, peer, caller)
         return sifted(self._reply(found, asked.query, sure, parts.log.status()), caller, read_filter)
-
-    def read_now(self, asked: ParsedRead, turn: Turn) -> Reply:
-        """For a read of this cluster that has passed its consistency gate. Raises what refuses it."""
-        caller = turn.admit(asked)
-        found, read_filter = self._look(asked, turn.state, caller)
-        reply = self._reply(found, asked.query, asked.options.consistency, turn.status)
-        return sifted(reply, caller, read_filter)
 
     def _look(self, asked: ParsedRead, state: State, caller: Caller) -> tuple[Answer, ReadFilter]:
         route, name, query, _, keeps, body, _ = asked

@@ -146,6 +146,28 @@ async def test_a_head_that_comes_too_slowly_ends_the_connection(
     assert count(client, Limit.SLOW_HEAD) == 1
 
 
+async def test_the_rest_of_a_refused_body_is_not_a_slow_head(client: Client, shorten) -> None:
+    shorten("HEAD_TIMEOUT_S")
+    async with raw(client.registry.http) as late:
+        await late.send(head("/v1/nothing", "PUT", "Content-Length: 4"))
+        await late.reader.readuntil(b"endpoint\n")
+        await late.send(b"body")
+        await client.call("GET", "/v1/kv/never?index=1000000&wait=500ms")
+        await late.send(head("/v1/status/leader", "GET", "Connection: close"))
+        assert (await late.rest()).startswith(b"HTTP/1.1 200")
+
+
+async def test_a_request_behind_a_large_response_is_not_a_slow_head(client: Client, shorten) -> None:
+    await fill(client, 16)
+    shorten("HEAD_TIMEOUT_S")
+    async with raw(client.registry.http) as slow:
+        await slow.send(head("/v1/kv/big?recurse"))
+        await slow.reader.readuntil(b"\r\n\r\n")
+        await slow.send(head("/v1/catalog/datacenters", "GET", "Connection: close"))
+        await client.call("GET", "/v1/kv/never?index=1000000&wait=500ms")
+        assert (await slow.rest()).endswith(b'["dc1"]')
+
+
 async def drip(slow: Raw) -> None:
     """A header that never ends, byte by byte."""
     await slow.send(b"GET / HTTP/1.1\r\nX-A: ")

@@ -1,13 +1,11 @@
-"""A repeated read skips aiohttp's handler, and no client can tell."""
+"""A read that is repeated on one connection sees the current state and rights."""
 
 import asyncio
 from contextlib import asynccontextmanager
 
 import pytest
 
-from registry.api import repeated_reads
 from registry.api.http import blocking
-from registry.api.server import Api
 from registry.errors import NotReady
 from tests.support.guarded import MANAGEMENT, guarded_registry
 from tests.support.waiting import until
@@ -40,20 +38,7 @@ async def connected(registry):
 
 
 @pytest.fixture
-def handled(monkeypatch):
-    """The targets that reached aiohttp's handler."""
-    seen, handle = [], Api.handle
-
-    async def noting(self, request):
-        seen.append(request.raw_path)
-        return await handle(self, request)
-
-    monkeypatch.setattr(Api, "handle", noting)
-    return seen
-
-
-@pytest.fixture
-async def registry(handled):
+async def registry():
     async with guarded_registry() as found:
         await found.told("PUT", "/v1/kv/a", 1)
         await found.told("PUT", "/v1/kv/b", "x" * 5000)
@@ -79,17 +64,15 @@ def hold_gates(monkeypatch):
     return lambda: monkeypatch.setattr(blocking, "gate", gate) or gates
 
 
-async def test_a_repeat_gets_the_same_response(registry, wire, handled):
+async def test_a_repeat_gets_the_same_response(registry, wire):
     token = await registry.secret('key_prefix "" { policy = "read" }\nkey "a" { policy = "deny" }')
     for path in ("kv/b", "kv/b?raw&stale", "kv/?keys&consistent", "kv/none", "catalog/services?pretty"):
         for more in ("", "Accept-Encoding: gzip\r\n"):
-            handled.clear()
             first, *others = [await wire.ask(get(f"/v1/{path}", token, more)) for _ in range(50)]
             assert others == [first] * 49
-            assert len(handled) == 1
 
 
-async def test_trap_26_a_repeat_sees_new_rows_and_the_end_of_its_token(registry, wire, handled):
+async def test_trap_26_a_repeat_sees_new_rows_and_the_end_of_its_token(registry, wire):
     token = await registry.token('key "a" { policy = "read" }')
     request = get("/v1/kv/a?raw", token["SecretID"])
     assert (await wire.ask(request))[2] == b"1"
@@ -97,7 +80,6 @@ async def test_trap_26_a_repeat_sees_new_rows_and_the_end_of_its_token(registry,
     assert (await wire.ask(request))[2] == b"2"
     await registry.told("DELETE", f"/v1/acl/token/{token['AccessorID']}")
     assert (await wire.ask(request))[0] == "403 Forbidden"
-    assert handled.count("/v1/kv/a?raw") == 2  # the first, and the refusal for the audit log
 
 
 async def test_trap_11_another_token_host_method_or_default_token_is_another_request(registry, wire):
@@ -124,7 +106,7 @@ async def test_a_read_never_uses_a_read_index_that_began_before_it(registry, wir
         assert (await late.ask())[::2] == ("500 Internal Server Error", b"No cluster leader")
 
 
-async def test_reads_of_one_batch_keep_the_rights_of_their_own_tokens(registry, wire):
+async def test_concurrent_reads_keep_the_rights_of_their_own_tokens(registry, wire):
     narrow = get("/v1/kv/?keys", await registry.secret('key "a" { policy = "read" }'))
     async with connected(registry) as other:
         await wire.ask(get("/v1/kv/?keys")), await other.ask(narrow)
@@ -150,11 +132,3 @@ async def test_a_body_that_looks_like_a_known_request_is_a_body(registry, wire):
     await registry.told("GET", "/v1/status/leader")
     assert (await wire.ask(request))[2] == b"true"
     assert (await wire.ask(request))[2] == request
-
-
-async def test_remembered_requests_are_bounded(wire, handled, monkeypatch):
-    monkeypatch.setattr(repeated_reads, "REQUESTS_MAX", 2)
-    handled.clear()
-    for key in ("a", "b", "c", "a", *["a?" + "x" * repeated_reads.REQUEST_BYTES_MAX] * 2):
-        await wire.ask(get(f"/v1/kv/{key}"))
-    assert len(handled) == 6

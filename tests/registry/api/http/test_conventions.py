@@ -55,7 +55,7 @@ async def test_trap_24_threads_compress_a_large_answer(client: Client, monkeypat
             async with raw.get(client.url(f"/v1/kv/large{query}")) as answer:
                 return gzip.decompress(await answer.read())
 
-        for _ in range(3):  # a repeated read takes a shorter way
+        for _ in range(3):  # a repeated read may come from the cache
             plain, *shown = await asyncio.gather(read("?raw"), read(""), read(""))
             assert [plain, *(base64.b64decode(json.loads(it)[0]["Value"]) for it in shown)] == [value] * 3
     assert threads
