@@ -10,7 +10,7 @@ from ...catalog.cross_table.acl import delete_acl, set_acl
 from ...catalog.tables.acl_auth_methods import AUTH_METHODS
 from ...catalog.tables.acl_binding_rules import BINDING_RULES
 from ...catalog.tables.acl_tokens import Token, get_token
-from ...identity import login_rules as logging_in
+from ...identity import login_rules
 from ...identity.errors import TokenUnknown
 from ...identity.login_rules import Bearer, JwtConfig, LoginRefused, NotSigned
 from ...local_services.fields import Fields, decode_object, read_whole
@@ -41,8 +41,8 @@ async def token_for_bearer(
     now_ms = call.parts.writer.now_ms()
     rules = [row for row in found[BINDING_RULES].values() if row.auth_method == name]
     try:
-        bearer = await _proven(call, bearer_token, logging_in.read_config(method), now_ms / 1000)
-        grants = logging_in.bind(rules, bearer, found, call.parts.datacenter)
+        bearer = await _proven(call, bearer_token, login_rules.read_config(method), now_ms / 1000)
+        grants = login_rules.bind(rules, bearer, found, call.parts.datacenter)
     except LoginRefused as error:
         raise Forbidden(f"Permission denied: {error}") from None
     accessor, secret = fresh_id(call), fresh_id(call)
@@ -67,13 +67,13 @@ async def token_for_bearer(
 async def _proven(call: Call, token: str, config: JwtConfig, now_s: float) -> Bearer:
     """Raises LoginRefused, KeysUnreachable."""
     if config.remote is None:
-        return logging_in.prove(token, config, now_s)
+        return login_rules.prove(token, config, now_s)
     keys = await call.parts.server.key_sets.keys(config.remote)
     try:
-        return logging_in.prove(token, replace(config, keys=keys), now_s)
+        return login_rules.prove(token, replace(config, keys=keys), now_s)
     except NotSigned:
         newer = await call.parts.server.key_sets.newer(config.remote, keys)
-        return logging_in.prove(token, replace(config, keys=newer), now_s)
+        return login_rules.prove(token, replace(config, keys=newer), now_s)
 
 
 def _wish(fields: Fields) -> tuple[str, str, str]:

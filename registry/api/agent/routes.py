@@ -1,5 +1,6 @@
 """The routes of this process, its services and its checks."""
 
+from ...filter import rows
 from ..http.permission import (
     AGENT_READ,
     AGENT_WRITE,
@@ -8,11 +9,32 @@ from ..http.permission import (
     OPERATOR_READ,
     OPERATOR_WRITE,
     SERVICE_READ,
+    SIEVED,
 )
-from ..http.route import Route, ask, diagnostic, of_process, write
-from . import authorize, condition, health, local, membership, metrics, monitor, node, scrape, service, token
+from ..http.route import Outage, Requires, Route, ask, by, diagnostic, heartbeat, of_process, write
+from . import (
+    authorize,
+    condition,
+    dns,
+    health,
+    local,
+    membership,
+    metrics,
+    monitor,
+    node,
+    scrape,
+    service,
+    token,
+)
 
 ROUTES: tuple[Route, ...] = (
+    write("PUT", "/v1/agent/check/deregister/:id", local.deregister_check, INSIDE),
+    heartbeat(write("PUT", "/v1/agent/check/fail/:id", local.mark("fail"), INSIDE)),
+    heartbeat(write("PUT", "/v1/agent/check/pass/:id", local.mark("pass"), INSIDE)),
+    write("PUT", "/v1/agent/check/register", local.register_check, INSIDE),
+    heartbeat(write("PUT", "/v1/agent/check/update/:id", local.update_check, INSIDE)),
+    heartbeat(write("PUT", "/v1/agent/check/warn/:id", local.mark("warn"), INSIDE)),
+    diagnostic(by(rows.CHECK, ask("/v1/agent/checks", local.checks, SIEVED))),
     diagnostic(ask("/v1/agent/condition", condition.condition, OPERATOR_READ)),
     write("POST", "/v1/agent/connect/authorize", authorize.authorize, INSIDE),
     write("PUT", "/v1/agent/force-leave/:node", membership.force_leave, OPERATOR_WRITE),
@@ -27,8 +49,14 @@ ROUTES: tuple[Route, ...] = (
     diagnostic(ask("/v1/agent/metrics/stream", monitor.metrics_stream, AGENT_READ)),
     diagnostic(ask("/v1/agent/monitor", monitor.monitor, AGENT_READ)),
     of_process(write("PUT", "/v1/agent/reload", node.reload, AGENT_WRITE)),
+    diagnostic(ask("/v1/agent/self", local.self_, AGENT_READ)),
     diagnostic(ask("/v1/agent/service/:id", service.service, INSIDE)),
+    write("PUT", "/v1/agent/service/deregister/:id", local.deregister_service, INSIDE),
     write("PUT", "/v1/agent/service/maintenance/:id", local.maintain_service, INSIDE),
+    write("PUT", "/v1/agent/service/register", local.register_service, INSIDE),
+    diagnostic(by(rows.SERVICE, ask("/v1/agent/services", local.services, SIEVED))),
     of_process(write("PUT", "/v1/agent/token/:type", token.put, AGENT_WRITE)),
     diagnostic(ask("/v1/agent/version", node.version, AGENT_READ)),
+    Route("GET", "/v1/internal/dns", dns.answer, Requires.NOTHING, SIEVED, Outage.UNGATED),
+    diagnostic(ask("/v1/mesh/scrape-targets", scrape.targets, INSIDE)),
 )
