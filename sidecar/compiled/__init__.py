@@ -48,7 +48,7 @@ def current_build() -> Path:
 
 
 def is_whole(folder: Path) -> bool:
-    """Whether this machine can load each extension. None of their Python runs yet."""
+    """Whether this machine can load every extension. The check runs none of their Python code."""
     try:
         return all(ctypes.CDLL(str(extension_of(it, folder))) for it in MODULES)
     except OSError:
@@ -60,7 +60,7 @@ def is_plain_forced() -> bool:
 
 
 class Finder:
-    """Has Python import MODULES from the build in `folder`."""
+    """An import finder that loads MODULES from the build in `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -74,7 +74,7 @@ class Finder:
 
 @cache
 def load() -> str:
-    """Chooses the form of this process. Returns why it is the plain one, or "" for the compiled one."""
+    """Chooses compiled or plain code for this process. Returns the reason for plain code, or ""."""
     if is_plain_forced():
         return f"{PLAIN_VARIABLE} is set"
     if not BUILDS.is_dir():
@@ -89,5 +89,4 @@ def load() -> str:
 
 
 def form() -> str:
-    """For people."""
     return f"plain Python, as {load()}" if load() else "compiled"

@@ -57,7 +57,7 @@ def build_in_place() -> None:
 
 
 def _compiler(stage: Path) -> list[str]:
-    """The command, by the variables CC and CFLAGS. Raises NoCompiler."""
+    """The compiler's command line, from the variables CC and CFLAGS. Raises NoCompiler."""
     named = shlex.split(os.environ.get("CC", "")) or ["cc"]
     command = [*named, *_FLAGS, f"-I{sysconfig.get_path('include')}"]
     (stage / "probe.c").write_text("#include <Python.h>\n")
@@ -84,7 +84,7 @@ def compile_into(folder: Path) -> None:
 
 
 def _stage(name: str, stage: Path) -> Path:
-    """Writes what Cython reads of a module. Returns its source."""
+    """Writes a module's input files for Cython. Returns the path of its source."""
     source = source_of(name, ".pyx" if name == TWIN else ".py", stage)
     source.parent.mkdir(parents=True, exist_ok=True)
     for package in source.parents[:2]:
@@ -114,7 +114,7 @@ def _compile(source: Path, extension: Path, command: Sequence[str]) -> None:
 
 
 def _declarations(pxd: Path, found: set[Path]) -> set[Path]:
-    """Adds `pxd` and all that it imports."""
+    """Collects `pxd` and every .pxd file that it imports."""
     if pxd not in found:
         found.add(pxd)
         for name in re.findall(r"^from (sidecar\S+) cimport", pxd.read_text(), re.MULTILINE):

@@ -29,7 +29,7 @@ class Module:
         self._body = tree.body
         self.classes = {it.name: it for it in self._body if isinstance(it, ast.ClassDef) and _slots(it)}
         self._functions = {it.name: it for it in _c_functions(self._body)}
-        self._imports = {  # of our own modules, at run time
+        self._imports = {  # run-time imports of our own modules
             alias.asname or alias.name: (self._origin(node), alias)
             for node in self._body
             if isinstance(node, ast.ImportFrom) and node.level and node.module
@@ -153,13 +153,13 @@ class Module:
         yield f"cpdef {result} {function.name}({', '.join(parameters)})"
 
     def source(self) -> str:
-        """The module with what the .pxd makes necessary. Each line keeps its number, for tracebacks."""
+        """The module's source, adapted to its .pxd. Each line keeps its number, for tracebacks."""
         lines = self._text.splitlines()
 
         def replace(node: ast.stmt, text: str) -> None:
             lines[node.lineno - 1 : node.end_lineno] = [text] + [""] * ((node.end_lineno or 0) - node.lineno)
 
-        for node in self._body:  # Python must not import what C has
+        for node in self._body:  # drop the imports that the .pxd cimports
             if isinstance(node, ast.ImportFrom):
                 names = [it for it in node.names if (it.asname or it.name) not in self.cimports]
                 replace(node, ast.unparse(ast.ImportFrom(node.module, names, node.level)) if names else "")
@@ -192,7 +192,7 @@ def _slots(owner: ast.ClassDef) -> list[ast.Assign]:
 
 
 def _c_functions(body: list[ast.stmt]) -> Iterator[ast.FunctionDef]:
-    """Cython compiles the others as well, but calls them as Python does."""
+    """The functions that can become C functions. The others keep Python's calling convention."""
     for it in body:
         if isinstance(it, ast.FunctionDef) and not it.decorator_list and not it.name.startswith("__"):
             has_closure = any(isinstance(node, _CLOSURES) for line in it.body for node in ast.walk(line))

@@ -40,7 +40,7 @@ class LinkedManager(InboundManager):
     linked: LinkedService | None = None
 
     def pools(self) -> dict[str, Pool]:
-        """By ALPN protocol."""
+        """The pools by ALPN protocol."""
         return {"h2": self.app.http2, "http/1.1": self.app.http1, "": self.app.tcp}
 
     def link(self, linked: LinkedService) -> None:
@@ -48,13 +48,13 @@ class LinkedManager(InboundManager):
             return
         before, self.linked = self.linked, linked
         declared, target = linked.inbound.app_protocol, linked.target
-        self.app.declared = Protocol.HTTP if declared is Protocol.UNKNOWN else declared  # no probes outside
+        self.app.declared = Protocol.HTTP if declared is Protocol.UNKNOWN else declared  # never probe outside
         self.app.http1.keep_alive_s = linked.inbound.app_policy.keep_alive_s
         for alpn, pool in self.pools().items():
             if before is None or before.tls != linked.tls:
                 plain = self.app.undecided.dialer
                 pool.dialer = TlsDialer(target.service, linked.tls, alpn) if linked.tls else plain
-            # Other TLS settings make another endpoint, so that no old connection gets a new request.
+            # The key includes the TLS settings, so that changing them replaces the connections.
             wanted = [
                 Endpoint(f"{it.key}#{hash(linked.tls):x}", it.address, max(1, it.weight), healthy=it.healthy)
                 for it in target.instances
@@ -88,7 +88,7 @@ def _outside(fields: Iterable[Field], linked: LinkedService) -> Iterator[Field]:
 
 
 class _Handshake(asyncio.Protocol):
-    """Hands a connection to its service's manager once TLS has told the name."""
+    """Hands a connection to the manager of the service that its SNI names."""
 
     def __init__(self, choose: Callable[[ssl.SSLObject], LinkedManager | None]) -> None:
         self._choose = choose
@@ -107,8 +107,9 @@ class EgressEngine(Engine):
     def __init__(self, **parts: Any) -> None:
         super().__init__(**parts)
         self._linked: dict[str, LinkedManager] = {}  # by SNI
-        self._by_target: dict[str | None, str] = {}  # SNIs, for callers whose imports are stale
-        self._asked: WeakKeyDictionary[object, str] = WeakKeyDictionary()  # by handshake
+        # target SNI -> service SNI, for callers with stale imports
+        self._by_target: dict[str | None, str] = {}
+        self._asked: WeakKeyDictionary[object, str] = WeakKeyDictionary()  # the SNI of each handshake
 
     def _wanted(self, snapshot: Snapshot) -> dict[str, Wanted]:
         self._tls.server.sni_callback = self._hear_name
@@ -160,7 +161,7 @@ class EgressEngine(Engine):
         )
 
     def _unlink(self, manager: LinkedManager) -> None:
-        """Its calls end now: no later intention would reach them."""
+        """Ends the service's open calls, because later changes of intentions would not reach them."""
         for conn in list(manager.connections):
             conn.abort()
         for pool in manager.pools().values():

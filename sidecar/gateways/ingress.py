@@ -30,7 +30,7 @@ class IngressEngine(Engine):
         self.wall = self._clock.wall
         self.limiters: list[tuple[Limiter, Matcher]] = []
         self.verifiers: dict[str, Verifier] = {}
-        self.reads: frozenset[bytes] = frozenset()  # what limits and services' routes read
+        self.reads: frozenset[bytes] = frozenset()  # fields that rate limits and service routes read
         self.detours: dict[str, Detours] = {}
         self.ports: dict[int, IngressManager] = {}
         self._admission: Admission | None = None
@@ -57,7 +57,7 @@ class IngressEngine(Engine):
         self._load_certificates()
 
     def _apply_admission(self, admission: Admission) -> None:
-        """Limits that stay keep their buckets."""
+        """Unchanged rate limits keep their buckets."""
         if admission == self._admission:
             return
         self._admission = admission
@@ -98,7 +98,7 @@ class IngressEngine(Engine):
 
 
 def _kind(port: IngressPort) -> tuple[int, bool, bool]:
-    """What open connections cannot follow when it changes."""
+    """The properties of a port that cannot change under open connections."""
     return port.listen.port, port.is_tcp, port.tls is None
 
 

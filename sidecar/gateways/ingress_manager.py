@@ -38,13 +38,13 @@ from .slow_clients import ClientWatch
 if TYPE_CHECKING:
     from .ingress import IngressEngine
 
-OUTSIDE = "(outside)"  # the source of requests that the gateway answers itself; no service can be called so
+OUTSIDE = "(outside)"  # the source label of requests that the gateway answers itself; no valid service name
 _H2 = "h2"
 _LIMITED = LOCAL_REPLIES[RateLimited]
 
 
 class IngressManager(ConnectionManager):
-    """Lives as long as its port keeps its protocol, and stays with or without TLS."""
+    """The engine replaces the manager when its port changes protocol, or turns TLS on or off."""
 
     direction = Direction.INBOUND
     peer_kind = "outside"
@@ -84,7 +84,7 @@ class IngressManager(ConnectionManager):
         self.read(self._router.reads | engine.reads)
 
     def load_certificates(self, mesh: Certificate) -> None:
-        """New handshakes use them. Open connections stay."""
+        """Loads the certificates for new handshakes. Open connections stay."""
         if self.port.tls is None:
             return
         tls = replace(self.port.tls, certificates=self.port.tls.certificates or (mesh,))
@@ -178,7 +178,7 @@ class IngressManager(ConnectionManager):
 
 @dataclass(frozen=True, slots=True)
 class _Gate:
-    """Decides for each request of one head what the head alone cannot: expiry, rate limits and the split."""
+    """Makes the decisions that cannot be cached on a head: token expiry, rate limits and the split."""
 
     manager: IngressManager
     head: Head

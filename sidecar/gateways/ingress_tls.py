@@ -25,7 +25,7 @@ from ..proxy.listener import TLS_HANDSHAKE_S
 if TYPE_CHECKING:
     from .ingress_manager import IngressManager
 
-HANDSHAKES_MAX = 1024  # under way on one port, at about 50 kB each; the oldest gives way
+HANDSHAKES_MAX = 1024  # concurrent per port, at about 50 kB each; the oldest is dropped first
 RECORD_BYTES = 16 * 1024  # RFC 8446, 5.1
 _UNUSABLE = (ConfigError, ssl.SSLError, ValueError, x509.DuplicateExtension, x509.UnsupportedGeneralNameType)
 
@@ -79,7 +79,7 @@ def _names(certificate: Certificate) -> list[str]:
 
 
 class TlsConnection(asyncio.Protocol, asyncio.Transport):
-    """The protocol of a socket, and the transport of what the client speaks within TLS."""
+    """A TLS layer. It is the socket's protocol, and the inner protocol's transport."""
 
     _socket: asyncio.Transport
     _timer: asyncio.TimerHandle
@@ -89,7 +89,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         self._manager = manager
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._contexts = contexts
-        self._hello: bytes | None = b""  # None once it has picked the certificate
+        self._hello: bytes | None = b""  # the buffered ClientHello; None once a certificate is picked
         self._inner: asyncio.Protocol | None = None  # None during the handshake
         self._read_ended = self._write_ended = False
 
@@ -104,7 +104,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
         handshakes[self] = None
 
     def give_up(self, reason: str) -> None:
-        """Ends a handshake, and counts it."""
+        """Aborts the connection, and counts the failure."""
         self._manager.counted.refuse(reason)
         report_cut(self._manager.telemetry, "tls_failed", problem=_PROBLEMS[reason])
         self._end_handshake()
@@ -122,7 +122,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
             self._advance()
 
     def _read_hello(self, data: bytes) -> bool:
-        """Whether TLS can begin. With `sni_callback`, each name that is not ASCII would print a traceback."""
+        """Returns whether TLS can begin. `sni_callback` would print tracebacks for non-ASCII names."""
         name = server_name(data)
         if name is Hello.PENDING:
             self._hello = data
@@ -145,7 +145,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
             self._flush()
             return
         except ssl.SSLError:
-            self._flush()  # the alert
+            self._flush()  # sends the alert
             self.give_up("handshake" if is_new else "malformed")
             return
         self._flush()
@@ -159,7 +159,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
             self._pass_eof()
 
     def _decrypt(self) -> bytes:
-        """All whole records, so nothing waits here while reading is paused."""
+        """Decrypts all complete records, so that none is stuck here while reading is paused."""
         parts = []
         try:
             while self._incoming.pending and not self._read_ended:
@@ -214,7 +214,7 @@ class TlsConnection(asyncio.Protocol, asyncio.Transport):
             self._socket.write(data)
 
     def _send_close_notify(self) -> None:
-        with suppress(ssl.SSLError):  # it would wait for the client's
+        with suppress(ssl.SSLError):  # `unwrap` raises, as the client's close_notify has not come
             self._tls.unwrap()
         self._flush()
         self._write_ended = True

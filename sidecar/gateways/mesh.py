@@ -33,7 +33,7 @@ class MeshEngine(Engine):
             lambda name: self._role.tunnels.get(name),
         )
         self.outside = router(Direction.INBOUND, lambda name: self._role.ours.get(name))
-        self._room = max(1, (open_files.limit() - 2 * open_files.SPARE_FILES) // _FILES_EACH)  # of a listener
+        self._room = max(1, (open_files.limit() - 2 * open_files.SPARE_FILES) // _FILES_EACH)  # per listener
 
     @property
     def _role(self) -> MeshGateway:
@@ -43,7 +43,7 @@ class MeshEngine(Engine):
     def _apply_role(self, snapshot: Snapshot) -> None:
         most = min(snapshot.inbound.connections_max or CONNECTIONS_MAX, self._room)
         self.inside.connections_max = self.outside.connections_max = most
-        # A peering stream stays, because it has to tell the dialler of the next way.
+        # Peering streams stay open, because they carry the new addresses to the dialling peer.
         self.inside.keep_only({SERVERS, *(route.destination for route in self._role.peers.values())})
         self.outside.keep_only({SERVERS, *self._role.exported})
 

@@ -20,7 +20,7 @@ log = structlog.get_logger(__name__)
 
 
 class TlsDialer(PlainDialer):
-    """Verifies the server's chain and name. A file that changes holds from the next connection."""
+    """Verifies the server's chain and name. Changed TLS files apply from the next connection."""
 
     def __init__(self, service: str, tls: OutsideTls, alpn: str) -> None:
         self._service = service
@@ -57,7 +57,7 @@ class TlsDialer(PlainDialer):
         stamp = [(it.st_ino, it.st_ctime_ns, it.st_size) for it in files]
         if self._loaded is None or self._loaded[0] != stamp:
             context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-            context.minimum_version = ssl.TLSVersion.TLSv1_2  # the server is not ours to upgrade
+            context.minimum_version = ssl.TLSVersion.TLSv1_2  # outside servers may lack TLS 1.3
             context.hostname_checks_common_name = False
             trust_file(context, Path(tls.ca_file), "CAFile")
             if tls.cert_file:

@@ -21,14 +21,14 @@ if TYPE_CHECKING:
     from .sni_router import SniRouter
 
 HELLO_S = 5.0  # from the accepted connection to its whole ClientHello
-ANSWER_S = 5.0  # from there to the first byte of a hop
-# A peer's server waits for 3 s. The gateways give up sooner, the farther one first, to tell it where.
+ANSWER_S = 5.0  # from the ClientHello to a hop's first byte
+# A peer's server waits 3 s. Gateways give up sooner, the farther one first, so it learns which hop failed.
 SERVER_ANSWER_S, TUNNEL_ANSWER_S = 2.0, 2.7
-HEDGE_S = 0.25  # of silence before the next hop is tried too, as in RFC 8305
+HEDGE_S = 0.25  # after this much silence, the next hop is tried too, as in RFC 8305
 ROUND_TRIPS = 3  # from a dial to the first byte: two, and one to spare
-LOOK_S = 0.05  # between two looks for a tunnel that the registry has not told of yet
+LOOK_S = 0.05  # the polling interval for a tunnel route that the registry has not sent yet
 CONNECT_BYTES_MAX = 1024
-BUFFER_BYTES = 64 * 1024  # unsent to one end; above it, the relay stops reading the other
+BUFFER_BYTES = 64 * 1024  # with more unsent bytes for one end, the relay stops reading the other
 _KEEPALIVE = (  # a cut link frees its connections within a minute
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 30),
@@ -128,7 +128,7 @@ class Relay(_End):
     def __init__(self, router: "SniRouter") -> None:
         self.name = self.destination = ""
         self.hello = bytearray()
-        self.random = b""  # of the ClientHello
+        self.random = b""  # the ClientHello's random value
         self._router = router
         self._tunnel: SniRoute | None = None
         self._untried: list[Address] = []
@@ -208,7 +208,7 @@ class Relay(_End):
         self._attempts.remove(attempt)
         if alert:
             self._alert = alert
-            self._untried = [it for it in self._untried if it != attempt.address]  # its balancer works
+            self._untried = [it for it in self._untried if it != attempt.address]  # its load balancer works
         else:
             self._router.suspect(attempt.address, self.destination)
         self._try_next()

@@ -76,7 +76,7 @@ def _waits(conn: Downstream) -> Iterator[_Wait]:
         if head.protocol or head.method == b"CONNECT":
             yield _Wait(_TUNNEL, exchange, (exchange.moved, exchange.peer.moved))
         elif exchange.parked_bytes and not is_http1 and (exchange.window == 0 or conn.window == 0):
-            # Streams take turns where the connection's window is what they lack.
+            # If the connection's window is the limit, streams take turns, so any write is progress.
             progress = conn.written if exchange.window else (exchange.parked_bytes, exchange.peer.moved)
             yield _Wait(_SEND, exchange, progress)
         elif _owes_body(exchange, is_http1):
@@ -84,7 +84,7 @@ def _waits(conn: Downstream) -> Iterator[_Wait]:
 
 
 def _owes_body(exchange: Exchange, is_http1: bool) -> bool:
-    """An HTTP/2 request without a length may be a stream of gRPC, which is quiet as long as it likes."""
+    """An HTTP/2 request without a length may be a gRPC stream, which may stay quiet indefinitely."""
     is_wanted = not exchange.state & RECV_DONE and not exchange.peer.parked_bytes
     return is_wanted and (is_http1 or exchange.left > 0)
 

@@ -17,9 +17,9 @@ from .relay import INTERNAL_ERROR, Relay
 
 UNNAMED_MAX = 1024  # connections without a whole ClientHello; each holds up to 16 KiB
 ATTEMPTS_MAX = 4  # hops that one connection tries
-SHARED_ATTEMPTS_MAX = 8  # with a load balancer, where each may be led to the same dead replica
-SUSPECT_S = 10.0  # a hop that has failed is tried last for so long
-REMEMBERED_MAX = 4096  # hops; then all are forgotten
+SHARED_ATTEMPTS_MAX = 8  # the limit with a load balancer, which may pick the same dead replica again
+SUSPECT_S = 10.0  # a failed hop is tried last for this long
+REMEMBERED_MAX = 4096  # the tables of hops are emptied at this size
 
 log = structlog.get_logger(__name__)
 
@@ -73,8 +73,8 @@ class SniRouter:
         return True
 
     def has_looped(self, relay: Relay) -> bool:
-        """Whether this handshake is passing here already. A wrong address can lead back to us, above all
-        where both clusters use the same private network."""
+        """Whether we already relay this ClientHello. A wrong address can lead back to us, especially if both
+        clusters use the same private network."""
         return self._by_random.setdefault(relay.random, relay) is not relay
 
     def routed(self, relay: Relay, route: SniRoute) -> list[Address]:
@@ -123,8 +123,8 @@ class SniRouter:
         self._unnamed.pop(relay, None)
 
     def keep_only(self, destinations: Container[str]) -> None:
-        """Ends connections to what is no longer exported or peered. An instance that drains has lost its
-        route too, but keeps its connections."""
+        """Ends connections to destinations that are no longer exported or peered. A draining instance has no
+        route either, but keeps its connections."""
         for relay in list(self.relays):
             if relay.name and relay.destination not in destinations and not self.route(relay.name):
                 self.refused("withdrawn")

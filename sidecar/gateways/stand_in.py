@@ -13,11 +13,11 @@ from weft.kernel.clock import Clock
 from weft.mesh_client.identity import Sign
 from weft.pb.mesh.v1 import mesh_pb2
 
-LIFE = timedelta(days=365)  # for so long, the gateway can start without the registry
+LIFE = timedelta(days=365)  # the gateway can start without the registry for this long
 
 
 async def signed(sign: Sign, clock: Clock, csr_der: bytes) -> mesh_pb2.SignCertificateResponse:
-    """The answer of `sign`, with a stand-in where it says that no leaf is needed."""
+    """Calls `sign`, and adds a stand-in certificate if the response says that no leaf is needed."""
     answer = await sign(csr_der)
     if answer.not_needed:
         now, key = datetime.fromtimestamp(clock.wall(), UTC), x509.load_der_x509_csr(csr_der).public_key()

@@ -1,4 +1,4 @@
-"""Sans-IO. HTTP/2 for a switch: frames, header blocks, settings and windows (RFC 9113, RFC 7541).
+"""Sans-IO. HTTP/2 for a frame switch: frames, HPACK, settings and flow control (RFC 9113, RFC 7541).
 
-Bytes go in, bytes and facts come out; `sidecar.proxy` owns the sockets.
+Read `stream` first, then `connection`. `block` explains decoded headers. `sidecar.proxy` owns the sockets.
 """

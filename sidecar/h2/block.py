@@ -1,8 +1,8 @@
-"""A decoded header block: its head, and what stands beside the head.
+"""A decoded header block, split into a stable head and the fields "beside" it.
 
-The `Head` holds what rules read and what seldom varies. Equal heads of one connection are one object, so a
-decision can hang on it. `Extra` holds the rest: ids, cookies, dates, the length and the end of the path.
-`placement` decides which is which.
+`Head` holds the fields that rules read or that seldom vary. Equal heads of one connection are one object,
+which caches the routing decision. `Extra` holds the rest: ids, cookies, dates, the length and the end of the
+path. `placement` decides where each field goes.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -14,7 +14,7 @@ from .primitives import decode_integer, decode_string, encode_raw
 
 Field = tuple[bytes, bytes]  # lower-case name, value; decoded
 
-# The roles of names. Pseudo-header fields come first, and from BESIDE on a field stands beside the head.
+# The roles of field names. Roles below IN_HEAD are pseudo-headers. Roles from BESIDE up go into `Extra`.
 PSEUDO: Final = 0
 PATH: Final = 1
 IN_HEAD: Final = 2
@@ -33,7 +33,7 @@ def role_beside(name: bytes) -> int:
 
 
 class Kind(IntEnum):
-    """What a header block opens or closes (RFC 9113 section 8.1)."""
+    """The kinds of header block (RFC 9113 section 8.1)."""
 
     REQUEST = 0
     RESPONSE = 1
@@ -42,9 +42,9 @@ class Kind(IntEnum):
 
 
 class NeverIndexed(tuple[bytes, bytes]):
-    """A Field of a head that came never indexed and must stay so (RFC 7541 section 7.1.3).
+    """A field that arrived as "never indexed" and must be forwarded so (RFC 7541 section 7.1.3).
 
-    It equals no plain field: a head with it is another head, so the memos cannot mix the two.
+    It never equals a plain field, so the memos cannot confuse the two.
     """
 
     __slots__ = ()
@@ -59,7 +59,7 @@ class NeverIndexed(tuple[bytes, bytes]):
 
 
 class Head:
-    """The stable part of a block, valid by RFC 9113 section 8; `is` identity is a memo key."""
+    """The stable part of a block, validated by RFC 9113 section 8. Memos use its identity as a key."""
 
     __slots__ = (
         "authority", "content_length", "fields", "grpc_status", "kind", "method", "path", "plan", "plan_for",
@@ -69,17 +69,17 @@ class Head:
     def __init__(self, kind: Kind, fields: tuple[Field, ...]) -> None:
         self.kind = kind
         self.fields = fields  # pseudo-header fields first, then the others, in wire order
-        self.method = b""  # of requests, like the next three; b"" where absent
+        self.method = b""  # only in requests, like the next four; b"" if absent
         self.scheme = b""
-        self.path = b""  # as far as rules read it; `Block.path` is all of it
-        self.protocol = b""  # of an upgrade; with extended CONNECT (RFC 8441), `method` is GET
+        self.path = b""  # the prefix that rules read; `Block.path` returns the whole path
+        self.protocol = b""  # the upgrade protocol; with extended CONNECT (RFC 8441), `method` is GET
         self.authority = b""  # :authority, or else Host
-        self.status = 0  # of responses
+        self.status = 0
         self.grpc_status = -1  # of responses and trailers; -1: absent, 2 (UNKNOWN): not a known code
         self.content_length = -1  # octets; -1: absent, or beside the head (`Block.content_length`)
         self.size = 0  # octets by RFC 9113 section 6.5.2 (32 per field on top of its strings)
         self.plan: object | None = None  # the switch's memoised decision for this head
-        self.plan_for: object | None = None  # what `plan` was computed against
+        self.plan_for: object | None = None  # the manager's epoch in which `plan` is valid
 
     def value(self, name: bytes) -> bytes | None:
         """The value of a field, repeated ones joined as RFC 9110 section 5.2 says, cookies by "; "."""
@@ -95,7 +95,6 @@ class Literal(NamedTuple):
     never_indexed: bool
 
     def value(self) -> bytes:
-        """The decoded value."""
         return decode_string(self.raw)
 
     def field(self) -> Field:
@@ -103,29 +102,29 @@ class Literal(NamedTuple):
         return NeverIndexed(field) if self.never_indexed else field
 
     def wire(self) -> bytes:
-        """The literal as a representation that refers to no table."""
+        """The field as an HPACK literal that refers to no table."""
         return (b"\x10" if self.never_indexed else b"\0") + encode_raw(self.name) + self.raw
 
 
 class Extra:
-    """What stands beside a head. It iterates over its fields, in wire order.
+    """The varying fields of a block. Iteration yields them in wire order.
 
-    `wire` holds them as valid HPACK literals without tables and Huffman code, so an encoder appends them.
+    `wire` holds them as HPACK literals without indices or Huffman code, so an encoder just appends it.
     """
 
     __slots__ = ("content_length", "is_traced", "lengths", "path", "timeout", "traceparent", "wire")
 
     def __init__(self) -> None:
         self.wire = b""
-        self.path = b""  # what follows the head's path
+        self.path = b""  # the rest of the path, after `Head.path`
         self.content_length = -1
-        self.lengths = 0  # how many fields have given one
+        self.lengths = 0  # the number of content-length fields
         self.timeout = b""  # the first `grpc-timeout`
-        self.is_traced = False  # a field says where the request stands in a trace
+        self.is_traced = False  # a trace context field is present
         self.traceparent: bytes | None = None  # b"" if there are several
 
     def note(self, role: int, value: bytes) -> None:
-        """Keeps what the switch reads of a field in `wire`."""
+        """Records the value of a field that the switch needs without parsing `wire`."""
         if role == LENGTH:
             self.content_length = int(value)
             self.lengths += 1
@@ -137,7 +136,7 @@ class Extra:
                 self.traceparent = value if self.traceparent is None else b""
 
     def with_wire(self, wire: bytes) -> "Extra":
-        """A copy with other literals. Its path and its notes stay."""
+        """A copy with other literals. All other attributes stay."""
         made = Extra()
         made.wire, made.path, made.timeout = wire, self.path, self.timeout
         made.content_length, made.lengths = self.content_length, self.lengths
@@ -148,7 +147,6 @@ class Extra:
         return self.with_wire(b"".join([literal.wire() for literal in literals]))
 
     def without(self, is_dropped: Callable[[bytes], bool]) -> "Extra":
-        """Without the fields whose name `is_dropped`."""
         wire, kept, at = self.wire, [], 0
         while at < len(wire):
             length, start = decode_integer(wire, at + 1, 0x7F)
@@ -183,7 +181,7 @@ NO_EXTRA = Extra()
 
 
 class Block:
-    """What one header block says. Immutable by contract: memos share it between requests."""
+    """One decoded header block. Do not mutate it: memos share it between requests."""
 
     __slots__ = ("extra", "head")
 
@@ -195,10 +193,10 @@ class Block:
         return self.head.path + self.extra.path
 
     def content_length(self) -> int:
-        """-1: none is declared."""
+        """Returns -1 if no length is declared."""
         length = self.extra.content_length
         return length if length >= 0 else self.head.content_length
 
     def size(self) -> int:
-        """About how many octets it holds."""
+        """The approximate size in octets."""
         return self.head.size + len(self.extra.wire) + len(self.extra.path)

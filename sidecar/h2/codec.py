@@ -1,4 +1,4 @@
-"""What a connection needs to read and write header blocks. HPACK and HTTP/1.1 implement it."""
+"""The interfaces for reading and writing header blocks. HPACK and HTTP/1.1 implement them."""
 
 from .block import NO_EXTRA, Block, Extra, Field
 
@@ -10,7 +10,7 @@ class BlockDecoder:
         raise NotImplementedError
 
     def promote(self, reads: frozenset[bytes]) -> None:
-        """From now on the head holds `reads` (see `placement`)."""
+        """Decodes the fields in `reads` into the head from now on (see `placement`)."""
         raise NotImplementedError
 
 

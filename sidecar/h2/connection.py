@@ -1,9 +1,8 @@
 # Hot path: bench/switch.py
-"""One HTTP/2 connection: the walk over what was received, and DATA forwarded as it passes.
+"""One HTTP/2 connection (RFC 9113). It parses received frames and forwards DATA at once.
 
-Sans-IO: a subclass is given bytes by an asyncio transport and gives bytes to it. `Connection` knows frames,
-streams and windows; what a header block means is its role's business (`sidecar.proxy.downstream` and
-`.upstream`). RFC 9113 throughout.
+Sans-IO: a subclass exchanges bytes with an asyncio transport. `Connection` handles frames, streams and
+windows. The subclasses in `sidecar.proxy.downstream` and `.upstream` handle header blocks.
 """
 
 from typing import ClassVar, Final, Protocol
@@ -31,26 +30,24 @@ from .settings import CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES
 from .stream import CLOSED, RECV_DONE, SENT_DONE, Stream
 from .windows import Growth, credit_connection, credit_stream
 
-# Taken from the connection's window while its socket takes no bytes, so that the one comparison that the
-# fast path makes anyway also answers "can we write".
+# Subtracted from the connection's window while the socket is full, so the fast path needs only one check.
 PAUSED: Final = 1 << 40
-# One connection's turn, before the others get theirs: a read may hold 20,000 frames, and libuv reads 32 times
-# in a row where there is more. It ends after so many frames, as clocks are dear; how many come next time, the
-# time says that these took: 128 of what clients usually send, and 4 of what is made to be dear.
-TURN_S, SHARED_TURN_S = 0.00025, 0.001  # of a caller; of a connection whose requests are many callers'
+# Connections take turns, because one read may hold 20,000 frames and libuv reads up to 32 times in a row.
+# Reading the clock is costly, so a turn is a number of frames, adapted to the duration of the last turn: 128
+# usual frames, or 4 that are crafted to be slow.
+TURN_S, SHARED_TURN_S = 0.00025, 0.001  # for one caller's connection, and for a shared one
 TURN_MIN, TURN_FIRST, TURN_MAX = 4, 32, 128
-TURN_BYTES: Final = 128 * 1024  # a read of more is followed by others at once: the time of all ends a turn
-TURNS_AT_END_MAX = 16  # of a caller that has closed its side: it gets no answers any more
-NO_LIMIT: Final = 1 << 31  # RFC 9113 section 6.5.2: initially there is none
-# A replay is for requests that fit one stream window; whatever is larger is not sent twice.
+TURN_BYTES: Final = 128 * 1024  # more reads follow one of this size, so their total time ends the turn
+TURNS_AT_END_MAX = 16  # turns left for a caller that has closed its side and gets no more responses
+NO_LIMIT: Final = 1 << 31  # RFC 9113 section 6.5.2: initially there is no limit
+# By default, a request can be retried only if its body fits one stream window.
 REPLAY_BYTES_MAX: Final = 64 * 1024
-REPLAY_SMALL_BYTES: Final = 1024  # kept whatever else this process holds
-# Header blocks from this size on are written at once, some at a time: they are not flow-controlled, and a few
-# octets of HPACK can mean 64 KiB of them (section 10.5.1). Then the socket says how much it takes.
+REPLAY_SMALL_BYTES: Final = 1024  # a body of this size is kept even if the buffer budget is tight
+# Header blocks are not flow-controlled, and a few octets of HPACK can expand to 64 KiB (section 10.5.1). So
+# blocks above this size are flushed early, in batches, which lets the socket push back.
 LARGE_BLOCK_BYTES: Final = 4096
 LARGE_BLOCKS_BYTES = 256 * 1024
-# Streams that we reset are remembered until stragglers cannot come any more; a peer with more in flight
-# than this gets an error for them.
+# We remember this many streams that we reset, and ignore their late frames. Frames on older ones are errors.
 RESETS_REMEMBERED_MAX = 4096
 
 _LAST_HEADERS: Final = END_HEADERS | END_STREAM
@@ -58,7 +55,7 @@ _CONNECTION_CREDIT_BYTES: Final = CONNECTION_WINDOW_BYTES // 2
 
 
 class Transport(Protocol):
-    """What is needed of asyncio.Transport."""
+    """The part of asyncio.Transport that a connection uses."""
 
     def write(self, data: bytes) -> None: ...
 
@@ -74,7 +71,7 @@ class Transport(Protocol):
 
 
 class Connection:
-    """State of one connection, both roles."""
+    """The state that client and server connections share."""
 
     # A thousand idle connections would be 1.2 MB larger with a dict each.
     __slots__ = (
@@ -86,11 +83,11 @@ class Connection:
         "tail", "transport", "turn", "turn_ends", "waiting", "waits", "window", "written",
     )  # fmt: skip
 
-    client: ClassVar[bool]  # we opened it
-    header_list_max = settings.HEADER_LIST_BYTES_MAX  # what we announce
-    first_window = STREAM_WINDOW_BYTES  # and this, of each stream
+    client: ClassVar[bool]  # whether we opened the connection
+    header_list_max = settings.HEADER_LIST_BYTES_MAX  # announced in our SETTINGS
+    first_window = STREAM_WINDOW_BYTES  # the initial stream window that we announce
     turn_s = SHARED_TURN_S
-    final_sid = frames.STREAM_ID_MAX  # the last that a GOAWAY named: no later one may name a higher
+    final_sid = frames.STREAM_ID_MAX  # the last stream id in our GOAWAY; a later one may not raise it
 
     def __init__(self, outbox: Outbox, decoder: BlockDecoder, encoder: BlockEncoder) -> None:
         self.outbox = outbox
@@ -98,47 +95,47 @@ class Connection:
         self.encoder = encoder
         self.transport: Transport | None = None
         self.out: list[bytes] = []
-        self.tail = b""  # an incomplete frame, or what waits for our next turn
-        self.turn: int = TURN_FIRST  # frames
-        self.turn_ends = 0  # after so many frames, this time
-        self.rested = False  # what is walked now has waited already
-        self.waits = False  # for our next turn: nothing is read meanwhile
-        self.reading = True  # unless the peer does not read
+        self.tail = b""  # an incomplete frame, or frames left for our next turn
+        self.turn: int = TURN_FIRST  # frames per turn
+        self.turn_ends = 0  # the current turn ends after this many frames
+        self.rested = False  # the bytes being parsed have already waited for a turn
+        self.waits = False  # reading is paused until our next turn
+        self.reading = True  # False while the peer does not read our output
         self.partial: control.PartialBlock | None = None  # a header block without END_HEADERS yet
         self.greeted = False  # the peer's preface has come
-        self.settled = False  # and its SETTINGS
+        self.settled = False  # the peer's SETTINGS have come
         self.streams: dict[int, Stream] = {}
-        self.shared_max = NO_LIMIT  # of a caller's streams so many may be among everybody's on the way onward
-        self.waiting = 0  # of its streams, those that wait for a connection onward
-        self.last_sid = 0  # highest that the peer opened
-        self.read_sid = 0  # the same before the read that is walked now
-        self.next_sid: int = 1 if self.client else 2  # lowest that we did not
+        self.shared_max = NO_LIMIT  # how many of a caller's streams may use shared upstream connections
+        self.waiting = 0  # streams that wait for an upstream connection
+        self.last_sid = 0  # the highest stream id that the peer opened
+        self.read_sid = 0  # `last_sid` before the current read
+        self.next_sid: int = 1 if self.client else 2  # the next stream id that we open
         self.streams_max = NO_LIMIT  # the peer's SETTINGS_MAX_CONCURRENT_STREAMS
         self.window = STREAM_WINDOW_BYTES  # RFC 9113 section 6.9.2: the same default
-        self.stream_window = STREAM_WINDOW_BYTES  # initial, by the peer's SETTINGS
+        self.stream_window = STREAM_WINDOW_BYTES  # the peer's SETTINGS_INITIAL_WINDOW_SIZE
         self.peer_header_list_max = NO_LIMIT
-        self.peer_is_sidecar = False  # it has sent the setting SIDECAR
-        self.renewal = b""  # the payload of its last RENEWAL frame, until that is accepted
+        self.peer_is_sidecar = False  # the peer has sent the setting SIDECAR
+        self.renewal = b""  # the payload of the peer's last RENEWAL frame, until we accept it
         self.owed = 0
-        self.received = 0  # DATA, but for what is `owed`
+        self.received = 0  # DATA bytes received, not counting `owed`
         self.distant = False  # the peer may be on another machine, so windows may grow
-        self.growth: Growth | None = None  # of the connection's window
+        self.growth: Growth | None = None
         self.round_trip_s = 0.0  # 0: not known yet
-        self.measured = True  # in this second
-        self.probed_at: float | None = None  # when the probe under way was sent,
-        self.probed_received = self.probed_written = 0  # and the counters then
-        self.finishing = False  # it closes when the peer has read all
-        # Streams that wait for the connection's window, in order: those that have had no turn since they
-        # began to wait go first, or a short answer would wait for a frame of each of a thousand long ones.
+        self.measured = True  # the round trip was probed in this second
+        self.probed_at: float | None = None  # when the unanswered probe was sent
+        self.probed_received = self.probed_written = 0  # the byte counters when the probe was sent
+        self.finishing = False  # the connection closes once the peer has read everything
+        # Streams that wait for the connection's window. `fresh` ones have had no turn yet and go first.
+        # Otherwise a short response would wait for one frame from each of a thousand long ones.
         self.fresh: dict[Stream, None] = {}
         self.blocked: dict[Stream, None] = {}
-        self.resets: dict[int, int] = {}  # ids that we reset, oldest first: what came since
+        self.resets: dict[int, int] = {}  # late frames per stream id that we reset, oldest first
         self.abuse = FloodGuard()
         self.paused = False
-        self.large = 0  # bytes of large header blocks since they were last written
-        self.written = 0  # octets, but for answers to PING
+        self.large = 0  # bytes of large header blocks since the last early flush
+        self.written = 0  # octets, not counting PING acknowledgements
         self.closing = False
-        self.heard = True  # anything since the last look
+        self.heard = True  # bytes have arrived since the last tick
         self.silent_s = 0
         self.age_s = 0
         self.closing_s = 0
@@ -150,7 +147,7 @@ class Connection:
         raise NotImplementedError
 
     def closed(self, stream: Stream) -> None:
-        """The stream is CLOSED in good order."""
+        """Called when the stream has become CLOSED."""
         raise NotImplementedError
 
     def on_reset(self, stream: Stream, code: int) -> None:
@@ -171,22 +168,22 @@ class Connection:
         """The peer answered a PING of ours."""
 
     def on_second(self) -> None:
-        """A second has passed: what only this kind of connection limits."""
+        """Called once a second, for the subclass's own time limits."""
 
     def report(self, reason: str, **fields: object) -> None:
-        """We end or refuse traffic here: count and log it."""
+        """Counts and logs traffic that we end or refuse."""
 
     # --- receiving -----------------------------------------------------------------------------------
 
     def data_received(self, data: bytes) -> None:
-        """Bytes from the peer; all that they cause is written before this returns."""
+        """Handles bytes from the peer, then has the outbox flush the resulting frames."""
         outbox = self.outbox
         outbox.now = outbox.clock()
         self.heard = True
         if self.closing:
             return
         if self.tail:
-            if self.waits:  # some transports still have some
+            if self.waits:  # some transports deliver data after pause_reading
                 self.tail += data
                 return
             data = self.tail + data
@@ -293,7 +290,7 @@ class Connection:
         if stream.replay is not None:
             if passed > REPLAY_SMALL_BYTES or stream.replay:
                 self.keep(stream, payload)
-            else:  # the whole body of most calls
+            else:  # most calls have one small DATA frame
                 stream.replay.append(payload)
                 stream.replay_bytes = passed
                 self.outbox.held += passed
@@ -318,24 +315,24 @@ class Connection:
                 credit_stream(stream)
 
     def end_long_turn(self) -> None:
-        """After something dear: the turn ends with this frame if its time is over."""
+        """Ends the turn after this frame if its time is used up. Call this after costly work."""
         outbox = self.outbox
         if outbox.clock() - outbox.now > self.turn_s:
             self.end_turn()
 
     def end_turn(self) -> None:
-        """With the frame that is walked now."""
+        """Ends the turn after the current frame."""
         self.turn_ends = 0
 
     def wait_for_turn(self, walked: int) -> None:
-        """There is more to walk, once the others have been served. This turn was of so many frames."""
+        """Yields to other connections. The time that the `walked` frames took sets the next turn's size."""
         outbox = self.outbox
         took = max(outbox.clock() - outbox.now, 1e-6)
         self.turn = max(TURN_MIN, min(TURN_MAX, int(walked * self.turn_s / took)))
         self.rest()
 
     def rest(self) -> None:
-        """Nothing is read before the others have had their turn."""
+        """Pauses reading until the other connections have had their turn."""
         if not self.waits and not self.closing:
             self.waits = True
             if self.transport is not None:
@@ -343,11 +340,11 @@ class Connection:
             self.come_back()
 
     def come_back(self) -> None:
-        """Sees to it that `go_on` is called."""
+        """Schedules `go_on`."""
         self.outbox.soon(self.go_on)
 
     def go_on(self) -> None:
-        """Our turn again."""
+        """Takes the next turn."""
         if self.waits:
             self.waits = False
             self.rested = True
@@ -357,18 +354,18 @@ class Connection:
                 self.transport.resume_reading()
 
     def go_on_to_the_end(self) -> None:
-        """The peer says no more; what it said before counts, unless it is a caller's flood."""
+        """Parses the remaining frames after EOF. A caller gets only a few turns, as it may be flooding."""
         turns, most = 0, 1 if self.abuse.restless else TURNS_AT_END_MAX
         while self.waits and not self.closing and (self.client or turns < most):
             turns += 1
             self.go_on()
 
     def _park_data(self, stream: Stream, payload: bytes, end: int, padding: int) -> None:
-        """DATA that cannot be written now waits on the other half."""
+        """Queues DATA that cannot be written now on the peer stream."""
         peer = stream.peer
         if end:
             stream.state |= RECV_DONE
-        if peer.state & SENT_DONE:  # the other half is over: nobody wants it
+        if peer.state & SENT_DONE:  # the peer stream has ended, so drop the data
             if stream.state == CLOSED:
                 self.closed(stream)
             return
@@ -388,12 +385,12 @@ class Connection:
             self.closed(stream)
 
     def on_overflow(self, stream: Stream) -> None:
-        """This process holds all it may; the stream whose DATA came last is ended."""
+        """The buffer budget is used up. Ends the stream whose DATA came last."""
         self.report("buffers_full", setting="MaxBufferedMB")
         self.on_stream_fault(stream, ErrorCode.ENHANCE_YOUR_CALM, "too many bytes wait for slow readers")
 
     def keep(self, stream: Stream, payload: bytes) -> None:
-        """Remembers DATA for a retry, while it is little."""
+        """Keeps DATA for a retry, unless the body is too large or half of the buffer budget is used."""
         outbox = self.outbox
         assert stream.replay is not None
         if stream.replay_bytes + len(payload) > self.replay_max(stream) or outbox.held > outbox.held_max // 2:
@@ -409,13 +406,13 @@ class Connection:
             outbox.held += len(payload)
 
     def replay_max(self, stream: Stream) -> int:
-        """How much of its DATA is kept."""
+        """How many bytes of the stream's DATA are kept for a retry."""
         return REPLAY_BYTES_MAX
 
     # --- sending -------------------------------------------------------------------------------------
 
     def send(self, frame: bytes) -> None:
-        """Adds to what the next flush writes."""
+        """Queues a frame for the next flush."""
         if not self.out:
             self.outbox.dirty.append(self)
         self.out.append(frame)
@@ -429,7 +426,7 @@ class Connection:
         out.append(payload)
 
     def write_block(self, sid: int, block: bytes, end: int) -> None:
-        """HEADERS with an encoded block. It must be the last one that the encoder made."""
+        """Sends HEADERS. `block` must be the encoder's latest output."""
         if len(block) <= FRAME_BYTES_MAX:
             self.send_frame(HEADERS, END_HEADERS + end, sid, block)
         else:
@@ -443,10 +440,10 @@ class Connection:
         self.large += len(block)
         if self.large > LARGE_BLOCKS_BYTES:
             self.large = 0
-            self.flush()  # may stop us: pause_writing
+            self.flush()  # may call pause_writing
 
     def reset_stream(self, stream: Stream, code: int) -> None:
-        """Sends RST_STREAM and forgets the stream; stragglers will be ignored."""
+        """Sends RST_STREAM and forgets the stream. Late frames on it will be ignored."""
         if stream.state == CLOSED and stream.sid not in self.streams:
             return
         discard(stream, self.outbox)
@@ -463,7 +460,7 @@ class Connection:
             del resets[next(iter(resets))]
 
     def flush(self) -> None:
-        """One write of all that has collected."""
+        """Writes all queued frames in one call."""
         written = b"".join(self.out)
         self.out.clear()
         if written and self.transport is not None and not self.closing:
@@ -471,7 +468,7 @@ class Connection:
             self.transport.write(written)
 
     def fail(self, fault: ConnectionFault) -> None:
-        """RFC 9113 section 5.4.1: GOAWAY with the code, then the end."""
+        """Sends GOAWAY with the fault's code and closes (RFC 9113 section 5.4.1)."""
         if not self.closing:
             flood = fault.code == ErrorCode.ENHANCE_YOUR_CALM
             self.report("flood" if flood else "malformed", problem=fault.reason)
@@ -480,7 +477,7 @@ class Connection:
             self.finish()
 
     def finish(self) -> None:
-        """Closes once what is written has left."""
+        """Closes the connection after sending the queued bytes."""
         if self.closing:
             return
         if self.out:
@@ -488,12 +485,12 @@ class Connection:
                 self.outbox.dirty.remove(self)
             self.flush()
         self.closing = True
-        self.end_turn()  # whatever else came counts no more
+        self.end_turn()  # ignore the remaining frames
         if self.transport is not None:
             self.transport.close()
 
     def abort(self) -> None:
-        """Cuts the connection without a word; `connection_lost` follows."""
+        """Closes at once, without GOAWAY. asyncio then calls `connection_lost`."""
         self.closing = True
         if self.transport is not None:
             self.transport.abort()
@@ -508,17 +505,15 @@ class Connection:
         return self.transport.get_write_buffer_size() if self.transport is not None else 0
 
     def pause_writing(self) -> None:
-        """asyncio's call: the socket takes no more for now."""
         if not self.paused:
             self.paused = True
             self.window -= PAUSED
 
     def resume_writing(self) -> None:
-        """asyncio's call: the socket takes bytes again."""
         if self.paused:
             self.paused = False
             self.window += PAUSED
-            if self.window > WINDOW_MAX:  # the walk could not see it
+            if self.window > WINDOW_MAX:  # PAUSED hid the overflow from `_widen`
                 self.fail(ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "connection window over 2^31-1"))
                 return
             pump_blocked(self)

@@ -1,4 +1,4 @@
-"""The frames that do not carry requests, and everything rare about those that do (RFC 9113 section 6)."""
+"""Handles control frames, and the rare cases of HEADERS and DATA (RFC 9113 section 6)."""
 
 from collections.abc import Callable
 from typing import TYPE_CHECKING
@@ -61,9 +61,9 @@ def open_connection(conn: "Connection", *, mesh: bool, streams_max: int = settin
 
 
 def greet(conn: "Connection", data: bytes) -> int:
-    """Where frames begin once the peer's preface is there; -1 as long as it is not whole.
+    """Checks the peer's preface. Returns the offset of the first frame, or -1 if more bytes are needed.
 
-    Raises ConnectionFault when it is something else, HTTP/1.1 for one.
+    Raises ConnectionFault if the peer speaks another protocol, such as HTTP/1.1.
     """
     preface = b"" if conn.client else PREFACE
     if data[: len(preface)] != preface[: len(data)]:
@@ -120,7 +120,7 @@ def headers(conn: "Connection", flags: int, sid: int, payload: bytes) -> Partial
 
 
 def continuation(conn: "Connection", kind: int, flags: int, sid: int, payload: bytes) -> PartialBlock | None:
-    """CONTINUATION, or what came in its place (RFC 9113 section 6.10)."""
+    """Handles a CONTINUATION, or any frame that interrupts a header block (RFC 9113 section 6.10)."""
     partial = conn.partial
     if partial is None or kind != CONTINUATION or sid != partial.sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted, or continued from nothing")
@@ -141,7 +141,7 @@ def continuation(conn: "Connection", kind: int, flags: int, sid: int, payload: b
 
 
 def is_idle(conn: "Connection", sid: int) -> bool:
-    """Was this stream never opened, by either side?"""
+    """Whether neither side has opened this stream yet."""
     ours = bool(sid & 1) == conn.client
     return sid >= conn.next_sid if ours else sid > conn.last_sid
 
@@ -157,8 +157,8 @@ def stray_data(conn: "Connection", sid: int, length: int) -> None:
 
 
 def straggler(conn: "Connection", sid: int) -> None:
-    """A frame without data on a stream that is no more. What was under way when we reset it costs the peer
-    nothing: a caller that cancels thousands of calls at once must not end the connection that others use."""
+    """Counts a frame without data on a closed stream. The first few after our reset are free, so a caller
+    that cancels thousands of calls cannot end a shared connection."""
     came = conn.resets.get(sid, STRAGGLERS_MAX) + 1
     if came > STRAGGLERS_MAX:
         conn.abuse.said_nothing()
@@ -167,7 +167,7 @@ def straggler(conn: "Connection", sid: int) -> None:
 
 
 def unpadded(payload: bytes) -> bytes:
-    """Of padded DATA (RFC 9113 sections 4.2 and 6.1). Raises ConnectionFault."""
+    """Strips the padding from DATA (RFC 9113 sections 4.2 and 6.1). Raises ConnectionFault."""
     if not payload:
         raise _fault(ErrorCode.FRAME_SIZE_ERROR, "DATA without its pad length")
     if payload[0] >= len(payload):
@@ -176,8 +176,8 @@ def unpadded(payload: bytes) -> bytes:
 
 
 def empty_data(stream: Stream, length: int) -> None:
-    """DATA without data or END_STREAM, but for `length` octets of padding, goes no further: the next hop
-    would hold all callers of the connection to account for it (CVE-2019-9518)."""
+    """Drops DATA that has only padding and no END_STREAM. If we forwarded it, the next hop would penalise all
+    callers on the shared connection (CVE-2019-9518)."""
     conn = stream.conn
     conn.abuse.said_nothing()
     stream.owed += length
@@ -199,7 +199,7 @@ def refuse_data(stream: Stream) -> None:
 
 
 def window_update(conn: "Connection", sid: int, increment: int) -> None:
-    """WINDOW_UPDATE of a stream, or one that says nothing (RFC 9113 section 6.9)."""
+    """Handles a stream's WINDOW_UPDATE, or an increment of 0 (RFC 9113 section 6.9)."""
     if not sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "WINDOW_UPDATE of 0")
     stream = conn.streams.get(sid)
@@ -223,7 +223,7 @@ def _window_update_size(conn: "Connection", flags: int, sid: int, payload: bytes
 
 
 def _priority(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
-    """Deprecated and ignored (RFC 9113 section 5.3.2), but for its form."""
+    """PRIORITY is deprecated, so it is only validated (RFC 9113 section 5.3.2)."""
     if not sid:
         raise _fault(ErrorCode.PROTOCOL_ERROR, "PRIORITY on stream 0")
     if len(payload) != 5:
@@ -251,7 +251,7 @@ def _rst_stream(conn: "Connection", flags: int, sid: int, payload: bytes) -> Non
     if stream is not None:
         conn.on_reset(stream, int.from_bytes(payload, "big"))
     elif not conn.client:
-        # It met the answer, or our own reset, unless it came with its HEADERS and waited here for its turn.
+        # The reset crossed our response or reset. That is cheap, unless it came in one read with its HEADERS.
         conn.abuse.reset(SPENT_COST if sid <= conn.read_sid else 1)
     elif sid in conn.resets:
         straggler(conn, sid)
@@ -270,8 +270,8 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
     if len(payload) % SETTING_BYTES:
         raise _fault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is not a multiple of 6 bytes")
     conn.abuse.controlled(SETTINGS_COST + len(payload) // SETTINGS_BYTES_PER_COST)
-    # One frame can name a setting 2,730 times, and a window goes to every stream: only what such a series
-    # comes to is applied (CVE-2019-9515).
+    # One frame can repeat a setting 2,730 times, and each window change touches every stream. So only the net
+    # result is applied (CVE-2019-9515).
     tables: list[int] = []
     windows: list[int] = []
     for key, value in frames.read_settings(payload):
@@ -296,12 +296,14 @@ def _settings(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         pump(stream)
     conn.on_settings()
     if len(payload) > SETTINGS_BYTES_PER_COST:
-        conn.end_long_turn()  # all streams, and 2,730 settings: 2 ms
+        conn.end_long_turn()  # 2,730 settings and all streams take 2 ms
 
 
 def _change_stream_windows(conn: "Connection", value: int, highest: int) -> list[Stream]:
-    """RFC 9113 section 6.9.2: the difference applies to open streams, even below zero. On its way to `value`
-    the setting was as high as `highest`. Returns the waiting streams whose window has grown."""
+    """Applies a new initial window to open streams, even below zero (RFC 9113 section 6.9.2).
+
+    `highest` is the largest value in the frame. Returns the parked streams whose window has grown.
+    """
     change = value - conn.stream_window
     room = WINDOW_MAX - (highest - conn.stream_window)
     conn.stream_window = value
@@ -326,7 +328,7 @@ def _ping(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
         conn.on_ping_ack(payload)
     else:
         conn.abuse.pinged(conn.written)
-        conn.written -= frames.HEADER_BYTES + frames.PING_BYTES  # of this answer, once it is written
+        conn.written -= frames.HEADER_BYTES + frames.PING_BYTES  # the acknowledgement must not count
         conn.send_frame(frames.PING, ACK, 0, payload)
 
 
@@ -341,14 +343,14 @@ def _goaway(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
 
 
 def _renewal(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
-    """The latest one is kept, and the next tick judges it."""
+    """Keeps the latest RENEWAL frame. The next tick verifies it."""
     conn.abuse.controlled(RENEWAL_COST)
     if conn.peer_is_sidecar and not sid:
         conn.renewal = payload
 
 
 def unknown(conn: "Connection", flags: int, sid: int, payload: bytes) -> None:
-    """RFC 9113 section 5.5: ignored, but not without end."""
+    """Unknown frames are ignored (RFC 9113 section 5.5), but count towards the flood limit."""
     conn.abuse.said_nothing()
 
 

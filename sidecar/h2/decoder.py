@@ -14,11 +14,11 @@ from .primitives import decode_integer, encode_length
 from .settings import HEADER_LIST_BYTES_MAX
 from .table import TABLE_SIZE_DEFAULT, DecoderTable, Entry
 
-# No list within its bound needs more octets on the wire: the longest Huffman code has 30 bits.
+# A valid list is at most this many times longer on the wire, as the longest Huffman code has 30 bits.
 BLOCK_PER_LIST_MAX: Final = 4
-# A list that is too large by so many fields is no mistake. Its walk costs us far more than the peer.
+# A list with this many fields is an attack. Decoding it costs us far more than it costs the peer.
 FIELDS_MAX = 4 * HEADER_LIST_BYTES_MAX // FIELD_OVERHEAD_BYTES
-UPDATES_MAX = 64  # of the table's size before a block. Section 4.2 needs two; some encoders tell each change.
+UPDATES_MAX = 64  # table size updates per block. Section 4.2 needs two, but some encoders send each change.
 
 # A memo that is full is emptied, so a hit needs no bookkeeping.
 HEADS_MAX = BLOCKS_MAX = 64
@@ -27,17 +27,17 @@ BLOCK_BYTES_MAX: Final = 64
 
 
 class Memos:
-    """Header blocks and trailers each have their own, as the same octets mean different things there."""
+    """Decoding results. Headers and trailers have separate memos, as they are validated differently."""
 
     __slots__ = ("blocks", "heads", "make_head")
 
     def __init__(self, make_head: Callable[[tuple[Field, ...]], Head]) -> None:
         self.make_head = make_head
         self.heads: dict[tuple[Field, ...], Head] = {}
-        self.blocks: dict[bytes, Block] = {}  # short ones, such as gRPC's answers; while the table stays
+        self.blocks: dict[bytes, Block] = {}  # short blocks, such as gRPC's; valid until the table changes
 
     def head(self, fields: tuple[Field, ...]) -> Head:
-        """The one head of these fields. Raises StreamFault where they are malformed."""
+        """The shared Head for these fields. Raises StreamFault if they are malformed."""
         head: Head | None = self.heads.get(fields)
         if head is None:
             head = self.make_head(fields)
@@ -67,9 +67,9 @@ class Decoder(BlockDecoder):
         header_list_max: int = HEADER_LIST_BYTES_MAX,
         promoted: frozenset[bytes] = frozenset(),
     ) -> None:
-        """`table_size_max` and `header_list_max` are, in octets, what our SETTINGS tell the peer.
+        """`table_size_max` and `header_list_max` are the octets that our SETTINGS announce.
 
-        The table's should not be below 4096: the peer starts from there before it has our SETTINGS.
+        `table_size_max` should be at least 4096, which the peer assumes until it has our SETTINGS.
         """
         self._list_max = header_list_max
         self._placement: Placement = placement_of(promoted)
@@ -182,14 +182,14 @@ class Decoder(BlockDecoder):
         self._changed = changed
         if changed:
             self._forget_blocks()
-        if list_size > self._list_max:  # before anything is copied: indices can name 4 KiB 60,000 times
+        if list_size > self._list_max:  # check before copying: a block can index a 4 KiB field 60,000 times
             if len(fields) + len(beside) // 3 > FIELDS_MAX:
                 raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "a header list is far over the limit")
             raise HeaderListTooLarge("the header list is too large")
         if is_misplaced:
             raise malformed("a pseudo-header field may stand in front, but not at this place")
         extra.wire = b"".join(beside)
-        if path_at >= 0 and not is_grpc:  # gRPC has few paths, and the figures count by them
+        if path_at >= 0 and not is_grpc:  # gRPC paths stay whole: they are few, and metrics count by path
             path: bytes = fields[path_at][1]
             length = self._placement.stem_length(path)
             fields[path_at], extra.path = (b":path", path[:length]), path[length:]

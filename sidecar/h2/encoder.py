@@ -23,7 +23,7 @@ NOT_INDEXED = 0x00
 INSERTED = 0x40
 _PATH_NOT_INDEXED = encode_integer(STATIC_NAMES[b":path"], 4, NOT_INDEXED)
 
-# Bounds of the memo of blocks and of the fields met once; each is emptied when full.
+# Limits for the block memo and for the set of fields seen once. Each is emptied when full.
 MEMO_ENTRIES_MAX = 128
 MEMO_BLOCK_BYTES_MAX = 4096
 MEMO_BYTES_MAX = 64 * 1024
@@ -40,23 +40,25 @@ class Encoder(BlockEncoder):
     )  # fmt: skip
 
     def __init__(self, table_size_max: int = TABLE_SIZE_DEFAULT) -> None:
-        """`table_size_max`, in octets, is what we are ready to use; the peer may allow less."""
+        """`table_size_max` is our own limit in octets. The peer may allow less."""
         self._size_max = table_size_max
-        self._capacity = TABLE_SIZE_DEFAULT  # of the peer's table, as last announced
-        self._smallest = table_size_max  # of the capacities that were set since the last block
+        self._capacity = TABLE_SIZE_DEFAULT  # the table size that we announced last
+        self._smallest = table_size_max  # the smallest capacity since the last block
         self._update = b""
         self._size = 0
         self._fields: list[Field] = []  # the dynamic table, oldest first
-        self._indexed: dict[Field, bytes] = {}  # its representations
+        self._indexed: dict[Field, bytes] = {}  # the encoded index of each table entry
         self._seen: set[Field] = set()
-        # The block of a field list by the identity of its tuple, which _kept keeps from being reused.
+        # Encoded blocks by the id() of their field tuple. `_pinned` keeps the tuples alive, so no id is
+        # reused.
         self.memo: dict[int, bytes] = {}
-        self._around_path: dict[int, tuple[bytes, bytes, bytes]] = {}  # the same, where the path goes on
+        # the memo for paths that continue in `extra`
+        self._around_path: dict[int, tuple[bytes, bytes, bytes]] = {}
         self._memo_bytes = 0
         self._kept: list[tuple[Field, ...]] = []
 
     def set_table_size(self, peer_setting: int) -> None:
-        """The next block announces what changes."""
+        """The next block announces the new size."""
         capacity = min(peer_setting, self._size_max)
         if capacity == self._capacity:
             return
@@ -84,7 +86,7 @@ class Encoder(BlockEncoder):
         return block + extra.wire if extra.wire else block
 
     def _encode_around_path(self, fields: tuple[Field, ...]) -> tuple[bytes, bytes, bytes]:
-        """What stands before the value of `:path`, that value, and what stands after it."""
+        """Returns the octets before the value of `:path`, the value, and the octets after it."""
         at = [field[0] for field in fields].index(b":path")
         before, first_settled = self._encode(fields[:at])
         after, settled = self._encode(fields[at + 1 :])
@@ -109,7 +111,7 @@ class Encoder(BlockEncoder):
         return b"".join(representations), settled
 
     def _choose(self, field: Field) -> tuple[int, bool]:
-        """How to write a field that is in no table, and whether the answer will be the same next time."""
+        """The kind of literal for a field that is in no table, and whether that choice is final."""
         name = field[0]
         if type(field) is NeverIndexed or is_sensitive(name):
             return NEVER_INDEXED, True
@@ -132,7 +134,7 @@ class Encoder(BlockEncoder):
         self._index()
 
     def _index(self) -> None:
-        """After a change of the table: every index is another one, so every memoised block is wrong."""
+        """Renumbers the entries after the table has changed. This invalidates every memoised block."""
         newest = FIRST_DYNAMIC + len(self._fields) - 1
         self._indexed = {
             field: encode_integer(newest - position, 7, 0x80) for position, field in enumerate(self._fields)

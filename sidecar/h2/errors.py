@@ -32,7 +32,7 @@ class ErrorCode(IntEnum):
 
 
 class H2Error(WeftError):
-    """Expected. The peer broke RFC 9113 or a limit of ours; `code` is what it is told."""
+    """Expected. The peer broke RFC 9113 or a limit of ours. We send it `code`."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)
@@ -56,5 +56,5 @@ class HeaderListTooLarge(StreamFault):
 
 
 def compression_error(reason: str) -> ConnectionFault:
-    """The fault of a block that cannot be decoded: the table is lost and the connection with it."""
+    """The fault for an undecodable block. It ends the connection, as the HPACK table is out of sync."""
     return ConnectionFault(ErrorCode.COMPRESSION_ERROR, reason)

@@ -1,7 +1,6 @@
-"""The rules of RFC 9113 section 8 for the fields of a message, checked once per head.
+"""Validates header fields by RFC 9113 section 8, once per distinct head of a connection.
 
-A head is interned, so that what is paid here is paid once per distinct head of a connection. Messages
-name the field and never its value, which may be a secret.
+Error messages name the field but never its value, which may be a secret.
 """
 
 import re
@@ -17,7 +16,7 @@ FIELD_OVERHEAD_BYTES: Final = 32  # RFC 9113 section 6.5.2, RFC 7541 section 4.1
 CONTENT_LENGTH_DIGITS_MAX: Final = 18  # below 2**63: no message is longer
 GRPC_STATUS_UNKNOWN = 2
 GRPC_STATUS_MAX = 16
-NAME_SHOWN_MAX = 64  # of a name in a message
+NAME_SHOWN_MAX = 64  # octets of a field name in an error message
 
 _is_method = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+").fullmatch
 _is_protocol = re.compile(
@@ -27,7 +26,7 @@ _is_scheme = re.compile(rb"[A-Za-z][A-Za-z0-9+\-.]*").fullmatch
 _is_path = re.compile(rb"/[!-\"$-~\x80-\xff]*").fullmatch  # no fragment: "#" is left out
 _is_authority = re.compile(rb"[!$%&'()*+,\-.0-9:;=A-Z\[\]_a-z~]*").fullmatch  # no userinfo: "@" is left out
 
-# Octets classed, for `1 in text.translate(...)`, a quarter of the cost of a match. In names 1 is wrong.
+# Maps octets that are invalid in a name to 1. `translate` takes a quarter of the time of a regex match.
 NOT_TOKEN = bytes(octet not in b"!#$%&'*+-.^_`|~0123456789abcdefghijklmnopqrstuvwxyz" for octet in range(256))
 
 REQUEST_PSEUDO = frozenset((b":method", b":scheme", b":path", b":authority", b":protocol"))
@@ -51,7 +50,7 @@ def size_of(fields: Sequence[Field]) -> int:
 
 
 def request_head(fields: tuple[Field, ...]) -> Head:
-    """The head of a request. Raises StreamFault where it is malformed (RFC 9113 section 8.3.1)."""
+    """Raises StreamFault if the request is malformed (RFC 9113 section 8.3.1)."""
     head = Head(Kind.REQUEST, fields)
     pseudo = _take_pseudo(fields, REQUEST_PSEUDO)
     special = _check_regular(head, len(pseudo))
@@ -70,13 +69,13 @@ def request_head(fields: tuple[Field, ...]) -> Head:
     if head.content_length == 0 and (protocol := head.value(UPGRADE)) is not None:
         if not _may_tunnel(protocol):
             raise malformed("the request asks for an upgrade that cannot be served")
-        head.protocol, head.content_length = protocol, -1  # DATA is the tunnel's
+        head.protocol, head.content_length = protocol, -1  # DATA carries the tunnel's bytes
     return head
 
 
 def _connect(head: Head, pseudo: dict[bytes, bytes], special: list[Field]) -> Head:
-    """CONNECT (RFC 9113 section 8.5), and to another protocol (RFC 8441). Whether it is served, the switch
-    decides. Rules read the latter as the GET that it is in HTTP/1.1."""
+    """Validates CONNECT (RFC 9113 section 8.5) and extended CONNECT (RFC 8441). Rules see an extended CONNECT
+    as a GET, as in HTTP/1.1."""
     if head.method != b"CONNECT":
         raise malformed("the request has a :protocol and is no CONNECT")
     protocol = pseudo.get(b":protocol")
@@ -96,15 +95,12 @@ def _connect(head: Head, pseudo: dict[bytes, bytes], special: list[Field]) -> He
 
 
 def _may_tunnel(protocol: bytes) -> bool:
-    """No rule would see the requests within a tunnel of h2c."""
+    """An h2c tunnel is refused, because no rule would see the requests inside it."""
     return bool(_is_protocol(protocol)) and protocol.lower() != b"h2c"
 
 
 def response_head(fields: tuple[Field, ...]) -> Head:
-    """The head of a response, final or informational (RFC 9113 section 8.3.2).
-
-    Raises StreamFault where it is malformed.
-    """
+    """Raises StreamFault if the final or informational response is malformed (RFC 9113 section 8.3.2)."""
     head = Head(Kind.RESPONSE, fields)
     pseudo = _take_pseudo(fields, RESPONSE_PSEUDO)
     _check_regular(head, len(pseudo))
@@ -120,7 +116,7 @@ def response_head(fields: tuple[Field, ...]) -> Head:
 
 
 def trailers_head(fields: tuple[Field, ...]) -> Head:
-    """The head of trailers (RFC 9113 section 8.1). Raises StreamFault where they are malformed."""
+    """Raises StreamFault if the trailers are malformed (RFC 9113 section 8.1)."""
     head = Head(Kind.TRAILERS, fields)
     _take_pseudo(fields, NO_PSEUDO)
     _check_regular(head, 0)
@@ -128,7 +124,7 @@ def trailers_head(fields: tuple[Field, ...]) -> Head:
 
 
 def _take_pseudo(fields: tuple[Field, ...], known: frozenset[bytes]) -> dict[bytes, bytes]:
-    """The pseudo-header fields in front. Those after a regular field fail as names later."""
+    """The leading pseudo-header fields. `_check_regular` refuses any that come later."""
     pseudo: dict[bytes, bytes] = {}
     for name, value in fields:
         if name[:1] != b":":
@@ -142,7 +138,7 @@ def _take_pseudo(fields: tuple[Field, ...], known: frozenset[bytes]) -> dict[byt
 
 
 def _check_regular(head: Head, first: int) -> list[Field]:
-    """Checks `head.fields[first:]` and returns those that have a meaning here."""
+    """Validates `head.fields[first:]`. Returns the fields whose names are in VALIDATED."""
     special = []
     for field in head.fields[first:]:
         name, value = field
@@ -159,7 +155,7 @@ def _check_regular(head: Head, first: int) -> list[Field]:
 
 
 def _take_special(head: Head, special: list[Field]) -> None:
-    """Refuses what HTTP/2 has no place for, and fills the slots that do not depend on the kind alone."""
+    """Refuses connection-specific fields, and sets the head's content length and gRPC status."""
     for name, value in special:
         if name in CONNECTION_SPECIFIC:
             raise malformed(f"{_shown(name)} is a field of HTTP/1.1 connections")
@@ -181,7 +177,7 @@ def _content_length(values: list[bytes]) -> int:
 
 
 def _grpc_status(values: list[bytes]) -> int:
-    """What gRPC makes of the field: anything but one known code is UNKNOWN."""
+    """As in gRPC, anything but a single known code means UNKNOWN."""
     value = values[0]
     if len(values) > 1 or not value.isdigit() or len(value) > 2 or int(value) > GRPC_STATUS_MAX:
         return GRPC_STATUS_UNKNOWN

@@ -1,8 +1,8 @@
-"""Flow control off the fast path (RFC 9113 section 5.2): what cannot be written now waits on its stream.
+"""The slow path of flow control (RFC 9113 section 5.2): frames that must wait are parked on their stream.
 
-Waiting bytes are not credited to who sent them, so at most one stream window waits per direction, and
-back-pressure reaches the far end. The connection is credited on receipt, so that its other streams go on.
-A socket that does not take our bytes counts as a closed connection window (`Connection.pause_writing`).
+The sender gets no stream credit for parked bytes. So at most one window waits per direction, and
+back-pressure reaches the far end. The connection is credited on receipt, so its other streams continue. A
+full socket counts as a closed connection window (`Connection.pause_writing`).
 """
 
 from collections import deque
@@ -17,18 +17,18 @@ if TYPE_CHECKING:
     from .connection import Connection
     from .outbox import Outbox
 
-# Credit goes back in halves of the first window: the sender never stops for want of it, and small messages
-# that end their stream cost no update at all.
+# We return credit after half of the initial window. So the sender never stalls, and small messages need no
+# WINDOW_UPDATE.
 CREDIT_BYTES: Final = STREAM_WINDOW_BYTES // 2
-# Waiting pieces are joined up to this size: a peer that sends octet by octet (CVE-2019-9511, 9517) would
-# make each cost 150 more. Joining copies no more than this per piece.
+# Parked pieces are joined up to this size. Otherwise a peer that sends single octets would cost us 150 more
+# bytes for each (CVE-2019-9511, 9517).
 JOIN_BYTES: Final = 1024
-# How much is moved from the streams to the socket before the socket is asked whether it takes more.
+# A pump flushes after this many bytes, so that the socket can push back.
 PUMP_BYTES: Final = 256 * 1024
 
 
 def park(stream: Stream, kind: int, value: Any, end: int) -> None:
-    """Queues an item behind whatever waits on the stream already. Whoever parks DATA counts it as held."""
+    """Appends a frame to the stream's queue. The caller must add DATA to `Outbox.held`."""
     if stream.parked is None:
         stream.parked = deque()
     queue = stream.parked
@@ -43,15 +43,15 @@ def park(stream: Stream, kind: int, value: Any, end: int) -> None:
 
 
 def pump(stream: Stream, frames: int = -1) -> None:
-    """Writes what the windows allow, at most `frames` DATA frames if that is not negative."""
+    """Writes parked frames as far as the windows allow. `frames` limits the DATA frames; -1: no limit."""
     conn, queue = stream.conn, stream.parked
-    if conn is None or queue is None:  # waits for a connection, or for nothing
+    if conn is None or queue is None:  # no connection yet, or nothing is parked
         return
     written = 0
     while queue:
         if written >= PUMP_BYTES:
             written = 0
-            conn.flush()  # may close the window: pause_writing
+            conn.flush()  # may call pause_writing
             if stream.parked is not queue or not queue:
                 return
         kind, value, end = queue[0]
@@ -78,7 +78,7 @@ def pump(stream: Stream, frames: int = -1) -> None:
 
 
 def _write_data(stream: Stream, payload: bytes, end: int) -> int:
-    """Writes one frame as long as the windows allow; how many bytes went. END_STREAM goes with the last."""
+    """Writes as much of `payload` as the windows allow, in one frame. Returns the number of bytes."""
     conn = stream.conn
     size = min(len(payload), max(0, min(stream.window, conn.window)))
     if size < len(payload):
@@ -115,7 +115,7 @@ def credit(source: Stream, size: int) -> None:
 
 
 def discard(stream: Stream, outbox: "Outbox") -> None:
-    """Forgets what waits on the stream."""
+    """Drops the stream's parked frames."""
     if stream.parked is not None:
         outbox.held -= stream.parked_bytes
         stream.parked_bytes = 0
@@ -134,10 +134,10 @@ def pump_blocked(conn: "Connection") -> None:
         del queue[stream]
         before = conn.window
         pump(stream, frames=1)
-        if stream in fresh:  # it has had its turn, and has more
+        if stream in fresh:  # the stream has had its turn and has more to send
             del fresh[stream]
             blocked[stream] = None
         written += before - conn.window
         if written >= PUMP_BYTES:
-            conn.flush()  # may close the window: pause_writing
+            conn.flush()  # may call pause_writing
             written = 0

@@ -28,7 +28,7 @@ PADDED: Final = 0x8
 PRIORITISED: Final = 0x20
 
 HEADER_BYTES: Final = 9
-FRAME_BYTES_MAX: Final = 16_384  # RFC 9113 section 4.2: what every peer accepts, so forwarding never splits
+FRAME_BYTES_MAX: Final = 16_384  # every peer accepts this size (section 4.2), so forwarding never splits
 STREAM_ID_MAX: Final = 0x7FFF_FFFF
 WINDOW_MAX: Final = 0x7FFF_FFFF
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -44,7 +44,6 @@ SETTING_BYTES = 6
 
 
 def header(length: int, kind: int, flags: int, stream: int) -> bytes:
-    """A frame header."""
     return HEADER.pack(length >> 16, length & 0xFFFF, kind, flags, stream)
 
 

@@ -73,7 +73,7 @@ _padding_nodes()
 
 
 def _learn(row: Row, octet: int) -> tuple[Row, bytes]:
-    """Works out and keeps one step."""
+    """Computes and caches one step of the automaton."""
     node = row[STATE]
     text = bytearray()
     for shift in range(7, -1, -1):
@@ -89,16 +89,13 @@ def _learn(row: Row, octet: int) -> tuple[Row, bytes]:
 
 
 def decode(coded: bytes) -> bytes:
-    """The text of a Huffman coded string.
-
-    Raises ConnectionFault(COMPRESSION_ERROR): EOS inside, padding of 8 bits or more, or not of ones.
-    """
+    """Raises ConnectionFault if the string contains EOS, or its padding is over 7 bits or not all ones."""
     row = _START
     text: list[bytes] = []
-    append = text.append  # a local: 5 ns of some 45 ns per octet
+    append = text.append  # saves 5 ns of about 45 ns per octet
     octets = iter(coded)
     while True:
-        # Known steps are tuples; None fails to unpack. The failure is rarer than a test per octet is dear.
+        # An unknown step is None and fails to unpack. That rare exception is cheaper than a test per octet.
         try:
             for octet in octets:
                 row, step = row[octet]

@@ -1,11 +1,11 @@
-"""What is known about fields by their name alone."""
+"""Classes of header field names."""
 
-# RFC 9113 section 8.2.2: they speak of one HTTP/1.1 connection; a message with one is malformed.
+# These fields apply to one HTTP/1.1 connection, and are malformed in HTTP/2 (RFC 9113 section 8.2.2).
 CONNECTION_SPECIFIC = frozenset(
     (b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade")
 )
 
-# Values that somebody may want to guess: in a dynamic table they could be probed (RFC 7541 section 7.1).
+# Secrets. An attacker could probe for them in a dynamic table (RFC 7541 section 7.1).
 SENSITIVE = frozenset(
     (
         b"authorization",
@@ -18,7 +18,7 @@ SENSITIVE = frozenset(
 )
 SENSITIVE_ENDINGS = (b"-token", b"-secret", b"-password", b"-api-key")
 
-# Values that seldom come twice: in a dynamic table they would only push out what repeats.
+# These values seldom repeat, so they would only waste the dynamic table.
 PER_REQUEST = frozenset(
     (
         b"age",
@@ -54,8 +54,7 @@ PER_REQUEST = frozenset(
     )
 )
 
-# Where a request stands in a trace (W3C Trace Context, B3): the switch reads and rewrites them beside the
-# head, so that each does not make a head of its own.
+# W3C Trace Context and B3. The switch rewrites these in `Extra`, so that traced requests still share a head.
 TRACE_CONTEXT = frozenset(
     (
         b"b3",
@@ -73,14 +72,14 @@ TRACE_CONTEXT = frozenset(
 # protocol here, so every proxy judges the true method, also one that does not know this field.
 UPGRADE = b"x-weft-upgrade"
 
-# The validation of a head gives these a meaning.
+# `fields` checks the values of these fields.
 VALIDATED = CONNECTION_SPECIFIC | {b"content-length", b"grpc-status", b"host", b"te"}
 # The switch or its bridge to HTTP/1.1 reads these.
 _READ = {
     b"content-type", b"expect", b"grpc-message", b"grpc-retry-pushback-ms", b"http2-settings",
     b"proxy-authenticate", b"sec-websocket-accept", b"via", b"x-weft-status", UPGRADE,
 }  # fmt: skip
-# A program sends few values of these. From the head they go on as one octet of HPACK each.
+# These fields have few distinct values. In the head, each is forwarded as one octet of HPACK.
 _STEADY = {
     b"accept", b"accept-encoding", b"cache-control", b"content-encoding", b"grpc-accept-encoding",
     b"grpc-encoding", b"server", b"user-agent", b"vary",
@@ -94,5 +93,5 @@ def is_sensitive(name: bytes) -> bool:
 
 
 def is_volatile(name: bytes) -> bool:
-    """Whether a new value of the field says nothing about the next request's."""
+    """Whether the field's value is likely to differ between requests."""
     return name in PER_REQUEST or is_sensitive(name)

@@ -1,4 +1,4 @@
-"""Loops over single octets. The compiled form takes them from `octets.pyx`, which must give the same."""
+"""Loops over single octets. The compiled form uses `octets.pyx`, which must return the same results."""
 
 from struct import Struct
 
@@ -7,7 +7,7 @@ from .frames import HEADER
 
 _NOT_CONTROL = bytes(octet == 0x09 or (octet >= 0x20 and octet != 0x7F) for octet in range(256))
 
-pack_header = Struct(">xHBBI").pack  # of a frame below 64 KiB: length, type, flags, stream
+pack_header = Struct(">xHBBI").pack  # length (below 64 KiB), type, flags, stream
 unpack_header = HEADER.unpack_from
 decode_huffman = huffman.decode
 identity = id
@@ -26,7 +26,7 @@ def is_value(value: bytes) -> bool:
 
 
 def common_length(text: bytes, other: bytes) -> int:
-    """With how many octets both begin."""
+    """The length of the common prefix."""
     if text.startswith(other):
         return len(other)
     for at, octet in enumerate(text):

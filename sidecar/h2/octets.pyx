@@ -13,7 +13,7 @@ cdef enum:
     CODED_BYTES_MAX = 4096
     TEXT_BYTES_MAX = CODED_BYTES_MAX * 2  # the shortest code has 5 bits
 
-# By the next STEP_BITS bits: the length of their first code << 8 | its octet. 0: that code is longer.
+# Indexed by the next STEP_BITS bits. An entry is (code length << 8 | octet), or 0 if the code is longer.
 cdef unsigned short[1 << STEP_BITS] steps
 cdef Py_ssize_t filled = 0
 for code_bits, symbol in sorted(zip(huffman.CODE_LENGTHS, range(256))):
@@ -59,7 +59,7 @@ cpdef bytes decode_huffman(bytes coded):
         made += 1
         held <<= step >> 8
         bits -= step >> 8
-    if bits > 7 or held >> 56 != (0xFF00 >> bits) & 0xFF:  # the rest is no padding
+    if bits > 7 or held >> 56 != (0xFF00 >> bits) & 0xFF:  # invalid padding, or a long code
         return huffman.decode(coded)
     return text[:made]
 

@@ -1,8 +1,8 @@
 # Hot path: bench/switch.py
-"""What one process is about to write, and how much it holds back.
+"""The pending writes and the buffer budget of one process.
 
-Frames collect per connection; each connection that has any is in `dirty`, once. `flush` writes each with one
-call: uvloop tries a system call at every write, and TLS makes a record of it.
+Each connection with queued frames is in `dirty` once. `flush` writes a connection's frames in one call,
+because every write costs a system call in uvloop and a record in TLS.
 """
 
 from collections.abc import Callable
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 # 64 KiB. Above it, the caller that holds most loses streams. `MaxBufferedMB` sets another.
 HELD_BYTES_MAX = 256 * 1024 * 1024
 
-# What restless connections (`abuse`) get of the time: a turn, and then so many times as much is everybody's.
-# The least is what a loop's timer can do. A turn that took longer than TURN_COUNTED_S was not all its own.
+# After a turn, a throttled connection (`abuse`) rests for this multiple of the turn's time. REST_MIN_S is the
+# timer's resolution. Time beyond TURN_COUNTED_S had other causes and does not count.
 RESTS_PER_TURN = 4
 REST_MIN_S, REST_MAX_S = 0.002, 0.5
 TURN_COUNTED_S = 0.002
@@ -48,34 +48,34 @@ class Outbox:
         held_max: int = HELD_BYTES_MAX,
     ) -> None:
         self.clock = clock
-        self.soon = soon  # calls in the next turn of the loop
+        self.soon = soon  # the loop's call_soon
         self._later = False
-        self.began: float = clock()  # when the first of what collects now was read
+        self.began: float = clock()  # when the oldest unflushed frame was read
         self.now: float = clock()  # read once per wake-up
         self.dirty: list[Connection] = []
         self.held = 0  # bytes parked on streams or kept for a retry
         self.held_max = held_max
-        self.growths: dict[Stream, Growth] = {}  # of the streams whose windows may grow
-        self.grown = 0  # by so many bytes in all
-        self.due = NEVER  # no limit of a request ends before it
-        self.arm: Callable[[float], None] = _no_timers  # told of a limit that ends before `due`
-        self._restless_at = 0.0  # when the next restless connection may have a turn
-        self.relieve: Callable[[], None] = _nothing  # frees some of what is held; called over the bound
+        self.growths: dict[Stream, Growth] = {}  # streams whose windows may grow
+        self.grown = 0  # the total growth in bytes
+        self.due = NEVER  # no request's timer expires before this time
+        self.arm: Callable[[float], None] = _no_timers  # moves the timer to a time before `due`
+        self._restless_at = 0.0  # when the next throttled connection may have a turn
+        self.relieve: Callable[[], None] = _nothing  # frees buffers when `held` exceeds `held_max`
 
     def full(self, more: int) -> bool:
-        """Whether `more` bytes would be too many, even after relief."""
+        """Whether `more` bytes would exceed the budget, even after `relieve`."""
         if self.held + more > self.held_max:
             self.relieve()
         return self.held + more > self.held_max
 
     def look_at(self, due: float) -> None:
-        """A limit of a request ends then."""
+        """Makes sure that the timer fires by `due`."""
         if due < self.due:
             self.arm(due)
 
     def rests_s(self) -> float:
-        """How long a restless connection waits after the turn that it has had since `now`. All together they
-        get a small share of the process, however many connections a flood is spread over."""
+        """How long a throttled connection rests after its turn. All throttled connections share one schedule,
+        so a flood gains nothing from more connections."""
         now = self.clock()
         took = min(now - self.now, TURN_COUNTED_S)
         free_at = max(now, self._restless_at) + max(took * RESTS_PER_TURN, REST_MIN_S)
@@ -83,10 +83,10 @@ class Outbox:
         return self._restless_at - now
 
     def flush(self) -> None:
-        """Writes all that has collected, once this turn of the loop has read what there is to read.
+        """Writes all queued frames after this iteration of the loop has done its reads.
 
-        Against writing at the end of each read: -4 µs per request and pair with 10 callers of 10 streams,
-        and no more latency with one, as the loop runs what is `soon` before it waits for sockets again.
+        Compared with a write after each read, this saves 4 µs per request and sidecar pair (10 callers of 10
+        streams). It adds no latency, because the loop runs callbacks before it polls again.
         """
         if not self._later and self.dirty:
             self._later = True
@@ -94,8 +94,8 @@ class Outbox:
             self.soon(self._write)
 
     def flush_lone(self) -> None:
-        """After a read of a connection with one stream at most. If the connection onward has no other stream
-        either, no more frames are to be expected for it, so they leave without a callback."""
+        """Flushes after a read on a connection with at most one stream. If the receiving connection has no
+        other stream either, there is nothing to batch, so this writes at once."""
         dirty = self.dirty
         if not self._later and len(dirty) == 1 and len(dirty[0].streams) <= 1:
             dirty.pop().flush()

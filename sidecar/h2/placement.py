@@ -1,8 +1,8 @@
 # Hot path: bench/hpack.py
-"""Which parts of a message stand in its head, and which beside it.
+"""Decides which parts of a message go into its `Head`, and which into `Extra`.
 
-Decisions hang on the head, so it holds all that rules read and nothing else that varies. Rules say what they
-read as a set, `reads`. It holds names of fields, WHOLE_PATH, and results of `path_beginning`.
+Decisions are cached on the head, so it must hold everything that rules read, and nothing else that varies.
+Rules declare this in the set `reads`: field names, WHOLE_PATH, and results of `path_beginning`.
 """
 
 import re
@@ -30,7 +30,7 @@ _is_plain_path = re.compile(
 
 
 def path_beginning(text: str) -> bytes:
-    """For a rule that reads a path while it agrees with `text`, in any case, and one octet more."""
+    """The `reads` entry for a rule that reads the path prefix `text`, ignoring case, and one more octet."""
     return _BEGINNING + text.lower().encode()
 
 
@@ -42,7 +42,7 @@ class Name:
     def __init__(self, text: bytes, role: int) -> None:
         self.text = text
         self.role = role
-        self.never_indexed: bytes = b"\x10" + encode_raw(text)  # both begin a literal for the next hop
+        self.never_indexed: bytes = b"\x10" + encode_raw(text)  # like `wire`, the start of an HPACK literal
         self.wire: bytes = self.never_indexed if names.is_sensitive(text) else b"\0" + encode_raw(text)
 
     def is_beside(self, value: bytes) -> bool:
@@ -53,7 +53,7 @@ class Name:
 
 
 class Placement:
-    """All connections with the same `reads` share one. It keeps nothing of a message but names."""
+    """Connections with the same `reads` share one Placement. It caches field names, never values."""
 
     __slots__ = ("_by_raw", "_by_spelling", "_cuts_paths", "_reads", "_texts")
 
@@ -89,7 +89,7 @@ class Placement:
         if len(texts) == 1:
             return 1
         lower: bytes = path.lower()
-        at: int = bisect_left(texts, lower)  # no text has more in common with it than its neighbours
+        at: int = bisect_left(texts, lower)  # the neighbours in sort order share the longest prefix
         common = common_length(lower, texts[at - 1])
         if at < len(texts):
             common = max(common, common_length(lower, texts[at]))

@@ -24,14 +24,14 @@ def encode_integer(value: int, prefix_bits: int, flags: int = 0) -> bytes:
 
 
 def encode_length(length: int) -> bytes:
-    """Of a string that is not Huffman coded."""
+    """The length prefix of a string without Huffman coding."""
     return _OCTETS[length] if length < 0x7F else encode_integer(length, 7)
 
 
 def decode_integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
     """The integer whose prefix is `block[at] & mask`, and the position after it.
 
-    Raises IndexError where the block ends first, and ConnectionFault(COMPRESSION_ERROR) where it is too long.
+    Raises IndexError if the block ends first, and ConnectionFault if the integer is too long.
     """
     value: int = block[at] & mask
     if value < mask:
@@ -45,10 +45,7 @@ def decode_integer(block: bytes, at: int, mask: int) -> tuple[int, int]:
 
 
 def decode_string(raw: bytes) -> bytes:
-    """The text of one whole string with its length and Huffman bit.
-
-    Raises ConnectionFault(COMPRESSION_ERROR) where its Huffman code is broken.
-    """
+    """Decodes a string that begins with its length. Raises ConnectionFault if its Huffman code is broken."""
     _, start = decode_integer(raw, 0, 127)
     return decode_huffman(raw[start:]) if raw[0] & 128 else raw[start:]
 

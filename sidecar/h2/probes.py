@@ -36,7 +36,7 @@ def measure(conn: "Connection") -> None:
 
 
 def answered(conn: "Connection") -> None:
-    """An answer that stood behind much DATA has measured the queue, so it may only lower the estimate."""
+    """Updates the round trip. An acknowledgement that was queued behind much DATA may only lower it."""
     if conn.probed_at is None:
         conn.abuse.said_nothing()
         return
@@ -50,10 +50,10 @@ def answered(conn: "Connection") -> None:
 
 
 def finish_once_read(conn: "Connection", read: int = 0) -> None:
-    """Closes when the peer has read what was written; it is known to have `read` so many bytes.
+    """Closes once the peer has read our output. It has confirmed the first `read` bytes.
 
-    The peer sends WINDOW_UPDATEs while it reads. A closed socket would answer them with a reset, and drop the
-    end of the last stream.
+    The peer sends WINDOW_UPDATEs while it reads. A closed socket would answer them with a TCP reset, and drop
+    the end of the last stream.
     """
     if conn.written + sum(map(len, conn.out)) - read <= STREAM_WINDOW_BYTES:
         conn.finish()

@@ -14,12 +14,11 @@ FRAME_SIZE_LIMIT = 0xFF_FFFF  # RFC 9113 section 6.5.2
 
 # The protocol's own default, so that no setting is needed. It grows for a stream that drains (`windows`).
 STREAM_WINDOW_BYTES: Final = 65_535
-# One connection carries many streams and is credited on receipt: sixteen of them are sent at full speed. What
-# is under way stands before everybody else's answers: with 4 MiB, while one caller asked for 2,000 downloads
-# and cut them, again and again, the p99 of the others was 980 ms, with 1 MiB 170 to 200, and now it is 15
-# (`proxy.overflow`, `proxy.downstream`).
+# Enough for sixteen streams at full speed. A larger window delays the responses of other callers. While one
+# caller kept starting and cancelling 2,000 downloads, the others' p99 was 980 ms with 4 MiB, and 170 to 200
+# ms with 1 MiB. `proxy.overflow` and `proxy.downstream` bring it down to 15 ms.
 CONNECTION_WINDOW_BYTES: Final = 1024 * 1024
-# Of one connection. A sidecar opens more connections where it needs more; a gRPC channel does not.
+# Streams per connection. A sidecar opens more connections if it needs them, but a gRPC channel does not.
 STREAMS_MAX, APP_CALLER_STREAMS_MAX = 2048, 16_384
 HEADER_LIST_BYTES_MAX: Final = 64 * 1024
 RESPONSE_HEADER_LIST_BYTES_MAX = 256 * 1024  # browsers and curl take no more than about this
@@ -31,7 +30,7 @@ def ours(
     window: int = STREAM_WINDOW_BYTES,
     streams_max: int = STREAMS_MAX,
 ) -> dict[int, int]:
-    """The settings that we announce; what is as the protocol has it need not be said."""
+    """The settings that we announce. Protocol defaults are left out."""
     if client:
         windows = {} if window == STREAM_WINDOW_BYTES else {INITIAL_WINDOW_SIZE: window}
         return {ENABLE_PUSH: 0, MAX_HEADER_LIST_SIZE: header_list_max, **windows}
@@ -43,7 +42,7 @@ def ours(
 
 
 def check(key: int, value: int, from_server: bool) -> None:
-    """Raises ConnectionFault where RFC 9113 section 6.5.2 does. Unknown settings are ignored by rule."""
+    """Raises ConnectionFault for a value that RFC 9113 section 6.5.2 forbids. Ignores unknown settings."""
     if key == ENABLE_PUSH and (value > 1 or (from_server and value)):
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"SETTINGS_ENABLE_PUSH is {value}")
     if key == ENABLE_CONNECT_PROTOCOL and value > 1:

@@ -32,14 +32,12 @@ RECV_DONE: Final = 1
 SENT_DONE: Final = 2
 CLOSED: Final = 3
 
-# What waits to be written to a stream: (DATA, payload, END_STREAM), (HEADERS, Block, END_STREAM) or
-# (RST_STREAM, code, 0). Header blocks wait decoded: they are encoded in the order they are written.
+# A frame that waits to be written: (DATA, payload, END_STREAM), (HEADERS, Block, END_STREAM) or (RST_STREAM,
+# code, 0). Header blocks wait decoded, because HPACK must encode them in wire order.
 Parked = tuple[int, Any, int]
 
 
 class Stream:
-    """One stream of one connection."""
-
     # Slots: -0.2 µs per request against a dict, and the fields read together lie together.
     __slots__ = (
         "conn", "credited", "grew_at", "headed", "left", "owed", "parked", "parked_bytes", "peer", "prepaid",
@@ -50,37 +48,37 @@ class Stream:
     peer: "Stream"
     parked: "deque[Parked] | None"
     replay: list[bytes] | None
-    grew_at: float  # when the last part of a message of a declared length came; unset for other messages
+    grew_at: float  # when the last DATA came; set only if the message declares a length
 
     def __init__(self, conn: "Connection", sid: int, window: int) -> None:
         self.conn = conn
         self.sid = sid
         self.state = 0
-        self.window = window  # what the peer lets us send
-        self.recv_window = STREAM_WINDOW_BYTES  # what we let the peer send
+        self.window = window  # bytes that we may send
+        self.recv_window = STREAM_WINDOW_BYTES  # bytes that the peer may send
         self.owed = 0  # received and passed on, not yet credited
-        self.credited = 0  # given back so far
+        self.credited = 0  # total credit returned to the peer
         self.left = -1  # content-length still to come; -1: not declared
-        self.parked = None  # not None: everything must queue here, in order
-        self.replay = None  # the DATA received so far, while it can still be sent once more
+        self.parked = None  # while this is not None, all frames must queue here
+        self.replay = None  # the DATA received so far, while a retry is possible
         self.replay_bytes = 0
-        self.prepaid = 0  # bytes to be written onward that were credited already (sent again after a retry)
+        self.prepaid = 0  # bytes that a retry sends again, and that were credited already
         self.parked_bytes = 0
-        self.headed = False  # the first header block of the peer's side has come
+        self.headed = False  # the peer's first header block has come
 
     @property
     def moved(self) -> int:
-        """How many bytes were received, but for a constant."""
+        """The bytes received, minus the initial window."""
         return self.credited - self.recv_window
 
 
 def no_connection() -> "Connection":
-    """For a stream that waits for a connection: it is parked, so nobody looks."""
+    """The `conn` of a stream that waits for a connection. The stream is parked, so nothing writes to it."""
     return None  # type: ignore[return-value]
 
 
-# Severs the two halves of an ended exchange, so that no cycle waits for the collector.
-# Closed and parked: DATA for it takes the slow path and is dropped there.
+# The `peer` of an ended exchange. It breaks the reference cycle between the two streams. It is closed and
+# parked, so DATA for it takes the slow path and is dropped there.
 GONE = Stream(no_connection(), 0, 0)
 GONE.state = CLOSED
 GONE.parked = deque()

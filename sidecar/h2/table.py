@@ -9,12 +9,12 @@ from .fields import FIELD_OVERHEAD_BYTES
 from .placement import Name, Placement
 from .static import STATIC_TABLE
 
-TABLE_SIZE_DEFAULT: Final = 4096  # octets; RFC 9113 section 6.5.2: what holds until a setting says otherwise
+TABLE_SIZE_DEFAULT: Final = 4096  # octets; RFC 9113 section 6.5.2
 FIRST_DYNAMIC: Final[int] = len(STATIC_TABLE) + 1
 
 
 class Entry:
-    """A table entry. Only one that `is_beside` the head is valid for sure: a table outlives a bad stream."""
+    """An entry may come from a malformed stream. Only `is_beside` entries are known to be valid."""
 
     __slots__ = ("field", "is_beside", "name", "size", "value")
 
@@ -37,13 +37,13 @@ def _static_entries(placement: Placement) -> list[Entry]:
 
 
 class DecoderTable:
-    """RFC 7541 section 2.3. `entries[index]` is what an index means; entry 0 only makes it count from 1."""
+    """RFC 7541 section 2.3. HPACK counts from 1, so `entries[0]` is a placeholder."""
 
     __slots__ = ("_capacity", "_size", "_size_max", "entries")
 
     def __init__(self, size_max: int, placement: Placement) -> None:
-        self._size_max = size_max  # what our SETTINGS_HEADER_TABLE_SIZE allows
-        self._capacity = TABLE_SIZE_DEFAULT  # what the peer's encoder uses of it
+        self._size_max = size_max  # our SETTINGS_HEADER_TABLE_SIZE
+        self._capacity = TABLE_SIZE_DEFAULT  # the size that the peer's encoder has chosen
         self._size = 0
         self.entries: list[Entry] = list(_static_entries(placement))
 
@@ -55,17 +55,14 @@ class DecoderTable:
             self._evict()
 
     def resize(self, capacity: int) -> None:
-        """A dynamic table size update (RFC 7541 section 6.3).
-
-        Raises ConnectionFault(COMPRESSION_ERROR) where our setting does not allow it.
-        """
+        """Applies a size update (RFC 7541 section 6.3). Raises ConnectionFault if it exceeds our setting."""
         if capacity > self._size_max:
             raise compression_error("a table size update is over SETTINGS_HEADER_TABLE_SIZE")
         self._capacity = capacity
         self._evict()
 
     def place(self, placement: Placement) -> None:
-        """Judges all entries anew."""
+        """Classifies all entries again, by a new placement."""
         dynamic = [_entry(it.field, placement) for it in self.entries[FIRST_DYNAMIC:]]
         self.entries = _static_entries(placement) + dynamic
 

@@ -18,27 +18,27 @@ if TYPE_CHECKING:
     from .outbox import Outbox
 
 GAIN = 3  # round trips of data in a window; with fewer, TCP's recovery from a loss would starve
-GROWS_FROM_BYTES = 256 * 1024  # the sockets of a reader that never reads take less
+GROWS_FROM_BYTES = 256 * 1024  # the socket buffers of a stalled reader absorb less than this
 STREAM_GROWTH_BYTES_MAX = 32 * 1024 * 1024  # 1 Gbit/s at 250 ms
 CONNECTION_GROWTH_BYTES_MAX = 64 * 1024 * 1024
-GROWN_SHARE = 3 / 4  # of the buffer budget; the rest is for windows of the first size
-FREE_SHARE = 1 / 4  # of what is left of that, one step takes at most this
+GROWN_SHARE = 3 / 4  # share of the buffer budget for growth; the rest is for initial windows
+FREE_SHARE = 1 / 4  # one step takes at most this share of the unused growth budget
 
 
 class Growth:
-    """How far one window exceeds its first size, `first`."""
+    """How far one window exceeds its initial size, `first`."""
 
     __slots__ = ("extra", "first", "passed", "since", "wanted")
 
     def __init__(self, first: int) -> None:
         self.first = first
         self.extra = 0
-        self.wanted = 0  # what `extra` should be
+        self.wanted = 0  # the target for `extra`
         self.since = float("-inf")  # when the measurement began
         self.passed = 0
 
     def credit(self, passed: int, now: float, round_trip_s: float, most: int) -> int:
-        """The increment for `passed` bytes. `extra` grows to `most` at most."""
+        """The window increment for `passed` bytes. `most` caps `extra`."""
         self.passed += passed
         elapsed_s = now - self.since
         needed = int(GAIN * self.passed * round_trip_s / max(elapsed_s, round_trip_s)) - self.first
@@ -80,7 +80,7 @@ def _resized(stream: Stream, passed: int) -> int:
 
 
 def credit_connection(conn: "Connection") -> None:
-    """Gives the connection's window back, whatever became of the bytes. Its growth costs no memory."""
+    """Credits all received bytes, even parked ones. Growing this window costs no memory."""
     increment, conn.owed = conn.owed, 0
     if increment > CONNECTION_WINDOW_BYTES + (conn.growth.extra if conn.growth else 0):
         raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "DATA over the connection window")

@@ -1,7 +1,6 @@
-"""Sans-IO. HTTP/1.1 (RFC 9112) for a switch whose streams are HTTP/2's.
+"""Sans-IO. Translates between HTTP/1.1 (RFC 9112) and the switch's HTTP/2 streams.
 
-`reader` frames what was received into heads and pieces of bodies, `decoder` makes of a head the Block that
-the switch knows, `encoder` makes of a Block the head of a message. llhttp (by httptools) reads heads; what it
-lets pass and a second reader could understand otherwise is refused here (`strict`). `lenient` rewrites
-the irregular responses that have only one reading.
+Start with `reader`, which splits bytes into heads and bodies. `decoder` turns a head into a Block, and
+`encoder` does the reverse. llhttp (through httptools) parses heads. `strict` refuses messages that another
+parser could read differently. `lenient` repairs irregular responses that have only one reading.
 """

@@ -1,9 +1,9 @@
 # Hot path: bench/http1.py
-"""Heads of HTTP/1.1 as the Blocks of the switch.
+"""Decodes HTTP/1.1 heads into the switch's Blocks.
 
-One pass takes out what stands beside the head (`h2.placement`): valid fields, the end of the path and the
-digits of the length. llhttp and `strict` judge what is left, so they alone decide how a message is framed.
-What is left mostly repeats, and the connection remembers their verdict.
+One pass moves the varying parts into `Extra` (`h2.placement`): valid fields, the end of the path and the
+digits of the length. llhttp and `strict` validate the stable rest, so they alone decide the framing. The
+stable rest mostly repeats, so the decoder memoises the result.
 """
 
 from typing import Final
@@ -35,7 +35,7 @@ NO_TRAILERS = frozenset(
 
 
 class Decoder(BlockDecoder):
-    """Of one direction of one connection."""
+    """Decodes one direction of one connection."""
 
     __slots__ = ("_authority", "_by_stable", "_placement", "list_max", "requests")
 
@@ -47,8 +47,8 @@ class Decoder(BlockDecoder):
         promoted: frozenset[bytes] = frozenset(),
         list_max: int = strict.HEAD_BYTES_MAX,
     ) -> None:
-        """`authority` stands for the Host that HTTP/1.0 may leave out; `list_max` is octets, of a head as it
-        came and of its fields as RFC 9113 counts them."""
+        """`authority` is the default Host for HTTP/1.0. `list_max` limits the octets of a raw head, and also
+        its header list size by RFC 9113."""
         self.requests = requests
         self.list_max = list_max
         self._authority = authority
@@ -64,9 +64,9 @@ class Decoder(BlockDecoder):
         return self._decode_trailers(block) if trailers else self.message(block)
 
     def message(self, raw: bytes) -> Message:
-        """What a whole head says. Raises BadMessage."""
+        """Decodes a complete head. Raises BadMessage."""
         lines: list[bytes] = raw.split(b"\r\n")
-        if len(lines) * FIELD_OVERHEAD_BYTES > self.list_max:  # before thousands of them are read
+        if len(lines) * FIELD_OVERHEAD_BYTES > self.list_max:  # refuse before parsing thousands of lines
             raise self._too_large()
         extra = Extra()
         kept = [self._with_stem(lines[0], extra) if self.requests else lines[0]]
@@ -205,7 +205,7 @@ def _frame(message: Message, found: ClassifiedFields) -> None:
 
 
 def _expect(message: Message, found: ClassifiedFields) -> None:
-    """RFC 9110 section 10.1.1: HTTP/1.0 does not know it, and without a body it says nothing."""
+    """100-continue is ignored in HTTP/1.0 and without a body (RFC 9110 section 10.1.1)."""
     if found.expect == b"100-continue":
         message.expects = message.version == b"1.1" and (message.chunked or message.length > 0)
     elif found.expect:
@@ -213,7 +213,7 @@ def _expect(message: Message, found: ClassifiedFields) -> None:
 
 
 def _upgrade(message: Message, found: ClassifiedFields) -> None:
-    """RFC 9110 section 7.8: what has a body, or asks for h2c, goes on without it."""
+    """Upgrade is ignored if the request has a body or asks for h2c (RFC 9110 section 7.8)."""
     asked = found.upgrade.strip(b" \t")
     token = asked.lower()
     if not token or message.chunked or message.length > 0 or message.method in (b"HEAD", b"CONNECT"):
@@ -253,14 +253,14 @@ def _response(raw: bytes) -> tuple[list[Field], Message]:
     message = Message(_UNMADE, NO_EXTRA, version)
     message.keep_alive = keeps_alive(version, found.options) and found.keep_alive_s != 0
     message.keep_alive_s, message.named = found.keep_alive_s, found.named or None
-    if status == 101:  # RFC 8441 section 5: on the other side of the bridge it is a 200
+    if status == 101:  # HTTP/2 uses 200 for this (RFC 8441 section 5)
         message.upgrade = found.upgrade.strip(b" \t").lower()
         if not message.upgrade:
             raise BadMessage("101 without upgrade")
         return [(b":status", b"200"), *found.passed], message
     _frame(message, found)
     if status in (204, 304) and (message.chunked or message.length > 0):
-        message.keep_alive = False  # a body may follow all the same, and would answer the next request
+        message.keep_alive = False  # a stray body would be read as the next response
     head: list[Field] = [(b":status", b"%d" % status), *found.passed]
     if message.length >= 0 and status >= 200 and status != 204:
         head.append((b"content-length", b"%d" % message.length))

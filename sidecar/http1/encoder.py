@@ -1,8 +1,8 @@
 # Hot path: bench/http1.py
-"""Blocks of the switch as heads of HTTP/1.1.
+"""Encodes the switch's Blocks as HTTP/1.1 heads.
 
-An encoder makes a head without its framing, which is known only when the head is written. The first octet
-holds the marks that the writer needs for it.
+The writer adds the framing fields later. The first octet of an encoded head holds the flags ("marks") that
+the writer needs for that.
 """
 
 from typing import Final
@@ -18,10 +18,10 @@ from .statuses import REASONS
 HAS_LENGTH: Final = 0x01  # content-length is among the fields
 HAS_DATE: Final = 0x02
 INFORMATIONAL: Final = 0x04
-BODILESS: Final = 0x08  # by the status: 204, 304
+BODILESS: Final = 0x08  # status 204 or 304
 TRAILERS: Final = 0x10
 TUNNEL: Final = 0x20  # CONNECT, or an upgrade
-LENGTHLESS: Final = 0x40  # a request whose method says that without a body there is no need to say so
+LENGTHLESS: Final = 0x40  # the method needs no "content-length: 0" for an empty body
 UNSWITCHED: Final = 0x80  # a successful answer that opens no tunnel
 EXPECTS: Final = 0x80  # a request whose body waits for 100
 
@@ -35,13 +35,13 @@ _DROPPED = frozenset(
 _MARKS: Final[list[bytes]] = [bytes((it,)) for it in range(256)]
 
 CLOSE = b"connection: close\r\n"
-KEEP_ALIVE = b"connection: keep-alive\r\n"  # HTTP/1.0 asks for it
+KEEP_ALIVE = b"connection: keep-alive\r\n"  # needed in HTTP/1.0
 CHUNKED = b"transfer-encoding: chunked\r\n"
 LAST_CHUNK = b"0\r\n\r\n"
 
 
 class _Lines:
-    """The lines of a head, cut where the end of a path goes. `fields` keeps their identity from reuse."""
+    """An encoded head, split after the path's stem. It holds `fields`, so that their id() is not reused."""
 
     __slots__ = ("after", "before", "fields", "marks")
 
@@ -54,17 +54,17 @@ class _Lines:
 
 
 class Encoder(BlockEncoder):
-    """Of one direction of one connection."""
+    """Encodes one direction of one connection."""
 
     __slots__ = ("_bytes", "marks", "memo")
 
     def __init__(self) -> None:
-        self.marks = 0  # of the head that was made last
+        self.marks = 0  # the marks of the last encoded head
         self.memo: dict[int, _Lines] = {}
         self._bytes = 0
 
     def encode(self, fields: tuple[Field, ...], extra: Extra = NO_EXTRA) -> bytes:
-        """The other fields that HTTP/1.1 gives a meaning are never in `extra` (`names.ALWAYS_IN_HEAD`)."""
+        """Only cookie, content-length and date need care in `extra` (see `names.ALWAYS_IN_HEAD`)."""
         known: _Lines | None = self.memo.get(identity(fields))
         if known is None:
             known = self._learn(fields)
@@ -113,7 +113,7 @@ class ResponseEncoder(Encoder):
                 status = value
             elif name == declined_upgrade.STATUS:
                 told = value
-            elif name not in _DROPPED and name != websocket.ACCEPT:  # which is made for each caller
+            elif name not in _DROPPED and name != websocket.ACCEPT:  # each caller gets its own accept value
                 if name == b"content-length":
                     marks |= HAS_LENGTH
                 elif name == b"date":
@@ -161,7 +161,7 @@ class RequestEncoder(Encoder):
     def _line(
         self, method: bytes, pseudo: dict[bytes, bytes], fields: tuple[Field, ...]
     ) -> tuple[int, list[bytes]]:
-        """The request line, and what belongs right behind it."""
+        """Returns the marks, and the request line with its Host and Upgrade fields."""
         authority = pseudo.get(b":authority")
         if authority is None:
             authority = next((value for name, value in fields if name == b"host"), b"")
@@ -181,8 +181,7 @@ class RequestEncoder(Encoder):
 
 
 def finish_request(made: bytes, end: int) -> tuple[bytes, bool]:
-    """The whole head of a request that an Encoder made, and whether its body goes in chunks. `end`: there is
-    no body."""
+    """Completes an encoded request head. Returns it and whether the body is chunked. `end`: no body."""
     marks = made[0]
     if marks & (HAS_LENGTH | TUNNEL):
         return made[1:] + b"\r\n", False
@@ -196,5 +195,5 @@ def chunk(payload: bytes) -> bytes:
 
 
 def last_chunk(trailers: bytes = b"") -> bytes:
-    """`trailers` as an Encoder made them."""
+    """`trailers` is the output of an Encoder."""
     return b"0\r\n%b\r\n" % trailers[1:] if trailers else LAST_CHUNK

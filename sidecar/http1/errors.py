@@ -8,8 +8,7 @@ from weft.kernel.errors import WeftError
 
 
 class BadMessage(WeftError):
-    """Expected. The peer broke RFC 9112 or a limit of ours. `status` answers a request; a response that is
-    bad is a 502 to whoever waits for it."""
+    """Expected. The peer broke RFC 9112 or a limit. A request gets `status`; a response causes a 502."""
 
     def __init__(self, reason: str, status: int = 400) -> None:
         super().__init__(reason)

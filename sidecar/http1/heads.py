@@ -5,7 +5,7 @@ import httptools
 from .errors import BadMessage
 from .strict import check_head, request_line, status_line
 
-Fields = list[tuple[bytes, bytes]]  # as they came, but for white space around values
+Fields = list[tuple[bytes, bytes]]  # as received, but with values stripped
 
 _TRAILERS = b"GET / HTTP/1.1\r\n"  # llhttp reads trailers as it reads fields
 
@@ -30,7 +30,7 @@ def read_request(raw: bytes) -> tuple[bytes, bytes, bytes, Fields]:
     """Method, target, version ("1.1") and fields of a whole head. Raises BadMessage."""
     check_head(raw)
     method, target, version = request_line(raw).split(b" ")
-    # llhttp has a list of methods, and refuses the UTF-8 that curl sends in a query. It gets neither.
+    # llhttp refuses unknown methods and the UTF-8 that curl sends in a query. So it sees "GET /" instead.
     raw = b"GET /" + raw[len(method) + 1 + len(target) :]
     return method, target, version[5:], _fields(raw, httptools.HttpRequestParser)
 
@@ -54,7 +54,7 @@ def _fields(raw: bytes, parser: "type[httptools.HttpRequestParser | httptools.Ht
     try:
         parser(sink).feed_data(raw)
     except httptools.HttpParserUpgrade:
-        pass  # the head is over, and what follows would be another protocol's
+        pass  # the head is complete
     except httptools.HttpParserError as error:
         raise BadMessage(f"the head is malformed ({str(error)[:80].lower()})") from None
     if not sink.whole:

@@ -1,4 +1,4 @@
-"""Fields that speak of one connection (RFC 9110 section 7.6.1): read here, never passed on."""
+"""Hop-by-hop fields (RFC 9110 section 7.6.1). We read them and never forward them."""
 
 import re
 from typing import NamedTuple
@@ -7,7 +7,7 @@ from ..h2.names import UPGRADE, is_volatile
 from .errors import BadMessage
 from .heads import Fields
 
-# Without a look at Connection: what some senders forget to name there.
+# These are dropped even if the sender forgets to name them in Connection.
 HOP_BY_HOP = frozenset(
     (
         *(b"connection", b"keep-alive", b"proxy-connection", b"proxy-authenticate", b"te"),
@@ -15,32 +15,32 @@ HOP_BY_HOP = frozenset(
     )
 )
 _READ_HERE = HOP_BY_HOP | {b"content-length", b"host", b"expect"}
-# Naming these in Connection would make the next hop read another message, or another sender.
+# If Connection could drop these fields, the next hop would see another message or another sender.
 _NOT_TO_BE_NAMED = frozenset((b"host", b"content-length", b"transfer-encoding", b"x-forwarded-client-cert"))
 _OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
 _match_timeout = re.compile(rb'timeout *= *"?([0-9]{1,9})(?:\.[0-9]*)?"?').fullmatch
-# An application may ignore that a body waits for its 100 (RFC 9110 section 10.1.1). Most callers go on after
-# a second, and some never do: after so long the body is sent, and its caller told to send it.
+# An application may ignore 100-continue (RFC 9110 section 10.1.1), and some callers would wait for ever.
+# After this time, we send the 100 ourselves and forward the body.
 CONTINUE_S = 1
 
 
 class ClassifiedFields(NamedTuple):
     """The fields of one head, names in lower case."""
 
-    passed: list[tuple[bytes, bytes]]  # what goes on
-    options: frozenset[bytes]  # of Connection
-    named: frozenset[bytes]  # those of them that name fields
+    passed: list[tuple[bytes, bytes]]  # the fields to forward
+    options: frozenset[bytes]  # the tokens in Connection
+    named: frozenset[bytes]  # the options that name fields
     lengths: list[bytes]
     codings: list[bytes]
     hosts: list[bytes]
     upgrade: bytes
     expect: bytes
-    keep_alive_s: int  # -1: not said
+    keep_alive_s: int  # -1: absent
     te_trailers: bool
 
 
 def sort(fields: Fields) -> ClassifiedFields:
-    """Takes the fields of the connection out. Raises BadMessage."""
+    """Separates the hop-by-hop fields from the others. Raises BadMessage."""
     passed: Fields = []
     values: dict[bytes, list[bytes]] = {}
     for spelt, value in fields:
@@ -80,12 +80,12 @@ def _options(values: list[bytes]) -> frozenset[bytes]:
 
 
 def may_be_named(name: bytes) -> bool:
-    """Whether Connection may declare the field to be the connection's."""
+    """Whether Connection may declare this field hop-by-hop."""
     return name not in _NOT_TO_BE_NAMED and not is_volatile(name)
 
 
 def tokens(values: list[bytes]) -> list[bytes]:
-    """The members of the lists, in lower case."""
+    """The members of comma-separated lists, in lower case."""
     return [token.strip(b" \t").lower() for value in values for token in value.split(b",")]
 
 

@@ -17,7 +17,7 @@ _split_lines = re.compile(rb"\r{0,2}\n").split
 match_chunk_line = re.compile(
     rb"[ \t]*([0-9A-Fa-f]{1,64})[ \t]*(?:(?:;|[ \t][G-Zg-z(])[^\r\n]*)?\r?"
 ).fullmatch
-# Where the connection ends after it, only an empty line is missing.
+# Matches a last chunk that lacks only the final empty line.
 is_last_chunk = re.compile(rb"[ \t]*0+[ \t]*(?:;[^\r\n]*)?\r?\n\r?").fullmatch
 _match_status_line = re.compile(
     rb"HTTP/([12]\.[0-9])[ \t]+([1-9][0-9]{2})(?:[ \t][^\r]*)?", re.IGNORECASE
@@ -26,7 +26,7 @@ _BLANK = b" \t"
 
 
 def check_beginning(raw: bytes) -> None:
-    """A server of another protocol may never send an empty line. Raises BadMessage."""
+    """Raises BadMessage early, because a server of another protocol may never send an empty line."""
     if not b"HTTP/".startswith(raw[:5].upper()):
         raise BadMessage("the response does not begin with a status line of HTTP/1.1")
 
@@ -47,7 +47,7 @@ def head(raw: bytes) -> bytes:
     if status in (b"204", b"304") and (codings or len(lengths) > 1):  # a body may follow all the same
         codings, lengths = [], set()
         options.append(b"close")
-    if codings and minor == b"0":  # RFC 9112 section 6.1: the connection ends after it
+    if codings and minor == b"0":  # RFC 9112 section 6.1: close after this response
         minor = b"1"
         options.append(b"close")
     if len(lengths) > 1:
@@ -68,12 +68,12 @@ def trailers(raw: bytes, forbidden: frozenset[bytes]) -> bytes:
 
 
 def _lines(raw: bytes) -> list[bytes]:
-    """Without their ends (RFC 9112 section 2.2), and without the empty line."""
+    """Splits a head into lines (RFC 9112 section 2.2), and drops the final empty line."""
     return _split_lines(raw)[:-2]
 
 
 def _fields(lines: list[bytes]) -> Fields:
-    """Unfolded, and without white space before the colon, as RFC 9112 sections 5.1 and 5.2 ask of a proxy."""
+    """Unfolds fields and strips white space before the colon (RFC 9112 sections 5.1 and 5.2)."""
     folded: list[tuple[bytes, list[bytes]]] = []
     for line in lines:
         if line.startswith((b" ", b"\t")):

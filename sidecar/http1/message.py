@@ -1,10 +1,10 @@
-"""A decoded head, and what RFC 9112 says about the connection beside it."""
+"""A decoded HTTP/1.1 head, with its framing and connection options."""
 
 from ..h2.block import Block, Extra, Head
 
 
 class Message(Block):
-    """A Block as the switch knows it, and how its body is framed. Immutable by contract: memos share it."""
+    """A Block and the framing of its body. Do not mutate it: memos share it."""
 
     __slots__ = (
         "chunked", "expects", "keep_alive", "keep_alive_s", "length", "method", "named", "passes_length",
@@ -15,18 +15,18 @@ class Message(Block):
         self.head = head
         self.extra = extra
         self.version = version  # b"1.1" or b"1.0"
-        self.method = b""  # of a request, as it stands on its line
+        self.method = b""  # as in the request line
         self.length = -1  # content-length; -1: not given
         self.chunked = False
         self.keep_alive = False  # the peer leaves the connection open after this message
-        self.keep_alive_s = -1  # as its Keep-Alive field says; -1: not said
+        self.keep_alive_s = -1  # the timeout in Keep-Alive; -1: absent
         self.expects = False  # its sender waits for 100 before it sends the body
         self.upgrade = b""  # the protocol asked for, or switched to
-        self.named: frozenset[bytes] | None = None  # fields that its Connection field keeps from going on
-        self.passes_length = False  # a length beside the head goes on
+        self.named: frozenset[bytes] | None = None  # fields that Connection declares hop-by-hop
+        self.passes_length = False  # the content-length in `extra` is forwarded
 
     def beside(self, extra: Extra) -> "Message":
-        """The same, with other varying fields."""
+        """A copy with other varying fields."""
         twin = Message(self.head, extra, self.version)
         twin.method = self.method
         twin.length, twin.chunked = self.length, self.chunked

@@ -1,8 +1,8 @@
 # Hot path: bench/http1.py
-"""Frames the bytes of one direction: heads, then pieces of their bodies (RFC 9112 sections 6 and 7).
+"""Splits the bytes of one direction into heads and body pieces (RFC 9112 sections 6 and 7).
 
-The owner asks: `head`, then `body` until it has ended, then `head` again. What was not asked for stays in the
-buffer, so that whoever reads slowly is not sent on.
+The owner calls `head`, then `body` until the body ends, then `head` again. Other bytes stay in the buffer, so
+the owner sets the pace.
 """
 
 from typing import Final
@@ -13,7 +13,7 @@ from .errors import BadMessage
 from .message import Message
 from .strict import CHUNK_EXCESS_BYTES_MAX, CHUNK_LINE_BYTES_MAX
 
-# What framing each chunk may cost without counting as excess: an honest size line and two line ends.
+# Framing bytes per chunk that do not count as excess: a normal size line and two line ends.
 _CHUNK_FREE_BYTES = 16
 
 # How the end of the body is found.
@@ -24,8 +24,7 @@ _BY_CLOSE: Final = 3  # responses and tunnels
 
 
 class Reader:
-    """One direction of one connection. Of responses it takes what `lenient` can read, and `raw` and
-    `trailers` then hold the regular form."""
+    """Reads one direction of a connection. For responses, `raw` and `trailers` hold `lenient`'s repairs."""
 
     __slots__ = (
         "_decoder", "_excess", "_framing", "_in_chunk", "_left", "_lenient", "_scanned", "at", "buffer",
@@ -36,11 +35,11 @@ class Reader:
         self._decoder = decoder
         self._lenient: bool = not decoder.requests
         self.buffer = b""
-        self.at = 0  # what stands before it was taken
+        self.at = 0  # the read position in `buffer`
         self.raw = b""  # octets of the last head
         self.trailers = b""  # octets of the trailer section of the last body; b"": none came
         self._framing = _NO_BODY
-        self._left = 0  # of the body, or of the chunk
+        self._left = 0  # octets left in the body or chunk
         self._in_chunk = False  # a chunk was begun, and its line end is still to come
         self._scanned = 0  # where the search for the end of the head goes on
         self._excess = 0
@@ -55,7 +54,7 @@ class Reader:
         return len(self.buffer) - self.at
 
     def rest(self) -> bytes:
-        """Takes all that waits."""
+        """Takes all buffered bytes."""
         rest = self.buffer[self.at :]
         self.buffer, self.at, self._scanned = b"", 0, 0
         return rest
@@ -63,7 +62,7 @@ class Reader:
     # --- heads ---------------------------------------------------------------------------------------
 
     def head(self) -> Message | None:
-        """The next head once it is whole. Raises BadMessage, which leaves the reader of no use."""
+        """The next head, or None if it is incomplete. Raises BadMessage; the reader is then unusable."""
         buffer, at = self.buffer, self.at
         if at == len(buffer):
             return None
@@ -94,22 +93,22 @@ class Reader:
     def _refused_head(self, at: int, bad: BadMessage) -> Message | None:
         if not self._lenient:
             raise bad
-        self._scanned = 0  # it may have ended earlier, at a bare LF
+        self._scanned = 0  # the head may have ended earlier, at a bare LF
         return self._irregular_head(at)
 
     def frame_request(self, message: Message) -> bool:
-        """What follows the head is the body of a request. Whether there is any."""
+        """Prepares to read a request's body. Returns whether there is one."""
         return self._frame(message, _NO_BODY)
 
     def frame_response(self, message: Message, bodiless: bool) -> bool:
-        """What follows is the body of a response; `bodiless` by its request or its status."""
+        """Prepares to read a response's body. Returns whether there is one."""
         if bodiless:
             self._framing = _NO_BODY
             return False
         return self._frame(message, _BY_CLOSE)
 
     def frame_tunnel(self) -> None:
-        """What follows is another protocol's, to the end of the connection."""
+        """Treats all further bytes as the body."""
         self._framing = _BY_CLOSE
 
     def _frame(self, message: Message, otherwise: int) -> bool:
@@ -144,7 +143,7 @@ class Reader:
         return b"", True
 
     def whole_at_end(self) -> bool:
-        """The connection has ended. Was the message that was being read one that ends so?"""
+        """Whether the current message is complete if the connection ends here."""
         if self._lenient and self._framing == _BY_CHUNKS and not self._in_chunk:
             return lenient.is_last_chunk(self.buffer, self.at) is not None
         return self._framing == _BY_CLOSE
@@ -178,7 +177,7 @@ class Reader:
         return b"".join(pieces), False
 
     def _odd_chunk_end(self) -> bool:
-        """No CR LF follows the chunk. Whether another line end was taken; False: more is needed."""
+        """Accepts a bare LF after a response's chunk. Returns False if more bytes are needed."""
         if self._lenient and self.buffer[self.at : self.at + 1] == b"\n":
             self.at += 1
             return True
@@ -219,7 +218,7 @@ class Reader:
                 raise BadMessage(f"the trailers are over {most} bytes", 431)
             return False
         self.trailers = buffer[at : end + 4]
-        self._decoder.decode(self.trailers, True)  # also those of a body that is dropped
+        self._decoder.decode(self.trailers, True)  # validate them even if the body is dropped
         self.at = end + 4
         return True
 

@@ -1,4 +1,4 @@
-"""Reason phrases (RFC 9110 section 15): nobody reads them but people."""
+"""Reason phrases (RFC 9110 section 15)."""
 
 REASONS = {
     b"100": b"Continue",

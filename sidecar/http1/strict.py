@@ -1,17 +1,17 @@
-"""What is refused although parsers disagree about it: request smuggling lives on the difference.
+"""Refuses messages that parsers disagree about, because request smuggling exploits such differences.
 
-llhttp refuses much of this by itself; it is asked again here where its answer depends on a setting of its
-own or on the release. Messages never hold what the peer sent.
+Some checks repeat llhttp's, whose behaviour depends on its settings and release. Error messages never quote
+the peer's bytes.
 """
 
 import re
 
 from .errors import BadMessage
 
-HEAD_BYTES_MAX = 64 * 1024  # as SETTINGS_MAX_HEADER_LIST_SIZE says on the other side of the bridge
+HEAD_BYTES_MAX = 64 * 1024  # equal to our SETTINGS_MAX_HEADER_LIST_SIZE in HTTP/2
 CHUNK_LINE_BYTES_MAX = 256  # a size and its extensions, in a request. A signature of S3 takes about 90.
-# Octets that carry nothing, over what honest framing needs, in one chunked body: a peer that sends chunks of
-# one octet with long extensions would make us read 256 octets for one (CVE-2023-39326).
+# Limits the needless framing in one chunked body. With one-octet chunks and long extensions, a peer could
+# make us read 256 octets for each octet of data (CVE-2023-39326).
 CHUNK_EXCESS_BYTES_MAX = 16 * 1024
 
 _is_request_line = re.compile(rb"[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [!-~\x80-\xff]+ HTTP/1\.[01]").fullmatch
@@ -22,7 +22,7 @@ _LENGTH_LIMIT = 10**18
 
 
 def check_head(raw: bytes) -> None:
-    """Octets and lines of a whole head or trailer section, its empty line included. Raises BadMessage."""
+    """Checks the octets and line ends of a complete head or trailer section. Raises BadMessage."""
     lines = raw.count(b"\r\n")
     if raw.count(b"\n") != lines or raw.count(b"\r") != lines:
         raise BadMessage("a line ends otherwise than in CR LF")
@@ -33,7 +33,7 @@ def check_head(raw: bytes) -> None:
 
 
 def check_beginning(raw: bytes, head_bytes_max: int = HEAD_BYTES_MAX) -> None:
-    """A head that is not whole yet: no need to wait for more of what will be refused. Raises BadMessage."""
+    """Raises BadMessage if an incomplete head is already invalid."""
     if raw.count(b"\n") != raw.count(b"\r\n"):
         raise BadMessage("a line ends otherwise than in CR LF")
     if len(raw) > head_bytes_max:
@@ -41,7 +41,6 @@ def check_beginning(raw: bytes, head_bytes_max: int = HEAD_BYTES_MAX) -> None:
 
 
 def too_long(raw: bytes, head_bytes_max: int) -> BadMessage:
-    """Of a head over its limit: what makes it so."""
     if raw.find(b"\r\n", 0, head_bytes_max) < 0:
         return BadMessage(f"the first line of the message is over {head_bytes_max} bytes", 414)
     return BadMessage(f"the head of the message is over {head_bytes_max} bytes", 431)

@@ -1,7 +1,7 @@
-"""The handshake of RFC 6455 section 4, which HTTP/2 (RFC 8441) does without.
+"""The WebSocket handshake (RFC 6455 section 4), whose key HTTP/2 omits (RFC 8441).
 
-Proxies differ in what they make of it between the two. Envoy passes key and accept on as they are, and makes
-neither. So a key that came is used, and answered, and one is made where none came.
+Proxies translate it differently. Envoy forwards key and accept, and generates neither. So we use and answer
+the caller's key, and generate one only if it is missing.
 """
 
 import base64
@@ -34,13 +34,12 @@ def key_in(head: bytes) -> bytes:
 
 
 def without_accept(raw: bytes) -> bytes:
-    """The head of an answer, for whoever sent no key."""
+    """Removes Sec-WebSocket-Accept from a response head, for a caller that sent no key."""
     return _accept_line.sub(b"", raw)
 
 
 def for_next_hop(fields: tuple[Field, ...], makes_its_own: bool, nonce: bytes) -> tuple[Field, ...]:
-    """The fields of a request for a WebSocket, with the key that came, or one of `nonce`, 16 random octets.
-    A next hop that makes its own gets none."""
+    """Adds a key made from `nonce` if the request has none. Removes the key if the next hop makes its own."""
     if makes_its_own:
         return tuple(field for field in fields if field[0] != KEY)
     return fields if has_key(fields) else (*fields, (KEY, key_of(nonce)))

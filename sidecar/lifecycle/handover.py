@@ -1,12 +1,11 @@
-"""How a sidecar is replaced without a moment in which nobody serves.
+"""Replaces a sidecar without a gap in service.
 
-The new process asks the old one, at a Unix socket in their state directory, for its listening sockets. Both
-accept on them until the new one says that it serves; then the old one drains. Where the new one fails before,
-nothing has happened.
+The new process fetches the old one's listening sockets over a Unix socket in the state directory. Both accept
+until the new process serves. Then the old one drains. If the new process fails before that, nothing changes.
 
-Messages are packets: the old one's `{"names": [...], "more": true|false, "reloads": true}` with a descriptor
-for each name, then the new one's `serving`. Who only wants a successor to be started (`reload`) says with
-which environment instead, `{"environment": {...}}`, and hears `serving` or why it does not.
+The old process sends packets `{"names": [...], "more": true|false, "reloads": true}` with one descriptor per
+name. The new process replies `serving`. `reload` replies `{"environment": {...}}` instead, to have a
+successor started. It then receives `serving` or an error.
 """
 
 import asyncio
@@ -29,20 +28,20 @@ NAME = "handover.sock"
 PER_PACKET = 128  # Linux passes 253 descriptors at once, and a packet has room for names of 107 octets
 PACKET_BYTES_MAX = 64 * 1024
 PACKETS_MAX = 1024
-ANSWER_S = 5.0  # the old one answers at once, or not at all
+ANSWER_S = 5.0  # the old process answers at once, or not at all
 SERVING = b"serving"
 MODE = 0o600
 _PEER = struct.Struct("3i")  # SO_PEERCRED: pid, uid, gid
 
 Named = tuple[str, socket.socket]
-# Starts a successor with this environment. Answers only if it does not come to serve: why.
+# Starts a successor with this environment. Returns only if the successor fails, with the reason.
 Succeed = Callable[[Mapping[str, str]], Awaitable[str]]
 
 log = structlog.get_logger(__name__)
 
 
 class Handover:
-    """The old one's side. `taken` is called once a successor serves; there is no way back."""
+    """The old process's side. It calls `taken` once a successor serves, which is final."""
 
     def __init__(
         self, state_dir: Path, sockets: Sockets, taken: Callable[[], None], succeed: Succeed
@@ -51,7 +50,7 @@ class Handover:
         self._sockets = sockets
         self._taken = taken
         self._succeed = succeed
-        self._waiting: set[socket.socket] = set()  # who asked for a successor
+        self._waiting: set[socket.socket] = set()  # the connections of waiting `reload` commands
         self._tasks = Tasks()
         self._door: socket.socket | None = None
         self._gone = False
@@ -59,7 +58,7 @@ class Handover:
     def start(self) -> None:
         """Raises DataDirProblem."""
         door = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        # Beside it and renamed: the old one's door stands until ours does.
+        # Bind a temporary name and rename it, so that the path always leads to a live socket.
         new = self._path.with_suffix(f".{os.getpid()}")
         try:
             door.setblocking(False)
@@ -94,14 +93,14 @@ class Handover:
             successor, _ = self._door.accept()
         except OSError:
             return
-        if _uid_of(successor) != os.getuid():  # the mode of the door says so already
+        if _uid_of(successor) != os.getuid():  # a second guard, besides the socket's file mode
             successor.close()
             return
         successor.setblocking(False)
         self._tasks.spawn(self._hand(successor), "hand over")
 
     async def _hand(self, successor: socket.socket) -> None:
-        """All packets fit into the socket's buffer at once, or the successor is not what it should be."""
+        """Sends the sockets and handles the reply. All packets are expected to fit the socket's buffer."""
         try:
             for packet, passed in _packets(list(self._sockets)):
                 socket.send_fds(successor, [packet], [it.fileno() for it in passed])
@@ -111,7 +110,7 @@ class Handover:
                 self._sockets.hand_over()
                 self._taken()
                 for waiting in self._waiting:
-                    with contextlib.suppress(OSError):  # it waits no longer
+                    with contextlib.suppress(OSError):  # the command has gone
                         waiting.send(SERVING)
                 return
             if said.startswith(b"{"):
@@ -142,7 +141,7 @@ def _packets(held: Sequence[Named]) -> list[tuple[bytes, list[socket.socket]]]:
 
 
 async def _received(peer: socket.socket) -> bytes:
-    """The next packet; b"" where the peer has gone."""
+    """The next packet, or b"" if the peer has gone."""
     loop = asyncio.get_running_loop()
     there = asyncio.Event()
     loop.add_reader(peer.fileno(), there.set)
@@ -159,24 +158,24 @@ def _uid_of(peer: socket.socket) -> int:
 
 
 class Takeover:
-    """The new one's side: `sockets` of the old one, which drains after `serving`."""
+    """The new process's side. It holds the inherited `sockets`. `serving` makes the old process drain."""
 
     def __init__(self, sockets: list[Named], predecessor: socket.socket) -> None:
         self.sockets = sockets
         self._predecessor = predecessor
 
     def serving(self) -> None:
-        with contextlib.suppress(OSError):  # it ended by itself
+        with contextlib.suppress(OSError):  # the old process has exited already
             self._predecessor.send(SERVING)
         self._predecessor.close()
 
     def close(self) -> None:
-        """Nothing was taken over, unless `serving` was said."""
+        """Abandons the takeover, unless `serving` was called."""
         self._predecessor.close()
 
 
 def connect(state_dir: Path) -> socket.socket | None:
-    """To the sidecar that serves with this state directory; None where there is none. Raises
+    """Connects to the sidecar of this state directory. Returns None if none runs. Raises
     EnvironmentProblem."""
     predecessor = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     predecessor.settimeout(ANSWER_S)
@@ -192,8 +191,8 @@ def connect(state_dir: Path) -> socket.socket | None:
 
 
 def inherit(state_dir: Path) -> Takeover | None:
-    """Asks the sidecar that serves with this state directory for its sockets; None where there is none.
-    Blocks for ANSWER_S at most. Raises EnvironmentProblem."""
+    """Fetches the sockets of the sidecar of this state directory. Returns None if none runs. Blocks for
+    ANSWER_S at most. Raises EnvironmentProblem."""
     predecessor = connect(state_dir)
     if predecessor is None:
         return None

@@ -1,4 +1,4 @@
-"""Gives back the memory that only the start needed, and keeps what serving needs again and again."""
+"""Releases memory after start-up, and tunes malloc and the garbage collector for serving."""
 
 import ctypes
 import gc
@@ -6,20 +6,19 @@ from collections.abc import Iterator
 from pathlib import Path
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3  # glibc, malloc.h
-# What a read, its frames and a write take is freed and taken again all the time. By itself malloc gives the
-# end of the heap back as soon as little of it is free, and the kernel clears each page anew: 300 faults for a
-# message of 1 MiB, a seventh of what forwarding one costs.
+# Forwarding frees and reallocates buffers all the time. By default malloc soon returns them to the kernel,
+# which must clear each page again: 300 faults for a message of 1 MiB, a seventh of its forwarding cost.
 KEPT_FREE_BYTES = 16 * 1024 * 1024
 MAPPED_FROM_BYTES = 4 * 1024 * 1024
-YOUNG_OBJECTS = 2_000  # between two collections: a batch of requests makes fewer, and frees them itself
+YOUNG_OBJECTS = 2_000  # allocations between two collections; a batch of requests needs fewer
 _MADV_DONTNEED = 4  # Linux, asm-generic/mman-common.h
 _SMAPS = Path("/proc/self/smaps")
 
 
 def settle() -> None:
-    """Call once, when all that lives long is made. Does only what the system knows."""
+    """Call this once, after all long-lived objects exist. It skips steps that the system does not support."""
     gc.collect()
-    # What lives now lives as long as the process: the collector need not walk it again.
+    # The surviving objects live as long as the process, so the collector need not scan them again.
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
     libc = ctypes.CDLL(None)
@@ -33,15 +32,15 @@ def settle() -> None:
 
 
 def _unmap_pages_of_files(libc: ctypes.CDLL) -> None:
-    """A third of the memory is code and constants of libraries, of which calls need a small part: what is
-    needed comes back from the page cache, where all sidecars of a machine share it."""
+    """Drops the pages of libraries, which are a third of the memory. The few that requests need come back
+    from the page cache, which all sidecars of a machine share."""
     for start, end in clean_mappings(_SMAPS.read_text()):
         libc.madvise(ctypes.c_void_p(start), ctypes.c_size_t(end - start), _MADV_DONTNEED)
 
 
 def clean_mappings(smaps: str) -> Iterator[tuple[int, int]]:
-    """Start and end of the mappings of files that nobody can have written to: not writable, private, and
-    without a page that differs from the file (relocated data is read-only, but differs)."""
+    """The address ranges of private, read-only file mappings without modified pages. Relocated data is
+    read-only, but modified."""
     mapping: tuple[int, int] | None = None
     for line in smaps.splitlines():
         words = line.split()

@@ -1,6 +1,4 @@
-"""What a service manager runs to reload a sidecar: the running one starts a successor with the environment of
-this process, and this process tells whether it came to serve.
-"""
+"""The reload command for service managers. The running sidecar starts a successor with our environment."""
 
 import json
 import os
@@ -16,7 +14,7 @@ from .handover import ANSWER_S, PACKET_BYTES_MAX, SERVING, connect
 
 
 def reload(state_dir: Path, environment: Mapping[str, str]) -> None:
-    """Returns once the successor serves. Raises EnvironmentProblem where it does not: the old one goes on."""
+    """Returns once the successor serves. Raises EnvironmentProblem if the old process stays."""
     running = connect(state_dir)
     if running is None:
         raise EnvironmentProblem(f"{state_dir}: no sidecar serves with this state directory")
@@ -31,9 +29,9 @@ def reload(state_dir: Path, environment: Mapping[str, str]) -> None:
 
 
 def _ask(running: socket.socket, environment: Mapping[str, str]) -> bytes:
-    """What it answers in the end, which may take as long as a start."""
+    """Requests the reload and returns the reply. This may take as long as a sidecar's start."""
     running.settimeout(ANSWER_S)
-    while (told := json.loads(running.recv(PACKET_BYTES_MAX)))["more"]:  # the sockets are not for us
+    while (told := json.loads(running.recv(PACKET_BYTES_MAX)))["more"]:  # skip the sockets
         pass
     if not told.get("reloads"):
         return _signal(environment)
@@ -46,7 +44,7 @@ def _ask(running: socket.socket, environment: Mapping[str, str]) -> bytes:
 
 
 def _signal(environment: Mapping[str, str]) -> bytes:
-    """To a sidecar from before there was this command."""
+    """Reloads by signal a sidecar that is too old for this command."""
     os.kill(int(environment["MAINPID"]), signal.SIGUSR2)
     print("weft: an older sidecar is being replaced; the next reload reads the environment", file=sys.stderr)
     return SERVING

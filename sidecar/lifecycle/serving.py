@@ -1,4 +1,4 @@
-"""What is served now: one certificate, one snapshot, one switch, brought together and kept in step."""
+"""Keeps the switch in step with the current certificate and snapshot."""
 
 import asyncio
 import random
@@ -18,7 +18,7 @@ from .sockets import Binder
 
 
 class Switch(Protocol):
-    """The data path, as this shell sees it; `proxy.engine.Engine` is the one."""
+    """The data path. `proxy.engine.Engine` and `workers.supervisor.WorkerPool` implement it."""
 
     async def start(self) -> None: ...
 
@@ -33,11 +33,10 @@ class Switch(Protocol):
     def status(self) -> dict[str, Any] | Awaitable[dict[str, Any]]: ...
 
     async def refresh(self) -> None:
-        """The counters of its telemetry are as of now."""
+        """Brings the telemetry counters up to date."""
 
 
 async def status_of(switch: Switch) -> dict[str, Any]:
-    """For people."""
     said = switch.status()
     return await said if isinstance(said, Awaitable) else said
 
@@ -53,7 +52,7 @@ def frame_switch(
     binder: Binder,
     workers: int = 1,
 ) -> Switch:
-    """The real data path, in this process, which is one of so many `workers`."""
+    """Builds the data path in this process. `workers` is the number of such processes."""
     from ..gateways.roles import engine_for  # a supervisor of workers never needs it
 
     return engine_for(snapshot.role)(
@@ -93,12 +92,12 @@ class Serving:
             self.switch.rotate(self._contexts(svid, self.snapshot))
 
     async def use_snapshot(self, snapshot: Snapshot) -> None:
-        """From now on this is served. Raises InvalidResource, and PortTaken when it is the first."""
+        """Serves this snapshot. Raises InvalidResource; the first snapshot may also raise PortTaken."""
         async with self._changing:
             await self._use_snapshot(snapshot)
 
     async def use_cached(self, snapshot: Snapshot) -> None:
-        """As `use_snapshot`, unless the registry has been heard meanwhile."""
+        """As `use_snapshot`, unless the registry has sent a snapshot meanwhile."""
         async with self._changing:
             if self.snapshot is None:
                 await self._use_snapshot(snapshot)
@@ -137,7 +136,7 @@ class Serving:
             raise InvalidResource("proxy", "is now registered as another kind; restart this process")
         trust = snapshot.bundles, snapshot.revoked, snapshot.peers
         if before is None or (before.bundles, before.revoked, before.peers) != trust:
-            # First the trust, then the routes: nothing new is reached with old roots.
+            # Update the trust before the routes, so that no new route uses old roots.
             switch.rotate(self._contexts(svid, snapshot))
         switch.swap(snapshot)
 

@@ -1,7 +1,6 @@
-"""Listening sockets: bound once, held while their address is wanted, and passed on to whoever serves them.
+"""Binds and holds the listening sockets.
 
-They are apart from what accepts on them, so that a worker that dies, or a process that is replaced, leaves
-callers waiting for a moment instead of refused.
+They outlive the processes that accept on them. So callers wait briefly during a restart, and are not refused.
 """
 
 import contextlib
@@ -19,23 +18,23 @@ from ..config.traffic import Address
 BACKLOG = 4096  # connections that wait to be accepted; a herd of callers reconnecting fits
 
 
-UNIX = "unix:"  # as an Address of a path begins
+UNIX = "unix:"  # the prefix of a Unix socket's Address as text
 
 
 class Binder(Protocol):
-    """Where listeners have their sockets from."""
+    """Provides listeners with sockets."""
 
     async def bind(self, address: Address) -> list[socket.socket]:
-        """At least one, listening, to be closed by who asked. Port 0 takes a free one. Raises PortTaken, or
-        EnvironmentProblem where the address is not ours to bind."""
+        """Returns one or more listening sockets, which the caller must close. Port 0 picks a free port.
+        Raises PortTaken or EnvironmentProblem."""
 
     def release(self, address: Address) -> None:
-        """Nobody listens there any more."""
+        """Called when no listener uses the address any more."""
 
 
 class Sockets:
-    """Those of one process. `inherited` are by their address as text; an address has `copies` of its own,
-    among which the kernel divides connections, or shares what was inherited."""
+    """The listening sockets of one process. An address uses its `inherited` sockets, or else gets `copies`
+    new ones, over which the kernel spreads connections."""
 
     def __init__(self, copies: int = 1, inherited: Iterable[tuple[str, socket.socket]] = ()) -> None:
         self._copies = copies
@@ -49,7 +48,7 @@ class Sockets:
         return [held.dup() for held in self.hold(address)]
 
     def hold(self, address: Address, copies: int = 0) -> list[socket.socket]:
-        """As `bind`, but they stay ours."""
+        """As `bind`, but the caller must not close the sockets."""
         self._unasked.discard(str(address))
         if (known := self._held.get(str(address))) is not None:
             return known
@@ -70,7 +69,7 @@ class Sockets:
                 Path(name.removeprefix(UNIX)).unlink()
 
     def release_unasked(self) -> None:
-        """What was inherited and nobody has asked for: who connects there would wait for ever."""
+        """Closes inherited sockets that no listener uses. Their callers would wait for ever."""
         for name in list(self._unasked):
             self._unasked.discard(name)
             self.release_named(name)
@@ -80,7 +79,7 @@ class Sockets:
             yield from ((name, one) for one in held)
 
     def hand_over(self) -> None:
-        """Another process serves them from now on: paths stay where they are."""
+        """A successor serves the sockets now, so their Unix paths must not be deleted."""
         self._handed_over = True
 
     def close(self) -> None:
@@ -91,7 +90,7 @@ class Sockets:
 
 
 def address_of(bound: socket.socket, declared: Address) -> Address:
-    """Where it is bound: port 0 became the one that was found."""
+    """The bound address, with port 0 replaced by the real port."""
     if declared.path:
         return declared
     host, port = bound.getsockname()[:2]
@@ -103,7 +102,7 @@ def bind(address: Address, copies: int = 1) -> list[socket.socket]:
     try:
         if address.path:
             return [_bind_unix(address)]
-        first = _bind_tcp(address)  # alone: where another process has the port, this says so
+        first = _bind_tcp(address)  # without SO_REUSEPORT, so this fails if another process has the port
         if copies == 1:
             return [first]
         found = address_of(first, address)

@@ -1,4 +1,4 @@
-"""The process that replaces this one: the same command once more, from what lies on the disk now."""
+"""Starts the process that replaces this one: the same command line, with the code now on disk."""
 
 import asyncio
 import contextlib
@@ -15,9 +15,9 @@ from weft.kernel.programs import current_version, ended
 
 FLAG = "--takeover"
 PID_BYTES_MAX = 20
-SERVES_S = 90.0  # until it must have taken over, as systemd's default for a start
-# It is forked twice, so that its parent is the machine's first process: a service manager waits for its main
-# process, when that is asked to end, only where it is its child.
+SERVES_S = 90.0  # time for the successor to take over; systemd's default start time-out
+# A double fork makes init the successor's parent. When a service manager stops a service, it waits for the
+# main process only if that is its child.
 _DETACH = """
 import os, sys
 told = int(sys.argv[1])
@@ -29,7 +29,7 @@ os.close(told)
 os.execv(sys.argv[2], sys.argv[2:])
 """
 
-# What a service manager tells its main process alone: a command that reloads has other values, or none.
+# A service manager sets these variables for its main process. The reload command has other values, or none.
 _OF_MAIN_PROCESS = frozenset(
     (
         "CREDENTIALS_DIRECTORY", "JOURNAL_STREAM", "MAINPID", "NOTIFY_SOCKET", "SYSTEMD_EXEC_PID",
@@ -47,14 +47,13 @@ def command() -> list[str]:
 
 
 class Successor:
-    """`pid` is 0 where none is on its way."""
+    """`pid` is 0 unless a successor is starting."""
 
     def __init__(self) -> None:
         self.pid = 0
 
     async def run(self, environment: Mapping[str, str] | None = None) -> str:
-        """Starts it, unless one is on its way, with our environment or another. It outlives us. Returns only
-        if it does not come to serve: why, which is also in the log."""
+        """Starts a successor that outlives this process. Returns only on failure, with the reason."""
         if self.pid:
             log.warning("a successor is on its way", pid=self.pid)
             return f"another successor is on its way, process {self.pid}"
@@ -78,7 +77,7 @@ class Successor:
 
 
 def merged(given: Mapping[str, str] | None, ours: Mapping[str, str]) -> dict[str, str]:
-    """The environment that is given, with what only we were told."""
+    """The reload command's environment, with our own values for the variables in _OF_MAIN_PROCESS."""
     if given is None:
         return dict(ours)
     kept = {name: value for name, value in ours.items() if name in _OF_MAIN_PROCESS}
@@ -86,7 +85,7 @@ def merged(given: Mapping[str, str] | None, ours: Mapping[str, str]) -> dict[str
 
 
 def _start(environment: Mapping[str, str]) -> int:
-    """In a thread. Its process id. Raises OSError, ValueError."""
+    """Returns the successor's process id. Blocks, so run it in a thread. Raises OSError or ValueError."""
     environment = without_working_directory(environment)
     read, told = os.pipe()
     try:

@@ -1,6 +1,6 @@
-"""The asyncio edge of the frame switch: listeners, pools, and requests on their way between the two.
+"""The asyncio side of the frame switch: listeners, pools, and the requests between them.
 
-`engine.Engine` is the face. `downstream` and `upstream` are the two roles of an HTTP/2 connection,
-`exchange` is a request on its way, `outbound` and `inbound` decide about requests, `pool` knows the
-instances. All of them report failed attempts to `attempts`.
+Start with `engine`, which wires the parts. A request arrives on a `downstream` connection and becomes an
+`exchange`. `outbound` or `inbound` plans it, and a `pool` sends it on an `upstream` connection. `attempts`
+handles its failures.
 """

@@ -1,8 +1,7 @@
-"""Health of the application behind this sidecar, asked by the sidecar itself.
+"""The sidecar's own health checks of its application.
 
-While a check fails, requests of peers are refused as not processed (REFUSED_STREAM), so that their sidecars
-send them to another instance and, by what they count, leave this one out; `/ready` says so too. Open streams
-go on: the application may be finishing them.
+While a check fails, `/ready` fails and new requests get REFUSED_STREAM. The callers' sidecars then retry
+elsewhere and eject this instance. Open streams continue, as the application may be finishing them.
 """
 
 import asyncio
@@ -26,7 +25,7 @@ log = structlog.get_logger(__name__)
 
 
 class AppHealth:
-    """`changed` is called with why peers should stay away, "" once they need not."""
+    """Calls `changed` with the reason when the application turns unhealthy, and with "" when it recovers."""
 
     def __init__(self, app: AppPools, outbox: Outbox, tasks: Tasks, changed: Callable[[str], None]) -> None:
         self._app = app
@@ -40,7 +39,7 @@ class AppHealth:
         self.trouble = ""
 
     def configure(self, address: Address, checks: Sequence[HealthCheck]) -> None:
-        """New checks begin without a verdict, and so does another application."""
+        """Forgets all results if the checks or the address have changed."""
         wanted = address, tuple(dict.fromkeys(checks))
         if wanted == self._asked:
             return
@@ -63,7 +62,6 @@ class AppHealth:
         self._clients.clear()
 
     def downstreams(self) -> Iterator[InternalDownstream]:
-        """Where the questions under way are."""
         for client in self._clients:
             yield client.downstream
 
@@ -82,7 +80,7 @@ class AppHealth:
         if check.kind is ProbeKind.TCP:
             if _is_seen_listening(endpoint.address):
                 return True
-            with contextlib.suppress(OSError):  # TimeoutError is one
+            with contextlib.suppress(OSError):  # includes TimeoutError
                 _, writer = await connect(endpoint.address, check.timeout_s)
                 writer.close()
                 return True
@@ -99,7 +97,7 @@ class AppHealth:
 
 
 def _is_seen_listening(address: Address) -> bool:
-    """Spares the application a connection that says nothing."""
+    """Asks the kernel for a listener, which spares the application an empty connection."""
     if address.host not in ("127.0.0.1", "::1") or address.path:
         return False
     return any(it.takes(address.host) and not it.is_full for it in listeners(address.port))

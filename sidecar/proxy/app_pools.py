@@ -1,4 +1,4 @@
-"""The application behind this sidecar: what it speaks, declared or found out, and the pools to it."""
+"""The pools to this sidecar's application, and the detection of its protocol."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -34,13 +34,13 @@ class PoolFactory(Shape):
 
 
 class Http2Pool(Pool):
-    """Says when the application cannot be reached, or is not what it was."""
+    """Calls `on_failed` when the application is unreachable or no longer speaks HTTP/2."""
 
     on_failed: Callable[[], None] | None = None
-    spoken: Callable[[], Protocol] | None = None  # by the application, as far as is known
+    spoken: Callable[[], Protocol] | None = None  # returns the application's protocol
 
     def _got_stray_calls(self, endpoint: Endpoint, why: str) -> bool:
-        """Whether gRPC calls came for an application that is well and speaks only HTTP/1.1."""
+        """Whether gRPC calls came for a healthy application that speaks only HTTP/1.1."""
         if self.spoken is None or (spoken := self.spoken()) in _SPEAKS_HTTP2:
             return False
         return why == NOT_HTTP2 or (why == NO_SETTINGS and spoken is Protocol.HTTP and not endpoint.opened)
@@ -59,7 +59,7 @@ class Http2Pool(Pool):
 
 
 class AutoProtocolPool(SingleStreamPool):
-    """Where requests wait until it is known what the application speaks."""
+    """Holds requests until the application's protocol is detected."""
 
     decided: Callable[[Protocol], Pool]
     _asking = False
@@ -72,7 +72,7 @@ class AutoProtocolPool(SingleStreamPool):
     async def _ask(self, endpoint: Endpoint) -> None:
         try:
             protocol = await speaks(endpoint.address, self.connect_timeout_s)
-        except OSError as error:  # TimeoutError is one
+        except OSError as error:  # includes TimeoutError
             self._asking = False
             self._connect_failed(endpoint, endpoint, str(error) or type(error).__name__)
         else:
@@ -90,7 +90,7 @@ class AutoProtocolPool(SingleStreamPool):
 
 
 async def connect(address: Address, timeout_s: float) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A connection beside those of pools. Raises OSError."""
+    """Opens a connection outside any pool. Raises OSError."""
     async with asyncio.timeout(timeout_s):
         if address.path:
             return await asyncio.open_unix_connection(address.path)
@@ -98,7 +98,7 @@ async def connect(address: Address, timeout_s: float) -> tuple[asyncio.StreamRea
 
 
 async def speaks(address: Address, connect_timeout_s: float) -> Protocol:
-    """Asks with the preface of HTTP/2 (RFC 9113 section 3.3). Raises OSError."""
+    """Detects the protocol by sending the HTTP/2 preface (RFC 9113 section 3.3). Raises OSError."""
     reader, writer = await connect(address, connect_timeout_s)
     try:
         writer.write(frames.PREFACE + frames.settings(settings.ours(client=True)))
@@ -130,7 +130,6 @@ class AppPools:
         self._address: Address | None = None
 
     def configure(self, address: Address, declared: Protocol, connect_timeout_s: float) -> None:
-        """From a new snapshot."""
         if address != self._address or declared is not self.declared:
             self.found = Protocol.UNKNOWN
         self._address, self.declared = address, declared
@@ -139,16 +138,15 @@ class AppPools:
             pool.configure([Endpoint(str(address), address)])
 
     def pool(self, head: Head, grpc: bool) -> Pool:
-        """Where requests of this head go."""
         if head.method == b"CONNECT":
             return self.tcp
-        if head.protocol:  # an upgrade: applications know it from HTTP/1.1
+        if head.protocol:  # applications expect upgrades over HTTP/1.1
             return self.http1
         return self.http2 if grpc else self.http
 
     @property
     def http(self) -> Pool:
-        """Where plain requests go."""
+        """The pool for plain HTTP requests."""
         spoken = self._spoken()
         if spoken in _SPEAKS_HTTP2:
             return self.http2
@@ -163,7 +161,7 @@ class AppPools:
         return self.http2 if protocol is Protocol.HTTP2 else self.http1
 
     def _forget(self) -> None:
-        """It may be another program when it comes back."""
+        """Forgets the detected protocol, because another program may come up at the address."""
         if self.found is not Protocol.UNKNOWN:
             self.found = Protocol.UNKNOWN
             self.changed()

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from .upstream import Upstream
 
 _LATE, _LOST = LOCAL_REPLIES[DeadlineExceeded], LOCAL_REPLIES[UpstreamLost]
-_ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE  # a well instance closes connections too
+_ROUTINE = FailureKind.ABOVE_GOAWAY, FailureKind.STALE  # a healthy instance closes connections too
 
 
 class _Attempt:
@@ -130,7 +130,7 @@ def not_connected(exchange: Exchange, endpoint: "Endpoint", detail: str, expects
 
 
 def wrong_protocol(pool: "Pool", exchange: Exchange, need: str) -> None:
-    """The application is well, but does not speak what the request needs."""
+    """The application is healthy, but does not speak the protocol that the request needs."""
     reply = failures.wrong_protocol(pool.name, need)
     report_cut(pool.telemetry, reply.reason, destination=pool.name, problem=need)
     _explain(exchange, reply)
@@ -181,9 +181,9 @@ def _stream_failed(upstream: "Upstream", stream: Stream, kind: FailureKind, code
 
 
 def _ends_tunnel(exchange: Exchange, upstream: "Upstream", kind: FailureKind) -> bool:
-    """Whether a reset is no failure here. Servers such as PostgreSQL reset a connection at its goodbye.
+    """Whether a reset is the tunnel's normal end. Servers such as PostgreSQL reset when the client quits.
 
-    That reset can overtake the caller's end, so only the caller's sidecar can judge it.
+    That reset can overtake the caller's END_STREAM, so only the caller's sidecar can judge it.
     """
     if exchange.conn.has_left(exchange):
         return True
@@ -239,7 +239,7 @@ def _is_stray(exchange: Exchange) -> bool:
 
 
 def _was_tunnel(exchange: Exchange) -> bool:
-    """The instance has opened it. Servers reset a connection whose bytes they cannot read."""
+    """Whether the instance accepted a tunnel. A later reset may be due to the caller's bad input."""
     head = exchange.block.head
     return (
         exchange.answered
@@ -278,7 +278,7 @@ def timed_out(exchange: Exchange) -> None:
     failure = Failure(FailureKind.TIMED_OUT)
     if not _awaits_upload(exchange):
         _blame(endpoint, failures.blame_at_once(failure.kind))
-    # The attempt is still under way. A reply ends it. A retry takes it back first and chooses after that.
+    # The attempt is still running. For a retry, cancel it first, and let `_settle` pick the instance.
     if (reply := failures.judge(_Attempt(exchange, endpoint), failure).reply) is not None:
         answer(exchange, reply)
         return
@@ -294,7 +294,7 @@ def timed_out(exchange: Exchange) -> None:
 
 
 def _settle(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -> None:
-    """Asks the judge and obeys. The exchange is on no connection and in no queue."""
+    """Carries out the decision of `failures.judge`. The exchange is on no connection and in no queue."""
     link_lost = failure.remote and failure.kind is FailureKind.CONNECTION_LOST
     attempt = _Attempt(
         exchange, endpoint, gone=failure.kind is not FailureKind.TIMED_OUT, link_lost=link_lost
@@ -324,7 +324,7 @@ def _settle(exchange: Exchange, endpoint: "Endpoint | None", failure: Failure) -
 def _pass_reset_on(exchange: Exchange, failure: Failure) -> None:
     code, status = failure.reset_code, failures.grpc_status_of(failure)
     if code == ErrorCode.CANCEL:
-        if exchange.answered and exchange.block.head.method == b"CONNECT":  # as TCPIdleTimeout ends it
+        if exchange.answered and exchange.block.head.method == b"CONNECT":  # TCPIdleTimeout sends CANCEL
             exchange.grpc_status = status
             exchange.conn.reset_stream(exchange, code)
             return
@@ -335,7 +335,7 @@ def _pass_reset_on(exchange: Exchange, failure: Failure) -> None:
 
 
 def _explain(exchange: Exchange, reply: LocalReply) -> None:
-    """As `answer`, with the reply's message as the body where one can be sent at once."""
+    """As `answer`, but sends the reply's message as the body if the windows allow it."""
     conn, plan, text = exchange.conn, exchange.plan, f"{reply.grpc_message}\n".encode()
     begun = exchange.answered or exchange.state & SENT_DONE or exchange.parked is not None
     if begun or plan.grpc or plan.head_only or min(exchange.window, conn.window) < len(text):
@@ -369,7 +369,7 @@ def _delay_s(exchange: Exchange, request_state: RequestState, decision: Decision
     if decision.action is Action.RETRY_AFTER_BACKOFF:
         return backoff_s(plan.retry or NO_POLICY, retries - request_state.eased, plan.pool.draw())
     if decision.action is Action.RETRY_AFTER_PUSHBACK:
-        request_state.eased = retries  # gRFC A6: the wait after this one is the shortest again
+        request_state.eased = retries  # gRFC A6: a pushback resets the back-off
     return decision.wait_s
 
 
@@ -384,7 +384,8 @@ def _begin_retry(attempt: _Attempt) -> RequestState:
     request_state.try_ends = NEVER
     if attempt.deferred:
         request_state.budget_by = exchange.conn.outbox.clock() + BUDGET_WAIT_S
-        if request_state.retrying and exchange.plan.budget is not None:  # or those that wait would fill it
+        # waiting retries must not fill the budget
+        if request_state.retrying and exchange.plan.budget is not None:
             request_state.retrying = False
             exchange.plan.budget.running -= 1
     else:
@@ -422,7 +423,7 @@ def _enter_budget(exchange: Exchange, request_state: RequestState) -> bool:
 
 
 def send_again(exchange: Exchange, request_state: RequestState, endpoint: "Endpoint | None" = None) -> None:
-    """The next attempt begins: at `endpoint`, or at another instance than the last if there is one."""
+    """Starts the next attempt at `endpoint`. The default prefers an instance other than the last one."""
     if request_state.budget_by != NEVER and not _enter_budget(exchange, request_state):
         return
     plan = exchange.plan

@@ -2,7 +2,7 @@
 
 from enum import Enum
 
-# Records are at most this long; a hello over several of them is more than any client sends.
+# The largest TLS record. No real client spreads its hello over several records.
 BYTES_MAX = 5 + (1 << 14)
 _HANDSHAKE = 22
 _CLIENT_HELLO = 1
@@ -47,7 +47,7 @@ class _Reader:
         return taken
 
     def vector(self, size: int) -> bytes:
-        """What follows its own length, of `size` octets."""
+        """Reads a vector whose length prefix has `size` octets."""
         return self.take(self.number(size))
 
 
@@ -66,6 +66,6 @@ def _name(record: _Reader) -> Hello | str:
                 names = _Reader(_Reader(content).vector(2))
                 if names.number(1) == 0:
                     return names.vector(2).decode("ascii").lower().removesuffix(".")
-    except ValueError:  # UnicodeDecodeError is one
+    except ValueError:  # includes UnicodeDecodeError
         pass
     return Hello.NAMELESS

@@ -1,4 +1,4 @@
-"""What is looked at once a second, or when trust changes: connections that must end."""
+"""Checks which connections must end, once a second and whenever trust changes."""
 
 import asyncio
 from collections.abc import Iterable
@@ -19,14 +19,14 @@ from .upstream import Upstream
 
 DRAIN_FINALLY_S = 2  # a peer that answers no PING gets the second GOAWAY all the same
 GREETING_S = 10  # from the accepted connection to its SETTINGS
-CLOSING_S = 5  # of silence after our last byte has left, before the socket is cut
-PROBE_SHARE = 2 / 3  # of the time that a peer may be silent, before it is asked
+CLOSING_S = 5  # a closing connection is aborted after this much silence
+PROBE_SHARE = 2 / 3  # a peer is probed after this share of its allowed silence
 
 Proven = tuple[Downstream | Upstream, Peer]
 
 
 def second_passed(conn: Downstream | Upstream, wall: float, tls: TlsContexts, silence_max_s: float) -> None:
-    """Limits and ends of one connection. `wall` is Unix seconds."""
+    """Applies the time limits to one connection. `wall` is Unix seconds."""
     conn.age_s += 1
     if isinstance(conn, Downstream):
         conn.manager.watch(conn)
@@ -49,7 +49,7 @@ def second_passed(conn: Downstream | Upstream, wall: float, tls: TlsContexts, si
 
 
 def _close_on(conn: Downstream | Upstream) -> None:
-    """A reader may take as long as it likes over the last bytes. A peer in the mesh always reads."""
+    """Aborts a closing connection after CLOSING_S. Only a reader outside the mesh may take longer."""
     is_busy = conn.proven is None and (conn.heard or conn.unsent())
     conn.closing_s = 0 if is_busy else conn.closing_s + 1
     conn.heard = False
@@ -75,7 +75,10 @@ def _check_certificates(conn: Downstream | Upstream, wall: float, tls: TlsContex
 
 
 def _take_renewal(conn: Downstream | Upstream, tls: TlsContexts) -> str:
-    """Why the peer's last proof fails. It is tried again each second, as its root may still be on the way."""
+    """Verifies the peer's last RENEWAL. Returns the error, or "".
+
+    A failed proof is retried each second, as its root may still arrive.
+    """
     if conn.renewal and conn.proven is not None:
         try:
             conn.proven = renewal.renewed(conn.proven, conn.renewal, tls, client=not conn.client)
@@ -86,7 +89,7 @@ def _take_renewal(conn: Downstream | Upstream, tls: TlsContexts) -> str:
 
 
 def _is_from_lost_address(conn: Downstream | Upstream, second: int) -> bool:
-    """The kernel keeps such a connection, and requests would wait on it for KeepAliveTimeout."""
+    """Whether our end has lost its IP address. Requests would otherwise hang until KeepAliveTimeout."""
     if not isinstance(conn, Upstream) or conn.transport is None:
         return False
     own, peer = map(cast("asyncio.Transport", conn.transport).get_extra_info, ("sockname", "peername"))
@@ -109,7 +112,7 @@ def _check_silence(conn: Downstream | Upstream, silence_max_s: float) -> None:
 
 
 def _cut_streams(conn: Downstream | Upstream, reason: str, **fields: object) -> None:
-    """The end of a connection without streams cuts no traffic."""
+    """Aborts the connection. Reports a cut only if it has open streams."""
     if conn.streams and not conn.closing:
         conn.cut(reason, streams=len(conn.streams), **fields)
     else:
@@ -141,7 +144,7 @@ def drop_revoked(connections: Iterable[Proven], snapshot: Snapshot) -> None:
 
 
 def drop_untrusted(connections: Iterable[Proven], tls: TlsContexts) -> None:
-    """Ends connections whose peer would be refused today, or goes by another name."""
+    """Ends connections whose peer is no longer trusted, or whose peer's cluster was renamed."""
     for conn, _ in connections:
         _take_renewal(conn, tls)
         peer = conn.proven

@@ -1,8 +1,7 @@
-"""A listener's connection manager keeps the callers' connections and decides once per head and snapshot.
+"""A connection manager holds the connections of one listener, and plans their requests.
 
-`plan` is called when a head is new on its connection or the snapshot has changed (`epoch`), and hangs
-its decision on the head. What it read is what the decision depends on: the head itself, the connection's
-proven caller, and the snapshot; nothing else may be read here.
+`plan` caches its decision on the head until `epoch` changes. So a decision may depend only on the head, the
+connection's proven caller and the snapshot.
 """
 
 import asyncio
@@ -25,14 +24,12 @@ from .exchange import Plan
 from .pool import CONNECTIONS_MAX, Pool
 from .request_observer import RequestObserver
 
-LOOK_S = 0.1  # how late it is noticed that a silent connection has gone
+LOOK_S = 0.1  # the interval at which a drain polls for closed connections
 _MALFORMED = LOCAL_REPLIES[MalformedRequest]._replace(reset_code=ErrorCode.PROTOCOL_ERROR)
 _GRPC = b"application/grpc"
 
 
 class ConnectionManager:
-    """One listener's callers and decisions."""
-
     direction: Direction
     peer_kind: str
 
@@ -40,32 +37,30 @@ class ConnectionManager:
         self.outbox = outbox
         self.pool = pool
         self.telemetry = telemetry
-        self.epoch: object = object()  # memos of plans are void when it changes
-        self.reads = PROMOTED  # fields that plans depend on: decoded into the head, whatever a caller does
+        self.epoch: object = object()  # a new epoch invalidates all cached plans
+        self.reads = PROMOTED  # fields that plans depend on; always decoded into the head
         self.vouched: frozenset[bytes] = frozenset()  # fields that only we may set, also in trailers
         self.connections: set[Downstream] = set()
         self.is_local = self.peer_kind == "app"  # guards against strangers do not apply to the application
         self.connections_max = 0 if self.is_local else CONNECTIONS_MAX
-        self.streams_max = APP_CALLER_STREAMS_MAX if self.is_local else STREAMS_MAX  # of one connection
-        self.tcp_idle_s = 0.0  # of the streams of bytes that end here; 0: no limit
+        self.streams_max = APP_CALLER_STREAMS_MAX if self.is_local else STREAMS_MAX  # per connection
+        self.tcp_idle_s = 0.0  # idle limit for TCP streams that end here; 0: no limit
         self.header_list_max = HEADER_LIST_BYTES_MAX
-        self.authority = b""  # of HTTP/1.0 requests, which need not say it, and of streams of bytes
-        self.leaving = False  # the process ends: connections end once what they carry has, new ones too
-        self.sniffing: set[Sniffer] = set()  # connections that have not said yet what they speak
+        self.authority = b""  # the default for HTTP/1.0 requests and TCP streams
+        self.leaving = False  # the process is ending, so even new connections are drained
+        self.sniffing: set[Sniffer] = set()  # connections whose protocol is not detected yet
         self.emptied: asyncio.Event | None = None  # set when the last connection has gone
         self.counted = telemetry.connections(self.direction, self.peer_kind)
-        self.observer: RequestObserver | None = None  # of single requests, while somebody wants to see them
+        self.observer: RequestObserver | None = None  # set while tracing, access logs or taps are on
 
     def accept(self) -> asyncio.BaseProtocol:
-        """A protocol for a connection that is being accepted."""
         return Downstream(self.outbox, self)
 
     def sniff(self, choose: Callable[[DetectedProtocol], asyncio.Protocol | None]) -> asyncio.BaseProtocol:
-        """A protocol for a connection that must first say what it speaks."""
         return Sniffer(choose, self.sniffing)
 
     def admit(self, conn: Downstream) -> bool:
-        """May this connection be served? Decided before a byte of it is read."""
+        """Whether the connection may be served. Called before its first byte is read."""
         if 0 < self.connections_max <= len(self.connections):
             self.counted.refuse("too_many")
             limit = self.connections_max
@@ -73,15 +68,15 @@ class ConnectionManager:
             return False
         if not self.recognise(conn):
             return False
-        conn.decoder.promote(self.reads)  # as of now: they may have changed during the handshake
+        conn.decoder.promote(self.reads)  # `reads` may have changed during the handshake
         self.connections.add(conn)
         self.counted.opened += 1
-        if self.leaving:  # it was accepted, or shook hands, before the listener closed
+        if self.leaving:  # the connection was accepted just before the listener closed
             asyncio.get_running_loop().call_soon(conn.drain)
         return True
 
     def recognise(self, conn: Downstream) -> bool:
-        """Who is it? On loopback nobody asks."""
+        """Authenticates the caller. Loopback listeners accept everyone."""
         return True
 
     def caller_of(self, conn: Downstream) -> str:
@@ -102,7 +97,7 @@ class ConnectionManager:
             self.counted.closed += 1
 
     def read(self, names: frozenset[bytes]) -> None:
-        """From now on plans read these fields, besides those that they always do."""
+        """Declares the fields that plans read in addition to PROMOTED."""
         reads = PROMOTED | names
         if reads != self.reads:
             self.reads = reads
@@ -110,19 +105,18 @@ class ConnectionManager:
                 conn.decoder.promote(reads)
 
     def limit_heads(self, header_list_max: int) -> None:
-        """Heads of requests may have so many octets. Peers were told otherwise on the connections that there
-        are: those end, once what they carry has."""
+        """Sets the limit for request heads. A change drains open connections, which announced the old one."""
         if header_list_max != self.header_list_max:
             self.header_list_max = header_list_max
             self._drain_all()
 
     def drain(self) -> None:
-        """Every connection ends once what it carries has."""
+        """Closes each connection after its open requests have ended."""
         self.cut_silent()
         self._drain_all()
 
     def go_away(self) -> None:
-        """As `drain`, of a process that ends: who has said nothing yet may still ask something."""
+        """Drains for shutdown. Unlike `drain`, it lets connections that are still silent send a request."""
         self.leaving = True
         self._drain_all()
 
@@ -131,7 +125,7 @@ class ConnectionManager:
             conn.drain()
 
     def cut_silent(self) -> None:
-        """Ends connections that have said nothing."""
+        """Aborts connections whose protocol is not detected yet."""
         for sniffer in list(self.sniffing):
             sniffer.abort()
 
@@ -144,7 +138,7 @@ class ConnectionManager:
                     await self.emptied.wait()
 
     def plan(self, conn: Downstream, head: Head) -> None:
-        """Decides for this head, on this connection, and hangs the decision on it."""
+        """Plans the requests with this head, and caches the plan on the head."""
         plan = self.decide(conn, max_forwards.spent(head))
         plan.refusal = plan.refusal or max_forwards.final(head)
         if not _is_sound(head) or (head.method == b"CONNECT" and not conn.connects):
@@ -153,7 +147,6 @@ class ConnectionManager:
         head.plan_for = self.epoch
 
     def observe(self, observer: RequestObserver | None) -> None:
-        """From now on it looks at each new request; None: nobody does."""
         self.observer = observer
 
     def decide(self, conn: Downstream, head: Head) -> Plan:

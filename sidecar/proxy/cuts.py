@@ -10,7 +10,7 @@ from weft.kernel import open_files
 from ..telemetry.counters import CUTS
 from ..telemetry.stats import Telemetry
 
-LOG_PAUSE_S = 1.0  # between two lines of one reason; the metric counts all
+LOG_PAUSE_S = 1.0  # between two log lines with the same reason; the metric counts every cut
 RARE_PAUSE_S = 10.0
 
 log = structlog.get_logger(__name__)
@@ -26,7 +26,7 @@ def report_cut(telemetry: Telemetry, reason: str, **fields: object) -> None:
 
 
 def log_rarely(telemetry: Telemetry, event: str, about: str, **fields: object) -> None:
-    """For what can happen with each request. `about` is a name from the configuration."""
+    """Logs at most once in RARE_PAUSE_S per event and `about`, which is a name from the configuration."""
     if _is_due(telemetry, f"{event}: {about}", RARE_PAUSE_S):
         log.warning(event, **fields)
 

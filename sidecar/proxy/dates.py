@@ -8,7 +8,6 @@ _text = b""
 
 
 def http_date() -> bytes:
-    """Now."""
     global _second, _text
     now = int(time.time())
     if now != _second:

@@ -1,4 +1,4 @@
-"""What happens when a request's timer fires: its deadline, a per-try or idle time-out, the end of a wait."""
+"""Handles a request's expired timers: its deadline, a per-try or idle time-out, or the end of a wait."""
 
 from ..errors import DeadlineExceeded
 from ..h2.outbox import NEVER
@@ -13,7 +13,6 @@ _LATE = LOCAL_REPLIES[DeadlineExceeded]
 
 
 def expired(exchange: Exchange, now: float) -> None:
-    """One of its moments has come."""
     request_state = exchange.request_state
     if exchange.state == CLOSED:
         return
@@ -38,7 +37,7 @@ def expired(exchange: Exchange, now: float) -> None:
 
 
 def _setting_of_deadline(exchange: Exchange) -> str:
-    """The deadline of a gRPC call is mostly its caller's own."""
+    """The setting to name in the log. A gRPC call gets "", as its caller usually sets the deadline."""
     if exchange.plan.grpc:
         return ""
     is_inbound = exchange.plan.series.call.direction is Direction.INBOUND
@@ -46,7 +45,7 @@ def _setting_of_deadline(exchange: Exchange) -> str:
 
 
 def _look(exchange: Exchange, request_state: RequestState, now: float) -> None:
-    """Has a byte moved since the last look?"""
+    """Ends the request if no byte has moved for its idle time-out."""
     half = exchange.peer
     seen = (exchange.moved, exchange.state, half.moved, half.state, half.headed)
     if seen != request_state.seen:

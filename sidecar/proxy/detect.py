@@ -1,4 +1,4 @@
-"""What a connection speaks, told by its first bytes where nobody has declared it."""
+"""Detects a connection's protocol from its first bytes."""
 
 import asyncio
 import re
@@ -8,13 +8,13 @@ from typing import cast
 
 from ..h2.frames import PREFACE
 
-# Of a line that has not ended: what begins so for so long is one of HTTP/1.1.
+# An unfinished line of this length counts as HTTP/1.1 if it begins like a request line.
 LINE_BYTES_MAX = 16 * 1024
-# A client that is silent for so long may wait for the server to begin: SMTP, MySQL, SSH.
+# After this much silence, the client may be waiting for the server to speak first (SMTP, MySQL, SSH).
 SILENCE_S = 1.0
 
 _is_request_line = re.compile(rb"(?:\r\n)?[!#$%&'*+\-.^_`|~0-9A-Za-z]+ [^ \r\n]+ HTTP/1\.[01]\r?\n").match
-# Any token is a method. But only the usual spelling is worth a wait, or each bare word would be delayed.
+# Any token is a valid method. We wait for more bytes only after upper case, or every bare word would stall.
 _METHOD = rb"[A-Z][A-Z_-]{0,23}"
 _may_be_request_line = re.compile(
     rb"(?:\r\n)?%b (?:(?:/|(?i:http:))[^ \r\n]*|\*)(?: [HTP/1.0]*\r?)?" % _METHOD
@@ -26,7 +26,7 @@ class DetectedProtocol(Enum):
     HTTP1 = "http/1.1"
     HTTP2 = "h2"
     OTHER = "tcp"
-    SILENT = "silent"  # it has not told within SILENCE_S
+    SILENT = "silent"  # undetected after SILENCE_S
 
 
 # Makes the protocol that takes a connection over; None refuses the connection.
@@ -34,12 +34,10 @@ Choose = Callable[[DetectedProtocol], asyncio.Protocol | None]
 
 
 def detect_protocol(data: bytes) -> DetectedProtocol | None:
-    """What `data` begins; None as long as more could tell."""
+    """Returns None if more bytes are needed."""
     if data[: len(PREFACE)] == PREFACE[: len(data)]:
         return DetectedProtocol.HTTP2 if len(data) >= len(PREFACE) else None
-    if data.startswith(
-        b"CONNECT "
-    ):  # to a proxy, or to Go's net/rpc: the connection is a tunnel from here on
+    if data.startswith(b"CONNECT "):  # to a proxy or Go's net/rpc; a tunnel follows
         return DetectedProtocol.OTHER
     if _is_request_line(data):
         return DetectedProtocol.HTTP1
@@ -49,14 +47,14 @@ def detect_protocol(data: bytes) -> DetectedProtocol | None:
 
 
 def guess(data: bytes) -> DetectedProtocol:
-    """What `data` most probably begins, although it is not whole: nothing more came in time."""
+    """The likeliest protocol for incomplete `data`, when no more bytes came in time."""
     if len(data) >= 3 and PREFACE.startswith(data):
         return DetectedProtocol.HTTP2
     return DetectedProtocol.HTTP1 if _may_be_request_line(data) else DetectedProtocol.OTHER
 
 
 def hand_over(transport: asyncio.Transport, protocol: asyncio.Protocol | None, data: bytes) -> None:
-    """Gives the connection, and what it has said, to `protocol`. None ends the connection."""
+    """Passes the connection and its first bytes to `protocol`. None aborts the connection."""
     if protocol is None:
         transport.abort()
         return
@@ -67,9 +65,9 @@ def hand_over(transport: asyncio.Transport, protocol: asyncio.Protocol | None, d
 
 
 class Sniffer(asyncio.Protocol):
-    """The protocol of a connection until `detect_protocol` has told which one it is.
+    """Serves a connection until its protocol is detected.
 
-    `sniffing` holds those that wait. They need no limit of their own: none waits longer than SILENCE_S.
+    `sniffing` holds all waiting sniffers. It needs no limit, as none waits longer than SILENCE_S.
     """
 
     def __init__(self, choose: Choose, sniffing: "set[Sniffer]") -> None:
@@ -91,7 +89,6 @@ class Sniffer(asyncio.Protocol):
             self._become(found)
 
     def eof_received(self) -> bool:
-        """All that was to be said has been said, and half-closed."""
         if self._data:
             protocol = self._become(guess(self._data))
             return bool(protocol and protocol.eof_received())

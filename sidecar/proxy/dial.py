@@ -22,7 +22,7 @@ EXPIRED = "the certificate of this sidecar has expired; check that it reaches a 
 
 
 class Dialer(Protocol):
-    """`dial` raises OSError; `prove` raises UntrustedPeer, and answers None where no proof is asked."""
+    """`dial` raises OSError. `prove` raises UntrustedPeer, or returns None if no identity is required."""
 
     async def dial(self, address: Address, upstream: Upstream) -> None: ...
 
@@ -30,7 +30,7 @@ class Dialer(Protocol):
 
 
 class PlainDialer:
-    """To the application of this sidecar, on loopback or a Unix socket."""
+    """Dials this sidecar's application, on loopback or a Unix socket."""
 
     async def dial(self, address: Address, upstream: Upstream) -> None:
         if address.path:
@@ -44,7 +44,7 @@ class PlainDialer:
 
 
 class MtlsDialer:
-    """To a sidecar that must prove `spiffe_id`. `tls` answers the contexts of the moment."""
+    """Dials a sidecar that must prove `spiffe_id`. `tls` returns the current contexts."""
 
     def __init__(self, spiffe_id: SpiffeId, tls: Callable[[], TlsContexts], clock: Clock) -> None:
         self.spiffe_id = spiffe_id
@@ -53,7 +53,7 @@ class MtlsDialer:
 
     async def dial(self, address: Address, upstream: Upstream) -> None:
         if self._tls().not_after <= self._clock.wall():
-            upstream.why = EXPIRED  # the peer refuses it after our handshake, and closes without an alert
+            upstream.why = EXPIRED  # the peer will close after our handshake, without an alert
         transport, _ = await dialling.create_connection(
             lambda: upstream,
             address.host,

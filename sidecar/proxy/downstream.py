@@ -41,32 +41,32 @@ if TYPE_CHECKING:
 PROMOTED = frozenset(
     (b"x-forwarded-client-cert", b"host", b"content-type", b"max-forwards", b"sec-websocket-key")
 )
-# What a caller may leave unread of answers and control frames before we stop reading its requests.
+# We stop reading a caller's requests when it leaves this many of our bytes unread.
 BACKLOG_BYTES_MAX = 1024 * 1024
 WRITE_HIGH_BYTES = 256 * 1024
-# A head from this size on counts while its request is open, as it is kept for a retry: 2048 of 64 KiB would
-# be 128 MiB for one caller. What one may have of them, and what a field costs beside its octets:
+# Heads are kept for retries, and 2048 heads of 64 KiB would cost 128 MiB for one caller. So larger heads than
+# this count against a limit per caller, with FIELD_COST_BYTES of overhead per field.
 LARGE_HEAD_BYTES: Final = 4096
 LARGE_HEADS_BYTES_MAX = 32 * 1024 * 1024
-LARGE_HEADS_BYTES_CALM = 1024 * 1024  # beyond this one at a time: a few octets of HPACK can mean 64 KiB
+LARGE_HEADS_BYTES_CALM = 1024 * 1024  # above this, one head per turn: a few HPACK octets can mean 64 KiB
 FIELD_COST_BYTES = 100
-# A caller's streams that are open share connections onward with everybody's; what it opens beyond goes on
-# overflow connections (`Endpoint.overflow`): answers of a thousand downloads stand before nobody else's
-# there. A peer's sidecar calls for many. A caller with many resets or with large heads overflows at once.
+# This many streams of a caller use the shared upstream connections. The rest use `Endpoint.overflow`, so a
+# thousand downloads delay no other caller. A peer's sidecar gets more, as it carries many callers. A caller
+# with many resets or large heads overflows at once.
 SHARED_STREAMS, PEER_SHARED_STREAMS = 32, 128
 OVERFLOW_RESETS = 64
-# A caller may have as many streams open as ever before, and so many at first. It grows beyond that by some in
-# each turn, and then rests: what a thousand answers cost that are all asked for at once is spread over half a
-# second, and who is cut off for what it does then has begun few of them.
+# A caller may open streams freely up to its previous peak, at first GROWN_FIRST. Beyond that it adds only a
+# few per turn. This spreads a burst of a thousand requests over half a second, so an abusive caller is cut
+# off before most have begun.
 GROWN_FIRST, GROWTH_PER_TURN = 128, 4
-# A caller that went away leaves so many streams at a time to end: each is a reset at all hops behind.
+# The streams of a lost caller end in batches of this size, as each causes a reset at every later hop.
 LOST_PER_TURN = 16
 SLOW_S = 0.002
 _LATE = LOCAL_REPLIES[DeadlineExceeded]
 
 
 class Downstream(Connection, asyncio.Protocol):
-    """The server role."""
+    """The server side of an HTTP/2 connection."""
 
     __slots__ = (
         "aio", "connects", "drain_s", "draining", "final_sid", "grown", "header_list_max", "large_heads",
@@ -80,26 +80,25 @@ class Downstream(Connection, asyncio.Protocol):
         self.manager = manager
         self.shared_max = SHARED_STREAMS
         self.header_list_max = manager.header_list_max
-        self.connects = False  # whether plain CONNECT may come on it
-        self.verdict: Verdict | None = None  # of the intentions on the caller, under `manager.epoch`
-        self.proven: Peer | None = None  # who proved an identity on it; None on loopback
-        self.draining = 0  # 1: GOAWAY without a limit was sent, 2: the final one
+        self.connects = False  # whether plain CONNECT is allowed
+        self.verdict: Verdict | None = None  # the intentions' verdict on the caller, in `manager.epoch`
+        self.proven: Peer | None = None  # the caller's verified identity; None on loopback
+        self.draining = 0
         self.final_sid = frames.STREAM_ID_MAX
         self.drain_s = 0
-        self.grown = GROWN_FIRST  # so many streams may be open
-        self.slows = False  # it rests, as there are more, or much that is large
+        self.grown = GROWN_FIRST  # the peak number of open streams
+        self.slows = False  # the next rest lasts SLOW_S
         self.large_heads: dict[int, int] = {}  # bytes, by stream
         self.aio: asyncio.Transport | None = None
 
     def codec(self, manager: "ConnectionManager") -> tuple[BlockDecoder, BlockEncoder]:
-        """What reads heads from its peer, and what makes those that it sends."""
         return Decoder(
             requests=True, promoted=manager.reads, header_list_max=manager.header_list_max
         ), Encoder()
 
     @property
     def turn_s(self) -> float:  # type: ignore[override]  # it depends on who is there
-        """A peer's sidecar calls for many."""
+        """A peer's sidecar gets longer turns, as it carries many callers."""
         return TURN_S if self.proven is None else SHARED_TURN_S
 
     def report(self, reason: str, **fields: object) -> None:
@@ -126,11 +125,11 @@ class Downstream(Connection, asyncio.Protocol):
         self.transport = None
         self.manager.lost(self)
         self.outbox.now = self.outbox.clock()  # the last read may be long ago
-        # First those that wait for a connection: they would be sent on as others make room.
+        # Cancel the queued requests first, or they would be sent as the others make room.
         self._lose(sorted(self.streams.values(), key=lambda it: cast(Exchange, it).waits_at is None))
 
     def _lose(self, streams: list[Stream]) -> None:
-        """Ends those that are still there, some at a time."""
+        """Cancels the remaining streams in batches."""
         for stream in streams[:LOST_PER_TURN]:
             if self.streams.pop(stream.sid, None) is not None:
                 self._cancelled(cast(Exchange, stream), ErrorCode.CANCEL)
@@ -186,7 +185,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     def _takes(self, sid: int) -> bool:
         """Whether a draining or busy connection takes one more stream. If not, it refuses the stream."""
-        is_unserved = self.draining == 2  # above the last stream id of our GOAWAY: not answered either
+        is_unserved = self.draining == 2  # a stream after our final GOAWAY gets no reply
         if not is_unserved and len(self.streams) < self.manager.streams_max:
             if len(self.streams) >= self.grown:
                 self._grow()
@@ -201,13 +200,13 @@ class Downstream(Connection, asyncio.Protocol):
         return False
 
     def _grow(self) -> None:
-        """It asks for more at once than ever before."""
+        """Raises the peak of open streams, and slows the caller down."""
         self.grown += 1
         if self.grown % GROWTH_PER_TURN == 0:
             self._slow_down()
 
     def _slow_down(self) -> None:
-        """The others have their turn, and a little time besides."""
+        """Ends the turn and rests for SLOW_S."""
         self.slows = True
         self.end_turn()
         self.rest()
@@ -232,7 +231,7 @@ class Downstream(Connection, asyncio.Protocol):
             super().come_back()
 
     def _is_full(self, sid: int, decoded: Block) -> bool:
-        """Counts a large head, and refuses the stream where there are too many of them."""
+        """Counts a large head. If it exceeds a limit, refuses the stream and returns True."""
         size = decoded.size() + FIELD_COST_BYTES * len(decoded.head.fields)
         held = sum(self.large_heads.values()) + size
         if held > LARGE_HEADS_BYTES_MAX or self.outbox.full(size):
@@ -257,7 +256,7 @@ class Downstream(Connection, asyncio.Protocol):
         return cast(Exchange, stream).plan.replay_max
 
     def held(self) -> int:
-        """Bytes that this caller makes us keep: what waits either way or may be sent again, large heads."""
+        """The bytes buffered for this caller: parked DATA, bodies for retries, and large heads."""
         return sum(map(self._kept, self.streams.values()))
 
     def _kept(self, stream: Stream) -> int:
@@ -265,8 +264,8 @@ class Downstream(Connection, asyncio.Protocol):
         return waits + stream.replay_bytes if stream.replay is not None else waits
 
     def relieve(self) -> None:
-        """This caller holds most of what the process may: its streams that hold most are ended, until a
-        quarter is free. What waits here and is little, because of them, goes on: a sidecar calls for many."""
+        """Ends this caller's largest streams until a quarter of the buffer budget is free. Smaller streams
+        survive, as a sidecar's connection carries many callers."""
         outbox = self.outbox
         for stream in sorted(self.streams.values(), key=self._kept, reverse=True):
             if outbox.held <= outbox.held_max * 3 // 4 or not self._kept(stream):
@@ -275,7 +274,7 @@ class Downstream(Connection, asyncio.Protocol):
             end_upstream(exchange, ErrorCode.CANCEL)
             exchange.plan.series.refuse("held")
             self.report("buffers_full", setting="MaxBufferedMB")
-            self.abuse.resets += 1  # judged with its next one: here another connection is read
+            self.abuse.resets += 1  # `abuse.reset` could raise inside another connection's read
             cut_off(exchange, ErrorCode.ENHANCE_YOUR_CALM, RESOURCE_EXHAUSTED)
 
     def _refuse_block(self, sid: int, end: int, fault: StreamFault) -> None:
@@ -296,8 +295,11 @@ class Downstream(Connection, asyncio.Protocol):
         self.remember_reset(sid)
 
     def _later_block(self, sid: int, block: bytes, end: int) -> None:
-        """Trailers of a request, or a block on a stream that is no more: decoded in any case. RFC 9113
-        section 5.1: after END_STREAM it is an error of the stream, once that is closed of the connection."""
+        """Handles trailers, or a block on a closed stream. Either must be decoded to keep HPACK in sync.
+
+        HEADERS after END_STREAM is a stream error; on a closed stream, a connection error (RFC 9113 section
+        5.1).
+        """
         stream = self.streams.get(sid)
         try:
             decoded: Block | None = self.decoder.decode(block, trailers=True)
@@ -362,7 +364,8 @@ class Downstream(Connection, asyncio.Protocol):
                 method.fine[bucket] += 1
                 method.sum_s += seconds
         else:
-            seconds = self.outbox.clock() - exchange.started  # a timer may have ended it, long after a read
+            # `outbox.now` is stale if a timer ended the call
+            seconds = self.outbox.clock() - exchange.started
             endings.count(exchange, seconds)
         if exchange.observer is not None:
             exchange.observer.end(exchange, seconds)
@@ -393,7 +396,7 @@ class Downstream(Connection, asyncio.Protocol):
 
     def _is_spent(self, exchange: Exchange) -> bool:
         """Whether the call was answered, or has had its time, before the caller reset it."""
-        if exchange.sid > self.read_sid:  # in one read with its HEADERS, whatever has become of it meanwhile
+        if exchange.sid > self.read_sid:  # the reset came in the same read as the HEADERS
             return False
         waited_s = self.outbox.now - exchange.started
         if exchange.answered or waited_s >= abuse.HELD_S:
@@ -402,12 +405,12 @@ class Downstream(Connection, asyncio.Protocol):
         return timeout_s >= abuse.DEADLINE_MIN_S and waited_s >= timeout_s * abuse.DEADLINE_SHARE
 
     def _cancelled(self, exchange: Exchange, code: int) -> None:
-        """The caller does not want it any more, or went away."""
+        """Ends an exchange whose caller has cancelled or disconnected."""
         if has_stalled(exchange, self.outbox.now):
             notes_of(exchange).is_stalled = True
         discard(exchange, self.outbox)
         exchange.state = CLOSED
-        if exchange.grpc_status < 0 and exchange.http_status < 400:  # an error that was answered stands
+        if exchange.grpc_status < 0 and exchange.http_status < 400:  # keep an error status that was sent
             timeout_s = timeouts.of_request(exchange.block) if exchange.plan.grpc else 0.0
             if timeouts.has_run_out(timeout_s, self.outbox.now - exchange.started):
                 exchange.plan.series.refuse(_LATE.reason)
@@ -418,14 +421,13 @@ class Downstream(Connection, asyncio.Protocol):
         self.closed(exchange)
 
     def _charge(self, cost: float = 1) -> None:
-        """For a stream that was reset, or had to be. Where there are too many no more are taken, but calls
-        that are open go on: they may be of others than who resets."""
+        """Counts a reset. Too many cause a GOAWAY, which spares the open calls of other callers."""
         self.abuse.reset(cost)
         if self.abuse.resets > abuse.RESETS_MAX and self.draining != 2:
             self.drain_finally()
 
     def on_stream_fault(self, stream: Stream, code: ErrorCode, reason: str) -> None:
-        # Where we hold too much for slow readers, whose DATA came last broke no rule.
+        # ENHANCE_YOUR_CALM means that our buffers are full. The caller broke no rule.
         self._charge(1 if code == ErrorCode.ENHANCE_YOUR_CALM else FAULT_COST)
         if code != ErrorCode.ENHANCE_YOUR_CALM:
             self.report("malformed", problem=reason)
@@ -454,7 +456,7 @@ class Downstream(Connection, asyncio.Protocol):
             self.drain_finally()
 
     def drain_finally(self) -> None:
-        """The second GOAWAY names the last stream that we serve; what is above may be sent elsewhere."""
+        """Sends the final GOAWAY with the last stream that we serve. The caller may retry later ones."""
         flood = self.abuse.resets > abuse.RESETS_MAX
         code = ErrorCode.ENHANCE_YOUR_CALM if flood else ErrorCode.NO_ERROR
         if flood:
@@ -483,7 +485,7 @@ class Downstream(Connection, asyncio.Protocol):
     def flush(self) -> None:
         super().flush()
         if self.paused and self.reading and self.aio and self.aio.get_write_buffer_size() > BACKLOG_BYTES_MAX:
-            # Answers and control frames are not flow-controlled: who does not read them is not read either.
+            # Heads and control frames are not flow-controlled, so stop reading until the caller reads them.
             self.reading = False
             self.aio.pause_reading()
 

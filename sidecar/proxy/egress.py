@@ -1,7 +1,7 @@
-"""The forward proxy: our own application reaches what is outside the mesh, where the rules admit it.
+"""The forward proxy, through which our application reaches allowed destinations outside the mesh.
 
-HTTP/1.1 as proxies speak it (RFC 9110 section 9.3.6, RFC 9112 section 3.2.2): CONNECT opens a stream of
-bytes, an absolute URI is one request over plaintext. Both run as requests to an application do.
+CONNECT opens a tunnel, and an absolute URI is one plaintext request (RFC 9110 section 9.3.6, RFC 9112 section
+3.2.2). Both use the same code as requests to an application.
 """
 
 from functools import partial
@@ -33,7 +33,7 @@ from .tcp import TcpUpstream
 if TYPE_CHECKING:
     import asyncio
 
-DESTINATION = "egress"  # label of metrics; the route is the rule. Hosts would be without bound.
+DESTINATION = "egress"  # the metrics label, as host names would be unbounded; the route label is the rule
 POOLS_MAX = 1024  # destinations, each with its connections; idle ones go first
 LOGGED_MAX = 1024  # refused destinations that are named in the log, until the rules change
 _HTTP_PORT = 80
@@ -46,10 +46,9 @@ log = structlog.get_logger(__name__)
 
 
 class Tunnel(TcpUpstream):
-    """Bytes to a destination. A TLS client must ask for a name that the rules admit, as the one it named in
-    CONNECT could share an address with others."""
+    """A CONNECT tunnel. The rules must admit the client's SNI too, as several hosts may share an address."""
 
-    hello: bytes | None = None  # what it has said, until its name is known
+    hello: bytes | None = None  # the client's bytes, buffered until its SNI is known
 
     def __init__(self, outbox: Outbox, pool: Pool, endpoint: Endpoint, manager: "EgressManager") -> None:
         super().__init__(outbox, pool, endpoint)
@@ -76,7 +75,7 @@ class Tunnel(TcpUpstream):
 
 
 class EgressManager(ConnectionManager):
-    """One listener, and a pool for each destination and way to speak to it."""
+    """Serves the forward proxy's listener. Each destination has a pool for tunnels and one for requests."""
 
     direction = Direction.OUTBOUND
     peer_kind = "app"
@@ -85,7 +84,7 @@ class EgressManager(ConnectionManager):
         self, outbox: Outbox, make: PoolFactory, telemetry: Telemetry, source: str, instance_key: str
     ) -> None:
         super().__init__(outbox, make(SingleStreamPool), telemetry)
-        self.pools: dict[tuple[Address, bool], Pool] = {}  # True: of tunnels
+        self.pools: dict[tuple[Address, bool], Pool] = {}  # by address and "is for tunnels"
         self._make = make
         self._source = source
         self._via = b"1.1 weft-" + instance_key.replace("/", "-").encode()  # RFC 9110 section 7.6.3
@@ -99,7 +98,7 @@ class EgressManager(ConnectionManager):
         return conn
 
     def configure(self, egress: Egress | None) -> None:
-        """New rules. What runs to a destination that they do not admit ends."""
+        """Applies new rules, and ends open requests to destinations that they refuse."""
         if egress == self._configured:
             return
         self._configured, self._policy = egress, EgressPolicy(egress)
@@ -191,7 +190,7 @@ class EgressManager(ConnectionManager):
         for key, pool in list(self.pools.items()):
             if not pool.connections() and not pool.waiting():
                 del self.pools[key]
-        self.epoch = object()  # plans lead to pools that are gone
+        self.epoch = object()  # cached plans may refer to deleted pools
 
     def _refused(self, address: Address, why: str, name: Hello | str = "") -> None:
         if len(self._logged) < LOGGED_MAX and address not in self._logged:

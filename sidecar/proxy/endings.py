@@ -56,13 +56,13 @@ def statuses_of(exchange: Exchange) -> tuple[int, int]:
 
 
 def outcome_of(exchange: Exchange, seconds: float) -> Outcome:
-    """A TCP client cannot know whether its connection was answered, so it never gives up."""
+    """A TCP client never counts as having given up, as it cannot see whether its CONNECT was answered."""
     is_tcp = exchange.plan.is_tunnel and exchange.conn.carries_tcp(exchange)
     return outcomes.outcome(*statuses_of(exchange), 0.0 if is_tcp else seconds)
 
 
 def shown_grpc_status(exchange: Exchange) -> int:
-    """A call in another protocol has a gRPC status only if its answer had one, as in gRPC-Web."""
+    """A call that is not gRPC shows a gRPC status only if its response had one, as in gRPC-Web."""
     is_ours = exchange.grpc_status == CANCELLED or (exchange.notes is not None and exchange.notes.is_cut)
     return NO_GRPC_STATUS if is_ours and not exchange.plan.grpc else exchange.grpc_status
 
@@ -82,7 +82,7 @@ def _add(series: Series, exchange: Exchange, result: Outcome, seconds: float) ->
 
 
 def _method(methods: "Methods", exchange: Exchange, result: Outcome) -> Series:
-    """Only the application can prove a method, by serving it. Its failures name one for a period."""
+    """The gRPC method's series. A served call proves a method; a failed one adds it for a period."""
     path, plan = exchange.block.path(), exchange.plan
     is_served = exchange.http_status == 200 and exchange.grpc_status in (OK, CANCELLED)
     if is_served and not plan.is_tunnel and (proven := methods.prove(path)):

@@ -1,4 +1,4 @@
-"""One instance as a pool sees it: our connections to it, and what waits for one."""
+"""One instance as a pool sees it: our connections to it, and the requests that wait for one."""
 
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -14,30 +14,30 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False, kw_only=True)
 class ConnectionGroup:
-    """Connections whose streams stand behind each other's, and what waits for one of them."""
+    """Interchangeable connections to one instance, and the requests that wait for them."""
 
-    conns: list["Upstream"] = field(default_factory=list)  # those that take new streams
+    conns: list["Upstream"] = field(default_factory=list)  # connections that take new streams
     connecting: bool = False
     pending: dict["Exchange", None] = field(default_factory=dict)
-    later: bool = False  # what waits is sent on in the next turn of the loop
+    later: bool = False  # a callback will serve `pending` in the next turn of the loop
 
 
 @dataclass(slots=True, eq=False)
 class Endpoint(ConnectionGroup):
-    """The endpoint itself is the group that callers share. `overflow` takes a caller's further streams
-    (`Connection.shared_max`). `weight` is at least 1. `pool` is the one that it was last configured in."""
+    """An instance, and also the group of connections that all callers share. `overflow` takes a caller's
+    streams beyond `Connection.shared_max`."""
 
     key: str
     address: Address
-    share: int = 1  # its weight as configured
-    weight: int = 1  # as it counts now: less while it starts slowly
-    active: int = 0  # streams that are open to it
+    share: int = 1  # the configured weight
+    weight: int = 1  # the effective weight, at least 1; lower during slow start
+    active: int = 0  # open streams
     overflow: ConnectionGroup = field(default_factory=ConnectionGroup)
     failing: bool = False  # it failed since its last success
-    healthy: bool = True  # by the registry
-    sick: bool = False  # by our own checks
-    joined_at: float = NEVER  # when it came to a pool that was there already
-    failures: int = 0  # ever
+    healthy: bool = True  # according to the registry
+    sick: bool = False  # according to our own health checks
+    joined_at: float = NEVER  # when it joined an existing pool
+    failures: int = 0
     opened_before: int = 0  # requests sent on connections that are gone
     removed: bool = False
     locality: Locality = NOWHERE

@@ -45,8 +45,8 @@ from .timers import Timers
 from .upstream import Upstream as UpstreamConnection
 
 TICK_S = 1.0
-SETTLE_S = 0.3  # for TLS handshakes under way when the listeners close: who made them may call
-EGRESS = "(egress)"  # among the listeners; no service can be called so
+SETTLE_S = 0.3  # lets running TLS handshakes finish after the listeners close, as their clients may call
+EGRESS = "(egress)"  # a listener name that no service can have
 TRANSPARENT = "(transparent)"
 
 
@@ -65,7 +65,7 @@ class Engine:
         binder: Binder | None = None,
         workers: int = 1,
     ) -> None:
-        """This process is one of so many `workers`, which share the buffer budget."""
+        """`workers` is the number of processes that share the buffer budget."""
         self.snapshot = snapshot
         self._tls = tls
         self.telemetry = telemetry
@@ -110,10 +110,11 @@ class Engine:
     # --- life ----------------------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Binds all listeners. Raises kernel.errors.PortTaken or EnvironmentProblem; then nothing is bound.
+        """Binds all listeners, or none. Raises PortTaken or EnvironmentProblem.
 
-        But for the forward proxy: sidecars of one machine obey the same rules for it, so one of them serves
-        all applications there, and another takes the port when that one ends."""
+        Only the forward proxy's port may be taken. All sidecars of a machine have the same egress rules, so
+        one serves the port, and another takes over when that one ends.
+        """
         self._apply(self.snapshot)
         await self._listeners.start(self._wanted(self.snapshot))
         self.telemetry.gauge_sources.append(self._add_gauges)
@@ -129,8 +130,7 @@ class Engine:
         self.outbox.flush()
 
     def rotate(self, tls: TlsContexts) -> None:
-        """A new leaf or new bundles: for new handshakes at once; old connections are judged by them, and
-        go before their own certificates end."""
+        """Applies a new leaf or new bundles, and ends connections that are no longer trusted."""
         self._tls = tls
         connection_checks.drop_untrusted(self._tls_connections(), tls)
         self._listeners.want(self._wanted(self.snapshot))
@@ -154,7 +154,6 @@ class Engine:
         await self.close()
 
     async def close(self) -> None:
-        """Ends everything now."""
         self._listeners.close()
         if self._timer is not None:
             self._timer.cancel()
@@ -197,7 +196,7 @@ class Engine:
         self._apply_role(snapshot)
         for served in (self.inbound, self.egress, *self.outbound.values(), *self._role_managers()):
             served.limit_heads(snapshot.header_list_max)
-        for pool in old_pools:  # last: what waits there is answered by nobody's new rules
+        for pool in old_pools:  # last, so that the new rules never apply to requests that wait there
             pool.close()
         self._observe()
 
@@ -205,7 +204,7 @@ class Engine:
         self.inbound.forget_plans()
 
     def _observe(self) -> None:
-        """Connection managers look at single requests only while something asks for it."""
+        """Installs a request observer only while tracing, access logs or taps are on."""
         policy = self.snapshot.telemetry
         wanted = policy.traces or policy.logs or bool(self.sinks.taps)
         observer = RequestObserver(policy, self.sinks, self._rng, self._clock) if wanted else None
@@ -219,7 +218,7 @@ class Engine:
             self.egress.drain()
 
     def _apply_targets(self, snapshot: Snapshot) -> list[Pool]:
-        """One pool per target; answers those that nobody names any more."""
+        """Keeps one pool per target. Returns the pools that are no longer needed."""
         old = [self._take_out(target_id) for target_id in self.pools.keys() - snapshot.targets.keys()]
         for target_id, target in snapshot.targets.items():
             pool = self.pools.get(target_id)
@@ -244,7 +243,7 @@ class Engine:
         return old
 
     def _probe(self, target: Target) -> None:
-        """Has the target's instances asked for their health, if that is wanted."""
+        """Starts, replaces or stops the target's active health checks."""
         known, pool = self._health_checkers.get(target.id), self.pools[target.id]
         if known is not None and (known.pool is not pool or known.check != target.health_check):
             self._health_checkers.pop(target.id).close()
@@ -335,7 +334,7 @@ class Engine:
         return wanted
 
     def _apply_role(self, snapshot: Snapshot) -> None:
-        """Called when `pools` and `outbound` are those of the snapshot."""
+        """Called after `pools` and `outbound` have been updated from the snapshot."""
 
     def _role_managers(self) -> Iterable[ConnectionManager]:
         return ()
@@ -359,7 +358,7 @@ class Engine:
         self.outbox.flush()
 
     def _relieve(self) -> None:
-        """The process holds all it may: who makes it hold most loses what waits, nobody else."""
+        """Frees buffers at the expense of the caller that holds the most bytes."""
         most = max(self._downstreams(), key=Downstream.held, default=None)
         if most is not None:
             most.relieve()
@@ -417,14 +416,14 @@ class Engine:
         return self._listeners.unbound()
 
     def trouble(self) -> str:
-        """Why callers should go elsewhere; "" where they need not."""
+        """Why callers should avoid this instance, or ""."""
         return self._app_health.trouble
 
     async def refresh(self) -> None:
-        """They always are."""
+        """Does nothing: the counters of this process are always current."""
 
     def status(self) -> dict[str, object]:
-        """For people and for /config: no secrets."""
+        """The state that /config shows. It contains no secrets."""
         return {
             "index": self.snapshot.index,
             "identity": str(self.snapshot.identity),

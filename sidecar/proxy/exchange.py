@@ -1,5 +1,5 @@
 # Hot path: bench/switch.py
-"""One request on its way: the caller's stream, and what is known about its other half."""
+"""An exchange is one proxied request: the caller's stream, paired with an upstream stream (its "half")."""
 
 from collections import deque
 from collections.abc import Callable, Mapping
@@ -39,7 +39,7 @@ NEVER_USUAL = -2  # no call ends with this gRPC status
 
 
 class Plan:
-    """What is to be done with requests of one head, on one connection, under one snapshot."""
+    """How to handle the requests with one head, on one connection, under one snapshot."""
 
     __slots__ = (
         "begin", "budget", "deadlines", "editor", "fields", "grpc", "head_only", "is_tunnel", "method",
@@ -49,38 +49,38 @@ class Plan:
     def __init__(
         self, fields: tuple[Field, ...], pool: "Pool", series: Series, grpc: bool, head_only: bool
     ) -> None:
-        self.fields = fields  # the request's head as it goes on
+        self.fields = fields  # the head to forward
         self.pool = pool
         self.series = series
         self.grpc = grpc
         self.head_only = head_only  # a HEAD request: the response has no body, whatever it declares
-        self.is_tunnel: bool = _CONNECT in fields[:5]  # among the pseudo-header fields; also of an upgrade
+        self.is_tunnel: bool = _CONNECT in fields[:5]  # CONNECT is a pseudo-header; upgrades have it too
         # A call that ends with another gRPC status is counted by `endings`, off the fast path.
         self.usual_status: int = NEVER_USUAL if self.is_tunnel else 0 if grpc else -1
-        self.method: Series | None = None  # where inbound gRPC calls are counted once more
+        self.method: Series | None = None  # the per-method series of an inbound gRPC call
         self.refusal: LocalReply | None = None
-        # What is done with each request instead of sending it at once; it sends it, answers it or keeps it.
+        # If set, this runs for each request in place of `pool.send`. It sends, answers or delays the request.
         self.begin: Callable[[Exchange], None] | None = None
         self.deadlines = False  # whether `grpc-timeout` of a request is obeyed here
-        self.retry: RetryPolicy | None = None  # None: only what was surely not processed, once
-        self.budget: RetryBudget | None = None  # of retries under way; None: not limited
-        self.replay_max = REPLAY_BYTES_MAX  # of a request's body, kept for a retry
-        self.editor: HeaderEditor | None = None  # of response heads
-        self.shadows: Mapping[Pool, Plan] = _NO_SHADOWS  # of copies of these requests
+        self.retry: RetryPolicy | None = None  # None: retry once, and only if surely unprocessed
+        self.budget: RetryBudget | None = None  # limits concurrent retries; None: no limit
+        self.replay_max = REPLAY_BYTES_MAX  # bytes of the body that are kept for a retry
+        self.editor: HeaderEditor | None = None  # edits response heads
+        self.shadows: Mapping[Pool, Plan] = _NO_SHADOWS  # the plans for mirrored copies
 
 
 class Notes:
-    """What the figures need to know of a call that lasts long or ends badly."""
+    """Extra facts for the metrics of a long or failed call."""
 
     __slots__ = (
         "is_cut", "is_drained", "is_stalled", "request_bytes", "response_bytes", "sent_at", "waited_for",
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.is_cut = False  # the caller got a reset in place of an answer, or of its end
+        self.is_cut = False  # the caller got a reset instead of a complete response
         self.is_drained = False  # our own drain cut it, so no instance is to blame
-        self.is_stalled = False  # the caller left while an answer of a declared length stood still
-        self.waited_for: Endpoint | None = None  # it ended before there was a connection to this instance
+        self.is_stalled = False  # the caller left while a response with a declared length was stalled
+        self.waited_for: Endpoint | None = None  # the call ended while it waited to connect to this instance
         self.request_bytes = self.response_bytes = 0  # counted so far
         self.sent_at = -NEVER  # when the request's bytes were last seen to grow
 
@@ -142,15 +142,15 @@ class Exchange(Stream):
         self.waits_at = None  # the instance whose connection it waits for
         self.grpc_status = -1
         self.http_status = 0
-        self.due = NEVER  # when `Timers` must look at it
-        self.request_state = None  # what features beyond sending it on remember of it
-        self.observer = None  # who wants to know when it is over
+        self.due = NEVER  # when its next timer expires
+        self.request_state = None  # only for requests with time-outs, retries or mirrors
+        self.observer = None  # notified when the request ends
         self.notes = None
         self.reason = ""  # why we, or the called sidecar, answered it
 
 
 def count(exchange: Exchange) -> None:
-    """The request begins, in the series of its plan."""
+    """Counts a new request in the series of its plan."""
     series = exchange.plan.series
     series.requests += 1
     series.active += 1
@@ -181,13 +181,15 @@ def note_end_of_drain(exchange: Exchange) -> None:
 
 
 def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: str = "") -> None:
-    """Ends the exchange from here: trailers for gRPC, a bare status for others, RST_STREAM where the
-    answer says so or nothing else is possible any more. `setting` names the limit that ends it."""
+    """Ends the exchange with a local reply: trailers for gRPC, otherwise a bare status.
+
+    Sends RST_STREAM if `how` asks for it, or if it is too late to reply. `setting` names the exceeded limit.
+    """
     end_upstream(exchange, ErrorCode.CANCEL)
     if exchange.state == CLOSED:
         return
     exchange.plan.series.refuse(how.reason)
-    if exchange.state & SENT_DONE:  # the answer stands; only the rest of the request is not wanted
+    if exchange.state & SENT_DONE:  # the response is complete, so only stop the upload
         exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
         return
     breaks_off = exchange.answered and not exchange.conn.closing
@@ -208,7 +210,7 @@ def answer(exchange: Exchange, how: LocalReply, message: str = "", *, setting: s
         exchange.state |= SENT_DONE
         if exchange.state == CLOSED:
             exchange.conn.closed(exchange)
-        else:  # RFC 9113 section 8.1: the caller may stop sending without having failed
+        else:  # stop the upload without an error (RFC 9113 section 8.1)
             exchange.conn.reset_stream(exchange, ErrorCode.NO_ERROR)
     else:
         code = DENIAL_CODE if how.reason == DENIED.reason else ErrorCode.INTERNAL_ERROR
@@ -235,7 +237,7 @@ def _ending(exchange: Exchange, how: LocalReply, message: str) -> tuple[Field, .
 
 
 def end_upstream(exchange: Exchange, code: ErrorCode) -> None:
-    """The other half is not wanted any more: reset it, or take it out of the queue for a connection."""
+    """Resets the upstream stream, or takes it out of the queue for a connection."""
     half = exchange.peer
     if half.state == CLOSED:
         return
@@ -250,21 +252,21 @@ def end_upstream(exchange: Exchange, code: ErrorCode) -> None:
 
 
 def release_replay(exchange: Exchange) -> None:
-    """Nothing will be sent again."""
+    """Frees the body that was kept for a retry."""
     if exchange.replay is not None:
         exchange.replay = None
         exchange.conn.outbox.held -= exchange.replay_bytes
 
 
 def needs_half(exchange: Exchange) -> bool:
-    """Whether it has no half that waits for a connection."""
+    """Whether the exchange lacks the placeholder stream that `waiting_half` creates."""
     half = exchange.peer
     return half.conn is not None or half.parked is None or half.state != 0
 
 
 def waiting_half(exchange: Exchange) -> None:
-    """The exchange waits for a connection: what the caller sends meanwhile is parked, and what it sent
-    before is parked again. `replay` must hold all of it."""
+    """Gives the exchange a placeholder upstream stream, which parks the body until there is a connection.
+    `replay` must hold the whole body so far."""
     half = Stream(no_connection(), 0, 0)
     half.peer = exchange
     half.parked = deque()

@@ -18,7 +18,7 @@ def leaves(pool: "Pool", key: int | None) -> bool:
 
 
 def pick_away(pool: "Pool", key: int | None) -> "Endpoint | None":
-    """An instance in a fail-over target; None where they have no usable one."""
+    """A usable instance in a fail-over target, or None."""
     index = index_at([it.health for it in pool.failover], _point(pool, key, b"away"))
     return None if index is None else pool.failover[index].pick(key, here=True)
 
@@ -31,7 +31,7 @@ def _point(pool: "Pool", key: int | None, salt: bytes) -> float:
 def pick_for_retry(
     pool: "Pool", exchange: "Exchange", failed: "Endpoint | None", number: int
 ) -> "Endpoint | None":
-    """An untried instance for attempt `number`, in the nearest target that is worth it."""
+    """An untried instance for attempt `number`. Prefers instances that are not failing, then near targets."""
     tried = (failed, *(exchange.request_state.tried if exchange.request_state is not None else ()))
     pools = [pool, *pool.failover]
     if not may_stay_home(number, exchange.plan.retry):
@@ -44,7 +44,7 @@ def pick_for_retry(
 
 
 def has_refuge(pool: "Pool", failed: "Pool | None") -> bool:
-    """Whether the route crosses a border, and a target other than `failed` has a well instance."""
+    """Whether the route includes another cluster, and a pool other than `failed` has a working instance."""
     pools = (pool, *pool.failover)
     return any(it.remote for it in pools) and any(
         not endpoint.failing for it in pools if it is not failed for endpoint in it.live

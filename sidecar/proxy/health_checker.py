@@ -1,7 +1,7 @@
-"""Active health checks of the instances of a target: grpc.health.v1, HTTP, TCP.
+"""Active health checks of a target's instances: grpc.health.v1, HTTP and TCP.
 
-They go over the connections that requests use, so what they say of an instance holds for requests. All of
-it is off the hot path: one task per target, and an exchange of the switch for each question.
+Checks use the same connections as requests, so their results hold for requests. They run off the hot path,
+with one task per target and one exchange per check.
 """
 
 import asyncio
@@ -23,18 +23,18 @@ from .pool import Pool
 SERVING = b"\x08\x01"  # grpc.health.v1.HealthCheckResponse{status: SERVING}
 _GRPC_PATH = b"/grpc.health.v1.Health/Check"
 _MESSAGE_HEAD_BYTES = 5  # compressed flag and length, before each gRPC message
-AT_ONCE_MAX = 64  # questions under way, of one target
+AT_ONCE_MAX = 64  # concurrent checks per target
 
 
 @dataclass(slots=True)
 class Streak:
-    """Answers of one kind in a row."""
+    """Counts consecutive passes or failures."""
 
     fine: int = 0
     bad: int = 0
 
     def judge(self, check: HealthCheck, fine: bool) -> bool | None:
-        """Whether it is sick, now that it has answered so; None: that says nothing new."""
+        """Records a result. Returns whether the instance is sick, or None if no threshold is reached."""
         self.fine, self.bad = (self.fine + 1, 0) if fine else (0, self.bad + 1)
         if self.bad >= check.unhealthy_threshold:
             return True
@@ -43,21 +43,19 @@ class Streak:
 
 @dataclass(slots=True)
 class _CheckState:
-    """What is known of one instance, and when it is asked next."""
-
     next_at: float
     record: Streak = field(default_factory=Streak)
 
 
 class ProbeClient:
-    """Asks by requests of the switch, and waits for what is answered."""
+    """Sends health checks as requests through the switch."""
 
     def __init__(self, authority: str, check: HealthCheck, outbox: Outbox) -> None:
         self.downstream = InternalDownstream(outbox, self._ended)
         self._check = check
         self._outbox = outbox
         self._waiting: dict[Exchange, asyncio.Future[bool]] = {}
-        self._series = Series(CallLabels(Direction.OUTBOUND, "", authority))  # on no page
+        self._series = Series(CallLabels(Direction.OUTBOUND, "", authority))  # not exported
         grpc = check.kind is ProbeKind.GRPC
         self._fields = _grpc_fields(authority) if grpc else _get_fields(authority, check.what)
         self._body = [_grpc_message(check.what)] if grpc else []
@@ -66,7 +64,7 @@ class ProbeClient:
         return len(self._waiting)
 
     def ask(self, pool: Pool, endpoint: Endpoint) -> "asyncio.Future[bool]":
-        """Whether it answers that it is well, in time."""
+        """Whether the endpoint passes the check in time."""
         plan = Plan(self._fields, pool, self._series, self._check.kind is ProbeKind.GRPC, head_only=False)
         block = Block(Head(Kind.REQUEST, self._fields), NO_EXTRA)
         now = self._outbox.clock()
@@ -92,7 +90,7 @@ class ProbeClient:
 
 
 class HealthChecker:
-    """Asks for one pool, until `close`."""
+    """Checks the instances of one pool until `close`."""
 
     def __init__(self, pool: Pool, check: HealthCheck, outbox: Outbox, tasks: Tasks) -> None:
         self.pool = pool
@@ -105,7 +103,7 @@ class HealthChecker:
         self._task = tasks.spawn(self._run(), f"health checks of {pool.name}")
 
     def close(self) -> None:
-        """Nobody is sick any more by what was heard."""
+        """Stops the checks and clears their verdicts."""
         self._task.cancel()
         self.downstream.end_all()
         for endpoint in self._asked:
@@ -126,7 +124,7 @@ class HealthChecker:
         for endpoint in self._asked.keys() - set(there):
             del self._asked[endpoint]
         for endpoint in there:
-            if endpoint not in self._asked:  # spread out, as many instances come together
+            if endpoint not in self._asked:  # add jitter, as many instances may appear at once
                 self._asked[endpoint] = _CheckState(now + self.pool.draw() * min(1.0, self.check.interval_s))
         return list(self._asked.items())
 

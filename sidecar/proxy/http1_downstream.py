@@ -1,8 +1,7 @@
 # Hot path: bench/switch.py
-"""Callers that speak HTTP/1.1: each request is a stream of the switch, one at a time and in order.
+"""Serves HTTP/1.1 callers. Each request becomes a stream of the switch, one at a time and in order.
 
-What the switch writes to the stream are HTTP/2 frames (`unframed`), so everything that holds for a request
-over HTTP/2 holds here, in the same code.
+The switch writes HTTP/2 frames, and `flush` translates them (`unframed`). So both versions share all policy.
 """
 
 import asyncio
@@ -49,14 +48,14 @@ if TYPE_CHECKING:
     from .connection_manager import ConnectionManager
     from .upstream import Upstream
 
-# Bytes of requests that wait behind the one being served. Above it nothing more is read.
+# Reading pauses when this many received bytes wait.
 WAITING_BYTES_MAX: Final = 64 * 1024
-# Of a body whose answer was given before it had come: read and dropped, so that the answer arrives.
+# After an early response, we read and drop this much of the request body, so that the response arrives.
 DROPPED_BYTES_MAX = 1024 * 1024
 WRITE_HIGH_BYTES = 16 * 1024  # the kernel is the buffer; thousands of connections may be stalled
-DRAIN_IDLE_S = 2  # between requests, once we want to go: whoever asks often has asked by then, and was told
+DRAIN_IDLE_S = 2  # a drain closes a connection that is idle this long; busier ones get "connection: close"
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
-# RST_STREAM before an answer: the status that stands for it.
+# The status that replaces an RST_STREAM if no response has begun.
 _RESET_STATUS: dict[int, int] = {
     ErrorCode.PROTOCOL_ERROR: 400,
     ErrorCode.REFUSED_STREAM: 503,
@@ -78,12 +77,12 @@ class Http1Downstream(Downstream):
         self.stream_window = self.window = OPEN_WINDOW
         self.message: Message | None = None  # the request being served, until its answer is written
         self.sid = 0
-        self.receiving = False  # its body, or a tunnel's bytes, are still to come
+        self.receiving = False  # the request body or tunnel bytes are still to come
         self.asks_first = False  # the caller waits for 100, or an answer, before it sends the body
-        self.answering = False  # the head of its answer is written
-        self.chunked = False  # its answer goes in chunks
-        self.until_close = False  # only the end of the connection ends its answer
-        self.complete = False  # all of its answer is written
+        self.answering = False  # the response head is written
+        self.chunked = False  # the response is chunked
+        self.until_close = False  # only closing the connection ends the response
+        self.complete = False  # the whole response is written
         self.tunnel = False  # another protocol has taken over
         self.ended = False  # the caller has closed its side
         self.last_one = False  # after this answer the connection ends
@@ -92,7 +91,6 @@ class Http1Downstream(Downstream):
         self.waited_s = 0
 
     def codec(self, manager: "ConnectionManager") -> tuple[BlockDecoder, BlockEncoder]:
-        """Whole heads are its blocks (`http1.decoder`)."""
         decoder = Decoder(
             requests=True,
             authority=manager.authority,
@@ -122,7 +120,7 @@ class Http1Downstream(Downstream):
         outbox.flush_lone()
 
     def eof_received(self) -> bool:
-        """The caller sends no more. It gets the answers to what it has asked, unless it went away."""
+        """A caller that has only half-closed still gets its responses."""
         if self.closing or self.message is None or self.aio is None:
             return False
         if not self.tunnel and not still_reads(self.aio):
@@ -136,7 +134,7 @@ class Http1Downstream(Downstream):
     # --- requests ------------------------------------------------------------------------------------
 
     def _advance(self) -> None:
-        """Goes on with what has been received, as far as it may."""
+        """Processes buffered bytes as far as flow control and the order of requests allow."""
         try:
             while not self.closing:
                 if self.message is None:
@@ -161,7 +159,7 @@ class Http1Downstream(Downstream):
             self._hold_back(waiting > WAITING_BYTES_MAX and not self._lacks_head(waiting))
 
     def _lacks_head(self, waiting: int) -> bool:
-        """Whether a head or trailers may still be incomplete. They can be larger than what else may wait."""
+        """Whether a head or trailers may still be incomplete. They may exceed WAITING_BYTES_MAX."""
         exchange = self.streams.get(self.sid)
         is_wanted = self.message is None or (
             self.receiving and exchange is not None and exchange.recv_window > 0
@@ -190,23 +188,23 @@ class Http1Downstream(Downstream):
             self._end_request()
 
     def _may_switch(self, message: Message) -> bool:
-        """Envoy and older sidecars take an upgrade by another method than GET for an ordinary request."""
+        """Envoy and older sidecars treat an upgrade as an ordinary request unless its method is GET."""
         if message.method in (b"GET", b"CONNECT"):
             return True
         exchange = self.streams.get(self.sid)
         if exchange is None or exchange.state & RECV_DONE:
             return False
-        there = cast("Upstream | None", exchange.peer.conn)  # None: it waits for a connection
+        there = cast("Upstream | None", exchange.peer.conn)  # None while it waits for a connection
         return there is None or there.proven is None or there.peer_is_sidecar
 
     def _end_request(self) -> None:
-        """It asked for a tunnel, and gets none."""
+        """Ends the request side of a stream whose tunnel was declined."""
         exchange = self.streams.get(self.sid)
         if exchange is not None and not exchange.state & RECV_DONE:
             self._send_on(b"", END_STREAM)
 
     def _forward(self) -> bool:
-        """Passes a piece of the body on. False: none is there, or there is no room for it."""
+        """Forwards a piece of the body. Returns False if there is no piece, or no window for it."""
         exchange: Stream | None = self.streams.get(self.sid)
         if exchange is None or exchange.state & RECV_DONE:
             return self._drop()
@@ -230,13 +228,13 @@ class Http1Downstream(Downstream):
         return True
 
     def _send_on(self, payload: bytes, end: int) -> None:
-        """As if a DATA frame had come."""
+        """Forwards `payload` as if it had come in a DATA frame."""
         exchange: Stream | None = self.streams.get(self.sid)
         if exchange is not None:
             self.on_data(exchange, payload, end, len(payload))
 
     def _drop(self) -> bool:
-        """The answer was given without the rest of the body."""
+        """Drops a piece of a body whose request is answered already. Returns whether it made progress."""
         payload, ended = self.reader.body(FRAME_BYTES_MAX)
         self.dropped += len(payload)
         if ended:
@@ -288,8 +286,8 @@ class Http1Downstream(Downstream):
             self._hang_up()
 
     def _hang_up(self) -> None:
-        """Ends our side while the caller may still send. A close would take our last answer away from it
-        (RFC 9112 section 9.6), so what comes is dropped until it closes, or `CLOSING_S` have passed."""
+        """Half-closes, and drops input until the caller closes or `CLOSING_S` pass. A full close could
+        destroy our last response (RFC 9112 section 9.6)."""
         if self.aio is None or self.closing:
             return
         self._hold_back(False)
@@ -326,7 +324,7 @@ class Http1Downstream(Downstream):
                     parts.append(last_chunk())
             elif kind == HEADERS:
                 self._write_head(payload, end, parts)
-                credited = credited or self.tunnel  # for what the caller has sent into it already
+                credited = credited or self.tunnel  # forward the bytes that the caller has sent early
             elif kind == WINDOW_UPDATE:
                 credited = True
             elif kind == RST_STREAM and not ended:
@@ -368,15 +366,15 @@ class Http1Downstream(Downstream):
             self.answering = True
             switched = made[10:11] == b"2" and (
                 message.method == b"CONNECT"
-                # A tunnel has no length and has not ended: who says so has not switched, and does not know
-                # how to say it (`http1.declined_upgrade`).
+                # A response with a length or END_STREAM is no tunnel. It comes from a proxy that does not
+                # know `http1.declined_upgrade`.
                 or (message.upgrade != b"" and not end and not marks & (UNSWITCHED | HAS_LENGTH))
             )
             switched = switched and self._may_switch(message)
             parts.append(self._switch(message, made) if switched else self._frame(message, made, end))
 
     def _frame(self, message: Message, made: bytes, end: int) -> bytes:
-        """How the body of the answer is framed (RFC 9112 section 6)."""
+        """Completes a response head with Date and the framing fields (RFC 9112 section 6)."""
         marks = made[0]
         head = made[1:] if marks & HAS_DATE else made[1:] + b"date: %b\r\n" % http_date()
         self.chunked = False
@@ -390,7 +388,7 @@ class Http1Downstream(Downstream):
                 self.last_one = self.until_close = True
         if message.upgrade or message.method == b"CONNECT":  # no tunnel: the request is over with its head
             self._end_request()
-        if self.last_one or self.asks_first:  # the body may come or not
+        if self.last_one or self.asks_first:  # we cannot know whether the body will still come
             self.last_one = True
             head += CLOSE
         elif message.version != b"1.1":
@@ -398,7 +396,7 @@ class Http1Downstream(Downstream):
         return head + b"\r\n"
 
     def _switch(self, message: Message, made: bytes) -> bytes:
-        """From here on the connection is another protocol's."""
+        """Turns the connection into a tunnel. Returns the response head."""
         self.tunnel = self.receiving = self.last_one = self.until_close = True
         self.reader.frame_tunnel()
         if message.method == b"CONNECT":
@@ -424,7 +422,7 @@ class Http1Downstream(Downstream):
             self.dropped = 0
 
     def _end_within(self) -> None:
-        """The caller has sent its last byte, and it was passed on. A body that is not whole is none."""
+        """The caller's EOF half-closes a tunnel, or cancels a request with an incomplete body."""
         if not self.tunnel:
             if exchange := self.streams.get(self.sid):
                 self._cancelled(cast(Exchange, exchange), ErrorCode.CANCEL)
@@ -448,7 +446,7 @@ class Http1Downstream(Downstream):
         self.waited_s = 0
 
     def _cut(self, code: int, parts: list[bytes]) -> None:
-        """The stream was reset. Before an answer it can be said; afterwards the caller must see it break."""
+        """Translates RST_STREAM into an error status, or into an abort if the response has begun."""
         if self.complete:
             self._advance()
             return
@@ -476,12 +474,11 @@ class Http1Downstream(Downstream):
         return self.tunnel and super().carries_tcp(exchange)
 
     def has_left(self, tunnel: Exchange) -> bool:
-        """A local caller may have ended only its sending, and would see a reset."""
+        """A local caller that has only half-closed has not left: it would see a reset."""
         return self.ended and not (self.manager.is_local and self.aio is not None and still_reads(self.aio))
 
     def drain(self) -> None:
-        """The next answer says that it is the last. A connection is not closed while its caller believes that
-        it may ask on it: a request that crosses the close is lost (RFC 9112 section 9.6)."""
+        """Closes after the next response. Closing now could lose a request (RFC 9112 section 9.6)."""
         if self.closing or self.draining:
             return
         self.draining = 1
@@ -490,7 +487,7 @@ class Http1Downstream(Downstream):
             self.last_one = True
 
     def drain_finally(self) -> None:
-        """There is no second step."""
+        """HTTP/1.1 drains in one step."""
 
     def end_idle(self) -> None:
         self.finish()
@@ -498,7 +495,7 @@ class Http1Downstream(Downstream):
     def on_second(self) -> None:
         self.waited_s += 1
         if self.ended and not self.tunnel and self.aio is not None and not still_reads(self.aio):
-            self.abort()  # it has gone meanwhile
+            self.abort()  # the half-closed caller has gone
         elif self.message is None:
             if self.draining and not self.reader.waiting() and self.waited_s > DRAIN_IDLE_S:
                 self.finish()
@@ -506,7 +503,7 @@ class Http1Downstream(Downstream):
             self.asks_first = False
             self.write(_CONTINUE)
         elif self.message.upgrade and not self.answering and not self._may_switch(self.message):
-            self._end_request()  # it has waited for its connection
+            self._end_request()  # the upstream connection is known only now
 
     def resume_writing(self) -> None:
         super().resume_writing()

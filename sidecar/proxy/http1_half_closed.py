@@ -1,8 +1,7 @@
-"""Whether a caller that sends no more still reads.
+"""Distinguishes a half-closed caller from one that has gone.
 
-The end of a stream says only that nothing more comes: some callers end theirs behind a request, and wait for
-the answer (`printf … | nc`). One that went away looks the same until something is written to it, and its
-request should be cancelled at once. Callers over HTTP/1.1 are on this machine, so its kernel knows their end.
+Both send EOF. The first waits for its response (`printf … | nc`), while the request of the second should be
+cancelled at once. A sidecar's HTTP/1.1 callers are on this machine, so we ask the kernel about their socket.
 """
 
 import asyncio
@@ -22,7 +21,7 @@ _ANSWER_BYTES = 4096
 
 
 def still_reads(transport: asyncio.BaseTransport) -> bool:
-    """Whether the other end is open. False where nobody can tell: then it counts as gone."""
+    """Whether the other end is still open. Returns False if the kernel does not know."""
     ours: socket.socket = transport.get_extra_info("socket")
     try:
         if ours.family == socket.AF_UNIX:
@@ -42,5 +41,5 @@ def _is_held(family: int, theirs: tuple[str, int], ours: tuple[str, int]) -> boo
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _SOCK_DIAG) as kernel:
         kernel.send(_HEADER.pack(_HEADER.size + len(asked), _BY_FAMILY, _REQUEST, 0, 0) + asked)
         told = kernel.recv(_ANSWER_BYTES, socket.MSG_DONTWAIT)
-    # A socket that was closed may live on for a while, but not as a file.
+    # A closed socket may linger, but its inode is 0.
     return _HEADER.unpack_from(told)[1] == _BY_FAMILY and told[_INODE_AT : _INODE_AT + 4] != bytes(4)

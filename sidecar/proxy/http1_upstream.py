@@ -33,11 +33,11 @@ if TYPE_CHECKING:
     from .endpoint import Endpoint
     from .pool import Pool
 
-# An application that says nothing keeps idle connections longer (gunicorn for 2 s), so we close first.
+# The default idle limit. Applications keep idle connections longer (gunicorn 2 s), so we close first.
 IDLE_S = KEEP_ALIVE_MS_DEFAULT / 1000
 TIMER_GRAIN_S = 0.001
-WAITING_BYTES_MAX: Final = 64 * 1024  # of a response that its caller is not ready for
-_SETTINGS = b"\x04\0\0\0\0\0"  # after its length, the frame with which a server of HTTP/2 begins
+WAITING_BYTES_MAX: Final = 64 * 1024  # reading pauses when this much of a response waits for its caller
+_SETTINGS = b"\x04\0\0\0\0\0"  # bytes 3 to 8 of the first frame of an HTTP/2 server
 
 
 class Http1Upstream(Upstream):
@@ -55,29 +55,28 @@ class Http1Upstream(Upstream):
         self.aio: asyncio.Transport
         self.window = self.stream_window = OPEN_WINDOW
         self.streams_max = 1
-        self.sid = 0  # the exchange being carried
-        self.headed = False  # the head of its answer has come
-        self.chunked = False  # its request goes in chunks
-        self.protocol = b""  # that the request asks to switch to
-        self.websocket_key = b""  # that went with it
-        self.tunnel = False  # it has been switched to
-        self.deaf = False  # the application takes no more of it until it has switched, or said 100
-        self.held_end = b""  # the end of one that is empty, as no window holds that back
+        self.sid = 0  # the current stream
+        self.headed = False  # the response head has come
+        self.chunked = False  # the request is chunked
+        self.protocol = b""  # the upgrade protocol that the request asks for
+        self.websocket_key = b""
+        self.tunnel = False  # the application has switched protocols
+        self.deaf = False  # the body waits for the application's 100 or 101
+        self.held_end = b""  # the last chunk of a withheld empty body, which no window would stop
         self.keep_alive = True
         self.served = 0
         self.answered = False  # a byte of the answer has come
         self.ended = False  # the application has closed its side
         self.held_back = False
-        self.waited_s = 0  # for a 100
-        self.said_idle_s = 0.0  # how long it may be idle by the application's Keep-Alive; 0: not said
-        self.heard_at = 0.0  # the application may count it as idle from here
-        self.held_at = 0.0  # or from here, when we first stopped reading the answer; 0: we did not
+        self.waited_s = 0  # time spent waiting for a 100
+        self.said_idle_s = 0.0  # the idle limit from the application's Keep-Alive; 0: none
+        self.heard_at = 0.0  # the last read; the application's idle timer may start here
+        self.held_at = 0.0  # when we first paused reading; its timer may start that early; 0: no pause
         self.idle_until = 0.0
         self.timer: asyncio.TimerHandle | None = None
         self.timer_at = NEVER
 
     def codec(self) -> tuple[BlockDecoder, BlockEncoder]:
-        """Whole heads are its blocks (`http1.decoder`)."""
         decoder = Decoder(requests=False, list_max=RESPONSE_HEADER_LIST_BYTES_MAX)
         return decoder, RequestEncoder()
 
@@ -111,7 +110,7 @@ class Http1Upstream(Upstream):
         if self.sid not in self.streams:
             self.reader.feed(data)
             if not self._speaks_http2() or self.reader.waiting() > WAITING_BYTES_MAX:
-                self.abort()  # an answer to nothing: whose would it be?
+                self.abort()  # bytes that answer no request
             return
         self.answered = True
         self.reader.feed(data)
@@ -159,7 +158,7 @@ class Http1Upstream(Upstream):
                 self.aio.resume_reading()
 
     def _needs_more(self) -> bool:
-        """Whether what waits is an unfinished head, chunk line or trailer section. The reader bounds them."""
+        """Whether a head, chunk line or trailer section is unfinished. The reader bounds their size."""
         stream = self.streams.get(self.sid)
         return stream is not None and stream.recv_window > 0 and not stream.state & RECV_DONE
 
@@ -176,13 +175,13 @@ class Http1Upstream(Upstream):
         return not self.served and not self.reader.raw and self.reader.buffer[3:9] == _SETTINGS
 
     def _head(self, stream: Stream) -> bool:
-        """Takes the head of the answer, or of an interim one. False: it is not there yet."""
+        """Reads a final or interim response head. Returns False if it is incomplete."""
         message = self.reader.head()
         if message is None:
             if self.ended and self.reader.waiting():
                 raise BadMessage("the connection ended within the head")
             if self.ended:
-                self.abort()  # `connection_lost` says what becomes of the exchange
+                self.abort()  # `connection_lost` retries or fails the exchange
             return False
         exchange: Exchange = stream.peer  # type: ignore[assignment]  # always; cast() costs 0.05 µs
         if message.upgrade:
@@ -207,7 +206,7 @@ class Http1Upstream(Upstream):
         return True
 
     def _switched(self, stream: Stream, message: Message) -> None:
-        """101: if it was asked for, the connection is another protocol's from here on."""
+        """Validates a 101, and turns the connection into a tunnel."""
         raw = self.reader.raw
         if message.upgrade != self.protocol:
             raise BadMessage("101 without having been asked, or to another protocol")
@@ -223,7 +222,7 @@ class Http1Upstream(Upstream):
         self._go_on(stream)
 
     def _go_on(self, stream: Stream) -> None:
-        """The application takes what was held."""
+        """Sends the body that `_hold` has withheld."""
         self.deaf = False
         stream.window = OPEN_WINDOW
         pump(stream)
@@ -231,8 +230,8 @@ class Http1Upstream(Upstream):
             self.write(self.held_end)
 
     def _stays(self, stream: Stream, message: Message) -> Message:
-        """The application answers instead of switching, or of taking the body. What the caller sends all the
-        same is dropped by `flush`. The head of the answer as the caller gets it."""
+        """Handles a final response in place of a 100 or 101. Returns the head to forward. `flush` drops the
+        request body from now on."""
         discard(stream, self.outbox)
         self.keep_alive = False
         stream.window = OPEN_WINDOW
@@ -241,7 +240,7 @@ class Http1Upstream(Upstream):
         return message
 
     def _hang_up(self, stream: Stream) -> None:
-        """The answer is whole, and the caller might never end its request."""
+        """Ends the stream after a complete response, because the caller might never end its request."""
         exchange = cast(Exchange, stream.peer)
         self._forget(stream)
         self._reset_after(exchange, ErrorCode.NO_ERROR)
@@ -271,14 +270,14 @@ class Http1Upstream(Upstream):
         return True
 
     def _last(self) -> None:
-        """The answer is whole. What has come behind it answers nothing."""
+        """The response is complete. Surplus bytes or EOF rule out reusing the connection."""
         if self.reader.waiting() or self.ended:
             self.keep_alive = False
 
     # --- requests ------------------------------------------------------------------------------------
 
     def open(self, exchange: Exchange, endpoint: "Endpoint") -> None:
-        """Takes the one exchange, and leaves the idle ones."""
+        """Starts the exchange, and removes the connection from the idle list."""
         if self in endpoint.conns:
             endpoint.conns.remove(self)
         head = exchange.block.head
@@ -291,8 +290,8 @@ class Http1Upstream(Upstream):
             self._hold(exchange)
 
     def _hold(self, exchange: Exchange) -> None:
-        """What follows the head waits: an application that answers instead of taking it might read it as
-        another request, which no rule has judged."""
+        """Withholds the body until the application accepts it. An application that declines might read the
+        body as another request, which no rule has checked."""
         if self.sid in self.streams and (self.protocol or not exchange.state & RECV_DONE):
             self.deaf = True
             self.streams[self.sid].window = 0
@@ -360,7 +359,7 @@ class Http1Upstream(Upstream):
     # --- ends ----------------------------------------------------------------------------------------
 
     def closed(self, stream: Stream) -> None:
-        """The exchange is over: the connection waits for the next, or goes."""
+        """Returns the connection to the idle list, or retires it."""
         self.served += 1
         idle_s, set_s = self.said_idle_s, self.pool.keep_alive_s
         if not idle_s or 0 < set_s < idle_s:
@@ -370,7 +369,7 @@ class Http1Upstream(Upstream):
         if self.keep_alive and not self.retired and not self.closing and until > self.outbox.now:
             if until < self.timer_at:  # one timer serves many exchanges
                 self._look_at(until)
-            self.endpoint.conns.insert(0, self)  # the one used last is used next, so that the others can go
+            self.endpoint.conns.insert(0, self)  # reuse the newest first, so that the others time out
         elif not self.retired:
             self.retired = True
             self.room = 0
@@ -383,7 +382,7 @@ class Http1Upstream(Upstream):
         super().abort()
 
     def reset_stream(self, stream: Stream, code: int) -> None:
-        """There is no word for it but to close the connection."""
+        """HTTP/1.1 can cancel a request only by closing the connection."""
         if stream.state == CLOSED and stream.sid not in self.streams:
             return
         if self.tunnel and not stream.state & SENT_DONE:
@@ -408,7 +407,7 @@ class Http1Upstream(Upstream):
         self.timer = asyncio.get_running_loop().call_later(moment - self.outbox.clock(), self._look)
 
     def _look(self) -> None:
-        """An idle connection goes before the application closes it under a request."""
+        """Closes an idle connection before the application does, which could lose a request."""
         self.timer, self.timer_at = None, NEVER
         if self.streams or self.retired:
             return

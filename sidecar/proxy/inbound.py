@@ -31,7 +31,7 @@ from .inbound_filters import InboundFilters, MatchedFilters
 from .peer import prove
 from .pool import CONNECTIONS_MAX
 
-# An application's GOAWAY comes after it has taken one of its windows, and ours is full behind that.
+# An application may take a full window before its GOAWAY, while ours fills too. A retry needs both.
 APP_REPLAY_BYTES_MAX = 256 * 1024
 _DENIED = LOCAL_REPLIES[CallerDenied]
 _NOT_PARSED = LOCAL_REPLIES[NotParsed]
@@ -47,7 +47,7 @@ _NOTHING = MatchedFilters()
 
 
 class InboundManager(ConnectionManager):
-    """The mTLS listener: peers with a proven identity, and the intentions on them."""
+    """Serves the mTLS listener. It authenticates peers and applies the intentions."""
 
     direction = Direction.INBOUND
     peer_kind = "mesh"
@@ -77,14 +77,13 @@ class InboundManager(ConnectionManager):
         self._faults: list[tuple[Fault, Matcher]] = []
         self._strict = False  # limits or faults depend on how paths are spelled
         self._unhealthy = False
-        self._timeout_s = 0.0  # for an answer of the application; 0: no limit
+        self._timeout_s = 0.0  # for the application's response; 0: no limit
 
     def forget_plans(self) -> None:
-        """What was decided is decided anew."""
         self.epoch = object()
 
     def app_is(self, trouble: str) -> None:
-        """What checks say of the application; "" is good."""
+        """Records the result of the application's health checks. "" means healthy."""
         self._unhealthy = bool(trouble)
         self.forget_plans()
 
@@ -106,13 +105,13 @@ class InboundManager(ConnectionManager):
         return self.decide_at(conn, head, self._clock.wall())
 
     def decide_at(self, conn: Downstream, head: Head, wall: float) -> Plan:
-        """What depends on the time, `wall`, is decided anew by `InboundFilters` when it no longer stands."""
+        """Plans as of the time `wall`. `InboundFilters` plans again when a token's verdict expires."""
         caller, verdict = conn.proven, conn.verdict
         assert caller is not None and verdict is not None
         arrived = admit_request(verdict, head, caller.name, wall, self._paths(), self._strict)
         read, request_verdict, refusal = arrived.head, arrived.request_verdict, _answer_to(arrived)
         if verdict.allowed and head.method == b"CONNECT" and self._bytes_refused:
-            refusal = _NOT_PARSED  # whatever the permissions say: the caller's sidecar then awaits a request
+            refusal = _NOT_PARSED  # overrides the permissions: the caller's sidecar then waits for HTTP
         if refusal is None and self._unhealthy:
             refusal = _UNHEALTHY
         forwarded = f"By={self.own};Hash={caller.fingerprint};URI={caller.identity}".encode()
@@ -145,8 +144,8 @@ class InboundManager(ConnectionManager):
         return MatchedFilters(limiters, faults, timeout_s)
 
     def _passed_on(self, head: Head, request_verdict: RequestVerdict | None) -> tuple[Field, ...]:
-        """The fields that the application gets, but for the caller's: the tokens that we have checked do not
-        go on unless that is said, and what they say does, where that is."""
+        """The fields for the application, without the caller's identity. The provider's settings decide
+        whether verified tokens and their claims are forwarded."""
         dropped: frozenset[bytes] = self.vouched
         told: tuple[Field, ...] = ()
         for proof in request_verdict.proofs if request_verdict is not None else ():
@@ -163,7 +162,7 @@ class InboundManager(ConnectionManager):
         return self._configured.admission.paths if self._configured is not None else _NO_PATHS
 
     def unnamed(self, exchange: Exchange) -> LocalReply | None:
-        """Fields beside the head, which differ from request to request: names with "_" in them."""
+        """Applies the policy for underscores in header names to the fields in `extra`."""
         underscored = self._paths().underscored
         extra = exchange.block.extra
         if underscored is UnderscoreAction.ALLOW or not any(b"_" in literal.name for literal in extra):
@@ -183,8 +182,8 @@ class InboundManager(ConnectionManager):
     # --- rules ---------------------------------------------------------------------------------------
 
     def configure(self, inbound: Inbound) -> None:
-        """New rules: every open connection is judged again, now."""
-        if inbound == self._configured:  # what was decided stands
+        """Applies new rules, and checks every open connection against them."""
+        if inbound == self._configured:  # keep the cached plans
             return
         self._configured = inbound
         self._authorizer = Authorizer(inbound.rules, inbound.default_allow, inbound.admission, self._keys)
@@ -208,7 +207,7 @@ class InboundManager(ConnectionManager):
             self._judge(conn)
 
     def _impose(self, admission: Admission) -> None:
-        """Limits that stay keep their buckets."""
+        """Unchanged rate limits keep their buckets."""
         known = {limiter.limit: limiter for limiter, _ in self._limiters}
         self._limiters = [
             (known.get(it) or Limiter(it), Matcher(it.match, OnAmbiguity.HOLDS)) for it in admission.limits
@@ -217,8 +216,7 @@ class InboundManager(ConnectionManager):
         self._strict = is_strict(admission)
 
     def _judge(self, conn: Downstream) -> None:
-        """Open streams that would be refused now end. Where the caller may call nothing any more, the
-        connection goes too."""
+        """Ends open streams that the rules now refuse. Drains the connection if the caller is denied."""
         assert conn.proven is not None
         verdict = conn.verdict = self._authorizer.decide(conn.proven.identity, conn.proven.cluster)
         for stream in list(conn.streams.values()):
@@ -229,7 +227,7 @@ class InboundManager(ConnectionManager):
             conn.drain()
 
     def _judge_stream(self, verdict: Verdict, source: str, exchange: Exchange) -> LocalReply | None:
-        """As of when it began: a token need not outlive the stream that it opened."""
+        """Judges the stream as of its start time, so a stream may outlive its token."""
         if not verdict.allowed:
             return denial(verdict.reason)
         if self._bytes_refused and exchange.block.head.method == b"CONNECT":

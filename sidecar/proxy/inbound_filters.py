@@ -1,4 +1,4 @@
-"""Requests that arrive and need more than their head's decision: each is looked at before it is sent on."""
+"""Inbound checks that cannot be cached on a head: token expiry, rate limits, time-outs and faults."""
 
 from collections.abc import Sequence
 from math import ceil
@@ -25,7 +25,7 @@ _FAULT = LOCAL_REPLIES[FaultInjected]
 
 
 class MatchedFilters(NamedTuple):
-    """The limits and the experiments that match a head, and the time for an answer (0: no limit)."""
+    """The rate limits and faults that match a head, and the response time-out (0: none)."""
 
     limiters: Sequence[Limiter] = ()
     faults: Sequence[Fault] = ()
@@ -33,7 +33,7 @@ class MatchedFilters(NamedTuple):
 
 
 class InboundFilters:
-    """For the requests of one head of one connection."""
+    """Runs before each request with one head, on one connection."""
 
     __slots__ = ("_caller", "_filters", "_head", "_manager", "_refusal", "_request_verdict")
 
@@ -46,8 +46,7 @@ class InboundFilters:
         refusal: LocalReply | None,
         filters: MatchedFilters,
     ) -> None:
-        """`request_verdict` of the head's tokens, if rules ask for some, and the answer that follows from it.
-        `caller` is the proven identity."""
+        """`caller` is the proven identity. `refusal` is the reply that follows from `request_verdict`."""
         self._manager = manager
         self._head = head
         self._caller = caller
@@ -101,7 +100,7 @@ class InboundFilters:
 
 
 def inject(exchange: Exchange, injection: Injection) -> None:
-    """Does to the request what was drawn for it."""
+    """Applies the drawn faults to the request."""
     how = None
     message = f"{_FAULT.grpc_message} by {', '.join(injection.names)}"
     if injection.reset:

@@ -1,4 +1,4 @@
-"""Where answers go that no caller waits for: those to copies of requests, and to health checks."""
+"""The caller's side of requests that the sidecar makes itself: mirrored requests and health checks."""
 
 from collections.abc import Callable
 from typing import cast
@@ -14,23 +14,20 @@ from ..h2.outbox import Outbox
 from ..h2.stream import CLOSED, GONE, RECV_DONE, Stream
 from .exchange import Exchange, Plan, end_upstream, release_replay
 
-# Nobody holds back what is thrown away.
+# The responses are discarded, so they need no flow control.
 WINDOW = 1 << 30
-BODY_BYTES_MAX = 256  # of an answer that is looked at: a health check's is a few octets
+BODY_BYTES_MAX = 256  # kept of each response body; a health check needs only a few octets
 
 Ended = Callable[[Exchange, bytes], None]
 
 
 class NullEncoder(BlockEncoder):
-    """Nobody reads what it would make."""
-
     def encode(self, fields: tuple[Field, ...], extra: Extra | None = None) -> bytes:
         return b""
 
 
 class InternalDownstream(Connection):
-    """A caller's connection without a caller. Each exchange on it is begun by `begin`, and `ended` is called
-    with it and the beginning of the answer's body."""
+    """A connection without a socket. Calls `ended` with each finished exchange and the start of its body."""
 
     client = False
 
@@ -42,7 +39,7 @@ class InternalDownstream(Connection):
         self._bodies: dict[int, bytes] = {}
 
     def exchange(self, plan: Plan, block: Block, body: list[bytes], now: float) -> Exchange:
-        """A request that is here whole."""
+        """Creates the exchange for a complete request."""
         self.next_sid += 2
         made = Exchange(self, self.next_sid, WINDOW, plan, block, now)  # type: ignore[arg-type]
         made.state = RECV_DONE
@@ -94,7 +91,7 @@ class InternalDownstream(Connection):
         raise AssertionError("nothing is received here")
 
     def end_all(self) -> None:
-        """Of a switch that stops."""
+        """Cancels all open exchanges."""
         for stream in list(self.streams.values()):
             exchange = cast(Exchange, stream)
             discard(exchange, self.outbox)

@@ -17,8 +17,8 @@ _ONLY_HTTP = b"\r\nx-weft-reason: %b\r\n" % LOCAL_REPLIES[NotParsed].reason.enco
 
 
 class AwaitedRequest(Http1Downstream):
-    """A silent caller where only HTTP is served. Limits and drains treat it as an idle HTTP/1.1 connection,
-    until its first bytes tell its version."""
+    """A silent caller on a listener that serves only HTTP. It counts as an idle HTTP/1.1 connection until its
+    first bytes show its version."""
 
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
         super().__init__(outbox, manager)
@@ -43,7 +43,7 @@ class PresumedTcp(TcpDownstream):
     def __init__(self, outbox: "Outbox", manager: "ConnectionManager", choose: Choose) -> None:
         super().__init__(outbox, manager)
         self._choose = choose
-        self._said = b""  # before the stream was opened; its window bounds this
+        self._said = b""  # bytes received before the stream opened; its window bounds them
         self._is_silent = True  # in both directions
 
     def write(self, data: bytes) -> None:

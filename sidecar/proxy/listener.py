@@ -1,5 +1,4 @@
-"""A bound address. The sockets stay apart from the servers on them, so that the TLS contexts behind them can
-be changed without a moment in which connections are refused."""
+"""A listening address. Its sockets outlive their asyncio servers, so a TLS change refuses no connection."""
 
 import asyncio
 import contextlib
@@ -27,7 +26,7 @@ class Listener:
         self, address: Address, accept: Callable[[], asyncio.BaseProtocol], binder: Binder | None = None
     ) -> None:
         self.declared = address
-        self.address = address  # port 0 becomes the port that was found
+        self.address = address  # port 0 is replaced by the bound port
         self.accept = accept
         self.tls: ssl.SSLContext | None = None
         self._binder = binder or Sockets()
@@ -35,7 +34,7 @@ class Listener:
         self._servers: list[asyncio.AbstractServer] = []
 
     async def start(self, tls: ssl.SSLContext | None) -> None:
-        """Binds. Raises PortTaken, or EnvironmentProblem where the address is not ours to bind."""
+        """Binds and accepts. Raises PortTaken or EnvironmentProblem."""
         if not self._sockets:
             self._sockets = await self._binder.bind(self.address)
             self.address = address_of(self._sockets[0], self.address)
@@ -83,14 +82,13 @@ class Listener:
 
 
 async def _retire(server: asyncio.AbstractServer) -> None:
-    """Closes a server of which another has taken the socket over.
+    """Closes a server whose socket another server has taken over.
 
-    asyncio accepts first and hands over in a task of its own; a connection between the two would be lost
-    by `close`, so accepting is stopped before.
+    asyncio sets up each accepted connection in a task, and `close` would lose it. So accepting stops first.
     """
     loop = asyncio.get_running_loop()
     for bound in getattr(server, "sockets", ()):
-        with contextlib.suppress(RuntimeError):  # uvloop: not ours to remove, nor needed
+        with contextlib.suppress(RuntimeError):  # uvloop refuses this, and does not need it
             loop.remove_reader(bound.fileno())
     await asyncio.sleep(0)
     await asyncio.sleep(0)

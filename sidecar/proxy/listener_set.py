@@ -117,7 +117,7 @@ class ListenerSet:
             listener.close()
 
     def _accept(self, accept: Callable[[], asyncio.BaseProtocol]) -> asyncio.BaseProtocol:
-        """At the limit itself, the event loop would drop connections without a word."""
+        """Refuses connections near the limit of open files, before the loop drops them silently."""
         if open_files.are_used_up():
             report_open_files(self._telemetry)
             return Refused()

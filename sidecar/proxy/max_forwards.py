@@ -1,4 +1,4 @@
-"""Max-Forwards (RFC 9110 section 7.6.2): each proxy takes one off, and answers itself where none is left."""
+"""Max-Forwards (RFC 9110 section 7.6.2). Each proxy decrements it, and answers the request itself at 0."""
 
 import re
 
@@ -8,7 +8,7 @@ from ..policy.local_replies import LocalReply
 
 NAME = b"max-forwards"
 _is_number = re.compile(rb"[0-9]{1,9}").fullmatch
-# A sidecar has nothing to say of itself but that it is there; it does not send requests back as TRACE asks.
+# A sidecar has no options to report, and does not echo requests for TRACE.
 _FINAL = {
     b"OPTIONS": LocalReply(200, 12, "weft: Max-Forwards ended here", "max_forwards"),
     b"TRACE": LocalReply(501, 12, "weft: Max-Forwards ended here", "max_forwards"),
@@ -16,18 +16,18 @@ _FINAL = {
 
 
 def _left(head: Head) -> int:
-    """-1: the request does not say, or it does not matter."""
+    """The remaining hops, or -1 if the field is absent or does not apply to the method."""
     value = head.value(NAME) if head.method in _FINAL else None
     return int(value) if value is not None and _is_number(value) else -1
 
 
 def final(head: Head) -> LocalReply | None:
-    """What we answer where the request goes no further."""
+    """Our own reply if no hops remain."""
     return _FINAL[head.method] if _left(head) == 0 else None
 
 
 def spent(head: Head) -> Head:
-    """The head as it goes on."""
+    """The head with Max-Forwards decremented."""
     left = _left(head)
     if left <= 0:
         return head

@@ -1,9 +1,8 @@
-"""Copies of requests to another target, whose answers nobody waits for.
+"""Sends copies of requests to a mirror target, and discards the responses.
 
-A copy is made once the request is here whole, and never before its first answer or its end, and sent some
-milliseconds later; so it can neither slow nor fail the request. It goes only where there is room: what the
-process holds back, and how many copies are under way, have bounds below those of real requests. What is not
-copied is counted.
+A complete request is copied when its response begins or it ends, and the copy leaves some milliseconds later.
+So a mirror can neither slow nor fail the request. Copies have lower limits for memory and concurrency than
+real requests. Dropped copies are counted.
 """
 
 import asyncio
@@ -24,14 +23,14 @@ from .exchange import Exchange, Plan
 from .internal_downstream import InternalDownstream
 from .pool import Pool
 
-UNDER_WAY_MAX = 512  # copies at once, of this process
-TIME_S = 15.0  # for an answer; Envoy's default for a route
-# Copies that go out one after another are less work here and at their destination than each behind its own
-# request: what they take of the machine is what could slow real ones. Real ones wait for a turn of the loop.
+UNDER_WAY_MAX = 512  # concurrent copies per process
+TIME_S = 15.0  # the response time-out; Envoy's default for a route
+# Copies are batched for this long, which saves CPU time here and at the mirror. Real requests get a turn of
+# the loop between any two copies.
 GATHERED_S = 0.01
 SUFFIX = b"-shadow"
 _HOSTS = (b":authority", b"host")
-HELD_SHARE = 4  # of what the process may hold, a copy may bring it to one part in so many
+HELD_SHARE = 4  # copies are dropped once 1/HELD_SHARE of the buffer budget is used
 
 
 class MirrorStats(NamedTuple):
@@ -54,13 +53,13 @@ class _BufferedRequest(NamedTuple):
 
 
 class MirrorSender:
-    """All copies of one process go out by it."""
+    """Sends all mirrored requests of one process."""
 
     def __init__(self, outbox: Outbox, telemetry: Telemetry, source: str) -> None:
         self.downstream = InternalDownstream(outbox, self._ended)
         self._outbox = outbox
         self._telemetry = telemetry
-        self._series = Series(CallLabels(Direction.OUTBOUND, source, ""))  # on no page
+        self._series = Series(CallLabels(Direction.OUTBOUND, source, ""))  # not exported
         self._copies: dict[Exchange, tuple[Series, MirrorStats]] = {}  # with the series of the original
         self._gathered: deque[_BufferedRequest] = deque()
         self._timer: asyncio.TimerHandle | None = None
@@ -72,12 +71,12 @@ class MirrorSender:
 
     @property
     def under_way(self) -> int:
-        """How many copies are to be sent, or to be answered."""
+        """The number of copies that are queued or unanswered."""
         return len(self._gathered) + len(self._copies)
 
     def send(self, exchange: Exchange, pool: Pool, counters: MirrorStats) -> None:
-        """A copy of the request to `pool`, soon, if it is here whole and there is room. Its answer has not
-        been written yet: nothing is done here that can wait."""
+        """Queues a copy if the request is complete and the limits allow it. This runs before the real
+        response is written, so all other work is deferred."""
         outbox = self._outbox
         body, size = exchange.replay, exchange.replay_bytes
         if (
@@ -95,7 +94,7 @@ class MirrorSender:
             self._timer = asyncio.get_running_loop().call_later(GATHERED_S, self._send_next)
 
     def _send_next(self) -> None:
-        """One copy; the next after everybody else's turn."""
+        """Sends one copy, and schedules the next for the next turn of the loop."""
         self._begin(self._gathered.popleft())
         self._outbox.flush()
         self._timer = asyncio.get_running_loop().call_later(0.0, self._send_next) if self._gathered else None
@@ -110,12 +109,12 @@ class MirrorSender:
         copy = self.downstream.exchange(self._plan(gathered), gathered.block, gathered.body, outbox.clock())
         copy.attempts = NEVER_AGAIN
         self._copies[copy] = gathered.plan.series, gathered.counters
-        pool.enqueue(copy, pool.pick(here=True))  # not `send`: its body is here, and waits
+        pool.enqueue(copy, pool.pick(here=True))  # `send` would skip the buffered body
         copy.due = copy.started + TIME_S
         outbox.look_at(copy.due)
 
     def _plan(self, gathered: "_BufferedRequest") -> Plan:
-        """One for all copies of requests with one head, so that it is encoded once."""
+        """Copies with the same head share a plan, so that the head is encoded once."""
         was, pool = gathered.plan, gathered.pool
         plan = was.shadows.get(pool)
         if plan is None:
@@ -124,7 +123,6 @@ class MirrorSender:
         return plan
 
     def close(self) -> None:
-        """Sends no more."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -148,7 +146,7 @@ class MirrorSender:
 
 
 class PendingMirrors:
-    """Who gets a copy of one request."""
+    """The mirrors that were drawn for one request."""
 
     __slots__ = ("_mirror", "_to")
 
@@ -162,7 +160,7 @@ class PendingMirrors:
 
 
 def _shadowed(fields: tuple[Field, ...]) -> tuple[Field, ...]:
-    """The host says that it is a copy, as Envoy has it: "-shadow" behind the name, before the port."""
+    """Appends "-shadow" to the host name, as Envoy does."""
     return tuple((name, _shadow(value)) if name in _HOSTS else (name, value) for name, value in fields)
 
 

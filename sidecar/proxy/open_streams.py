@@ -1,4 +1,4 @@
-"""Calls, streams and TCP connections that stay open. They are found when somebody asks for the figures."""
+"""Measures calls, streams and TCP connections that stay open. It runs only when metrics are collected."""
 
 from collections.abc import Iterable
 
@@ -37,7 +37,7 @@ def _awaits_answer(exchange: Exchange, since_sent_s: float) -> bool:
 
 
 def has_stalled(exchange: Exchange, now: float) -> bool:
-    """Whether an answer stands still short of its declared length, though the caller reads what comes."""
+    """Whether a response has stopped short of its declared length, without back-pressure from the caller."""
     half = exchange.peer
     if not exchange.answered or half.left <= 0 or half.recv_window <= 0 or exchange.parked is not None:
         return False
@@ -45,7 +45,7 @@ def has_stalled(exchange: Exchange, now: float) -> bool:
 
 
 def count_bytes(exchange: Exchange) -> None:
-    """Flow control has counted them already. This adds what is new to the call's series."""
+    """Adds the bytes moved since the last call to the series, using the counters of flow control."""
     notes, series, half = notes_of(exchange), exchange.plan.series, exchange.peer
     sent = exchange.moved + STREAM_WINDOW_BYTES
     series.request_bytes += sent - notes.request_bytes

@@ -68,8 +68,7 @@ class CompiledRoute:
 
 
 class OutboundManager(ConnectionManager):
-    """A loopback listener on which the application reaches one upstream. Until it is configured, all goes
-    to `pool`."""
+    """Serves the loopback listener of one upstream. All requests go to `pool` until `configure`."""
 
     direction = Direction.OUTBOUND
     peer_kind = "app"
@@ -115,10 +114,9 @@ class OutboundManager(ConnectionManager):
         return TcpDownstream(self.outbox, self)
 
     def configure(self, upstream: Upstream, pools: Mapping[str, Pool]) -> None:
-        """New routes, and the pools that they lead to."""
         named = [pools[target] for target in named_targets(upstream)]
         used = upstream, [(pool, pool.hash, bool(pool.requests_max)) for pool in named]
-        if used == self._configured:  # what was decided stands
+        if used == self._configured:  # keep the cached plans
             return
         self._configured = used
         self.pool = pools[upstream.default_target]
@@ -155,7 +153,7 @@ class OutboundManager(ConnectionManager):
         )
 
     def _names(self) -> frozenset[bytes]:
-        """What decisions read or change must stand in the head."""
+        """The fields that routes read or edit. They must be decoded into the head."""
         names: frozenset[bytes] = frozenset()
         for compiled in self._routes:
             names |= compiled.rule.reads | hashed_by([split.pool.hash for split in compiled.splits])
@@ -187,11 +185,11 @@ class OutboundManager(ConnectionManager):
         return plan
 
     def _planned(self, conn: Downstream, compiled: CompiledRoute, head: Head) -> Plan:
-        """What a hash reads of a request is in its head or its connection, so it is known here."""
+        """Hashes are computed once per plan, as they read only the head and the connection."""
         rule = compiled.rule
         fields = rule.fields(head)
         timeout_s = read(head.value(TIMEOUT) or b"")
-        if timeout_s:  # said anew with what is left of it
+        if timeout_s:  # `RouteAction` sends the remaining time instead
             fields = tuple(field for field in fields if field[0] != TIMEOUT)
         block, source = Block(head, NO_EXTRA), source_of(conn)
         sticky = rule.hashed(block, source)

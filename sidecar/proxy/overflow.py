@@ -9,15 +9,15 @@ from .upstream import Upstream
 if TYPE_CHECKING:
     from .endpoint import Endpoint
 
-# Of an answer, before its caller has taken any of it. A sidecar asks its application for more than other
-# sidecars ask of it: what their windows let through shows nothing yet.
+# The initial window of a response. It is larger towards the application, because bytes that only fill the
+# next sidecar's initial window do not show that the caller reads.
 FIRST_WINDOW_BYTES, APP_FIRST_WINDOW_BYTES = 8 * 1024, 16 * 1024
-UNREAD_BYTES = 4 * 1024  # what may be left of that when the rest of a window is granted
+UNREAD_BYTES = 4 * 1024  # the full window is granted when only this much of the initial one is left
 
 
 class OverflowUpstream(Upstream):
-    """An answer begins with a small window, and gets a whole one once it is read: a thousand answers that
-    nobody reads cost an eighth of a thousand windows, here and at every hop behind."""
+    """A response gets a full window only after its caller starts to read. So an unread response costs an
+    eighth of a window, here and at every later hop."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""Who is at the other end of a TLS connection."""
+"""The verified identity at the other end of a TLS connection."""
 
 import asyncio
 import hashlib
@@ -12,8 +12,8 @@ from weft.mesh_client.identity import Svid
 
 from ..control_plane.identity import TlsContexts
 
-# A connection is replaced when this share of the shorter certificate's remaining life has passed, so that
-# its streams have the rest to end in. Those that go on need a renewal (`renewal`).
+# A connection is replaced after this share of the shorter remaining certificate lifetime. Its streams have
+# the rest of that time to finish. Longer streams need a `renewal`.
 ROLL_AT = 0.75
 
 
@@ -28,8 +28,8 @@ class Peer:
     roll_at: float  # when this connection should be replaced
     ends_at: float  # when the peer's leaf ends
     cluster: str = ""  # our name for its cluster; "" is our own
-    binding: bytes = b""  # what only this connection has
-    shown: Svid | None = None  # the certificate of ours that the peer has seen last, if that is known
+    binding: bytes = b""  # the TLS channel binding, unique to this connection
+    shown: Svid | None = None  # our latest certificate that the peer has seen, if known
 
     @property
     def name(self) -> str:
@@ -38,7 +38,7 @@ class Peer:
 
     @property
     def serial_key(self) -> tuple[str, int]:
-        """As the revocations of a snapshot name it."""
+        """The key of this certificate in `Snapshot.revoked`."""
         return self.identity.trust_domain, self.serial
 
 
@@ -50,7 +50,7 @@ def prove(transport: asyncio.BaseTransport, tls: TlsContexts, now: float) -> Pee
     if ssl_object.selected_alpn_protocol() != "h2":
         raise UntrustedPeer("the peer does not speak HTTP/2 (ALPN h2)")
     chain = peer_chain(ssl_object)
-    # The transport keeps the certificate decoded as well, for which nobody asks: 1 kB a connection.
+    # Free the transport's decoded copy of the certificate. It is unused, and takes 1 kB per connection.
     (transport.get_extra_info("peercert") or {}).clear()
     proven = tls.peer(chain)
     return Peer(

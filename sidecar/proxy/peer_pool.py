@@ -25,11 +25,11 @@ from .pool import Pool
 from .upstream import Upstream
 
 STAGGER_S = 0.25  # before the next gateway is dialled as well; RFC 8305 section 5
-PROBES_PER_S = 4  # of unreachable instances in one pool; each probe may dial every gateway
-PROBES_MAX = 32  # under way in one pool
-LINK_FAILURES = 3  # so many unreachable instances, and none connected: the link is at fault
-ROUTE_CHECK_S = 4.0  # for one instance of a stale import; a pool checks at most one in a second
-ONWARD_S = 1.0  # for our gateways to hear too that one of the peer's has left
+PROBES_PER_S = 4  # per pool, for unreachable instances; each probe may dial every gateway
+PROBES_MAX = 32  # concurrent probes per pool
+LINK_FAILURES = 3  # with this many instances unreachable and none connected, the link is at fault
+ROUTE_CHECK_S = 4.0  # between route checks of one instance of a stale import; at most one a second per pool
+ONWARD_S = 1.0  # time for our gateways to learn that one of the peer's gateways has left
 REASON_CHARS_MAX = 300
 # The TLS alerts with which a mesh gateway refuses, by OpenSSL's names.
 _NO_ROUTE = "TLSV1_UNRECOGNIZED_NAME"
@@ -59,14 +59,14 @@ class _DialFailure(NamedTuple):
 
 @dataclass(slots=True)
 class _Probing:
-    """What the pool has tried for one instance without a request."""
+    """The state of the background probes for one instance."""
 
     last_at: float = float("-inf")
     direct: DirectPath = field(default_factory=DirectPath)
 
 
 class PeerPool(Pool):
-    """An instance that no dial reaches takes no requests until a probe has shaken hands with it."""
+    """An unreachable instance takes no requests until a probe completes a handshake with it."""
 
     remote = True
 
@@ -81,7 +81,7 @@ class PeerPool(Pool):
         self._probing: dict[Endpoint, _Probing] = {}
         self._probes = 0
         self._presumed: list[Endpoint] = []  # unreachable only because the link is
-        self._failure = _DialFailure("")  # the latest
+        self._failure = _DialFailure("")  # the latest failure
 
     def configure(
         self, wanted: Collection[Endpoint], policy: Target | None = None, here: Locality = NOWHERE
@@ -90,7 +90,7 @@ class PeerPool(Pool):
         self._try_direct = policy is not None and policy.try_direct and bool(policy.gateways)
         was_stale, self._is_stale = self._is_stale, policy is not None and policy.is_stale
         self._target_sni = policy.sni if policy is not None else ""
-        for endpoint in wanted:  # new ones that only stand in take no request before a probe
+        for endpoint in wanted:  # a new stand-in takes no request before a probe
             endpoint.unreachable = bool(endpoint.sni) and endpoint.sni == self._target_sni
         super().configure(wanted, policy, here)
         self._probing = {it: self._probing.get(it) or _Probing() for it in self.endpoints.values()}
@@ -104,7 +104,7 @@ class PeerPool(Pool):
             self._tasks.spawn(self._leave_hidden_gateway(), "leave a gateway")
 
     async def _leave_hidden_gateway(self) -> None:
-        """One behind our gateways or behind a load balancer drains. Any connection may pass it."""
+        """Replaces all gateway connections, as any of them may pass a draining gateway further on."""
         await asyncio.sleep(ONWARD_S)
         for upstream, path in list(self._paths.items()):
             if path.address in self._gateways.healthy:
@@ -133,14 +133,14 @@ class PeerPool(Pool):
         self.outbox.flush()
 
     def _share_connections(self, endpoint: Endpoint, group: ConnectionGroup, failure: _DialFailure) -> None:
-        """A further connection failed. Requests wait for room on those of their group, if it has some."""
+        """An additional connection failed. Requests keep waiting only if their group has a connection."""
         if not group.conns:
             for exchange in list(group.pending):
                 self._dequeue(exchange, endpoint)
                 attempts.not_connected(exchange, endpoint, failure.why, False)
 
     async def _reach(self, endpoint: Endpoint, group: ConnectionGroup) -> Upstream | _DialFailure:
-        """The instance itself. Where the import is outdated, any healthy instance stands in (trap 39)."""
+        """Dials the instance. If the import is outdated, the peer's gateway picks any healthy instance."""
         names = [endpoint.sni, self._target_sni]
         if self._is_stale and (endpoint.unreachable or endpoint.failing or self._has_stand_in(endpoint)):
             names.reverse()
@@ -162,7 +162,7 @@ class PeerPool(Pool):
     async def _race(
         self, endpoint: Endpoint, group: ConnectionGroup, addresses: Sequence[Address], sni: str
     ) -> Upstream | _DialFailure:
-        """The first connection that proves the peer. A dial that fails or lingers starts the next."""
+        """Returns the first verified connection. A failed or slow dial starts the next one."""
         left = list(addresses)
         dials: dict[asyncio.Task[Upstream | _DialFailure], Address] = {}
         stagger_s = min(STAGGER_S, self.connect_timeout_s / len(left))
@@ -193,7 +193,7 @@ class PeerPool(Pool):
             for task in dials:
                 if not task.cancel() and not task.cancelled() and isinstance(late := task.result(), Upstream):
                     late.abort()
-        # A refused certificate says most, and a gateway's answer more than a closed port.
+        # Report the most useful failure: a refused certificate, then a gateway's alert, then a closed port.
         return min(failures, key=lambda it: (it.refused, not it.has_no_route))
 
     async def _dial(
@@ -237,7 +237,7 @@ class PeerPool(Pool):
         self._joining.discard(upstream)
         endpoint, path = upstream.endpoint, self._paths.get(upstream)
         if path is not None and path.stands_in:
-            self._suspect(endpoint, endpoint.address)  # its own address leads to it no longer
+            self._suspect(endpoint, endpoint.address)  # the direct address no longer reaches the instance
         if path is None or endpoint.removed or not self._permits(endpoint, path.address):
             upstream.retire()
         elif not upstream.retired:
@@ -282,7 +282,7 @@ class PeerPool(Pool):
 
     def _send_elsewhere(self, endpoint: Endpoint) -> None:
         for exchange in [exchange for group in endpoint.groups for exchange in group.pending]:
-            if exchange.waits_at is not endpoint:  # another one made it give way
+            if exchange.waits_at is not endpoint:  # another request has pushed it out of the queue
                 continue
             self._dequeue(exchange, endpoint)
             if exchange.attempts >= NEVER_AGAIN:  # a health check or a mirror, meant for this instance
@@ -312,7 +312,7 @@ class PeerPool(Pool):
         self._probe_unreachable()
 
     def _acquit(self, endpoint: Endpoint) -> None:
-        """The path was at fault, also for the time-outs that were counted against the instance."""
+        """Clears the instance's failures, because the path caused them."""
         endpoint.unreachable = endpoint.failing = False
         self._host_set.recovered(endpoint.key)
 
@@ -330,7 +330,7 @@ class PeerPool(Pool):
         self._probe_some([it for it in self.endpoints.values() if it.unreachable and it.healthy])
 
     def _probe_some(self, endpoints: Sequence[Endpoint]) -> None:
-        """Probes overlap, because one that began on a cut link notices the healing late."""
+        """Probes overlap, because a probe that began on a broken link notices the repair late."""
         now = self.outbox.clock()
         due = [it for it in endpoints if now - self._probing[it].last_at >= STAGGER_S]
         for endpoint in sorted(due, key=lambda it: self._probing[it].last_at)[:PROBES_PER_S]:
@@ -343,7 +343,7 @@ class PeerPool(Pool):
             self._tasks.spawn(self._run_probe(endpoint, replaces), f"probe {endpoint.key}")
 
     async def _run_probe(self, endpoint: Endpoint, replaces: bool) -> None:
-        """With `replaces`, the new connection also takes the place of those that still answer."""
+        """With `replaces`, the new connection also replaces working connections."""
         made = await self._reach(endpoint, endpoint)
         self._probes -= 1
         connected = any(map(self._is_heard, endpoint.all_conns()))
@@ -409,7 +409,7 @@ class PeerPool(Pool):
             self._probe(oldest)
 
     def _needs_choice(self, endpoint: Endpoint, now: float) -> bool:
-        """No news of health comes through a stale import, but the peer's gateway has it."""
+        """Whether the peer's gateway should pick the instance. A stale import lacks current health."""
         if self._is_stale and endpoint.failing and not endpoint.unreachable:
             return True
         return self._has_stand_in(endpoint) and now - self._probing[endpoint].last_at >= STAND_IN_S
@@ -434,7 +434,7 @@ class PeerPool(Pool):
     def _is_heard(upstream: Upstream) -> bool:
         return not upstream.retired and (upstream.heard or upstream.silent_s < REDIAL_S)
 
-    # --- for people ----------------------------------------------------------------------------------
+    # --- status --------------------------------------------------------------------------------------
 
     def status(self) -> dict[str, object]:
         now = self.outbox.clock()

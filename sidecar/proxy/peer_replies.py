@@ -17,7 +17,7 @@ _BY_MESSAGE = {it.grpc_message.encode(): it.reason for it in LOCAL_REPLIES.value
 
 
 def attribute(exchange: Exchange, error: Block, from_sidecar: bool) -> Block:
-    """Notes the reason that a sidecar gives in the head or trailers `error`. Returns the block to send on."""
+    """Records a sidecar's reason for the error, or marks an application's copy of one as relayed."""
     reason = _reason(error)
     if not reason or _value(error, RELAYED):
         return error

@@ -40,13 +40,13 @@ from .upstream import Upstream
 if TYPE_CHECKING:
     from .dial import Dialer
 
-# What an instance takes at once, unless `MaxInboundConnections` says otherwise.
+# The default of `MaxInboundConnections`.
 CONNECTIONS_MAX = 16_384
-# The first connection to an instance carries all until its SETTINGS_MAX_CONCURRENT_STREAMS is reached. Full
-# connections get another without a bound. Those that take nothing, as their socket is full, get no more than:
+# The pool opens another connection whenever all have reached SETTINGS_MAX_CONCURRENT_STREAMS. It stops when
+# this many connections are blocked by a full socket.
 BLOCKED_CONNECTIONS_MAX = 4
-SERVING_S = 0.001  # of sending what waited, before others have their turn: a head of 64 KiB takes 0.3 ms
-GIVE_WAY_LOOK = 64  # of the waiting requests, for one whose caller has more than its share
+SERVING_S = 0.001  # time per turn for sending queued requests; a head of 64 KiB takes 0.3 ms
+GIVE_WAY_LOOK = 64  # how many queued requests `_gives_way` searches
 
 
 # REFUSED_STREAM lets the caller's sidecar try another instance.
@@ -56,7 +56,7 @@ log = structlog.get_logger(__name__)
 
 
 class Pool:
-    """`only` is the one endpoint that takes requests, where there is exactly one: no choice to make."""
+    """If exactly one endpoint takes requests, it is `only`, and the balancer is skipped."""
 
     __slots__ = (
         "_balancer", "_beside", "_calling", "_capacity", "_connections_max", "_host_set", "_instance_wait",
@@ -91,30 +91,30 @@ class Pool:
         self.failover: Sequence[Pool] = ()  # where requests go while nothing here is live
         self.health = 0.0  # the share of its usual weight that is usable
         self._capacity = Capacity()
-        self._proportional = False  # whether `failover` takes the rest of that share
-        self._spills = False  # whether there is such a rest
+        self._proportional = False  # whether `failover` takes the share 1 - health
+        self._spills = False  # whether some requests fail over now
         self.draw = draw
-        self.hash: HashPolicy = ()  # what its instances are chosen by
-        self.requests = 0  # under way; counted only where they are limited
+        self.hash: HashPolicy = ()  # the inputs of consistent hashing
+        self.requests = 0  # open requests; counted only if `requests_max` is set
         self.requests_max = 0
         self.pending_max = PENDING_DEFAULT
         self.connect_timeout_s = 5.0
-        self.keep_alive_s = 0.0  # of idle HTTP/1.1 connections; 0: the default
-        self.serves_grpc = False  # gRPC calls have been planned for it
+        self.keep_alive_s = 0.0  # the idle limit for HTTP/1.1 connections; 0: the default
+        self.serves_grpc = False  # the pool has carried gRPC calls
         self._connections_max = 0
-        self._streams_max = 0  # open to the application, with those of `_beside`; 0: no limit
+        self._streams_max = 0  # limits the streams of this pool and `_beside` together; 0: no limit
         self._beside: Pool | None = None
         self._tasks = tasks
         self.unreachable = LOCAL_REPLIES[no_connection]  # the reply when no instance took a request
-        self._balancer: Balancer | None = None  # None: the less loaded of two
-        self._planned: object = None  # what the balancer was told last
+        self._balancer: Balancer | None = None  # None: least request, by two random choices
+        self._planned: object = None  # the inputs of the balancer's last plan
         self._host_set = HostSet()
         self.ejected: dict[str, Ejection] = {}  # by key
         self._instance_wait = InstanceWait()
-        self._returns = False  # whether instances that are away are waited for
-        self._nobody = Endpoint("", Address("", 0), removed=True)  # where requests wait for them
+        self._returns = False  # whether requests may wait for an instance to return
+        self._nobody = Endpoint("", Address("", 0), removed=True)  # the queue of requests without an instance
         self._nobody.pool = self
-        self._calling = False  # those that wait there will be sent on
+        self._calling = False  # a task will resend the requests in `_nobody`
         self._joining: set[Upstream] = set()  # connected or about to be, SETTINGS still to come
         self._leaving: set[Upstream] = set()
 
@@ -123,8 +123,10 @@ class Pool:
     def configure(
         self, wanted: Collection[Endpoint], policy: Target | None = None, here: Locality = NOWHERE
     ) -> None:
-        """Takes the endpoints of a new snapshot; those that stayed keep their connections. `policy` is None
-        where there is nothing to choose: the application. `here` is where this proxy is."""
+        """Applies a new snapshot. Unchanged endpoints keep their connections.
+
+        `policy` is None for the pools to the application. `here` is this proxy's locality.
+        """
         self._returns = policy is not None
         new = {endpoint.key: endpoint for endpoint in wanted}
         is_lost = _lost_all([it.healthy for it in self.endpoints.values()], [it.healthy for it in wanted])
@@ -155,9 +157,9 @@ class Pool:
             self._instance_wait.told(now)
 
     def limit(self, streams_max: int, beside: "Pool | None" = None) -> None:
-        """The application takes so many streams from this pool and the one `beside` it."""
+        """Limits the total streams of this pool and `beside`."""
         self._streams_max, self._beside = streams_max, beside
-        if not self._returns:  # or the target says it
+        if not self._returns:  # otherwise the target's policy sets `pending_max`
             self.pending_max = max(streams_max, PENDING_DEFAULT)
 
     def _remove(self, endpoint: Endpoint) -> None:
@@ -176,14 +178,14 @@ class Pool:
             self.send(exchange)
 
     def _refresh(self) -> None:
-        """Who takes requests has changed, or how many of them."""
+        """Recomputes the live endpoints and their weights."""
         elsewhere = any(pool.live for pool in self.failover)
         everyone = self.endpoints.values()
         live = self._host_set.live(
             (it for it in everyone if not it.unreachable), elsewhere, self.outbox.clock()
         )
         planned = self._balancer, live, [endpoint.weight for endpoint in live]
-        if planned != self._planned:  # planning for a large pool is dear, and this is asked each second
+        if planned != self._planned:  # this runs every second, and planning a large pool is costly
             self._planned = planned
             if live and not self.live:
                 self._instance_wait.end()
@@ -201,14 +203,14 @@ class Pool:
         self._note_ejections()
 
     def _note_ejections(self) -> None:
-        """Counts and logs who has left the pool, and who is back."""
+        """Counts and logs ejections and returns."""
         before, self.ejected = self.ejected, {it.key: it for it in self._host_set.out()}
         self.series.ejected = len(self.ejected)
         where = {"destination": self.name, "target": self.series.target}
         for key, ejection in self.ejected.items():
             if before.get(key) is not ejection:
                 self.series.ejections += 1
-                if self.series.target:  # an egress gateway's pools have none
+                if self.series.target:  # an egress gateway's pools have no target
                     self.telemetry.recent.eject((self.series.target, key))
                 seconds = round(ejection.until - self.outbox.clock())
                 log.warning("instance ejected", **where, instance=key, cause=ejection.cause, seconds=seconds)
@@ -217,16 +219,16 @@ class Pool:
             log.info("instance returned", **where, instance=key, cause=cause)
 
     def close(self) -> None:
-        """The destination is gone: what runs may finish, nothing begins."""
+        """Removes all endpoints. Open requests may finish."""
         self.failover = ()
         self.configure(())
 
     # --- choosing ------------------------------------------------------------------------------------
 
     def pick(self, key: int | None = None, here: bool = False) -> Endpoint | None:
-        """The instance for the next request; None if there is none, or the request is to fail over.
+        """The instance for the next request. Returns None if there is none, or the request should fail over.
 
-        `key`: a hash of it, where instances are chosen by one. `here`: it does not fail over.
+        `key` is the request's hash, for consistent hashing. `here` disables fail-over.
         """
         live = self.live
         if not live or (self._spills and not here and failover.leaves(self, key)):
@@ -236,7 +238,7 @@ class Pool:
         return least_request(live, self.draw)
 
     def pick_again(self, exchange: Exchange, failed: Endpoint | None, number: int) -> Endpoint | None:
-        """An instance for attempt `number`, at best one that was not tried yet, never `failed`."""
+        """An instance other than `failed` for attempt `number`. Prefers untried instances."""
         if self._proportional and (found := failover.pick_for_retry(self, exchange, failed, number)):
             return found
         tried = exchange.request_state.tried if exchange.request_state is not None else ()
@@ -256,7 +258,7 @@ class Pool:
     def _fail_over(self, exchange: Exchange) -> Endpoint | None:
         if not self.failover:
             return None
-        key = request_state_of(exchange).key  # with a state, the request is counted where it ends
+        key = request_state_of(exchange).key  # the state also makes the request count at its final target
         return (failover.pick_away(self, key) if self._proportional else None) or self._elsewhere()
 
     def still(self, endpoint: Endpoint | None) -> Endpoint | None:
@@ -321,7 +323,7 @@ class Pool:
         self.serve(endpoint)
 
     def _gives_way(self, endpoint: Endpoint, exchange: Exchange) -> Exchange:
-        """Who has no place where too many wait: `exchange`, or a later one of a caller with more of them."""
+        """The request to refuse when the queue is full: `exchange`, or one of a caller with more queued."""
         waiting = exchange.conn.waiting
         if 2 * waiting >= self.series.pending:
             return exchange
@@ -329,7 +331,7 @@ class Pool:
         return next((other for other in latest if other.conn.waiting > waiting + 1), exchange)
 
     def serve(self, endpoint: Endpoint) -> None:
-        """Sends what waits for the endpoint, as far as its connections have room."""
+        """Sends the endpoint's queued requests, as far as its connections have room."""
         for group in endpoint.groups:
             if group.pending:
                 self._serve(endpoint, group)
@@ -351,7 +353,7 @@ class Pool:
             upstream.open_queued(exchange, endpoint)
 
     def _serve_later(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        """What is left waits until others have had their turn."""
+        """Continues in the next turn of the loop."""
 
         def go_on() -> None:
             group.later = False
@@ -370,19 +372,19 @@ class Pool:
         self.series.pending -= 1
 
     def oldest_first(self, endpoint: Endpoint) -> None:
-        """Requests that a GOAWAY has sent back go before newer ones, or they could meet one each time."""
+        """Sorts the queue by age, so that the same request does not meet one GOAWAY after another."""
         for group in endpoint.groups:
             group.pending = dict.fromkeys(sorted(group.pending, key=lambda it: it.started))
 
     def abandoned(self, exchange: Exchange) -> None:
-        """The caller of a waiting request is gone, or it waits no longer."""
+        """Removes a request from its queue."""
         if exchange.waits_at is not None:
             self._dequeue(exchange, exchange.waits_at)
 
     # --- waiting for instances that are away ---------------------------------------------------------
 
     def expects_instance(self, exchange: Exchange, *, connected: bool = False) -> bool:
-        """Whether an instance may be there soon for a request that found none. `connected`: one is."""
+        """Whether the request should wait for an instance. `connected`: another instance has a connection."""
         now = self.outbox.clock()
         return self._returns and self._instance_wait.may_wait(exchange.started, now, connected=connected)
 
@@ -391,7 +393,7 @@ class Pool:
         return ""
 
     def wait_for_instance(self, exchange: Exchange) -> None:
-        """The request is sent on after a pause, to an instance that is there then."""
+        """Queues the request, and picks an instance again after a pause."""
         if not self._calling:
             self._calling = True
             self._tasks.spawn(self._call(), f"wait for an instance of {self.name}")
@@ -402,7 +404,7 @@ class Pool:
         self._calling = False
         better = next((endpoint for endpoint in self.live if endpoint.seems_there), None)
         for exchange in [exchange for group in self._nobody.groups for exchange in group.pending]:
-            if exchange.waits_at is self._nobody:  # still, as one may make another give way
+            if exchange.waits_at is self._nobody:  # another request may have pushed it out of the queue
                 self._dequeue(exchange, self._nobody)
                 endpoint = self.pick(
                     exchange.request_state.key if exchange.request_state is not None else None
@@ -448,7 +450,7 @@ class Pool:
         return sum(endpoint.active for endpoint in self.endpoints.values())
 
     def _refuse_waiting(self, endpoint: Endpoint, group: ConnectionGroup, served: int) -> None:
-        """No room will come soon, as open streams may last for days. The first `served` requests wait on."""
+        """Refuses all but the first `served` queued requests, as open streams may last for days."""
         while len(group.pending) > served:
             exchange = next(reversed(group.pending))
             self._dequeue(exchange, endpoint)
@@ -459,7 +461,7 @@ class Pool:
             answer(exchange, _FULL)
 
     def prepare(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        """The connection that carries all will soon be rolled: another one, so that nobody waits for it."""
+        """Opens a spare before the only connection is replaced, so that no request waits."""
         full = self._connections_max and self._carrying() >= self._connections_max
         if len(group.conns) == 1 and not full:
             self._connect_more(endpoint, group)
@@ -469,7 +471,7 @@ class Pool:
         return sum(len(group.conns) + group.connecting for group in groups)
 
     def _use_other_connections(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
-        """No connection to it may be made: what waits for it shares those that there are."""
+        """At MaxConnections, moves the endpoint's queued requests to an instance that has a connection."""
         other = next((it for it in self.live if it.conns or it.connecting), None)
         for exchange in list(group.pending):
             self._dequeue(exchange, endpoint)
@@ -511,7 +513,7 @@ class Pool:
     def _connect_failed(
         self, endpoint: Endpoint, group: ConnectionGroup, why: str, refused: bool = False
     ) -> None:
-        """`refused`: nobody was there to connect to, as while an instance restarts."""
+        """`refused`: nothing listened at the address, as while an instance restarts."""
         self.series.connect_failures += 1
         attempts.connect_failed(endpoint)
         connected = any(it.conns for it in self.live)
@@ -523,7 +525,7 @@ class Pool:
             attempts.not_connected(exchange, endpoint, why, expected)
 
     async def reach(self, endpoint: Endpoint, timeout_s: float) -> bool:
-        """Whether there is a connection to it, or one can be made. It is kept where it is of use."""
+        """Whether a connection to the endpoint exists or can be made. A new one joins the pool."""
         if endpoint.conns:
             return True
         if not endpoint.connecting and not endpoint.removed:
@@ -535,7 +537,7 @@ class Pool:
         return bool(endpoint.conns)
 
     def admit(self, upstream: Upstream, transport: asyncio.BaseTransport) -> bool:
-        """Is the peer who it must be? Decided before a byte is sent or read."""
+        """Verifies the peer's identity, before a byte is sent or read."""
         try:
             upstream.proven = self.dialer.prove(transport)
         except UntrustedPeer as refused:
@@ -544,7 +546,7 @@ class Pool:
         return True
 
     def retired(self, upstream: Upstream) -> None:
-        """It takes no new streams."""
+        """Called when a connection takes no new streams."""
         group = upstream.group
         if upstream in group.conns:
             group.conns.remove(upstream)
@@ -553,7 +555,7 @@ class Pool:
             self.serve(upstream.endpoint)
 
     def lost(self, upstream: Upstream) -> None:
-        """Its socket is closed."""
+        """Called when a connection's socket has closed."""
         endpoint, group = upstream.endpoint, upstream.group
         endpoint.opened_before += upstream.opened
         if upstream in group.conns:
@@ -567,22 +569,21 @@ class Pool:
         return any(group.pending for endpoint in self.endpoints.values() for group in endpoint.groups)
 
     def connections(self) -> list[Upstream]:
-        """All that are open, finishing ones included."""
+        """All open connections, including retired ones."""
         serving = [upstream for endpoint in self.endpoints.values() for upstream in endpoint.all_conns()]
         return [*serving, *self._joining, *self._leaving]
 
     # --- outcomes ------------------------------------------------------------------------------------
 
     def failed(self, endpoint: Endpoint, http_status: int) -> None:
-        """A request to the endpoint, or a connection, failed in a way that is the endpoint's fault.
-        `http_status` is 0 where it did not answer."""
+        """Records a failure that is the endpoint's fault. `http_status` is 0 if there was no response."""
         endpoint.failing = True
         endpoint.failures += 1
         if not endpoint.removed and self._host_set.failed(endpoint.key, http_status, self.outbox.clock()):
             self._refresh()
 
     def count_failure(self, endpoint: Endpoint) -> None:
-        """An attempt failed or was given up there. Unlike `failed`, this only tells the registry."""
+        """Counts a failed or abandoned attempt for the registry. Unlike `failed`, it never ejects."""
         if self.series.target and endpoint.key:
             self.telemetry.recent.fail((self.series.target, endpoint.key))
 
@@ -591,14 +592,13 @@ class Pool:
         self._host_set.succeeded(endpoint.key)
 
     def probed(self, endpoint: Endpoint, sick: bool) -> None:
-        """What active health checks say of it."""
+        """Records the verdict of the active health checks."""
         if endpoint.sick is not sick:
             endpoint.sick = sick
             self._refresh()
 
     def second_passed(self, monotonic: float) -> None:
-        """Instances return from ejection, or are judged by their rates; connections roll before their stream
-        ids run out."""
+        """Runs outlier detection, and ticks each connection."""
         ejected = self._host_set.look(self.endpoints.values(), monotonic)
         if ejected or self._host_set.returned(monotonic) or self._host_set.warming or self.failover:
             self._refresh()
@@ -606,7 +606,6 @@ class Pool:
             upstream.second_passed()
 
     def status(self) -> dict[str, object]:
-        """For people: who is in the pool, and how it does."""
         out = self.ejected
         return {
             "pending": self.series.pending,

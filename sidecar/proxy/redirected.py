@@ -12,7 +12,7 @@ _SO_ORIGINAL_DST = 80  # linux/netfilter_ipv4.h
 _SOCKADDR_IN = struct.Struct("!2xH4s8x")
 
 Acceptors = Mapping[str, Callable[[], asyncio.BaseProtocol]]
-"""By an address, which matches any port, or by `address:port`."""
+"""The key is `address:port`, or a bare address for any port."""
 
 
 def original_destination(accepted: socket.socket) -> tuple[str, int] | None:

@@ -33,7 +33,7 @@ def proof(svid: Svid, binding: bytes, *, client: bool) -> bytes:
 
 
 def renewed(peer: Peer, payload: bytes, tls: TlsContexts, *, client: bool) -> Peer:
-    """The peer under its new certificate. `client`: it opened the connection. Raises UntrustedPeer."""
+    """The peer with its new certificate. `client`: the peer opened the connection. Raises UntrustedPeer."""
     signature, *chain = _parts(payload)
     proven = tls.peer(chain)
     if proven.identity != peer.identity:

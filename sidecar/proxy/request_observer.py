@@ -1,7 +1,6 @@
-"""What looks at single requests: tracing, the access log, taps.
+"""Reports single requests to tracing, the access log and taps.
 
-A listener has an observer only while one of them is on, and a request is reported at its end only if one of
-them may want it; so the switch pays two comparisons for all of it when it is off.
+A listener has an observer only while one of these is on. Otherwise a request pays just two comparisons.
 """
 
 import random
@@ -26,7 +25,7 @@ _OK = Outcome.OK
 
 
 class RequestObserver:
-    """`begin` is called with each new exchange; `end` with those that it has hung itself on."""
+    """`begin` sees each new exchange. `end` sees only the exchanges whose `observer` was set."""
 
     def __init__(self, policy: TelemetryPolicy, sinks: Sinks, rng: random.Random, clock: Clock) -> None:
         self.tracer = Tracer(policy.trace_ppm, rng, self) if policy.traces else None
@@ -34,7 +33,7 @@ class RequestObserver:
         self._sinks = sinks
         self._draw = rng.random
         self._clock = clock
-        # Tracing alone: nothing between the switch and the tracer.
+        # If only tracing is on, the switch calls the tracer directly.
         alone = self.tracer is not None and not policy.logs and not sinks.taps
         self.begin = self.tracer.join if self.tracer is not None and alone else self._begin
 
@@ -64,7 +63,7 @@ class RequestObserver:
             tap.offer(ended)
 
     def _taps(self, exchange: Exchange, failed: bool) -> list[Tap]:
-        """Those that are to be told of it."""
+        """The taps that take this exchange."""
         head, call = exchange.block.head, exchange.plan.series.call
         outcome = exchange.http_status, shown_grpc_status(exchange), failed
         return [
@@ -106,18 +105,18 @@ class RequestObserver:
 
 
 def _is_error(outcome: Outcome, exchange: Exchange) -> bool:
-    """What `--failed` and `AccessLogs.Errors` keep. A gRPC client raises for NOT_FOUND and denials too."""
+    """Whether `--failed` and `AccessLogs.Errors` keep the call. gRPC clients raise for client errors too."""
     return outcome.is_bad or (outcome is Outcome.CLIENT_ERROR and exchange.grpc_status > OK)
 
 
 def _ids(exchange: Exchange) -> SpanIds:
-    """Of a request that is not sampled: only the trace has a name."""
+    """The ids of an unsampled request, which has at most a trace id."""
     context = read(exchange.block.extra)
     return SpanIds(context.trace_id if context else "", "", "")
 
 
 def _peer(conn: "Downstream") -> str:
-    """host:port of whoever called, as long as the socket is there."""
+    """The caller's host:port, or "" if it is unknown."""
     name = conn.aio.get_extra_info("peername") if conn.aio else None
     if not isinstance(name, tuple):
         return ""

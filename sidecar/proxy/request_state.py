@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from .endpoint import Endpoint
     from .mirror import PendingMirrors
 
-IDLE_LOOKS = 4  # an idle limit is noticed at most this share of it late
+IDLE_LOOKS = 4  # checks per idle time-out, so it fires at most a quarter late
 
 
 class RequestState:
-    """Moments are the clock's seconds, NEVER where there is none."""
+    """Times are monotonic seconds. NEVER means unset."""
 
     __slots__ = (
         "budget_by",
@@ -51,24 +51,24 @@ class RequestState:
     )  # fmt: skip
 
     def __init__(self) -> None:
-        self.deadline = NEVER  # of the request as a whole
-        self.try_ends = NEVER  # of the attempt under way
+        self.deadline = NEVER  # for the whole request
+        self.try_ends = NEVER  # the deadline of the current attempt
         self.resume_at = NEVER  # when the next attempt begins
-        self.then: LocalReply | None = None  # what ends the request at `resume_at`, instead of an attempt
-        self.throttle: ResponseThrottle | None = None  # of an answer that is slowed down
-        self.step_at = NEVER  # when more of it goes
-        self.look_at = NEVER  # when it is asked whether anything has moved
+        self.then: LocalReply | None = None  # if set, sent at `resume_at` instead of an attempt
+        self.throttle: ResponseThrottle | None = None
+        self.step_at = NEVER  # the throttle's next step
+        self.look_at = NEVER  # the next idle check
         self.idle_s = 0.0
         self.quiet_since = 0.0
-        self.seen: object = None  # what had moved at the last look
+        self.seen: object = None  # the byte counts and states at the last idle check
         self.tried: tuple[Endpoint, ...] = ()
-        self.key: int | None = None  # the hash that its instance is chosen by
-        self.cookie: tuple[HashInput, str] | None = None  # to be set on the answer: what for, and its value
+        self.key: int | None = None  # the hash that picks the instance
+        self.cookie: tuple[HashInput, str] | None = None  # the affinity cookie to set on the response
         self.retrying = False  # counted in the plan's budget
-        self.budget_by = NEVER  # until when its retry waits for room in that budget
-        self.eased = 0  # attempts that no longer make the wait before a retry longer
+        self.budget_by = NEVER  # how long a retry may wait for room in the budget
+        self.eased = 0  # retries that no longer count towards the back-off
         self.counted = False  # counted among its pool's requests
-        self.mirrors: PendingMirrors | None = None  # who gets a copy, until they got it
+        self.mirrors: PendingMirrors | None = None  # mirrors that still await their copy
 
     def ended(self, exchange: Exchange) -> None:
         """The exchange is over."""
@@ -88,7 +88,7 @@ class RequestState:
 
 
 def _count_at(exchange: Exchange, endpoint: "Endpoint") -> None:
-    """Another cluster's answer counts for its own target, or a canary would be judged by it (trap 30)."""
+    """Counts a cross-cluster fail-over under the target that served it, so it cannot skew a canary."""
     plan, pool = exchange.plan, endpoint.pool
     if (pool.remote or plan.pool.remote) and exchange.attempts < NEVER_AGAIN:
         series = exchange.conn.manager.telemetry.series(*plan.series.call._replace(target=pool.series.target))
@@ -107,7 +107,7 @@ def request_state_of(exchange: Exchange) -> RequestState:
 
 
 def end_by(exchange: Exchange, due: float) -> None:
-    """It must be over by then; a tunnel must be open by then."""
+    """Sets the deadline. For an upgrade, it limits only the time to open the tunnel."""
     exchange.due = due
     if exchange.block.head.protocol:
         request_state_of(exchange)
@@ -115,7 +115,7 @@ def end_by(exchange: Exchange, due: float) -> None:
 
 
 def schedule(exchange: Exchange, request_state: RequestState) -> None:
-    """Has the exchange looked at when the first of its moments comes."""
+    """Arms the exchange's timer for the earliest of its times."""
     due = exchange.due = min(
         request_state.deadline,
         request_state.try_ends,
@@ -130,7 +130,7 @@ def schedule(exchange: Exchange, request_state: RequestState) -> None:
 
 
 def shorten(exchange: Exchange, now: float) -> None:
-    """An attempt begins: what is passed on of the time for it is what is left."""
+    """Sets grpc-timeout to the time that remains for this attempt."""
     request_state = exchange.request_state
     ends = exchange.due if request_state is None else min(request_state.deadline, request_state.try_ends)
     if exchange.plan.grpc and ends != NEVER:
@@ -138,7 +138,7 @@ def shorten(exchange: Exchange, now: float) -> None:
 
 
 def answered(exchange: Exchange, request_state: RequestState, block: Block) -> Block:
-    """The head of an answer is passed on: as which, and what ends with it."""
+    """Stops the per-try timer and sends the mirrors. Returns the response head, with any affinity cookie."""
     request_state.try_ends = NEVER
     if exchange.block.head.protocol and block.head.status < 300:  # a tunnel lasts as long as it is used
         request_state.deadline = NEVER
@@ -163,7 +163,7 @@ def set_cookie(asked: HashInput, value: str) -> bytes:
 
 
 def hold(exchange: Exchange, seconds: float, then: LocalReply | None) -> None:
-    """The first attempt begins after a while; or `then` is answered."""
+    """Delays the request. Afterwards it is sent, or answered with `then` if that is set."""
     request_state = request_state_of(exchange)
     request_state.then = then
     if needs_half(exchange):
@@ -172,7 +172,7 @@ def hold(exchange: Exchange, seconds: float, then: LocalReply | None) -> None:
 
 
 def answer_on_purpose(exchange: Exchange, how: LocalReply) -> None:
-    """As a fault says. Whether that counts as a failure of the service, the registry is told apart."""
+    """Answers with an injected fault. The registry gets a separate count of injected failures."""
     result = outcome(class_of(how.http_status), how.grpc_status if exchange.plan.grpc else NO_GRPC_STATUS)
     if result.is_bad and exchange.state != CLOSED:
         exchange.plan.series.injected += 1
@@ -180,7 +180,7 @@ def answer_on_purpose(exchange: Exchange, how: LocalReply) -> None:
 
 
 def slow_down(exchange: Exchange, bytes_per_second: int) -> None:
-    """The answer's body goes no faster."""
+    """Limits the rate of the response body."""
     request_state = request_state_of(exchange)
     now = exchange.conn.outbox.clock()
     request_state.throttle, request_state.step_at = ResponseThrottle(exchange, bytes_per_second, now), now
@@ -188,7 +188,7 @@ def slow_down(exchange: Exchange, bytes_per_second: int) -> None:
 
 
 def wait(exchange: Exchange, request_state: RequestState, seconds: float) -> None:
-    """The next attempt begins after a while."""
+    """Schedules the next attempt."""
     outbox = exchange.conn.outbox
     request_state.resume_at = outbox.clock() + seconds
     schedule(exchange, request_state)

@@ -1,4 +1,4 @@
-"""What a route asks for beyond an instance, done with each request before it is sent."""
+"""A route's work per request: splits, affinity cookies, time-outs, mirrors and the concurrency limit."""
 
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -23,8 +23,6 @@ COOKIE_BITS = 64
 
 
 class MirrorTarget(NamedTuple):
-    """A mirror of a route."""
-
     pool: Pool
     ppm: int
     counters: MirrorStats
@@ -38,7 +36,7 @@ class SplitChoice(NamedTuple):
 
 
 class RouteAction:
-    """For the requests of one head. `choices` are the splits that are left to chance, at least one."""
+    """Runs before each request with one head. `choices` holds the possible splits, at least one."""
 
     __slots__ = (
         "_by_cookie",
@@ -71,8 +69,8 @@ class RouteAction:
         self._draw = draw
         self._mirror = mirror
         self._mirror_targets = mirror_targets
-        self._head_timeout = head_timeout_s  # the grpc-timeout that all of them have
-        self._told: dict[float, bytes] = {}  # the last limit as it is written: mostly the route's
+        self._head_timeout = head_timeout_s  # the grpc-timeout in the head
+        self._told: dict[float, bytes] = {}  # caches the last encoded grpc-timeout
 
     def begin(self, exchange: Exchange) -> None:
         request_state = exchange.request_state = RequestState()
@@ -105,7 +103,7 @@ class RouteAction:
         return self._choices[self._shares.at(point)]
 
     def _cookie(self, asked: HashInput, request_state: RequestState) -> bytes:
-        """What the caller's new cookie says."""
+        """The value of the caller's new affinity cookie."""
         if request_state.cookie is None or request_state.cookie[0].name != asked.name:
             request_state.cookie = asked, f"{int(self._draw() * (1 << COOKIE_BITS)):016x}"
         return request_state.cookie[1].encode()
@@ -114,7 +112,7 @@ class RouteAction:
         return [(it.pool, it.counters) for it in self._mirror_targets if self._draw() * PPM < it.ppm]
 
     def _limit(self, exchange: Exchange, request_state: RequestState) -> None:
-        """Sets its moments, and says to the next hop what it may take."""
+        """Sets the request's timers, and the grpc-timeout for the next hop."""
         route, now, retry = self._route, exchange.started, exchange.plan.retry
         said = exchange.block.extra.timeout
         told = (read(said) if said else 0.0) or self._head_timeout

@@ -12,24 +12,24 @@ from .http1_upstream import Http1Upstream
 from .pool import Pool
 from .upstream import Upstream
 
-# Being opened at once: a backlog of 128 is what most servers have.
+# Concurrent dials to one endpoint. Most servers have a listen backlog of 128.
 CONNECTING_MAX = 64
 
 Make = Callable[[Outbox, Pool, Endpoint], Http1Upstream]
 
 
 class SingleStreamPool(Pool):
-    """`endpoint.conns` holds only those that are idle, the one used last in front."""
+    """`endpoint.conns` holds only idle connections, most recently used first."""
 
     def __init__(self, *args: Any, make: Make = Http1Upstream, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self._make = make
         self._open: set[Upstream] = set()
-        self._connecting: list[Endpoint] = []  # once for each dial; an egress gateway has several
+        self._connecting: list[Endpoint] = []  # one entry per dial; an egress gateway has several endpoints
         self.on_failed: Callable[[], None] | None = None
 
     def _may_split(self, endpoint: Endpoint) -> bool:
-        """Nothing stands behind anything else."""
+        """No connection is shared, so no overflow connections are needed."""
         return False
 
     def _connect_more(self, endpoint: Endpoint, group: ConnectionGroup) -> None:
@@ -61,7 +61,7 @@ class SingleStreamPool(Pool):
             self._connect_failed(endpoint, group, str(error) or type(error).__name__)
         else:
             self._connecting.remove(endpoint)
-            if upstream.retired:  # accepted and closed in one
+            if upstream.retired:
                 self._connect_failed(endpoint, group, "the connection was closed at once")
             elif endpoint.removed:
                 upstream.retire()
@@ -82,5 +82,4 @@ class SingleStreamPool(Pool):
         super().lost(upstream)
 
     def connections(self) -> list[Upstream]:
-        """All that are open, idle and busy."""
         return list(self._open)

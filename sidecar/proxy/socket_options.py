@@ -11,10 +11,10 @@ from ipaddress import ip_address
 
 from weft.kernel.linux import TCP_NOTSENT_LOWAT
 
-# On loopback the kernel would take megabytes for an application that reads nothing, and the stream would seem
-# to drain. A long link needs those megabytes, to stay busy while this process waits for the processor.
+# Limits unsent bytes on loopback. The kernel would buffer megabytes for a stalled application, and the stream
+# would seem to drain. A long link needs such buffers to stay busy while this process waits for the CPU.
 UNSENT_BYTES = 64 * 1024
-_KEEPALIVE = (  # a quiet connection lives as long as its other end does, and two minutes more
+_KEEPALIVE = (  # detects a dead peer within two minutes
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 60),
     (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, 10),
@@ -26,7 +26,7 @@ _NO_LINGER = struct.pack("ii", 1, 0)
 def tune(tcp: socket.socket | None, *, tls: bool) -> None:
     """Accepted sockets inherit the options of the listening one."""
     if tcp is not None:
-        with contextlib.suppress(OSError):  # it is closed already
+        with contextlib.suppress(OSError):  # the socket is closed already
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # uvloop does this, asyncio does not
             for option in _KEEPALIVE:
                 tcp.setsockopt(*option)
@@ -37,7 +37,7 @@ def tune(tcp: socket.socket | None, *, tls: bool) -> None:
 def unacknowledged(transport: asyncio.BaseTransport | None) -> int:
     """Bytes in the kernel that the other end has not taken yet."""
     tcp = transport.get_extra_info("socket") if transport is not None else None
-    with contextlib.suppress(OSError, ValueError):  # it is closed already
+    with contextlib.suppress(OSError, ValueError):  # the socket is closed already
         if tcp is not None:
             return int.from_bytes(fcntl.ioctl(tcp.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
     return 0
@@ -49,12 +49,12 @@ def acknowledge(transport: asyncio.BaseTransport) -> None:
     A sender without TCP_NODELAY waits for it before it sends the rest of a message (Nagle's algorithm).
     """
     if (tcp := transport.get_extra_info("socket")) is not None:
-        with contextlib.suppress(OSError):  # it is closed already, or a Unix socket
+        with contextlib.suppress(OSError):  # a closed socket, or a Unix socket
             tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
 
 def reset_at_close(transport: asyncio.BaseTransport) -> None:
-    """The other end will see an error. After a FIN it would take a part of a stream for the whole."""
+    """Makes `close` send a TCP reset. After a FIN, the peer would take a truncated stream as complete."""
     if (tcp := transport.get_extra_info("socket")) is not None:
         with contextlib.suppress(OSError):
             tcp.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)

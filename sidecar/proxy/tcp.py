@@ -1,9 +1,8 @@
 # Hot path: bench/switch.py
-"""Bytes of a protocol that nobody parses: one connection is one stream, opened by CONNECT.
+"""Proxies opaque TCP. Each connection becomes one CONNECT stream (RFC 9113 section 8.5).
 
-Between sidecars the stream lies on the pooled mTLS connection (RFC 9113 section 8.5): the peer has proved who
-it is, and the intention is asked before a byte of it reaches the application. What holds for streams holds
-here: windows on both sides, half-close as END_STREAM, a reset as RST_STREAM.
+The stream uses the pooled mTLS connection, so identity and intentions are checked before a byte reaches the
+application. Flow control applies as usual. A half-close becomes END_STREAM, and a reset RST_STREAM.
 """
 
 import asyncio
@@ -30,20 +29,19 @@ _OK = Message(response_head(((b":status", b"200"),)), NO_EXTRA, b"1.1")
 
 
 def counts(telemetry: "Telemetry", call: CallLabels) -> "tuple[Count, Count]":
-    """Of the bytes of a call: from the caller, and to it."""
+    """The counters for bytes from the caller, and for bytes to the caller."""
     labels = (call.direction.value, call.source, call.destination)
     return telemetry.count(TCP_BYTES, *labels, "sent"), telemetry.count(TCP_BYTES, *labels, "received")
 
 
 def connect_message(authority: bytes) -> Message:
-    """The head of a stream of bytes to `authority`."""
     message = Message(request_head(((b":method", b"CONNECT"), (b":authority", authority))), NO_EXTRA, b"1.1")
     message.method = b"CONNECT"
     return message
 
 
 class TcpDownstream(Http1Downstream):
-    """A caller's connection whose bytes go on as they are."""
+    """A caller's connection whose bytes are forwarded unparsed."""
 
     __slots__ = ("counts",)
 
@@ -77,7 +75,7 @@ class TcpDownstream(Http1Downstream):
         super().write(data)
 
     def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
-        """An answer of 200 is the stream's opening; any other is a refusal, and bytes have no word for it."""
+        """A 2xx opens the stream. TCP can express any other status only by closing."""
         self.answering = self.until_close = made[10:11] == b"2"
         if not self.answering:
             self.abort()
@@ -89,7 +87,7 @@ class TcpDownstream(Http1Downstream):
             self._break_off(parts)
 
     def drain(self) -> None:
-        """It cannot be told: it ends when its owner ends it, or when the time to drain is over."""
+        """TCP has no GOAWAY. The connection stays until the caller closes it or the drain times out."""
         self.draining = 1
 
     def on_second(self) -> None:
@@ -115,11 +113,11 @@ class TcpUpstream(Http1Upstream):
         self.on_response(exchange.peer, _OK, 0)
         if self.early:
             early, self.early = self.early, b""
-            self.outbox.flush()  # so the answer does not leave in the middle of a walk
+            self.outbox.flush()  # schedule a flush, so the response is not written in the middle of parsing
             self.data_received(early)
 
     def data_received(self, data: bytes) -> None:
-        """What a server says before it is asked waits for the stream."""
+        """Buffers a server's greeting until the stream opens."""
         if self.sid in self.streams:
             if self.counts is not None:
                 self.counts[1].value += len(data)
@@ -134,7 +132,7 @@ class TcpUpstream(Http1Upstream):
         super().write(data)
 
     def _write_head(self, made: bytes, end: int, parts: list[bytes]) -> None:
-        """The application knows nothing of it."""
+        """The application never sees the CONNECT."""
 
     def on_second(self) -> None:
         stream = self.streams.get(self.sid)

@@ -1,7 +1,6 @@
-"""Answers slowed down on purpose: their DATA waits on the caller's stream and goes in steps.
+"""Slows a response down, as an injected fault. Its DATA is parked and released in steps.
 
-Between the steps the stream's window is closed, as a socket that takes nothing closes that of a connection
-(`Connection.pause_writing`). What waits is not credited to the application: it is a stream's window at most.
+Between steps, PAUSED closes the stream's window. Parked bytes earn no credit, so at most one window waits.
 """
 
 from ..h2.connection import PAUSED
@@ -14,8 +13,6 @@ STEP_S = 0.02
 
 
 class ResponseThrottle:
-    """Of one answer."""
-
     __slots__ = ("_pacer",)
 
     def __init__(self, exchange: Exchange, bytes_per_second: int, now: float) -> None:
@@ -23,7 +20,7 @@ class ResponseThrottle:
         exchange.window -= PAUSED
 
     def step(self, exchange: Exchange, now: float) -> float:
-        """Sends what may go; the moment of the next step."""
+        """Sends as much as the rate allows. Returns the time of the next step."""
         real = exchange.window + PAUSED
         open_to = self._pacer.take(max(0, min(real, exchange.parked_bytes)), now)
         exchange.window = open_to

@@ -1,9 +1,7 @@
-"""One timer for all requests of the process: all are looked at when the earliest of their limits may have
-passed.
+"""One timer for all requests of the process. When it fires, it scans them all.
 
-Nothing is kept per request but the moment on its exchange (`Exchange.due`), so that the many that end long
-before it cost nothing. `Outbox.due` is a lower bound of all moments; after each look it is exact. Looking
-takes the share of time that LOOKING_SHARE allows, however many requests there are.
+A request stores only `Exchange.due`, so one that ends in time costs nothing. `Outbox.due` is a lower bound of
+all due times, and is exact after each scan. LOOKING_SHARE limits the CPU time of the scans.
 """
 
 import asyncio
@@ -15,14 +13,13 @@ from ..h2.outbox import NEVER, Outbox
 if TYPE_CHECKING:
     from .exchange import Exchange
 
-TICK_S = 0.002  # limits are kept this exactly, at best
-LONGEST_S = 3600.0  # a deadline may be centuries away, which a loop's timer may not
-LOOKING_SHARE = 1 / 32  # of one processor, at most
+TICK_S = 0.002  # the best resolution of a time-out
+LONGEST_S = 3600.0  # a deadline may be centuries away, too far for the loop's timers
+LOOKING_SHARE = 1 / 32  # scans take at most this share of one core
 
 
 class Timers:
-    """`running` answers all exchanges that are open; `expired` is called with each whose moment has come, and
-    sets another or ends it."""
+    """`running` returns all open exchanges. `expired` gets each due one, and reschedules or ends it."""
 
     def __init__(
         self,
@@ -35,11 +32,11 @@ class Timers:
         self._expired = expired
         self._loop = asyncio.get_running_loop()
         self._handle: asyncio.TimerHandle | None = None
-        self._rest_until = 0.0  # no look before it
+        self._rest_until = 0.0  # the earliest time for the next scan
         outbox.arm = self.arm
 
     def arm(self, due: float) -> None:
-        """A limit that ends before all that were known."""
+        """Moves the timer forward to `due`."""
         self._outbox.due = due
         if self._handle is not None:
             self._handle.cancel()
@@ -67,7 +64,7 @@ class Timers:
                 least = due
         for exchange in ended:
             due = exchange.due
-            self._expired(exchange, begun)  # may arm
+            self._expired(exchange, begun)  # may call `arm`
             if exchange.due == due:
                 exchange.due = NEVER
         now = outbox.clock()

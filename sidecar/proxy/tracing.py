@@ -1,9 +1,8 @@
 # Hot path: bench/telemetry.py
-"""Joins each request to its trace, or begins one.
+"""Joins each request to its trace, or starts a trace.
 
-An unsampled request that has a valid context passes with it; one that has none gets one, from a stock of
-literals that are ready to be appended. The tracer writes the context of a sampled request anew, with a
-span of ours as the next hop's parent.
+An unsampled request keeps its valid context. A request without a context gets one from a stock of ready-made
+literals. A sampled request gets a rewritten context, with our span as the next hop's parent.
 """
 
 import random
@@ -24,7 +23,7 @@ PPM = 1_000_000
 
 _BEFORE_IDS = b"\0\x0btraceparent\x3700-"  # an HPACK literal with a value of 55 octets
 _BLANK = b"%b%032d-%016d-00" % (_BEFORE_IDS, 0, 0)
-# The stock is filled by words of 8 octets, so a literal takes whole ones in it and is cut out again.
+# The stock is filled in words of 8 octets, so each literal is padded to whole words.
 _WORDS = -(-len(_BLANK) // 8)
 _SHELF = _BLANK.ljust(8 * _WORDS, b"\0") * STOCK + bytes(8 * _WORDS)
 _TRACE_ID_AT = len(_BEFORE_IDS)
@@ -33,7 +32,7 @@ _cut = struct.Struct(f"{len(_BLANK)}s{8 * _WORDS - len(_BLANK)}x" * STOCK).unpac
 
 
 class SpanIds(NamedTuple):
-    """Of the span of one sampled request on this hop; lower-case hex. `parent` is "" where there is none."""
+    """The ids of a sampled request's span on this hop, in lower-case hex. A root span's `parent` is ""."""
 
     trace_id: str
     span_id: str
@@ -41,14 +40,14 @@ class SpanIds(NamedTuple):
 
 
 class Tracer:
-    """`ppm` is the share of requests without a context that begin a sampled trace, of 1,000,000."""
+    """Of a million requests without a context, `ppm` start a sampled trace."""
 
     __slots__ = ("_fresh", "_observer", "_ppm", "_rng")
 
     def __init__(self, ppm: int, rng: random.Random, observer: "RequestObserver | None" = None) -> None:
         self._ppm = ppm
         self._rng = rng
-        self._observer = observer  # who wants to know when a sampled request is over
+        self._observer = observer  # notified when a sampled request ends
         self._fresh: list[bytes] = []
 
     def join(self, exchange: Exchange) -> None:
@@ -67,7 +66,7 @@ class Tracer:
             self._sample(exchange, _span_of(literal))
 
     def _restock(self) -> None:
-        """Writes all ids in six strides of words: 0.15 µs a literal, where formatting each took 0.32."""
+        """Writes all ids with six strided copies. This takes 0.15 µs per literal; formatting takes 0.32."""
         shelf = bytearray(_SHELF)
         ids = memoryview(self._rng.randbytes(24 * STOCK).hex().encode()).cast("Q")
         trace_ids, span_ids = _words(shelf, _TRACE_ID_AT), _words(shelf, _SPAN_ID_AT)
@@ -81,14 +80,14 @@ class Tracer:
             fresh = [it[:-1] + b"1" if draw() * PPM < ppm else it for it in fresh]
         self._fresh = fresh
 
-    # --- what is sampled, or not as usual ------------------------------------------------------------
+    # --- sampled and unusual contexts ----------------------------------------------------------------
 
     def _read(self, exchange: Exchange) -> None:
-        """Something that looks like a context: reads it, and obeys its decision."""
+        """Parses the request's trace context, and follows its sampling decision."""
         literals = list(exchange.block.extra)
         came = trace_context.read(literals)
         if came is None:
-            # What cannot be read is begun anew.
+            # An invalid context is replaced by a new trace.
             self._rewrite(exchange, self._begun(exchange, trace_context.without(literals)))
         elif self._samples(came):
             span = self._span(came)
@@ -102,7 +101,7 @@ class Tracer:
         exchange.observer = self._observer
 
     def _begun(self, exchange: Exchange, literals: list[Literal]) -> list[Literal]:
-        """A request without a context gets one."""
+        """Returns `literals` with a new context appended."""
         if not self._fresh:
             self._restock()
         fresh = self._fresh.pop()
@@ -115,7 +114,7 @@ class Tracer:
         exchange.block = Block(block.head, block.extra.with_literals(literals))
 
     def _samples(self, came: Context) -> bool:
-        """The caller's decision; where it left it to us, ours."""
+        """Follows the caller's sampling decision, or draws one if the caller made none."""
         return self._rng.random() * PPM < self._ppm if came.sampled is None else came.sampled
 
     def _span(self, came: Context) -> SpanIds:
@@ -128,5 +127,5 @@ def _words(shelf: bytearray, at: int) -> memoryview:
 
 
 def _span_of(literal: bytes) -> SpanIds:
-    """Of one of our own literals."""
+    """Reads the ids from a literal of our stock."""
     return SpanIds(literal[-52:-20].decode(), literal[-19:-3].decode(), "")

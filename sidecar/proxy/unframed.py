@@ -1,8 +1,8 @@
 # Hot path: bench/switch.py
-"""What connections without frames share: those of HTTP/1.1, and of plain bytes.
+"""Helpers for HTTP/1.1 and TCP connections, which have no frames.
 
-The switch writes frames to every connection. These keep each as two items of `out`, header and payload, and
-their `flush` writes what their protocol has for it.
+The switch writes frames to every connection. These connections queue each frame as two items of `out`, header
+and payload. Their `flush` translates the frames into their own protocol.
 """
 
 from typing import Final
@@ -10,8 +10,8 @@ from typing import Final
 from ..h2.connection import Connection
 from ..h2.frames import HEADER_BYTES, HEADERS
 
-OPEN_WINDOW: Final = 1 << 30  # they know no windows: the socket pushes back
-KIND_AT: Final = 3  # in a header
+OPEN_WINDOW: Final = 1 << 30  # only the socket applies back-pressure
+KIND_AT: Final = 3  # offsets in a frame header
 FLAGS_AT: Final = 4
 
 
@@ -20,6 +20,6 @@ def keep_frame(conn: Connection, frame: bytes) -> None:
 
 
 def keep_head(conn: Connection, head: bytes, end: int) -> None:
-    """In one piece, even if no frame could hold it."""
+    """Queues a head in one piece, even if it is too long for a frame."""
     conn.send_frame(HEADERS, end, 0, b"")
     conn.out[-1] = head

@@ -34,26 +34,28 @@ if TYPE_CHECKING:
     from .pool import Pool
 
 WRITE_HIGH_BYTES = 256 * 1024
-# Rolled long before ids run out (2^31): the tick that looks comes once a second.
+# A connection is replaced ("rolled") well before its stream ids reach 2^31, as we check only once a second.
 STREAM_ID_ROLL = 0x7000_0000
-# Streams that we reset before the connection is rolled, and how many of them a second are forgotten. A caller
-# that cancels must not make the next hop refuse the connection, which is everybody's: servers stand 1000 at
-# once and 33 a second (nghttp2 since 1.57, hence Node) or more.
+# We replace a connection after this many resets, and forget RESETS_PER_S each second. Otherwise one caller's
+# cancellations could make the server end a shared connection. Servers tolerate at least 1000 at once and 33 a
+# second (nghttp2 since 1.57, hence Node).
 RESETS_ROLL, RESETS_PER_S = 400, 30
-# A sidecar stands more (`h2.abuse`), less what may be open when the connection is rolled and reset later.
-# Each roll there is a handshake: at 400 a flood of cancelled calls made fifty of them a second.
+# A sidecar tolerates more (`h2.abuse`). We subtract the streams that may still be reset after the
+# replacement. Each replacement costs a TLS handshake: with a limit of 400, a flood of cancellations caused
+# fifty a second.
 PEER_RESETS_ROLL, PEER_RESETS_PER_S = abuse.RESETS_MAX - settings.STREAMS_MAX, abuse.RESETS_PER_S * 3 // 4
-# A caller that goes away resets all that it had at once, after the roll as well: so many streams of one
-# connection to an application, that the two stay below the thousand. A sidecar stands what it lets be opened.
+# Streams per connection to an application. All may be reset at once, so this plus RESETS_ROLL stays below
+# 1000.
 APP_STREAMS_MAX = 512
-# What sidecars announce: they make a WebSocket's key themselves, and older ones add it to what came.
+# The stream limit and window that identify a sidecar. Sidecars make their own WebSocket key, and older ones
+# would add it to the caller's.
 SIDECAR_SETTINGS = 2048, 65_535
 # Why a connection never became ready.
 NO_SETTINGS, NOT_HTTP2 = "the connection was closed before SETTINGS", "the answer was not HTTP/2"
 
 
 class Upstream(Connection, asyncio.Protocol):
-    """The client role."""
+    """The client side of an HTTP/2 connection."""
 
     __slots__ = (
         "endpoint", "group", "pool", "proven", "ready", "resets_sent", "retired", "room", "sni", "why",
@@ -67,19 +69,18 @@ class Upstream(Connection, asyncio.Protocol):
     ) -> None:
         super().__init__(outbox, *self.codec())
         self.pool = pool
-        self.sni = endpoint.sni  # what it asks a gateway for
+        self.sni = endpoint.sni  # a gateway routes by this name
         self.endpoint = endpoint
-        self.group = group or endpoint  # the connections to it among which it is
-        self.room = 0  # how many streams it may carry now; 0 unless SETTINGS came and it is in use
+        self.group = group or endpoint  # the endpoint's shared or overflow connections
+        self.room = 0  # the current stream limit; 0 before SETTINGS, and while paused or retired
         self.retired = False
         self.resets_sent = 0
-        self.proven: Peer | None = None  # who answered; None for our own application
+        self.proven: Peer | None = None  # the verified peer; None for our own application
         self.ready: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.why = NO_SETTINGS
         self.abuse.thresholds = abuse.SERVER
 
     def codec(self) -> tuple[BlockDecoder, BlockEncoder]:
-        """What reads heads from its peer, and what makes those that it sends."""
         return Decoder(requests=False, header_list_max=self.header_list_max), Encoder()
 
     def report(self, reason: str, **fields: object) -> None:
@@ -108,7 +109,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.room = 0
         if not self.ready.done():
             self.ready.set_exception(Unavailable(self.why))
-            self.ready.exception()  # seen, even if nobody waits any more
+            self.ready.exception()  # marks the exception as retrieved
         for stream in list(self.streams.values()):
             self._lose(stream)
         self.out.clear()
@@ -116,7 +117,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.outbox.flush()
 
     def _lose(self, stream: Stream) -> None:
-        """The connection broke under the stream. A response that is whole stands."""
+        """Handles a stream whose connection broke. A complete response is still delivered."""
         exchange = cast(Exchange, stream.peer)
         if not (stream.state & RECV_DONE or exchange.state & SENT_DONE):
             attempts.connection_lost(self, stream)
@@ -126,7 +127,7 @@ class Upstream(Connection, asyncio.Protocol):
             self._reset_after(exchange, ErrorCode.NO_ERROR)
 
     def give_up_unanswered(self) -> None:
-        """The link is silent. Answered streams, such as a database's, wait for it until KeepAliveTimeout."""
+        """Fails the unanswered streams of a silent link. Answered ones wait until KeepAliveTimeout."""
         self.retire()
         unanswered = [stream for stream in self.streams.values() if not stream.headed]
         if unanswered:
@@ -141,7 +142,7 @@ class Upstream(Connection, asyncio.Protocol):
 
     @property
     def was_idle(self) -> bool:
-        """Whether the peer may have closed the connection as idle, without a word. HTTP/2 has GOAWAY."""
+        """Whether the peer may have silently closed the connection as idle. HTTP/2 would send GOAWAY."""
         return False
 
     def eof_received(self) -> bool:
@@ -168,7 +169,7 @@ class Upstream(Connection, asyncio.Protocol):
     # --- requests ------------------------------------------------------------------------------------
 
     def open(self, exchange: Exchange, endpoint: "Endpoint") -> None:
-        """Sends the request's head on a new stream, and what waited behind it."""
+        """Sends the request's head on a new stream."""
         sid = self.next_sid
         self.next_sid = sid + 2
         block = exchange.block
@@ -185,7 +186,7 @@ class Upstream(Connection, asyncio.Protocol):
             half.state = SENT_DONE
 
     def handshake(self, exchange: Exchange) -> tuple[Field, ...]:
-        """The fields of a request for another protocol, as this peer takes them."""
+        """The fields of an upgrade request, with the WebSocket key that this peer needs."""
         fields = exchange.plan.fields
         if exchange.block.head.protocol.lower() != websocket.WEBSOCKET:
             return fields
@@ -218,7 +219,7 @@ class Upstream(Connection, asyncio.Protocol):
         try:
             decoded = self.decoder.decode(block, stream.headed)
         except StreamFault as fault:
-            ended = stream.state & RECV_DONE  # RFC 9113 section 5.1: whatever it says
+            ended = stream.state & RECV_DONE  # STREAM_CLOSED takes precedence (RFC 9113 section 5.1)
             code = ErrorCode.STREAM_CLOSED if ended else ErrorCode.PROTOCOL_ERROR
             self.on_stream_fault(stream, code, fault.reason)
             return
@@ -247,12 +248,12 @@ class Upstream(Connection, asyncio.Protocol):
             if end:
                 self.on_stream_fault(stream, ErrorCode.PROTOCOL_ERROR, "1xx with END_STREAM")
                 return
-            # Any value below 0 says "not declared", so it can count their octets meanwhile.
+            # Any negative `left` means "no declared length", so it can also count the octets of 1xx heads.
             stream.left -= size
             if stream.left < -1 - INFORMATIONAL_BYTES_MAX:
                 self.on_stream_fault(stream, ErrorCode.ENHANCE_YOUR_CALM, "too many 1xx responses")
                 return
-            release_replay(exchange)  # something was passed on: nothing is tried again
+            release_replay(exchange)  # no retry after the caller has seen a response
         else:
             plan = exchange.plan
             if head.status >= 400 or head.grpc_status > 0:
@@ -298,10 +299,10 @@ class Upstream(Connection, asyncio.Protocol):
                 self.closed(stream)
 
     def _stray_block(self, sid: int, block: bytes) -> None:
-        """HEADERS on a stream that is no more: decoded, or the table would be lost."""
+        """Decodes HEADERS on a closed stream, to keep the HPACK table in sync."""
         if control.is_idle(self, sid):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "HEADERS on an idle stream")
-        with contextlib.suppress(StreamFault):  # whatever it said, nobody waits for it
+        with contextlib.suppress(StreamFault):
             self.decoder.decode(block, trailers=True)
         if sid not in self.resets:
             raise ConnectionFault(ErrorCode.STREAM_CLOSED, "HEADERS on a closed stream")
@@ -328,7 +329,7 @@ class Upstream(Connection, asyncio.Protocol):
             self._leave()
 
     def _forget(self, stream: Stream) -> None:
-        """Ends our half without a word to the peer."""
+        """Closes the stream without sending RST_STREAM."""
         discard(stream, self.outbox)
         stream.state = CLOSED
         self.closed(stream)
@@ -362,7 +363,7 @@ class Upstream(Connection, asyncio.Protocol):
         self.pool.oldest_first(self.endpoint)
 
     def take_back(self, stream: Stream, code: int = -1) -> None:
-        """Ends our half so that the request can be sent once more; `code`: the peer is told with it."""
+        """Closes the stream so that the request can be retried. Sends RST_STREAM if `code` is given."""
         exchange = cast(Exchange, stream.peer)
         uncredited = stream.parked_bytes - exchange.prepaid
         if code < 0:
@@ -374,18 +375,18 @@ class Upstream(Connection, asyncio.Protocol):
 
     @property
     def opened(self) -> int:
-        """How many requests it has carried."""
+        """The number of requests that this connection has carried."""
         return self.next_sid // 2
 
     def second_passed(self) -> None:
-        """Resets are forgotten, and the connection rolls before its stream ids run out."""
+        """Decays the reset count, and retires the connection before its stream ids run out."""
         forgotten = RESETS_PER_S if self.proven is None else PEER_RESETS_PER_S
         self.resets_sent = max(0, self.resets_sent - forgotten)
         if self.next_sid > STREAM_ID_ROLL:
             self.retire()
 
     def retire(self) -> None:
-        """No new streams here; it goes once those it carries have ended."""
+        """Takes no new streams, and closes after the open ones have ended."""
         if not self.retired:
             self.retired = True
             self.room = 0

@@ -1,7 +1,7 @@
-"""Messages between a supervisor and its workers, over a pair of Unix sockets; some bring descriptors.
+"""Messages between a supervisor and its workers, over a Unix socket pair.
 
-Both ends are one program, so there is no version. A message is a head and its content; descriptors come with
-the first octet of it.
+Both ends are one program, so the format has no version. A message is a header and its content. File
+descriptors travel with its first octet.
 """
 
 import asyncio
@@ -19,36 +19,36 @@ from ..errors import WorkerLost
 
 MESSAGE_BYTES_MAX = CONFIG_MESSAGE_BYTES_MAX + 1024 * 1024
 DESCRIPTORS_MAX = 64
-LOST_BYTES = 8  # of that number
+LOST_BYTES = 8  # the size of the count of lost requests that begins a LINES message
 _READ_BYTES = 64 * 1024
-_HEAD = struct.Struct(">BBIQ")  # kind, descriptors, which question, octets of content
+_HEAD = struct.Struct(">BBIQ")  # kind, number of descriptors, request id, content length
 
 
 class Kind(IntEnum):
     # To a worker
     SVID = 1  # PEM: chain and key
     CONFIG = 2  # a Delta with everything
-    BOUND = 3  # answers BIND: descriptors, or why not
+    BOUND = 3  # answers BIND with descriptors or an error
     STATUS = 4  # asks for what `/config` shows
     COUNTERS = 5  # asks for GAINED now
     TAP = 6  # JSON: query, rate
     UNTAP = 7
-    REOPEN = 8  # the access log
+    REOPEN = 8  # reopens the access log
     DRAIN = 9  # JSON: seconds
     # To the supervisor
     BIND = 20  # JSON: address
     RELEASE = 21
-    APPLIED = 22  # answers CONFIG: "" or why not
-    ANSWER = 23  # to STATUS
-    GAINED = 24  # counters
+    APPLIED = 22  # answers CONFIG with "" or an error
+    ANSWER = 23  # answers STATUS
+    GAINED = 24  # counter deltas
     TROUBLE = 25  # why callers should go elsewhere
-    LINES = 26  # of a tap, after how many requests were lost
+    LINES = 26  # a tap's count of lost requests, then its lines
     DRAINED = 27
 
 
 class Message(NamedTuple):
     kind: Kind
-    about: int  # which question it asks or answers; 0: none
+    about: int  # the request id that pairs a request with its answer; 0: none
     content: bytes
     sockets: list[socket.socket]
 
@@ -59,7 +59,7 @@ class Channel:
     def __init__(self, end: socket.socket) -> None:
         end.setblocking(False)
         self._end = end
-        self._received = bytearray()  # bytes would be copied whole for each piece that comes
+        self._received = bytearray()  # `bytes` would be copied on every append
         self._passed: deque[int] = deque()
         self._sending = asyncio.Lock()
 

@@ -1,6 +1,6 @@
-"""What a worker has counted since it told last, and how its supervisor adds that to its own counters.
+"""Carries a worker's metrics to its supervisor.
 
-Counters are told as differences, so that those of a worker that died stay counted; gauges as they are.
+Counters travel as deltas, so the counts of a dead worker survive. Gauges travel as absolute values.
 """
 
 from itertools import zip_longest
@@ -36,9 +36,9 @@ class DeltaSource:
         self._now: dict[object, Any] = {}
 
     def take(self) -> Told:
-        """JSON. What has not moved is left out."""
+        """The changes since the last call, ready for JSON. Unchanged series are left out."""
         told = self._all()
-        self._before, self._now = self._now, {}  # without what is counted no longer
+        self._before, self._now = self._now, {}  # this forgets deleted series
         return told
 
     def _all(self) -> Told:
@@ -47,7 +47,7 @@ class DeltaSource:
         moved = [it for series in list(told.all_series.values()) if (it := self._series(series))]
         return {
             "series": [_counters(it) for it in moved],
-            # One for each of "series", whose shape a supervisor of an older version relies on.
+            # Parallel to "series", because older supervisors rely on that list's shape.
             "details": [[_sparse(it.buckets), _sparse(it.fine), it.reasons] for it in moved],
             "later": [_later(it) for it in moved],
             "open": [
@@ -58,7 +58,7 @@ class DeltaSource:
             "recent": self._recent(gauges),
             "connections": [self._connections(it) for it in told.all_connections.values()],
             "pools": [self._pool(it) for it in told.all_pools.values()],
-            # Apart from "pools", whose shape a supervisor of an older version relies on.
+            # Separate from "pools", because older supervisors rely on that list's shape.
             "unreachable": [[*key, it.unreachable] for key, it in told.all_pools.items() if it.unreachable],
             "exemplars": self._exemplars(),
             "counts": [
@@ -130,7 +130,7 @@ def _counters(gain: Series) -> list[Any]:
 
 
 def _later(gain: Series) -> Told:
-    """By name, so that supervisors and workers of any two versions understand each other."""
+    """Newer counters travel by name, so that supervisors and workers of any two versions work together."""
     return {name: count for name in (*LATER_COUNTERS, "cancelled_http") if (count := getattr(gain, name))}
 
 
@@ -140,14 +140,14 @@ def _sparse(counts: list[int]) -> list[list[int]]:
 
 
 class DeltaMerger:
-    """The supervisor's side, of one worker: `add` what it tells, and `forget` it when it is gone."""
+    """Adds the reports of one worker to the supervisor's telemetry."""
 
     def __init__(self, telemetry: Telemetry) -> None:
         self._telemetry = telemetry
         self._active: dict[Series, int] = {}
         self._open: dict[ConnectionSeries, int] = {}
         self._pools: dict[PoolSeries, list[int]] = {}
-        self._open_calls: list[Any] = []  # the gauges that it told last
+        self._open_calls: list[Any] = []  # the gauges in the last report
         self._open_methods: list[tuple[bytes, int, int]] = []
         self._ejected: list[Any] = []
         telemetry.gauge_sources.append(self._add_gauges)
@@ -177,7 +177,7 @@ class DeltaMerger:
             self._telemetry.exemplars.setdefault(call, {})[at] = Exemplar(*exemplar)
 
     def forget(self) -> None:
-        """What was open in it is open no more."""
+        """Removes a dead worker's open calls and connections from the gauges."""
         for series, active in self._active.items():
             series.active -= active
         for connections, still in self._open.items():
@@ -252,7 +252,7 @@ class DeltaMerger:
                 setattr(found, name, getattr(found, name) + count)
             _add(found.overflows, overflows)
             before = self._pools.get(found, [0, 0, 0])
-            # Workers have the same instances, and each its own opinion of them: the last one told is shown.
+            # Each worker ejects instances on its own. We show the latest report.
             found.instances, found.ejected = gauges[0], gauges[1]
             found.pending += gauges[2] - before[2]
             self._pools[found] = gauges

@@ -1,8 +1,8 @@
-"""Several processes behind one sidecar: a switch whose work is done by workers.
+"""Runs the data path in several worker processes.
 
-The supervisor has the identity, the subscription, the state, the admin port and the listening sockets; each
-worker has a whole switch, on sockets of its own among which the kernel divides connections (SO_REUSEPORT). A
-worker that dies is replaced: its sockets stay open meanwhile, and what waits in them is served by the next.
+The supervisor owns the identity, the subscription, the state, the admin port and the listening sockets. Each
+worker runs a whole switch on its own sockets, and the kernel spreads connections over them (SO_REUSEPORT). A
+dead worker's sockets stay open, so its replacement accepts the waiting connections.
 """
 
 import asyncio
@@ -37,27 +37,27 @@ from ..telemetry.stats import Telemetry
 from .channel import DESCRIPTORS_MAX, LOST_BYTES, Channel, Kind, Message
 from .stats_deltas import DeltaMerger
 
-ANSWER_S = 5.0  # a worker that does not answer is busy, and left out
-END_S = 1.0  # for the process, once its channel is closed
-KILL_S = 5.0  # beyond the time for a drain
-STEADY_S = 60.0  # a worker that lived so long did not die of its start
+ANSWER_S = 5.0  # a worker that takes longer to answer is left out
+END_S = 1.0  # time for a worker to exit after its channel has closed
+KILL_S = 5.0  # workers are killed this long after the drain time-out
+STEADY_S = 60.0  # a worker that lived this long resets the restart back-off
 # structlog imports rich for tracebacks that we never print: 5 MB in every worker.
 PROGRAM = "import sys; sys.modules['rich'] = None; from sidecar.worker import main; main()"
-CHUNKS_MAX = 64  # of a tap, waiting for its reader
+CHUNKS_MAX = 64  # chunks that may wait for a tap's reader
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(eq=False)
 class _Worker:
-    """One place in the pool and the process in it."""
+    """One slot in the pool, and its current process."""
 
     number: int
     merger: DeltaMerger
-    channel: Channel | None = None  # while a process is there
+    channel: Channel | None = None  # None between two processes
     process: "subprocess.Popen[bytes] | None" = None
-    told: Svid | None = None  # the last certificate
-    applied: "asyncio.Future[None] | None" = None  # the first configuration
+    told: Svid | None = None  # the certificate that we sent last
+    applied: "asyncio.Future[None] | None" = None  # done when the first configuration is applied
     serves: bool = False
     trouble: str = ""
     failures: int = 0
@@ -65,7 +65,7 @@ class _Worker:
 
 
 class WorkerPool:
-    """`count` workers, as a `serving.Switch`. `sockets` are handed to them; `telemetry` is added to."""
+    """A `serving.Switch` of `count` workers. They serve `sockets` and report to `telemetry`."""
 
     def __init__(
         self,
@@ -83,7 +83,7 @@ class WorkerPool:
         self._sockets = sockets
         self._tasks = Tasks()
         self._workers = [_Worker(number, DeltaMerger(telemetry)) for number in range(count)]
-        self._users: dict[str, set[_Worker]] = {}  # who listens, by address
+        self._users: dict[str, set[_Worker]] = {}  # the workers that listen, by address
         self._taps: dict[int, MergedFeed] = {}
         self._about = 0
         self._draining = False
@@ -91,7 +91,7 @@ class WorkerPool:
     # --- as a switch ---
 
     async def start(self) -> None:
-        """Until every worker serves. Raises PortTaken, EnvironmentProblem and what else one of them meets."""
+        """Waits until every worker serves. Raises PortTaken or EnvironmentProblem."""
         loop = asyncio.get_running_loop()
         for worker in self._workers:
             worker.applied = loop.create_future()
@@ -109,7 +109,7 @@ class WorkerPool:
             self._later(worker, Kind.CONFIG, content)
 
     def rotate(self, tls: TlsContexts) -> None:
-        """Other trust alone comes with the configuration, of which workers make contexts of their own."""
+        """Sends only a new certificate. Workers get trust bundles with the configuration."""
         self._tls = tls
         for worker in self._workers:
             if worker.told is not tls.svid:
@@ -125,7 +125,7 @@ class WorkerPool:
                 await asyncio.gather(*(ended(it.pid) for it in self._processes()))
         except TimeoutError:
             log.error("workers did not end in time")
-        await self._tasks.close()  # from here on no place gets another process
+        await self._tasks.close()  # no worker is restarted after this
         for worker in self._workers:
             if worker.channel is not None:
                 worker.channel.close()
@@ -136,7 +136,6 @@ class WorkerPool:
             self._release(name)
 
     def _processes(self) -> "list[subprocess.Popen[bytes]]":
-        """Those that run."""
         found = [worker.process for worker in self._workers if worker.process is not None]
         return [process for process in found if process.poll() is None]
 
@@ -147,7 +146,7 @@ class WorkerPool:
         return next((worker.trouble for worker in serving if worker.trouble), "")
 
     async def status(self) -> dict[str, Any]:
-        """Of each worker that answers."""
+        """The status of each worker that answers in time."""
         answers = await self._ask_all(Kind.STATUS)
         return {
             "workers": [
@@ -161,17 +160,17 @@ class WorkerPool:
         }
 
     async def refresh(self) -> None:
-        """What workers have counted up to now is in `telemetry` afterwards."""
+        """Collects the workers' current counters into `telemetry`."""
         await self._ask_all(Kind.COUNTERS)
 
     def reopen(self) -> None:
-        """Access logs, after they have been moved."""
+        """Has the workers reopen their access logs, after log rotation."""
         for worker in self._workers:
             self._later(worker, Kind.REOPEN)
 
     @contextmanager
     def tapped(self, query: str) -> Iterator["MergedFeed"]:
-        """Live requests of all workers, also of those that come later. Raises InvalidTapQuery, TapsFull."""
+        """Taps all workers, including those that start later. Raises InvalidTapQuery or TapsFull."""
         asked = parse_tap(query)
         refuse_more(len(self._taps))
         self._about += 1
@@ -190,14 +189,14 @@ class WorkerPool:
     # --- one worker ---
 
     async def _keep(self, worker: _Worker) -> None:
-        """A process in this place, for ever."""
+        """Keeps a process running in this slot until the drain."""
         loop = asyncio.get_running_loop()
         while not self._draining:
             begun = loop.time()
             try:
                 await self._start(worker)
                 await self._attend(worker)
-            except Exception as error:  # whatever it says or does, its place is not left empty
+            except Exception as error:  # restart the worker after any error
                 await self._lost(worker, error)
             if self._draining:
                 return
@@ -224,7 +223,7 @@ class WorkerPool:
             self._later(worker, Kind.TAP, feed.asked, about)
 
     async def _attend(self, worker: _Worker) -> None:
-        """Takes what it says. Raises WorkerLost."""
+        """Handles the worker's messages. Raises WorkerLost."""
         assert worker.channel is not None
         while True:
             self._take(worker, await worker.channel.receive())
@@ -270,7 +269,7 @@ class WorkerPool:
                 if (feed := self._taps.get(message.about)) is not None:
                     feed.put(message.content)
             case Kind.DRAINED:
-                pass  # its end follows
+                pass  # the worker exits next
             case _:
                 raise WorkerLost(f"it sends {message.kind.name}")
 
@@ -324,7 +323,7 @@ class WorkerPool:
         about: int = 0,
         sockets: "list[socket.socket] | None" = None,
     ) -> None:
-        """In the order of the calls: the channel's lock is fair, and tasks begin in turn."""
+        """Sends in the background. Order is kept, as tasks start in order and the channel's lock is fair."""
         if worker.channel is not None:
             work = self._send(worker.channel, kind, content, about, sockets or [])
             self._tasks.spawn(work, f"tell worker {worker.number} {kind.name}")
@@ -332,7 +331,7 @@ class WorkerPool:
     async def _send(
         self, channel: Channel, kind: Kind, content: bytes, about: int, sockets: "list[socket.socket]"
     ) -> None:
-        with contextlib.suppress(WorkerLost):  # whoever attends to it knows
+        with contextlib.suppress(WorkerLost):  # `_attend` handles the loss
             await channel.send(kind, content, about, sockets)
 
     async def _ask_all(self, kind: Kind) -> list[tuple[_Worker, bytes]]:
@@ -357,7 +356,7 @@ class WorkerPool:
 
 
 class MergedFeed:
-    """What one reader of `/tap` gets, of all workers."""
+    """Merges the tap lines of all workers for one reader of `/tap`."""
 
     content_type = "application/x-ndjson"
 
@@ -365,10 +364,10 @@ class MergedFeed:
         self._queue: asyncio.Queue[bytes] = asyncio.Queue(CHUNKS_MAX)
         self._lost = 0
         self.seconds = seconds
-        self.asked = asked  # of each worker
+        self.asked = asked  # the TAP message that each worker gets
 
     def put(self, content: bytes) -> None:
-        """As a worker says it."""
+        """Queues the content of a LINES message."""
         lines = content[LOST_BYTES:]
         self._lost += int.from_bytes(content[:LOST_BYTES], "big")
         if self._queue.full():
@@ -377,12 +376,12 @@ class MergedFeed:
             self._queue.put_nowait(lines)
 
     def lost(self) -> int:
-        """Requests that were asked for and not told, since this was asked last."""
+        """The number of matching requests that were dropped since the last call."""
         lost, self._lost = self._lost, 0
         return lost
 
     async def next(self, wait_s: float) -> bytes:
-        """Lines that wait; b"" where none came in `wait_s`."""
+        """The next lines, or b"" if none come within `wait_s`."""
         try:
             async with asyncio.timeout(wait_s):
                 return await self._queue.get()
@@ -391,7 +390,7 @@ class MergedFeed:
 
 
 async def _over(process: "subprocess.Popen[bytes]") -> int | None:
-    """The exit code of a worker that is no longer heard, and soon is no more."""
+    """Returns the exit code of a lost worker. Kills it if it has not exited after END_S."""
     if process.poll() is None:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(END_S):
