@@ -62,15 +62,15 @@ class Comparison(NamedTuple):
 
 
 def baseline_of(old: Calls) -> Baseline:
-    found = {
+    baseline = {
         it.name: OldCalls(old.count(it.axis, is_baseline=True)) for it in (ERRORS, CLIENT_ERRORS, CANCELLED)
     }
     quantiles = dict(zip(QUANTILES, old.told.quantiles_s(*QUANTILES.values()), strict=True))
     quantiles[OWN_MEDIAN] = old.seen.quantiles_s(QUANTILES["p50"])[0] or quantiles["p50"]
     for name, seconds in quantiles.items():
         bound = FINE_BOUNDS_S[bisect_left(FINE_BOUNDS_S, seconds, hi=len(FINE_BOUNDS_S) - 1)]
-        found[name] = OldCalls(old.count(_slow(name, bound).axis, is_baseline=True), bound)
-    return found
+        baseline[name] = OldCalls(old.count(_slow(name, bound).axis, is_baseline=True), bound)
+    return baseline
 
 
 def comparisons(canary: ServiceCanary, baseline: Baseline) -> Iterator[Comparison]:

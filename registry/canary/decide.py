@@ -59,25 +59,25 @@ class Observation:
     blind: str = ""  # a stop condition for which the leader lacks measurements
 
 
-def decide(canary: ServiceCanary, seen: Observation) -> Decision:
+def decide(canary: ServiceCanary, observed: Observation) -> Decision:
     """The canary must be running or paused."""
     status = canary.state
-    if seen.splitter_index != status.splitter_index:
-        what = f"changed at index {seen.splitter_index}" if seen.splitter_index else "deleted"
+    if observed.splitter_index != status.splitter_index:
+        what = f"changed at index {observed.splitter_index}" if observed.splitter_index else "deleted"
         return Decision(Action.END, f"the service-splitter was {what} by somebody else; it is left as it is")
     if status.phase == PAUSED:
         return Decision(Action.HOLD, "paused")
-    if status.step and (harm := _harm(canary, seen)):
+    if status.step and (harm := _harm(canary, observed)):
         return Decision(Action.ROLL_BACK, harm)
-    if not seen.has_instances:
-        return _wait(canary, seen, f"{canary.subset} has no healthy instance", is_urgent=True)
-    return _proceed(canary, seen) if status.step else _begin(canary, seen)
+    if not observed.has_instances:
+        return _wait(canary, observed, f"{canary.subset} has no healthy instance", is_urgent=True)
+    return _proceed(canary, observed) if status.step else _begin(canary, observed)
 
 
-def _begin(canary: ServiceCanary, seen: Observation) -> Decision:
+def _begin(canary: ServiceCanary, observed: Observation) -> Decision:
     """A first step of 100 % leaves the old version no calls, so the leader measures that version first."""
-    calls, interval_s = seen.step.old.confirmed, canary.interval_ms / 1000
-    is_measured = calls >= canary.min_requests or seen.waited_s >= min(
+    calls, interval_s = observed.step.old.confirmed, canary.interval_ms / 1000
+    is_measured = calls >= canary.min_requests or observed.waited_s >= min(
         interval_s, math.inf if calls else IDLE_S
     )
     if canary.steps[0] < 100 or canary.no_compare or is_measured:
@@ -85,25 +85,27 @@ def _begin(canary: ServiceCanary, seen: Observation) -> Decision:
     return Decision(Action.HOLD, f"measuring the old version, {calls} of {canary.min_requests} calls")
 
 
-def _harm(canary: ServiceCanary, seen: Observation) -> str:
+def _harm(canary: ServiceCanary, observed: Observation) -> str:
     """Returns a reason to roll back before the step ends, or ""."""
-    step = seen.step
-    if seen.met:
-        return f"the stop condition {seen.met} is met"
-    if not seen.has_instances and (lost := step.waiting + step.recent_new.failures.sure) >= LOST_MIN:
+    step = observed.step
+    if observed.met:
+        return f"the stop condition {observed.met} is met"
+    if not observed.has_instances and (lost := step.waiting + step.recent_new.failures.sure) >= LOST_MIN:
         return f"{canary.subset} has no healthy instance, and {lost} calls have failed or wait"
     if step.hung and _waiting_surprise(step, step.hung, WAITING_MIN) > CERTAIN:
         return _unanswered(step)
-    if step.span_s > RECENT_S and (found := _unfinished(canary, step)):
-        return found
-    if found := _beyond_chance(canary, step, step.new, comparisons(canary, step.baseline)):
-        return f"{found} since the step began"
-    if step.span_s > RECENT_S and (found := _beyond_chance(canary, step, step.recent_new, _lately(step))):
-        return f"{found} in the last {RECENT_S} s"
+    if step.span_s > RECENT_S and (reason := _unfinished(canary, step)):
+        return reason
+    if reason := _beyond_chance(canary, step, step.new, comparisons(canary, step.baseline)):
+        return f"{reason} since the step began"
+    if step.span_s > RECENT_S and (
+        reason := _beyond_chance(canary, step, step.recent_new, _recent_comparisons(step))
+    ):
+        return f"{reason} in the last {RECENT_S} s"
     return ""
 
 
-def _lately(step: Measured) -> Iterable[Comparison]:
+def _recent_comparisons(step: Measured) -> Iterable[Comparison]:
     """Compares only failures for the recent window, which halves the leader's work."""
     first = next(comparisons(step.canary, step.baseline), None)
     if first is None or first.measure is not ERRORS:
@@ -161,23 +163,23 @@ def _broken_instance(name: str, new: Calls) -> str:
     return f"one instance failed {bad} of its {good + bad} calls (see: weft top {name})"
 
 
-def _proceed(canary: ServiceCanary, seen: Observation) -> Decision:
+def _proceed(canary: ServiceCanary, observed: Observation) -> Decision:
     """Decides whether to keep watching a step that shows no clear harm, or to judge it."""
-    step, interval_s = seen.step, canary.interval_ms / 1000
+    step, interval_s = observed.step, canary.interval_ms / 1000
     if step.waiting and _waiting_surprise(step, step.waiting) > LIKELY:
-        return _wait(canary, seen, _unanswered(step), is_urgent=bool(step.hung))
-    if found := _unfinished(canary, step):
-        return _wait(canary, seen, found)
-    if seen.blind:
-        return _wait(canary, seen, f"the stop condition {seen.blind} cannot be judged")
-    watched_s, good = min(step.watched_s, seen.waited_s), step.new.failures.good
+        return _wait(canary, observed, _unanswered(step), is_urgent=bool(step.hung))
+    if reason := _unfinished(canary, step):
+        return _wait(canary, observed, reason)
+    if observed.blind:
+        return _wait(canary, observed, f"the stop condition {observed.blind} cannot be judged")
+    watched_s, good = min(step.watched_s, observed.waited_s), step.new.failures.good
     if good >= canary.min_requests and watched_s >= interval_s:
-        return _judge(canary, seen)
+        return _judge(canary, observed)
     if watched_s >= interval_s and _is_too_small(canary, step):
         few = f"{canary.weight:g} % of {_rate(step):.2g} calls a second is too little to judge"
         return Decision(Action.ADVANCE, f"{few}: {good} of {canary.min_requests} calls")
     progress = "good so far" if good >= canary.min_requests else _lacking(canary, step)
-    return _wait(canary, seen, f"{progress}, {_shown(watched_s)} of {_shown(interval_s)}")
+    return _wait(canary, observed, f"{progress}, {_shown(watched_s)} of {_shown(interval_s)}")
 
 
 def _lacking(canary: ServiceCanary, step: Measured) -> str:
@@ -208,9 +210,9 @@ def _is_too_small(canary: ServiceCanary, step: Measured) -> bool:
     )
 
 
-def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
+def _judge(canary: ServiceCanary, observed: Observation) -> Decision:
     """Judges a step that has run for its interval and has enough calls."""
-    step, new, doubt = seen.step, seen.step.new, ""
+    step, new, doubt = observed.step, observed.step.new, ""
     for limit in limits(canary, step.baseline):
         good, sure, *sides = new.count(limit.measure.axis)
         if sure > (good + sure) * limit.share + 1e-9:
@@ -222,17 +224,17 @@ def _judge(canary: ServiceCanary, seen: Observation) -> Decision:
     if unseen := unseen or _unseen(recent.confirmed, recent.unseen, min(step.span_s, RECENT_S / 2)):
         doubt = doubt or f"{unseen} calls for {canary.subset} did not reach it"
     if doubt := doubt or _broken_instance(canary.name, new):
-        return _wait(canary, seen, doubt)
+        return _wait(canary, observed, doubt)
     surprise, finding = max(_findings(canary, step), key=lambda it: it[0], default=(0.0, ""))
-    if surprise > LIKELY or (surprise > SUSPECT and not _is_late(canary, seen)):
-        return _wait(canary, seen, finding)
+    if surprise > LIKELY or (surprise > SUSPECT and not _is_late(canary, observed)):
+        return _wait(canary, observed, finding)
     act = Action.FINISH if canary.state.step == len(canary.steps) else Action.ADVANCE
     calls, (p99_s,) = new.confirmed, new.told.quantiles_s(P99)
-    found = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
+    reason = f"good: {calls} calls, {new.failures.sure / calls:.2%} failed, p99 {p99_s * 1000:.1f} ms"
     if new.told.cancelled:
-        found += f", {new.told.cancelled} more were cancelled unanswered"
+        reason += f", {new.told.cancelled} more were cancelled unanswered"
     is_alone = not step.baseline and not canary.no_compare
-    return Decision(act, f"{found}; the old version had no calls to compare with" if is_alone else found)
+    return Decision(act, f"{reason}; the old version had no calls to compare with" if is_alone else reason)
 
 
 def _unseen(confirmed: int, unseen: int, span_s: float) -> int:
@@ -253,23 +255,23 @@ def _findings(canary: ServiceCanary, step: Measured) -> Iterable[tuple[float, st
                 words = DOUBT
 
 
-def _is_late(canary: ServiceCanary, seen: Observation, *, is_urgent: bool = False) -> bool:
+def _is_late(canary: ServiceCanary, observed: Observation, *, is_urgent: bool = False) -> bool:
     """Whether the step has timed out. The default limit grows to twice the time to collect enough calls."""
-    if seen.waited_s < canary.patience / 1000:
+    if observed.waited_s < canary.patience / 1000:
         return False
     interval_s = canary.interval_ms / 1000
-    if is_urgent or canary.patience_ms or seen.waited_s >= STRETCHED_INTERVALS * interval_s:
+    if is_urgent or canary.patience_ms or observed.waited_s >= STRETCHED_INTERVALS * interval_s:
         return True
-    needed_s = _needed_s(canary, seen.step)
+    needed_s = _needed_s(canary, observed.step)
     is_hopeless = needed_s > STRETCHED_INTERVALS * interval_s
-    return seen.step.span_s >= 2 * (interval_s if is_hopeless else max(interval_s, needed_s))
+    return observed.step.span_s >= 2 * (interval_s if is_hopeless else max(interval_s, needed_s))
 
 
-def _wait(canary: ServiceCanary, seen: Observation, why: str, *, is_urgent: bool = False) -> Decision:
+def _wait(canary: ServiceCanary, observed: Observation, why: str, *, is_urgent: bool = False) -> Decision:
     """Holds the step, or rolls back if the step has timed out."""
-    if _is_late(canary, seen, is_urgent=is_urgent):
+    if _is_late(canary, observed, is_urgent=is_urgent):
         return Decision(
-            Action.ROLL_BACK, f"{why}, and the version was not proven good within {_shown(seen.waited_s)}"
+            Action.ROLL_BACK, f"{why}, and the version was not proven good within {_shown(observed.waited_s)}"
         )
     return Decision(Action.HOLD, why)
 

@@ -105,8 +105,10 @@ class Measured:
         excess = dict(self.past.excess)
         for measure, (old, _) in comparisons(self.canary, self.baseline):
             new = self.new.count(measure.axis)
-            found = over_old(new.sure, new.good + new.sure, old.sure, old.good + old.sure, measure.margin)
-            excess[measure.name] = found.plus(excess.get(measure.name, Excess()))
+            step_excess = over_old(
+                new.sure, new.good + new.sure, old.sure, old.good + old.sure, measure.margin
+            )
+            excess[measure.name] = step_excess.plus(excess.get(measure.name, Excess()))
         is_enough = self.old.confirmed >= self.canary.min_requests / BASELINE_PART
         return Past(
             self.baseline if is_enough else self.past.baseline,

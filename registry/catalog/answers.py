@@ -42,9 +42,9 @@ class Answers(Struct, frozen=True):
         """The inverse of `items`. Yields after each generation, which takes 1 to 2 ms."""
         answers = cls()
         for _, group in groupby(items, lambda item: _generation_of(item[1])):
-            found = list(group)
-            last = max((row for _, row in found), key=lambda row: row.index)
-            newest = Tree.load(((request_id,), row) for request_id, row in found)
+            outcomes = list(group)
+            last = max((row for _, row in outcomes), key=lambda row: row.index)
+            newest = Tree.load(((request_id,), row) for request_id, row in outcomes)
             answers = cls(newest, last, answers._closed())
             yield
         return answers
@@ -53,11 +53,11 @@ class Answers(Struct, frozen=True):
         return len(self.newest) + sum(len(each.by_id) for each in self.older)
 
     def get(self, request_id: bytes) -> CommandResult | None:
-        if found := self.newest.get((request_id,)):
-            return found
+        if outcome := self.newest.get((request_id,)):
+            return outcome
         for generation in self.older:
-            if found := generation.by_id.get(request_id):
-                return found
+            if outcome := generation.by_id.get(request_id):
+                return outcome
         return None
 
     def remember(self, request_id: bytes, answer: CommandResult) -> "Answers":

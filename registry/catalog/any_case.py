@@ -40,8 +40,8 @@ def _spellings(state: State, key: WatchKey) -> list[str]:
     kind, name = key
 
     def begins_one(text: str) -> bool:
-        found, _ = next(state.moved.items((kind, text)), (("", ""), None))
-        return bool(found[0] == kind and found[1].startswith(text))
+        next_key, _ = next(state.moved.items((kind, text)), (("", ""), None))
+        return bool(next_key[0] == kind and next_key[1].startswith(text))
 
     begins = [""]
     for letter in name:

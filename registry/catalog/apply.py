@@ -44,8 +44,8 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
     """As `apply`. A long command, such as a restore, yields about once a millisecond."""
     ensure_known(command)
     now_ms = max(state.time_ms, command.time_ms)
-    if known := state.answers.get(command.request_id):
-        return Applied(state.replace(index=index, time_ms=now_ms), known, frozenset())
+    if earlier := state.answers.get(command.request_id):
+        return Applied(state.replace(index=index, time_ms=now_ms), earlier, frozenset())
     draft = begin(state, index, time_of(state, command))
     draft.level = command.version
     code, message, value = Code.OK, "", ""
@@ -57,7 +57,7 @@ def apply_steps(state: State, command: Command, index: int) -> Generator[None, N
         code, message = _code_of(refusal), str(refusal)
     answer = CommandResult(draft.now_ms, index, code, message, value)
     if len(command.request_id) == REQUEST_ID_BYTES:
-        draft.update(answers=draft.state.answers.remember(command.request_id, _kept(answer)))
+        draft.update(answers=draft.state.answers.remember(command.request_id, _answer_for_retries(answer)))
     next_state = yield from draft.finish()
     return Applied(next_state, answer, frozenset(draft.touched))
 
@@ -95,7 +95,7 @@ def _has_unknown(command: Command, kind: str) -> bool:
     return bool(len(UnknownFieldSet(command)) or len(UnknownFieldSet(getattr(command, kind))))
 
 
-def _kept(answer: CommandResult) -> CommandResult:
+def _answer_for_retries(answer: CommandResult) -> CommandResult:
     """Returns the answer to store for retries. A value that is too long becomes a Conflict."""
     if len(answer.value) <= limits.ANSWER_VALUE_CHARS_MAX:
         return answer

@@ -75,13 +75,13 @@ class Shared:
     """Interns equal values across all runs of a snapshot, as `sharing.py` does for commands."""
 
     def __init__(self) -> None:
-        self._known: dict[Any, dict[Any, Any]] = {}
+        self._interned: dict[Any, dict[Any, Any]] = {}
 
     def of(self, hint: Any, values: list[Any]) -> list[Any]:
-        known = self._known.setdefault(hint, {})
+        interned = self._interned.setdefault(hint, {})
         if get_origin(hint) is Mapping:
-            return [known.setdefault(tuple(value.items()), value) for value in values]
-        return list(map(known.setdefault, values, values))
+            return [interned.setdefault(tuple(value.items()), value) for value in values]
+        return list(map(interned.setdefault, values, values))
 
 
 class Layout(Generic[T]):
@@ -175,8 +175,8 @@ class Layout(Generic[T]):
         if not 1 <= run.rows <= 256:
             raise LogCorrupt(f"the snapshot holds a run of {run.rows} rows; restore a backup")
         try:
-            found = self._decoder.decode(run.columns)
-            return [self._column(name, getattr(found, name), run.rows, shared) for name in self._hints]
+            columns = self._decoder.decode(run.columns)
+            return [self._column(name, getattr(columns, name), run.rows, shared) for name in self._hints]
         except (msgspec.MsgspecError, UnicodeDecodeError, LookupError, ValueError) as error:
             raise _damaged(f"{self.table}: {error}") from error
 
@@ -237,8 +237,10 @@ def _repeats(hint: Any) -> bool:
 def _defaults(row: Any) -> dict[str, Any]:
     if not is_dataclass(row):
         return dict(getattr(row, "_field_defaults", {}))
-    found = {it.name: it.default for it in fields(row) if it.default is not MISSING}
-    return found | {it.name: it.default_factory() for it in fields(row) if it.default_factory is not MISSING}
+    defaults = {it.name: it.default for it in fields(row) if it.default is not MISSING}
+    return defaults | {
+        it.name: it.default_factory() for it in fields(row) if it.default_factory is not MISSING
+    }
 
 
 def _damaged(what: object) -> LogCorrupt:

@@ -58,8 +58,8 @@ class Relations:
 
     def is_tombstone(self, state: State, key: WatchKey) -> bool:
         """Whether the key has lost all its rows. The key of a whole table never counts."""
-        found = self._watches.get(key[0])
-        return found is not None and not any(it.has_rows(state, key[1]) for it in found)
+        watches = self._watches.get(key[0])
+        return watches is not None and not any(it.has_rows(state, key[1]) for it in watches)
 
 
 class Draft:

@@ -48,8 +48,8 @@ def is_server_node(state: State, node: str) -> bool:
 
 def feature_level(state: State, server_ids: Iterable[str]) -> int:
     """The newest level that all of these servers know."""
-    known = {row.meta[ID_META]: row.meta.get(LEVEL_META, "") for row in server_rows(state)}
-    return min((_level(known.get(server_id, "")) for server_id in server_ids), default=FIRST_LEVEL)
+    levels = {row.meta[ID_META]: row.meta.get(LEVEL_META, "") for row in server_rows(state)}
+    return min((_level(levels.get(server_id, "")) for server_id in server_ids), default=FIRST_LEVEL)
 
 
 def all_servers_know(state: State, level: int) -> bool:

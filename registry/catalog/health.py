@@ -45,8 +45,8 @@ def read_service(state: State, node: str, service_id: str) -> Read[ServiceEntry 
 
 def _entries(state: State, table: Tree[Service], name: str) -> tuple[ServiceEntry, ...]:
     nodes = state[NODES]
-    found = ((nodes.get((row.node,)), row) for row in table.prefix((name,)))
-    return tuple(_entry(state, node, row) for node, row in found if node)
+    pairs = ((nodes.get((row.node,)), row) for row in table.prefix((name,)))
+    return tuple(_entry(state, node, row) for node, row in pairs if node)
 
 
 def _entry(state: State, node: Node, row: Service) -> ServiceEntry:

@@ -29,22 +29,22 @@ def entries_of(row: ImportedService) -> Entries:
     return tuple(_entry(it, row.indexes) for it in row.decode().instances)
 
 
-def _entry(said: Instance, indexes: Indexes) -> ServiceEntry:
+def _entry(instance: Instance, indexes: Indexes) -> ServiceEntry:
     """Copies the service's tags into its checks, because the exporter omits long tags there."""
-    service = with_indexes(service_from_pb(said.service), indexes)
+    service = with_indexes(service_from_pb(instance.service), indexes)
     checks = (
         with_values(check_from_pb(it), indexes=indexes, service_tags=service.tags if it.service_id else ())
-        for it in said.checks
+        for it in instance.checks
     )
-    return ServiceEntry(with_indexes(node_from_pb(said.node), indexes), service, tuple(checks))
+    return ServiceEntry(with_indexes(node_from_pb(instance.node), indexes), service, tuple(checks))
 
 
 def read_imported(state: State, peer: str, name: str, *, in_mesh: bool = False) -> Read[Entries]:
     """The instances of a peer's service, or its mesh endpoints."""
     row = state[IMPORTED_SERVICES].get((peer, name))
     entries = entries_of(row) if row else ()
-    found = tuple(it for it in entries if (it.service.connects_to if in_mesh else it.service.name) == name)
-    return state.read(found, watch_imported(peer, name))
+    matching = tuple(it for it in entries if (it.service.connects_to if in_mesh else it.service.name) == name)
+    return state.read(matching, watch_imported(peer, name))
 
 
 def read_qualified(state: State, key: str) -> Read[Entries]:
@@ -62,16 +62,16 @@ class Failover:
     entries: Entries = ()
 
 
-def fail_over(state: State, wish: query_rows.Json, datacenter: str) -> Failover:
+def fail_over(state: State, query: query_rows.Json, datacenter: str) -> Failover:
     """The first peer among a prepared query's targets that has matching instances."""
     tried = 0
-    for target in wish["Failover"]["Targets"] or ():
+    for target in query["Failover"]["Targets"] or ():
         peer = target["Peer"]
         if established_peer(state, peer):
             tried += 1
-            rows = read_imported(state, peer, wish["Service"], in_mesh=wish["Connect"]).rows
-            if found := tuple(row for row in rows if query_rows.matches(row, wish)):
-                return Failover(tried, peer, found)
+            rows = read_imported(state, peer, query["Service"], in_mesh=query["Connect"]).rows
+            if matching := tuple(row for row in rows if query_rows.matches(row, query)):
+                return Failover(tried, peer, matching)
         elif target["Datacenter"] == datacenter:
             tried += 1
     return Failover(tried)
@@ -122,10 +122,10 @@ class DecodedImport:
     @cached_property
     def tags(self) -> dict[str, set[str]]:
         """Maps the names of the service and of its proxies to their tags."""
-        found: dict[str, set[str]] = {}
+        tags: dict[str, set[str]] = {}
         for it in self.row.decode().instances:
-            found.setdefault(it.service.name, set()).update(it.service.tags)
-        return found
+            tags.setdefault(it.service.name, set()).update(it.service.tags)
+        return tags
 
 
 class _Names:
@@ -133,13 +133,13 @@ class _Names:
 
     def __init__(self, pairs: Iterable[tuple[str, DecodedImport]]) -> None:
         self.exact: dict[str, list[DecodedImport]] = {}
-        for name, found in pairs:
-            self.exact.setdefault(name, []).append(found)
+        for name, imported in pairs:
+            self.exact.setdefault(name, []).append(imported)
         self._folded = {name.lower(): name for name in sorted(self.exact)}
 
-    def find(self, asked: str) -> tuple[str, list[DecodedImport]]:
+    def find(self, spelling: str) -> tuple[str, list[DecodedImport]]:
         """The name as the peer spells it, and the imports that have it."""
-        name = asked if asked in self.exact else self._folded.get(asked.lower(), asked)
+        name = spelling if spelling in self.exact else self._folded.get(spelling.lower(), spelling)
         return name, self.exact.get(name, [])
 
 
@@ -157,27 +157,29 @@ class PeerCatalog:
     def nodes(self) -> _Names:
         return _Names((name, it) for it in self.imports.values() for name in it.node_names)
 
-    def node(self, asked: str) -> Node | None:
-        name, imports = self.nodes.find(asked)
-        return next((it.node for found in imports for it in found.entries if it.node.name == name), None)
+    def node(self, spelling: str) -> Node | None:
+        name, imports = self.nodes.find(spelling)
+        return next(
+            (it.node for imported in imports for it in imported.entries if it.node.name == name), None
+        )
 
 
 class PeerCatalogs:
     """Caches decoded imports across states, so that only a changed service is decoded again."""
 
     def __init__(self) -> None:
-        self._kept: dict[str, tuple[Tree[ImportedService], PeerCatalog]] = {}
+        self._cache: dict[str, tuple[Tree[ImportedService], PeerCatalog]] = {}
 
     def of(self, state: State, peer: str) -> PeerCatalog:
         table = state[IMPORTED_SERVICES]
-        made_of, old = self._kept.get(peer) or (None, PeerCatalog({}))
-        if made_of is table:
+        cached_table, old = self._cache.get(peer) or (None, PeerCatalog({}))
+        if cached_table is table:
             return old
         imports = {}
         for row in table.prefix((peer,)):
-            known = old.imports.get(row.name)
-            imports[row.name] = known if known and known.row is row else DecodedImport(row)
+            cached = old.imports.get(row.name)
+            imports[row.name] = cached if cached and cached.row is row else DecodedImport(row)
         catalog = old if imports == old.imports else PeerCatalog(imports)
-        self._kept[peer] = table, catalog
-        self._kept = {name: it for name, it in self._kept.items() if table.has_prefix((name,))}
+        self._cache[peer] = table, catalog
+        self._cache = {name: it for name, it in self._cache.items() if table.has_prefix((name,))}
         return catalog

@@ -59,8 +59,8 @@ def _keyed(index: Index[Any], rows: list[Any], columns: dict[str, list[Any]]) ->
     """Returns the keys and rows of an index. Zipping whole columns is the fastest way to build keys."""
     if index.holds is None and all(name in columns for name in index.names):
         return list(zip(*(columns[name] for name in index.names), strict=True)), rows
-    held = list(filter(index.holds, rows))
-    return list(map(index.key, held)), held
+    indexed = list(filter(index.holds, rows))
+    return list(map(index.key, indexed)), indexed
 
 
 class WatchLoader:
@@ -70,7 +70,7 @@ class WatchLoader:
         self.moved = _SortedLoader()
         self.tombstones: list[Key] = []
         self._shared = shared
-        self._known: dict[tuple[int, int], WatchIndex] = {}
+        self._interned: dict[tuple[int, int], WatchIndex] = {}
 
     def add(
         self, words: list[str], names: list[Any], indexes: list[int], times: list[int], gone: list[bool]
@@ -78,8 +78,8 @@ class WatchLoader:
         if words[0] not in ("instance", "credential"):  # these names are unique, so interning saves nothing
             names = self._shared.of(str, names)
         keys = [(word,) if name is None else (word, name) for word, name in zip(words, names, strict=True)]
-        known, when = self._known, zip(indexes, times, strict=True)
-        rows = [known.get(it) or known.setdefault(it, WatchIndex(*it)) for it in when]
+        interned, when = self._interned, zip(indexes, times, strict=True)
+        rows = [interned.get(it) or interned.setdefault(it, WatchIndex(*it)) for it in when]
         self.moved.add("watch_index", keys, rows)
         if any(gone):
             self.tombstones += [(time, *key) for key, time, it in zip(keys, times, gone, strict=True) if it]

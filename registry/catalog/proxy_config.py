@@ -57,15 +57,17 @@ class TransparentSettings:
 
 def read_transparent(rest_json: bytes) -> TransparentSettings:
     """Parses Proxy.TransparentProxy. Raises InvalidCommand."""
-    said = _Section(rest_json, "Proxy").section("TransparentProxy")
-    said.refuse_if_set("DialedDirectly", "is not supported; list the addresses in the caller's Addresses")
-    addresses = said.texts("Addresses", ADDRESSES_MAX)
+    section = _Section(rest_json, "Proxy").section("TransparentProxy")
+    section.refuse_if_set("DialedDirectly", "is not supported; list the addresses in the caller's Addresses")
+    addresses = section.texts("Addresses", ADDRESSES_MAX)
     for address in addresses:
         try:
             real_address(address)
         except ValueError as error:
             raise InvalidCommand(f"Proxy.TransparentProxy.Addresses {address[:64]!r}: {error}") from None
-    return TransparentSettings(said.integer("OutboundListenerPort", 0, 65_535, 0) or LISTENER_PORT, addresses)
+    return TransparentSettings(
+        section.integer("OutboundListenerPort", 0, 65_535, 0) or LISTENER_PORT, addresses
+    )
 
 
 def read_upstream(config_json: bytes, field: str) -> UpstreamConfig:
@@ -86,8 +88,8 @@ class _Section:
     def _get(self, key: str) -> Any:
         return self._values.get(canonical(key))
 
-    def _refuse(self, key: str, mend: str) -> InvalidCommand:
-        return InvalidCommand(f"{self._field}.{key}: {mend}")
+    def _refuse(self, key: str, reason: str) -> InvalidCommand:
+        return InvalidCommand(f"{self._field}.{key}: {reason}")
 
     def section(self, key: str) -> "_Section":
         path = f"{self._field}.{key}"
@@ -104,9 +106,9 @@ class _Section:
             raise self._refuse(key, f"more than {most}")
         return value
 
-    def refuse_if_set(self, key: str, mend: str) -> None:
+    def refuse_if_set(self, key: str, reason: str) -> None:
         if self._get(key):
-            raise self._refuse(key, mend)
+            raise self._refuse(key, reason)
 
     def ip_address(self, key: str) -> str:
         value = self.text(key)
@@ -115,12 +117,12 @@ class _Section:
         except ValueError:
             raise self._refuse(key, f"{value[:64]!r} is not an IP address") from None
 
-    def choice(self, key: str, known: tuple[str, ...], default: str) -> str:
+    def choice(self, key: str, choices: tuple[str, ...], default: str) -> str:
         value = self.text(key).lower()
         if not value:
             return default
-        if value not in known:
-            raise self._refuse(key, f"{value[:40]!r} is not supported; use {' or '.join(known)}")
+        if value not in choices:
+            raise self._refuse(key, f"{value[:40]!r} is not supported; use {' or '.join(choices)}")
         return value
 
     def integer(self, key: str, least: int, most: int, default: int) -> int:

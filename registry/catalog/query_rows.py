@@ -11,27 +11,27 @@ from .tables.checks import CRITICAL, PASSING
 Json = dict[str, Any]
 
 
-def instances(state: State, wish: Json) -> list[ServiceEntry]:
-    """Returns the healthy instances that match `wish`, the `Service` object of a rendered query."""
-    name = wish["Service"]
-    if wish["Connect"]:
-        found = read_connect_nodes(state, name)
+def instances(state: State, query: Json) -> list[ServiceEntry]:
+    """Returns the healthy instances that match `query`, the `Service` object of a rendered query."""
+    name = query["Service"]
+    if query["Connect"]:
+        read = read_connect_nodes(state, name)
     else:
-        found = any_case.of_service(state, name, partial(read_service_nodes, state))
-    return [row for row in found.rows if matches(row, wish)]
+        read = any_case.of_service(state, name, partial(read_service_nodes, state))
+    return [row for row in read.rows if matches(row, query)]
 
 
-def matches(row: ServiceEntry, wish: Json) -> bool:
+def matches(row: ServiceEntry, query: Json) -> bool:
     """Whether an instance is healthy and matches the query."""
-    ignored = set(wish["IgnoreCheckIDs"])
+    ignored = set(query["IgnoreCheckIDs"])
     statuses = {check.status for check in row.checks if check.id not in ignored}
-    if CRITICAL in statuses or (wish["OnlyPassing"] and statuses - {PASSING}):
+    if CRITICAL in statuses or (query["OnlyPassing"] and statuses - {PASSING}):
         return False
     tags = {tag.lower() for tag in row.service.tags}
     return (
-        all(_has_tag(tags, wanted.lower()) for wanted in wish["Tags"])
-        and _has(row.node.meta, wish["NodeMeta"])
-        and _has(row.service.meta, wish["ServiceMeta"])
+        all(_has_tag(tags, wanted.lower()) for wanted in query["Tags"])
+        and _has(row.node.meta, query["NodeMeta"])
+        and _has(row.service.meta, query["ServiceMeta"])
     )
 
 
@@ -44,7 +44,7 @@ def _has(meta: Any, wanted: dict[str, str]) -> bool:
     return all(meta.get(key) == value for key, value in wanted.items())
 
 
-def failovers(wish: Json, datacenter: str) -> int:
+def failovers(query: Json, datacenter: str) -> int:
     """Counts the failover targets that name this datacenter. As in Consul, unknown targets do not count."""
-    targets = wish["Failover"]["Targets"] or []
+    targets = query["Failover"]["Targets"] or []
     return sum(not target["Peer"] and target["Datacenter"] == datacenter for target in targets)

@@ -47,12 +47,12 @@ def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
     The cluster's membership is not part of the state, so a restore does not change it.
     """
     refuse_unless(len(command.id) == RESTORE_ID_BYTES, f"id: must have {RESTORE_ID_BYTES} bytes")
-    known = () if command.part == 0 else tuple(draft.state[RESTORE_PARTS].values())
-    if len(known) != command.part or any(row.id != command.id for row in known):
+    earlier = () if command.part == 0 else tuple(draft.state[RESTORE_PARTS].values())
+    if len(earlier) != command.part or any(row.id != command.id for row in earlier):
         raise Conflict("another restore has begun meanwhile; restore again if it is still wanted")
-    parts = (*known, RestorePart(command.id, command.part, tuple(command.records)))
+    parts = (*earlier, RestorePart(command.id, command.part, tuple(command.records)))
     if not command.digest:
-        if not known:
+        if not earlier:
             draft.delete(RESTORE_PARTS, *draft.state[RESTORE_PARTS].values())
         if command.records:
             draft.put(RESTORE_PARTS, parts[-1])
@@ -63,20 +63,20 @@ def apply_restore(draft: Draft, command: command_pb2.Restore) -> Steps:
         yield
     refuse_unless(digest.digest() == command.digest, "digest: is not that of the parts")
     try:
-        found = yield from decode_steps(record for row in parts for record in row.records)
+        restored = yield from decode_steps(record for row in parts for record in row.records)
     except LogCorrupt as error:
         raise InvalidCommand(str(error)) from None
     before = draft.state
-    draft.replace_state(_continued(draft, found))
+    draft.replace_state(_continued(draft, restored))
     note_restore(draft)
     yield from after_restore(draft, before, command.id.hex())
     return ""
 
 
 def digest_of(records: Iterable[bytes]) -> bytes:
-    found = hashlib.sha256()
-    _add_to(found, records)
-    return found.digest()
+    digest = hashlib.sha256()
+    _add_to(digest, records)
+    return digest.digest()
 
 
 def _add_to(digest: "hashlib._Hash", records: Iterable[bytes]) -> None:
@@ -85,23 +85,23 @@ def _add_to(digest: "hashlib._Hash", records: Iterable[bytes]) -> None:
         digest.update(record)
 
 
-def _continued(draft: Draft, found: State) -> State:
+def _continued(draft: Draft, restored: State) -> State:
     """Fits the restored state into this log. All watch indexes and the roots epoch move forward."""
     here = draft.state.cluster
-    if found.cluster is None or (here and found.cluster.datacenter != here.datacenter):
-        theirs = found.cluster.datacenter if found.cluster else "no cluster"
+    if restored.cluster is None or (here and restored.cluster.datacenter != here.datacenter):
+        theirs = restored.cluster.datacenter if restored.cluster else "no cluster"
         raise InvalidCommand(
             f"the snapshot is of {theirs}, this cluster of {here.datacenter if here else 'none'}; "
             "give one of this datacenter"
         )
-    slots = found.slots | {RESTORE_PARTS: Tree()}
-    if found.cluster == here and draft.state[LAST_BACKUP].time_ms:  # a restore deletes no backup
+    slots = restored.slots | {RESTORE_PARTS: Tree()}
+    if restored.cluster == here and draft.state[LAST_BACKUP].time_ms:  # a restore deletes no backup
         slots[LAST_BACKUP] = draft.state[LAST_BACKUP]
-    return found.replace(
+    return restored.replace(
         index=draft.index,
         time_ms=draft.now_ms,
         floor=draft.index,
-        roots_epoch=max(found.roots_epoch, draft.state.roots_epoch) + 1,
+        roots_epoch=max(restored.roots_epoch, draft.state.roots_epoch) + 1,
         slots=slots,
         moved=Tree(),
         tombstones=Tree(),

@@ -22,8 +22,8 @@ _MODULES = [
 
 def _declared(kind: type[T]) -> list[T]:
     """Returns each declaration once, however many files import it."""
-    found = (it for module in _MODULES for it in vars(module).values() if isinstance(it, kind))
-    return list(dict.fromkeys(found))
+    declarations = (it for module in _MODULES for it in vars(module).values() if isinstance(it, kind))
+    return list(dict.fromkeys(declarations))
 
 
 TABLES: list[Table[Any] | Single[Any]] = [*_declared(Table), *_declared(Single)]

@@ -146,8 +146,8 @@ def _head(record: bytes) -> state_pb2.SnapshotHead:
 
 def count_rows(records: Iterable[bytes]) -> dict[str, int]:
     """Counts the rows of each table, sorted by table name. Raises LogCorrupt."""
-    found: Counter[str] = Counter()
+    counts: Counter[str] = Counter()
     for record in islice(records, 1, None):  # skips the head
         run = read_run(record)
-        found[run.table] += run.rows
-    return dict(sorted(found.items()))
+        counts[run.table] += run.rows
+    return dict(sorted(counts.items()))

@@ -71,8 +71,8 @@ class State(Struct, frozen=True):
     slots: dict[Slot[Any], Any] = field(default_factory=dict)
 
     def __getitem__(self, slot: Slot[T]) -> T:
-        found: T = self.slots.get(slot, slot.default)
-        return found
+        value: T = self.slots.get(slot, slot.default)
+        return value
 
     def replace(self, **changes: Any) -> "State":
         return replace(self, **changes)
@@ -88,8 +88,8 @@ class State(Struct, frozen=True):
 
     def index_of(self, key: WatchKey) -> int:
         """Returns the index at which the key's rows last changed or were deleted. It is at least 1."""
-        found = self.moved.get(key)
-        return found.index if found else self.floor
+        change = self.moved.get(key)
+        return change.index if change else self.floor
 
     def has_moved(self, keys: Iterable[WatchKey], after_index: int) -> bool:
         """Whether the index of one of the keys is above `after_index`."""

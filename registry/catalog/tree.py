@@ -59,8 +59,8 @@ class Tree(Generic[V]):
             height -= 1
         at = bisect_left(keys, key)
         if at < len(keys) and keys[at] == key:
-            found: V = values[at]
-            return found
+            value: V = values[at]
+            return value
         return None
 
     def last(self) -> Key | None:
@@ -155,13 +155,13 @@ def _descend(node: _Node, height: int, key: Key) -> tuple[_Path, _Node]:
     return path, node
 
 
-def _climb(path: _Path, made: _Node) -> _Node:
+def _climb(path: _Path, node: _Node) -> _Node:
     """Replaces the node at the end of the path. Returns the new root."""
     for (bounds, children), at in reversed(path):
         children = children.copy()
-        children[at] = made
-        made = bounds, children
-    return made
+        children[at] = node
+        node = bounds, children
+    return node
 
 
 def _split(path: _Path, bound: Key, halves: tuple[_Node, _Node], height: int, size: int) -> Tree[Any]:
@@ -179,22 +179,22 @@ def _split(path: _Path, bound: Key, halves: tuple[_Node, _Node], height: int, si
     return Tree(([bound], list(halves)), height + 1, size)
 
 
-def _join(path: _Path, made: _Node, height: int) -> tuple[_Node, int]:
+def _join(path: _Path, node: _Node, height: int) -> tuple[_Node, int]:
     """Merges an underfull node at the end of the path with a neighbour. Returns the root and height."""
     is_leaf = True
     while path:
         (bounds, children), at = path.pop()
         bounds, children = bounds.copy(), children.copy()
         left = max(0, at - 1)
-        pair = (children[left], made) if at else (made, children[1])
+        pair = (children[left], node) if at else (node, children[1])
         children[left : left + 2], bounds[left : left + 1] = _joined(pair, bounds[left], is_leaf)
-        made = bounds, children
+        node = bounds, children
         if len(children) >= _MIN and path:
-            return _climb(path, made), height
+            return _climb(path, node), height
         is_leaf = False
-    if len(made[1]) == 1:  # a root with one child
-        return made[1][0], height - 1
-    return made, height
+    if len(node[1]) == 1:  # a root with one child
+        return node[1][0], height - 1
+    return node, height
 
 
 def _joined(pair: tuple[_Node, _Node], bound: Key, is_leaf: bool) -> tuple[list[_Node], list[Key]]:

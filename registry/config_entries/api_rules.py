@@ -41,16 +41,16 @@ def _prepare(kind: Any, raw: Any, path: str) -> None:
     """Normalises wrapped base64, quoted numbers and methods. Refuses bare durations meant as seconds."""
     for item in raw if isinstance(raw, list) else [raw]:
         for key, value in item.items() if isinstance(item, dict) else ():
-            if (known := fields_of(kind).get(canonical(key))) is None:
+            if (field := fields_of(kind).get(canonical(key))) is None:
                 continue
-            spec = known.spec
+            spec = field.spec
             if spec.inner:
                 _prepare(spec.inner, value, f"{path}{spec.name}.")
             elif path + spec.name == _ROUTE_METHODS and isinstance(value, list):
                 item[key] = [it.upper() if isinstance(it, str) and it.isascii() else it for it in value]
             elif spec.name == "JWKS" and isinstance(value, str):
                 item[key] = "".join(value.split())
-            elif type(known.default) in (int, float) and not spec.is_duration:
+            elif type(field.default) in (int, float) and not spec.is_duration:
                 item[key] = as_number(value)
             elif spec.is_duration and type(value) in (int, float):
                 try:

@@ -37,17 +37,17 @@ def text(
     what: str = "text",
 ) -> Any:
     """A string that defaults to "". `choices` match in any case, and are stored as declared."""
-    known = {choice.lower(): choice for choice in choices}
+    spellings = {choice.lower(): choice for choice in choices}
 
     def take(value: object, path: str) -> str:
         if not isinstance(value, str):
             raise UnreadableEntry(path, "must be a string")
         if len(value) > most:
             raise InvalidEntry(path, f"is longer than {most} characters")
-        if known and value:
-            if value.lower() not in known:
+        if spellings and value:
+            if value.lower() not in spellings:
                 raise InvalidEntry(path, f"{value[:50]!r} is none of {', '.join(choices)}")
-            value = known[value.lower()]
+            value = spellings[value.lower()]
         if check and value:
             check(value, path)
         return value
@@ -252,11 +252,11 @@ def keyed(name: str, kind: type[T], doc: str, *, check: Check, most: int = ITEMS
     """A map from names to objects of the class `kind`. `check` validates each name."""
 
     def take(value: object, path: str) -> dict[str, T]:
-        found: dict[str, T] = {}
+        parsed: dict[str, T] = {}
         for key, item in sorted(_entries(value, path, most).items()):
             check(key, path)
-            found[key] = read(kind, item, f'{path}["{key}"]')
-        return found
+            parsed[key] = read(kind, item, f'{path}["{key}"]')
+        return parsed
 
     def give(value: Mapping[str, T]) -> dict[str, object]:
         return {key: show(item) for key, item in value.items()}
@@ -280,16 +280,16 @@ def text_map(
     """A map of strings with free-form keys. `check` takes key, value and path."""
 
     def take(value: object, path: str) -> dict[str, str]:
-        given = sorted(_entries(value, path, most).items())
-        found = {key: "" if item is None else item for key, item in given}  # Go decodes null as ""
-        for key, item in found.items():
+        pairs = sorted(_entries(value, path, most).items())
+        strings = {key: "" if item is None else item for key, item in pairs}  # Go decodes null as ""
+        for key, item in strings.items():
             if not isinstance(item, str):
                 raise UnreadableEntry(f"{path}.{key[:100]}", "must be a string")
             if len(key) > TEXT_CHARS_MAX or len(item) > 2 * TEXT_CHARS_MAX:
                 raise InvalidEntry(f"{path}.{key[:100]}", f"is longer than {2 * TEXT_CHARS_MAX} characters")
             if check:
                 check(key, item, path)
-        return found
+        return strings
 
     return field(Spec(name, "text by name", doc, take, dict), factory=dict)
 
@@ -298,9 +298,9 @@ def opaque(name: str, doc: str) -> Any:
     """A JSON object that is kept as it is, in the order of its keys."""
 
     def take(value: object, path: str) -> dict[str, object]:
-        found = _entries(value, path, OPAQUE_ITEMS_MAX)
-        _count(found, path, JSON_DEPTH_MAX, [OPAQUE_ITEMS_MAX])
-        return found
+        document = _entries(value, path, OPAQUE_ITEMS_MAX)
+        _count(document, path, JSON_DEPTH_MAX, [OPAQUE_ITEMS_MAX])
+        return document
 
     return field(Spec(name, "object", doc, take), factory=dict)
 
@@ -324,38 +324,38 @@ def unsupported(name: str, why: str) -> Any:
     return field(Spec(name, "", why, take, is_supported=False), None)
 
 
-def since_peering(made: Any) -> Any:
+def since_peering(declared: Any) -> Any:
     """Marks a field that needs PEERING_FIELDS_LEVEL. An empty value counts as absent, as on old servers."""
-    return _once_unsupported(made, PEERING_FIELDS_LEVEL)
+    return _once_unsupported(declared, PEERING_FIELDS_LEVEL)
 
 
-def since_sites(made: Any) -> Any:
+def since_sites(declared: Any) -> Any:
     """Like `since_peering`, for SITES_FIELDS_LEVEL."""
-    return _once_unsupported(made, SITES_FIELDS_LEVEL)
+    return _once_unsupported(declared, SITES_FIELDS_LEVEL)
 
 
-def _once_unsupported(made: Any, level: int) -> Any:
-    spec = spec_of(made)
+def _once_unsupported(declared: Any, level: int) -> Any:
+    spec = spec_of(declared)
 
     def take(value: object, path: str) -> Any:
-        return made.default if _is_empty(value) else spec.read(value, path)
+        return declared.default if _is_empty(value) else spec.read(value, path)
 
-    return field(replace(spec, read=take, level=level), made.default)
+    return field(replace(spec, read=take, level=level), declared.default)
 
 
-def since_streams(made: Any) -> Any:
+def since_streams(declared: Any) -> Any:
     """A field that servers before STREAM_FIELDS_LEVEL do not know."""
-    return field(replace(spec_of(made), level=STREAM_FIELDS_LEVEL), made.default)
+    return field(replace(spec_of(declared), level=STREAM_FIELDS_LEVEL), declared.default)
 
 
-def since_ports(made: Any) -> Any:
+def since_ports(declared: Any) -> Any:
     """A field that servers before PORT_FIELDS_LEVEL do not know."""
-    return field(replace(spec_of(made), level=PORT_FIELDS_LEVEL), made.default)
+    return field(replace(spec_of(declared), level=PORT_FIELDS_LEVEL), declared.default)
 
 
-def since_figures(made: Any) -> Any:
+def since_figures(declared: Any) -> Any:
     """A field that servers before FIGURES_FIELDS_LEVEL do not know."""
-    return field(replace(spec_of(made), level=FIGURES_FIELDS_LEVEL), made.default)
+    return field(replace(spec_of(declared), level=FIGURES_FIELDS_LEVEL), declared.default)
 
 
 def _is_empty(value: object) -> bool:

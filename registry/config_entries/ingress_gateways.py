@@ -68,12 +68,12 @@ def tls_settings(gateway: GatewayTls | None, listener: ListenerTls | None) -> Tl
 
 
 def _check_tls(path: str, gateway: GatewayTls | None, own: ListenerTls | None) -> None:
-    found = tls_settings(gateway, own)
-    if found is None:
+    tls = tls_settings(gateway, own)
+    if tls is None:
         is_tuned = own and (own.oldest or own.newest or own.cipher_suites)
         refuse_unless(not is_tuned, path, "TLS", "has settings, but TLS is off; name Certificates")
     else:
-        refuse_unless(found.allows_1_2 or found.allows_1_3, path, "TLS", "MinVersion is above MaxVersion")
+        refuse_unless(tls.allows_1_2 or tls.allows_1_3, path, "TLS", "MinVersion is above MaxVersion")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -65,9 +65,9 @@ def trusted_proxies() -> Any:
 
 def check_edits(path: str, name: str, edits: Iterable[HeaderEdits | None]) -> None:
     """Refuses edits for which a gateway would refuse its whole configuration."""
-    given = [it for it in edits if it]
-    values = [value for it in given for value in (*it.add.values(), *it.set.values())]
-    count = len(values) + sum(len(it.remove) for it in given)
+    present = [it for it in edits if it]
+    values = [value for it in present for value in (*it.add.values(), *it.set.values())]
+    count = len(values) + sum(len(it.remove) for it in present)
     refuse_unless(count <= EDITS_MAX, path, name, f"has {count} edits, the most is {EDITS_MAX}")
     refuse_unless(
         all(it.isascii() and it.isprintable() and it == it.strip() for it in values),

@@ -37,16 +37,16 @@ class Changed(NamedTuple):
 def changed(entry: Json) -> Iterator[Changed]:
     """Yields the affected conditions. `entry` is the API's JSON for one of KINDS."""
     kind, name = entry["Kind"], entry["Name"]
-    key, way = _LISTS[kind]
+    key, path = _LISTS[kind]
     holders = entry.get("Sources") or () if kind == INTENTIONS else (entry,)
     for number, holder in enumerate(holders):
         prefix = f"Sources[{number}]." if kind == INTENTIONS else ""
         items = holder.get(key) or ()
         for at, item in enumerate(items):
             beside = [
-                _rules(it, way) for it in items[max(0, at - 1) : at + 2] if _action(it) == _action(item)
+                _rules(it, path) for it in items[max(0, at - 1) : at + 2] if _action(it) == _action(item)
             ]
-            for header in _inverted(_rules(item, way), beside):
+            for header in _inverted(_rules(item, path), beside):
                 effect = _EFFECTS.get(_action(item), "passed over")
                 yield Changed(kind, name, f"{prefix}{key}[{at}]", header, effect)
 
@@ -65,8 +65,8 @@ def _action(item: Json) -> str:
     return str(item.get("Action") or "")
 
 
-def _rules(item: Json, way: Sequence[str]) -> Json:
-    found: Any = item
-    for key in way:
-        found = found.get(key) or {}
-    return dict(found)
+def _rules(item: Json, path: Sequence[str]) -> Json:
+    value: Any = item
+    for key in path:
+        value = value.get(key) or {}
+    return dict(value)

@@ -81,8 +81,8 @@ def kind_and_name(raw: object) -> tuple[type[Entry], str]:
     """Reads only Kind and Name from a JSON value. Raises UnreadableEntry."""
     if not isinstance(raw, dict):
         raise UnreadableEntry("", "the body must be a JSON object")
-    found = {canonical(str(key)): value for key, value in raw.items()}
-    kind, name = found.get("kind"), found.get("name")
+    values = {canonical(str(key)): value for key, value in raw.items()}
+    kind, name = values.get("kind"), values.get("name")
     if not isinstance(kind, str) or not kind:
         raise UnreadableEntry("", "Payload does not contain a kind/Kind key at the top level")
     return kind_of(kind), str(name or "")
@@ -90,14 +90,14 @@ def kind_and_name(raw: object) -> tuple[type[Entry], str]:
 
 def entry_of(raw: object) -> Entry:
     """Builds an entry from a JSON value. Raises InvalidEntry."""
-    made, name = kind_and_name(raw)
-    if not name and made.ONLY_NAME and isinstance(raw, dict):
+    kind, name = kind_and_name(raw)
+    if not name and kind.ONLY_NAME and isinstance(raw, dict):
         raw = {
             **{key: value for key, value in raw.items() if canonical(str(key)) != "name"},
-            "Name": made.ONLY_NAME,
+            "Name": kind.ONLY_NAME,
         }
-    entry = read(made, raw, "")
-    _check_name(made, entry.name)
+    entry = read(kind, raw, "")
+    _check_name(kind, entry.name)
     return entry
 
 

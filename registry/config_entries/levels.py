@@ -22,11 +22,11 @@ def _levels(value: object, is_intention: bool) -> Iterator[int]:
     if isinstance(value, ServiceCanary) and value.max_error_percent == ERROR_PERCENT:
         yield FIGURES_FIELDS_LEVEL
     for attribute, spec, default in fields_of(cast(Any, type(value))).values():
-        found = getattr(value, attribute)
-        if found == default:
+        setting = getattr(value, attribute)
+        if setting == default:
             continue
         yield PEERING_FIELDS_LEVEL if is_intention and spec.name == "Peer" else spec.level
         if spec.inner:
-            items = tuple(found.values()) if isinstance(found, Mapping) else found
+            items = tuple(setting.values()) if isinstance(setting, Mapping) else setting
             for item in items if isinstance(items, tuple) else (items,):
                 yield from _levels(item, is_intention)

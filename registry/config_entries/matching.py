@@ -37,10 +37,10 @@ class HeaderMatch:
     )
 
     def check(self, path: str) -> None:
-        given = (self.present, self.exact, self.prefix, self.suffix, self.contains, self.regex)
+        conditions = (self.present, self.exact, self.prefix, self.suffix, self.contains, self.regex)
         refuse_unless(self.name, path, "Name", "is missing")
         refuse_unless(
-            sum(map(bool, given)) == 1,
+            sum(map(bool, conditions)) == 1,
             path,
             "",
             "give one of Present, Exact, Prefix, Suffix, Contains, Regex",
@@ -62,8 +62,8 @@ class QueryMatch:
 
     def check(self, path: str) -> None:
         refuse_unless(self.name, path, "Name", "is missing")
-        given = (self.present, self.exact, self.regex)
-        refuse_unless(sum(map(bool, given)) == 1, path, "", "give one of Present, Exact, Regex")
+        conditions = (self.present, self.exact, self.regex)
+        refuse_unless(sum(map(bool, conditions)) == 1, path, "", "give one of Present, Exact, Regex")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,9 +83,9 @@ class HttpRules:
     methods: tuple[str, ...] = texts("Methods", "HTTP methods. One must match.", check=checks.method)
 
     def check(self, path: str) -> None:
-        given = (self.path_exact, self.path_prefix, self.path_regex)
+        conditions = (self.path_exact, self.path_prefix, self.path_regex)
         refuse_unless(
-            sum(map(bool, given)) <= 1, path, "", "give at most one of PathExact, PathPrefix, PathRegex"
+            sum(map(bool, conditions)) <= 1, path, "", "give at most one of PathExact, PathPrefix, PathRegex"
         )
         refuse_unless(
             not self.case_insensitive or self.path_exact or self.path_prefix,
@@ -204,5 +204,5 @@ PORT_MAX = 65_535
 
 
 def port(name: str, doc: str) -> int:
-    found: int = integer(name, doc, 0, PORT_MAX)
-    return found
+    field: int = integer(name, doc, 0, PORT_MAX)
+    return field

@@ -129,16 +129,16 @@ class LocalJwks:
 def decoded_jwks(text: str, path: str = "JWKS") -> str:
     """The key set as JSON text. Raises InvalidEntry."""
     try:
-        found = base64.b64decode(text, validate=True)
-        found.decode()  # accepts UTF-16 without a BOM, because 0.1.0 may have stored such entries
-        keys = json.loads(found)["keys"]
+        raw = base64.b64decode(text, validate=True)
+        raw.decode()  # accepts UTF-16 without a BOM, because 0.1.0 may have stored such entries
+        keys = json.loads(raw)["keys"]
     except (binascii.Error, ValueError, TypeError, KeyError, RecursionError):
         raise InvalidEntry(path, 'must be base64 of UTF-8 JSON: {"keys": [...]}') from None
     if not isinstance(keys, list) or not keys or not all(isinstance(key, dict) for key in keys):
         raise InvalidEntry(path, "has no keys")
     if any("d" in key or "k" in key for key in keys):
         raise InvalidEntry(path, "holds a private or symmetric key: give public keys only")
-    return found.decode(json.detect_encoding(found))
+    return raw.decode(json.detect_encoding(raw))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -215,9 +215,9 @@ class JwtLocation:
     cookie: LocationName | None = nested("Cookie", LocationName, "A cookie.")
 
     def check(self, path: str) -> None:
-        given = (self.header, self.query, self.cookie)
+        locations = (self.header, self.query, self.cookie)
         refuse_unless(
-            sum(it is not None for it in given) == 1, path, "", "give one of Header, QueryParam, Cookie"
+            sum(it is not None for it in locations) == 1, path, "", "give one of Header, QueryParam, Cookie"
         )
 
 

@@ -42,22 +42,23 @@ def field(spec: Spec, zero: object = None, factory: Callable[[], object] | None 
     return dataclasses.field(default=zero, metadata={_SPEC: spec})
 
 
-def spec_of(made: "dataclasses.Field[Any]") -> Spec:
-    return cast(Spec, made.metadata[_SPEC])
+def spec_of(declared: "dataclasses.Field[Any]") -> Spec:
+    return cast(Spec, declared.metadata[_SPEC])
 
 
-class Known(NamedTuple):
+class DeclaredField(NamedTuple):
     attribute: str
     spec: Spec
     default: object
 
 
 @cache
-def fields_of(kind: Any) -> dict[str, Known]:
+def fields_of(kind: Any) -> dict[str, DeclaredField]:
     """Maps canonical keys to the fields of a class, in declaration order."""
-    found = (it for it in dataclasses.fields(kind) if _SPEC in it.metadata)
+    declared = (it for it in dataclasses.fields(kind) if _SPEC in it.metadata)
     return {
-        canonical(it.metadata[_SPEC].name): Known(it.name, it.metadata[_SPEC], _default(it)) for it in found
+        canonical(it.metadata[_SPEC].name): DeclaredField(it.name, it.metadata[_SPEC], _default(it))
+        for it in declared
     }
 
 
@@ -65,7 +66,7 @@ def _default(it: "dataclasses.Field[Any]") -> object:
     return it.default_factory() if callable(it.default_factory) else it.default
 
 
-def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **given: Any) -> T:
+def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **preset: Any) -> T:
     """Builds a `kind` from JSON. Extra keyword arguments preset attributes. Raises InvalidEntry.
 
     `is_lenient` ignores unknown keys, because other programs also read the opaque `Config` of registrations.
@@ -75,42 +76,42 @@ def read(kind: type[T], raw: object, path: str, *, is_lenient: bool = False, **g
         raw = raw[0]  # HCL writes a block as a list of one
     if not isinstance(raw, dict):
         raise UnreadableEntry(path, "must be an object")
-    specs, values, seen = fields_of(cast(Any, kind)), dict(given), set[str]()
+    specs, values, seen = fields_of(cast(Any, kind)), dict(preset), set[str]()
     for key, value in raw.items():
-        known = specs.get(canonical(str(key)))
-        if is_lenient and (known is None or not known.spec.is_supported or known.spec.level):
+        declared = specs.get(canonical(str(key)))
+        if is_lenient and (declared is None or not declared.spec.is_supported or declared.spec.level):
             continue
-        if known is None:
+        if declared is None:
             raise UnreadableEntry("", f'invalid config key "{_join(path, str(key))[:200]}"')
-        attribute, spec, _ = known
+        attribute, spec, _ = declared
         if attribute in seen:
             raise UnreadableEntry(_join(path, spec.name), "is written twice")
         seen.add(attribute)
         if value is not None:
             values[attribute] = spec.read(value, _join(path, spec.name))
-    made = kind(**values)
-    check = getattr(made, "check", None)
+    parsed = kind(**values)
+    check = getattr(parsed, "check", None)
     if check is not None:
         check(path)
-    return made
+    return parsed
 
 
 def show(value: object) -> dict[str, object]:
     """The inverse of `read`."""
-    told: dict[str, object] = {spec.name: spec.show(found) for spec, found in _told(value)}
+    document: dict[str, object] = {spec.name: spec.show(setting) for spec, setting in _non_defaults(value)}
     empty = (it.spec.name for it in fields_of(cast(Any, type(value))).values() if it.spec.is_shown_empty)
-    return {name: {} for name in empty} | told
+    return {name: {} for name in empty} | document
 
 
 def parts_of(value: object, path: str = "") -> Iterator[tuple[str, object]]:
     """Yields the object and all nested objects with their paths, innermost first."""
-    for spec, found in _told(value):
+    for spec, setting in _non_defaults(value):
         at = _join(path, spec.name)
-        if spec.inner and isinstance(found, tuple | Mapping):
-            for key, item in found.items() if isinstance(found, Mapping) else enumerate(found):
+        if spec.inner and isinstance(setting, tuple | Mapping):
+            for key, item in setting.items() if isinstance(setting, Mapping) else enumerate(setting):
                 yield from parts_of(item, f"{at}[{json.dumps(key)}]")
         elif spec.inner:
-            yield from parts_of(found, at)
+            yield from parts_of(setting, at)
     yield path, value
 
 
@@ -119,11 +120,11 @@ def canonical_json(value: object) -> bytes:
     return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-def _told(value: object) -> Iterator[tuple[Spec, Any]]:
+def _non_defaults(value: object) -> Iterator[tuple[Spec, Any]]:
     for attribute, spec, default in fields_of(cast(Any, type(value))).values():
-        found = getattr(value, attribute)
-        if found != default:
-            yield spec, found
+        setting = getattr(value, attribute)
+        if setting != default:
+            yield spec, setting
 
 
 def _join(path: str, name: str) -> str:

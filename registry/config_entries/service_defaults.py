@@ -165,8 +165,8 @@ class ActiveHealthCheck:
     tcp: bool = flag("TCP", "Checks that a TCP connection opens.")
 
     def check(self, path: str) -> None:
-        given = (self.grpc is not None, self.http is not None, self.tcp)
-        refuse_unless(sum(given) == 1, path, "", "give one of GRPC, HTTP, TCP")
+        choices = (self.grpc is not None, self.http is not None, self.tcp)
+        refuse_unless(sum(choices) == 1, path, "", "give one of GRPC, HTTP, TCP")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -226,8 +226,8 @@ class RateLimitRoute:
     )
 
     def check(self, path: str) -> None:
-        given = (self.path_exact, self.path_prefix, self.path_regex)
-        refuse_unless(sum(map(bool, given)) == 1, path, "", "give one of PathExact, PathPrefix, PathRegex")
+        choices = (self.path_exact, self.path_prefix, self.path_regex)
+        refuse_unless(sum(map(bool, choices)) == 1, path, "", "give one of PathExact, PathPrefix, PathRegex")
         refuse_unless(self.requests_per_second, path, "RequestsPerSecond", "is missing")
 
 
@@ -346,11 +346,13 @@ class ServiceDefaults(Entry):
     envoy_extensions: None = unsupported("EnvoyExtensions", _ENVOY)
 
     def check(self, path: str) -> None:
-        for name, value, least, told in (
+        for name, value, least, minimum in (
             ("KeepAliveTimeout", self.keep_alive_timeout_ms, SILENCE_MS_MIN, f"{SILENCE_MS_MIN // 1000}s"),
             ("MaxBufferedMB", self.max_buffered_mb, BUFFERED_MB_MIN, BUFFERED_MB_MIN),
         ):
-            refuse_unless(not 0 < value < least, path, name, f"must be at least {told}, or 0 for the default")
+            refuse_unless(
+                not 0 < value < least, path, name, f"must be at least {minimum}, or 0 for the default"
+            )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -407,18 +409,18 @@ class ProxyDefaults(Entry):
     )
 
     def check(self, path: str) -> None:
-        said = self.said_protocol
+        protocol = self.said_protocol
         refuse_unless(
-            not said or said in PROTOCOLS,
+            not protocol or protocol in PROTOCOLS,
             path,
             "Config.protocol",
-            f"{said[:40]!r} is none of {', '.join(PROTOCOLS)}",
+            f"{protocol[:40]!r} is none of {', '.join(PROTOCOLS)}",
         )
 
     @property
     def said_protocol(self) -> str:
         """The protocol of services that declare none."""
-        found = self.config.get("protocol") or self.config.get("Protocol") or ""
-        if not isinstance(found, str):
+        protocol = self.config.get("protocol") or self.config.get("Protocol") or ""
+        if not isinstance(protocol, str):
             raise InvalidEntry("Config.protocol", "must be a string")
-        return found.lower()
+        return protocol.lower()

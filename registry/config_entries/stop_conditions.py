@@ -45,12 +45,12 @@ class Condition:
 
 def parse(text: str, path: str) -> Condition:
     """Raises InvalidEntry."""
-    found = _TEXT.fullmatch(text.strip()) if len(text) <= CHARS_MAX else None
-    if found is None or (found["metric"] != ERROR_RATE and found["metric"] not in QUANTILES):
+    match = _TEXT.fullmatch(text.strip()) if len(text) <= CHARS_MAX else None
+    if match is None or (match["metric"] != ERROR_RATE and match["metric"] not in QUANTILES):
         metrics = ", ".join((ERROR_RATE, *QUANTILES))
         raise InvalidEntry(path, f"{text[:60]!r}: write error-rate>5% or p99>500ms ({metrics})")
-    limit = _share(found["limit"], path) if found["metric"] == ERROR_RATE else _seconds(found["limit"], path)
-    return Condition(found["service"] or "", found["metric"], limit)
+    limit = _share(match["limit"], path) if match["metric"] == ERROR_RATE else _seconds(match["limit"], path)
+    return Condition(match["service"] or "", match["metric"], limit)
 
 
 def _share(text: str, path: str) -> float:

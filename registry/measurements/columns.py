@@ -31,8 +31,8 @@ class Chunk(NamedTuple):
     data: bytes
 
     def columns(self) -> Columns:
-        found: Columns = orjson.loads(zlib.decompress(self.data))
-        return found
+        columns: Columns = orjson.loads(zlib.decompress(self.data))
+        return columns
 
     def flows(self) -> list[Flow]:
         return _flows(self.columns())
@@ -82,11 +82,11 @@ class Sum:
         self._gauges = {it: {} for it in _GAUGES}
 
     def add(self, columns: Columns) -> None:
-        known, numbers = self._places, self._numbers
+        place_of, numbers = self._places, self._numbers
         pairs = zip(columns["source"], columns["destination"], strict=True)
-        places = [known.setdefault(pair, len(known)) for pair in pairs]
+        places = [place_of.setdefault(pair, len(place_of)) for pair in pairs]
         for sums in numbers.values():
-            sums += [0] * (len(known) - len(sums))
+            sums += [0] * (len(place_of) - len(sums))
 
         def nonzero(name: str) -> Iterator[tuple[int, Any]]:
             return (
@@ -120,34 +120,34 @@ class Sum:
 
     def flows(self) -> Steps[list[Flow]]:
         """Returns the summed flows, sorted by source and destination."""
-        found: list[Flow] = []
+        flows: list[Flow] = []
         pairs = list(self._places)
         for start in range(0, len(pairs), CHUNK_FLOWS):
-            found += _flows(self._columns(pairs[start : start + CHUNK_FLOWS], start))
+            flows += _flows(self._columns(pairs[start : start + CHUNK_FLOWS], start))
             yield
         for place, arrivals in self._rerouted.items():
-            found[place] = _with_arrivals(found[place], *arrivals)
-        return sorted(found, key=attrgetter("source", "destination"))
+            flows[place] = _with_arrivals(flows[place], *arrivals)
+        return sorted(flows, key=attrgetter("source", "destination"))
 
     def _columns(self, pairs: Sequence[Pair], start: int) -> Columns:
         places = range(start, start + len(pairs))
-        made: Columns = {name: it[start : start + len(pairs)] for name, it in self._numbers.items()}
+        columns: Columns = {name: it[start : start + len(pairs)] for name, it in self._numbers.items()}
         for name in _COUNTERS:
-            if max(made[name]) > TOTAL_MAX:
-                made[name] = [min(it, TOTAL_MAX) for it in made[name]]
-        made["source"], made["destination"] = zip(*pairs, strict=True)
-        made["p50_us"] = list(map(mean_us, made["weighted"], made["timed"]))
-        made["by_caller"] = list(map(bool, made["by_caller"]))
-        made["rerouted"] = [()] * len(pairs)
-        made["reasons"] = [
+            if max(columns[name]) > TOTAL_MAX:
+                columns[name] = [min(it, TOTAL_MAX) for it in columns[name]]
+        columns["source"], columns["destination"] = zip(*pairs, strict=True)
+        columns["p50_us"] = list(map(mean_us, columns["weighted"], columns["timed"]))
+        columns["by_caller"] = list(map(bool, columns["by_caller"]))
+        columns["rerouted"] = [()] * len(pairs)
+        columns["reasons"] = [
             {it: min(calls, TOTAL_MAX) for it, calls in self._reasons[at].items()}
             if at in self._reasons
             else {}
             for at in places
         ]
-        made["onset_s"] = list(map(self._latest["onset_s"].get, places))
-        made["dead_ends"] = [self._latest["dead_ends"].get(it, ()) for it in places]
-        return made | {name: [it.get(at, 0) for at in places] for name, it in self._gauges.items()}
+        columns["onset_s"] = list(map(self._latest["onset_s"].get, places))
+        columns["dead_ends"] = [self._latest["dead_ends"].get(it, ()) for it in places]
+        return columns | {name: [it.get(at, 0) for at in places] for name, it in self._gauges.items()}
 
 
 def _with_arrivals(flow: Flow, requests: Counter[str], denials: Counter[str]) -> Flow:

@@ -143,16 +143,16 @@ class Calls:
         self._callers: dict[str, list[Row]] = {}  # outbound reports, by calling service
         self._called: dict[str, list[Row]] = {}  # inbound reports, by calling service
         self._instances: dict[str, list[Row]] = {}  # inbound reports, by reporting instance
-        told = []
+        outbound = []
         for (inbound, source, reporter), row in rows.items():
             if not inbound:
-                told.append(row)
+                outbound.append(row)
                 if reporter:
                     self._callers.setdefault(source, []).append(row)
             elif reporter:
                 self._called.setdefault(source, []).append(row)
                 self._instances.setdefault(reporter, []).append(row)
-        self.told = _sum(told)
+        self.told = _sum(outbound)
         self._has_one_caller = sum(map(len, self._callers.values())) < 2
 
     @cached_property
@@ -183,23 +183,25 @@ class Calls:
         """
         if self._trust in (Trust.SEVERAL_CALLERS, Trust.ANY_CALLER):
             return self._count_of_callers(axis)
-        good = agreed = alleged = most = seen_alone = 0
-        for rows, all_told, all_seen in self._sides:
-            (told_good, told), (seen_good, seen) = axis(all_told), axis(all_seen)
+        good = agreed = alleged = most = called_only = 0
+        for rows, caller_sum, called_sum in self._sides:
+            (caller_good, caller_bad), (called_good, called_bad) = axis(caller_sum), axis(called_sum)
             # A call that ran out of time is a failure to its caller; the called side saw it cancelled.
-            timed_out = max(0, all_seen.cancelled - all_told.cancelled) if axis is failures else 0
-            both = min(told, seen + timed_out)
-            good += max(0, min(told_good, seen_good))
+            timed_out = max(0, called_sum.cancelled - caller_sum.cancelled) if axis is failures else 0
+            both = min(caller_bad, called_bad + timed_out)
+            good += max(0, min(caller_good, called_good))
             agreed += both
-            seen_alone += max(0, seen - both)
-            if told > both:
-                alleged += told - both
-                most = max(most, min(told - both, max([axis(it)[1] for it in rows])))
-        if seen_alone and len(self._instances) > 1 and not is_baseline:
-            seen_alone -= min(seen_alone, max(axis(_sum(it))[1] for it in self._instances.values()))
+            called_only += max(0, called_bad - both)
+            if caller_bad > both:
+                alleged += caller_bad - both
+                most = max(most, min(caller_bad - both, max([axis(it)[1] for it in rows])))
+        if called_only and len(self._instances) > 1 and not is_baseline:
+            called_only -= min(called_only, max(axis(_sum(it))[1] for it in self._instances.values()))
         sure = agreed + alleged - most
-        told = sure + most if self._has_one_caller or is_baseline else sure
-        return Count(good, told if self._trust is Trust.ONE_CALLER else sure, told, agreed + seen_alone)
+        caller_bad = sure + most if self._has_one_caller or is_baseline else sure
+        return Count(
+            good, caller_bad if self._trust is Trust.ONE_CALLER else sure, caller_bad, agreed + called_only
+        )
 
     def _count_of_callers(self, axis: Axis) -> Count:
         """Uses only callers' reports. With several callers, drops the highest good and bad counts."""
@@ -226,8 +228,8 @@ class Calls:
         if self._trust in (Trust.SEVERAL_CALLERS, Trust.ANY_CALLER):
             return 0
         unseen = most = 0
-        for rows, told, seen in self._sides:
-            if (missing := told.calls - seen.calls) > 0:
+        for rows, sent, received in self._sides:
+            if (missing := sent.calls - received.calls) > 0:
                 unseen += missing
                 most = max(most, min(missing, max([it.calls for it in rows])))
         return unseen if self._has_one_caller else unseen - most

@@ -116,8 +116,8 @@ class Traffic:
     def total(self, flows: Sequence[Flow]) -> Figures:
         if len(flows) <= 1 or not self.links:
             return together([it.figures for it in flows])
-        found = figures_of(Tally.of(self.links[it.source, it.destination].calls for it in flows))
-        return found._replace(given_up=sum(it.figures.given_up for it in flows))
+        figures = figures_of(Tally.of(self.links[it.source, it.destination].calls for it in flows))
+        return figures._replace(given_up=sum(it.figures.given_up for it in flows))
 
 
 def together(parts: Sequence[Figures]) -> Figures:
@@ -190,11 +190,11 @@ def _tallies(
             if wanted(key):
                 rows_of.setdefault(key, []).append(row)
         yield
-    found = {}
+    tallies = {}
     for key, rows in rows_of.items():
-        found[key] = _tally(rows, levels.get(key))
+        tallies[key] = _tally(rows, levels.get(key))
         yield
-    return found
+    return tallies
 
 
 def _rerouted(link: Link) -> Sequence[Arrival]:
@@ -217,23 +217,23 @@ def add_up_parts(reports: Reports) -> Steps[tuple[list[Flow], dict[Pair, int], d
     instances, ejected = [], {}
     for service, key in sorted({it[1:] for it in tallies if it.kind != HOST}):
         own = tallies.get(Part(INSTANCE, service, key)) or Tally()
-        if seen := tallies.get(Part(TROUBLE, service, key)):
-            _add_callers_word(own, seen)
-            if seen.open:
-                ejected[key, service] = seen.open
+        if trouble := tallies.get(Part(TROUBLE, service, key)):
+            _add_caller_failures(own, trouble)
+            if trouble.open:
+                ejected[key, service] = trouble.open
         instances.append(Flow(key, service, figures_of(own)))
         yield
     hosts = {(it.service, it.name): tally.ended for it, tally in tallies.items() if it.kind == HOST}
     return instances, most_refused(hosts), ejected
 
 
-def _add_callers_word(own: Tally, seen: Tally) -> None:
+def _add_caller_failures(own: Tally, trouble: Tally) -> None:
     """Adds failures that only callers saw, as a dead sidecar reports none. Small gaps are timing noise."""
-    own.ejections = seen.ejections
-    known = own.failed + own.unanswered
-    if seen.failed > 2 * known:
-        own.ended += seen.failed - known
-        own.failed += seen.failed - known
+    own.ejections = trouble.ejections
+    own_failures = own.failed + own.unanswered
+    if trouble.failed > 2 * own_failures:
+        own.ended += trouble.failed - own_failures
+        own.failed += trouble.failed - own_failures
 
 
 def most_refused(hosts: Mapping[Pair, int]) -> dict[Pair, int]:

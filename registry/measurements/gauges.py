@@ -35,9 +35,9 @@ def sample_of(
     stream: int, period_s: int, calls: Iterable[tuple[Edge, Tally]], parts: Iterable[tuple[Part, Tally]]
 ) -> Sample:
     gauges: dict[Key, tuple[int, int]] = {}
-    found: list[tuple[Key, Tally]] = [(edge.shown, it) for edge, it in calls if it.open or it.waiting]
-    found += [(part, it) for part, it in parts if it.open or it.waiting]
-    for key, tally in found[:SAMPLE_GAUGES_MAX]:
+    tallies: list[tuple[Key, Tally]] = [(edge.shown, it) for edge, it in calls if it.open or it.waiting]
+    tallies += [(part, it) for part, it in parts if it.open or it.waiting]
+    for key, tally in tallies[:SAMPLE_GAUGES_MAX]:
         gauges[key] = max(tally.open, tally.waiting), tally.waiting
     return Sample(stream, period_s, gauges)
 
@@ -93,7 +93,7 @@ class Gauges:
         # stream -> (expiry, gauges)
         self._samples: dict[int, tuple[float, Mapping[Key, tuple[int, int]]]] = {}
         self._waits: dict[Hashable, _Wait] = {}
-        self._held = 0
+        self._size = 0
         self.changes = 0
 
     def note_answers(self, now_s: float, tallies: Iterable[tuple[Key, Tally]]) -> None:
@@ -111,10 +111,10 @@ class Gauges:
 
     def put(self, now_s: float, sample: Sample) -> None:
         _, old = self._samples.pop(sample.stream, (0.0, {}))
-        new = sample.gauges if self._held - len(old) + len(sample.gauges) <= GAUGES_MAX else {}
+        new = sample.gauges if self._size - len(old) + len(sample.gauges) <= GAUGES_MAX else {}
         if new:
             self._samples[sample.stream] = now_s + sample.period_s + LATE_S, new
-        self._held += len(new) - len(old)
+        self._size += len(new) - len(old)
         self.changes += bool(new or old)
         gains: dict[Hashable, int] = {}
         for sign, gauges in ((-1, old), (1, new)):

@@ -23,34 +23,34 @@ class Link:
 
 def links(edges: Mapping[Edge, Tally]) -> tuple[Link, ...]:
     """Returns one link per pair of services, sorted. The caller's counts win over the called side's."""
-    found: dict[tuple[str, str], Link] = {}
+    by_pair: dict[tuple[str, str], Link] = {}
     inbound = []
     for edge, tally in edges.items():
         if edge.inbound:
             inbound.append((edge, tally))
         else:
-            _count(found, edge, tally)
+            _count(by_pair, edge, tally)
     reached = (
-        {(it.source, service): it for it in found.values() for service in _reached(it)} if inbound else {}
+        {(it.source, service): it for it in by_pair.values() for service in _reached(it)} if inbound else {}
     )
     for edge, tally in inbound:
         link = reached.get((edge.source, edge.destination))
         if link is None:
-            _count(found, edge, tally)
+            _count(by_pair, edge, tally)
             continue
         if link.calls.coarse and tally.refused > link.calls.refused:
             link.calls = _with_refusals(link.calls, tally)
         if tally.open and not (link.calls.open or link.calls.request_bytes or link.calls.response_bytes):
             link.calls = _with_streams(link.calls, tally)
-    return tuple(found[pair] for pair in sorted(found))
+    return tuple(by_pair[pair] for pair in sorted(by_pair))
 
 
-def _count(found: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None:
+def _count(by_pair: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None:
     """Never mutates a tally, because most links share theirs with the input."""
     pair = edge.source, edge.destination
-    link = found.get(pair)
+    link = by_pair.get(pair)
     if link is None:
-        link = found[pair] = Link(*pair, tally, {})
+        link = by_pair[pair] = Link(*pair, tally, {})
     else:
         link.calls = Tally.of((link.calls, tally))
     if not edge.inbound:
@@ -60,22 +60,22 @@ def _count(found: dict[tuple[str, str], Link], edge: Edge, tally: Tally) -> None
 
 def _with_refusals(calls: Tally, called: Tally) -> Tally:
     """Copies refusals from the called side, because an older caller's sidecar reports no reasons."""
-    made = Tally.of((calls,))
-    made.count_as_refused(min(called.refused, calls.ended - calls.failed - calls.unanswered))
+    merged = Tally.of((calls,))
+    merged.count_as_refused(min(called.refused, calls.ended - calls.failed - calls.unanswered))
     reasons = unpack_reasons(calls.reasons)
     for reason, count in unpack_reasons(called.reasons).items():
         if reason in REFUSALS:
-            reasons[reason] = count * made.refused // called.refused
-    made.reasons = pack_reasons(reasons)
-    return made
+            reasons[reason] = count * merged.refused // called.refused
+    merged.reasons = pack_reasons(reasons)
+    return merged
 
 
 def _with_streams(calls: Tally, called: Tally) -> Tally:
     """Copies open calls from the called side, because an older caller's sidecar does not report them."""
-    made = Tally.of((calls,))
-    made.open, made.waiting, made.stalled = called.open, called.waiting, called.stalled
-    made.request_bytes, made.response_bytes = called.request_bytes, called.response_bytes
-    return made
+    merged = Tally.of((calls,))
+    merged.open, merged.waiting, merged.stalled = called.open, called.waiting, called.stalled
+    merged.request_bytes, merged.response_bytes = called.request_bytes, called.response_bytes
+    return merged
 
 
 def _reached(link: Link) -> Iterable[str]:

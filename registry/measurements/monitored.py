@@ -54,7 +54,7 @@ def judged_by(state: State) -> Monitored:
         for text in row.stop_if
     }
     watched |= {it.about(canary.name) for canary in canaries for it in canary.conditions}
-    targets = frozenset(it.target for found in versions.values() for it in found)
+    targets = frozenset(it.target for of_service in versions.values() for it in of_service)
     return Monitored(versions, targets, frozenset(watched))
 
 

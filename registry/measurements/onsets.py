@@ -71,7 +71,7 @@ class Onsets:
         Failures without a run began after `recorded_s`. An `ejected` instance keeps its onset, though it gets
         no calls that could fail.
         """
-        found = []
+        dated = []
         for flow in flows:
             onset_s = None
             if sick := sickness(flow.figures):
@@ -80,8 +80,8 @@ class Onsets:
                     onset_s = max(since_s, recorded_s)
             elif flow[:2] in ejected:
                 onset_s = self._onset_s(flow, since_s, *self._runs)
-            found.append(flow if onset_s is None else flow._replace(onset_s=onset_s))
-        return found
+            dated.append(flow if onset_s is None else flow._replace(onset_s=onset_s))
+        return dated
 
     def _onset_s(self, flow: Flow, since_s: float, *levels: Health) -> float | None:
         for level in levels:

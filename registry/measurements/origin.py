@@ -39,7 +39,7 @@ def _weight(flow: Flow) -> int:
 
 def _worst_of_cycles(blames: Mapping[str, str], surplus: Mapping[str, int]) -> set[str]:
     """If services blame each other in a cycle, the origin is the one that adds the most failures."""
-    found, seen = set(), set()
+    worst, seen = set(), set()
     for service in blames:
         path = []
         at = service
@@ -48,5 +48,5 @@ def _worst_of_cycles(blames: Mapping[str, str], surplus: Mapping[str, int]) -> s
             path.append(at)
             at = blames[at]
         if at in path:
-            found.add(max(path[path.index(at) :], key=lambda it: (surplus[it], it)))
-    return found
+            worst.add(max(path[path.index(at) :], key=lambda it: (surplus[it], it)))
+    return worst

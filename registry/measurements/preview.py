@@ -38,7 +38,7 @@ def effects(
     state: State, change: Change, totals: Totals, open_calls: Mapping[Pair, int], default_allow: bool
 ) -> Steps[list[Effect]]:
     """Sorts effects that cut open connections first, then by descending requests."""
-    found, rows = [], _changed(state[INTENTIONS], change)
+    results, rows = [], _changed(state[INTENTIONS], change)
     for pair in totals.keys() | open_calls.keys():
         action, (requests, denied) = (
             _action_after(state, rows, *pair, default_allow),
@@ -47,9 +47,9 @@ def effects(
         changed = {"deny": requests - denied, "allow": denied, "permissions": requests}.get(action, 0)
         cut = open_calls.get(pair, 0) if action == "deny" else 0
         if changed or cut:
-            found.append(Effect(*pair, changed, action, cut))
+            results.append(Effect(*pair, changed, action, cut))
         yield
-    return sorted(found, key=lambda it: (not it.open, -it.requests, it))
+    return sorted(results, key=lambda it: (not it.open, -it.requests, it))
 
 
 def _changed(rows: Tree[Intention], change: Change) -> Tree[Intention]:
@@ -70,16 +70,16 @@ def _action_after(state: State, rows: Tree[Intention], source: str, service: str
     return "allow" if default_for(source, default_allow) else "deny"
 
 
-def summary(found: Sequence[Effect]) -> str:
+def summary(results: Sequence[Effect]) -> str:
     """Returns a sentence such as `This would have denied 312 requests from web.`"""
     phrases = {"deny": "denied {}", "allow": "allowed {}", "permissions": "left {} to permissions"}
     parts = [
         phrase.format(_counted("request", some))
         for action, phrase in phrases.items()
-        if (some := [(it.source, it.requests) for it in found if it.action == action and it.requests])
+        if (some := [(it.source, it.requests) for it in results if it.action == action and it.requests])
     ]
     past = f"This would have {' and '.join(parts) or 'changed no request'}."
-    if cut := [(it.source, it.open) for it in found if it.open]:
+    if cut := [(it.source, it.open) for it in results if it.open]:
         words = _counted("open connection", cut)
         return f"{past} It would cut {words}." if parts else f"This would cut {words}."
     return past

@@ -76,15 +76,15 @@ class Rules:
         if not all(map(is_, tables, self._pairs_of)) or len(self._pairs) >= PAIRS_MAX:
             self._pairs, self._pairs_of = {}, tables
         pair = source, destination
-        found = self._pairs.get(pair)
-        if found is None:
+        ruling = self._pairs.get(pair)
+        if ruling is None:
             allowed, row = check(state, source, destination, default_allow=self._default_allow).rows
             if row is not None and row.permissions_json:
-                found = Ruling("permissions", row, any(it.action == "allow" for it in row.permissions))
+                ruling = Ruling("permissions", row, any(it.action == "allow" for it in row.permissions))
             else:
-                found = Ruling("allow" if allowed else "deny", row, allowed)
-            self._pairs[pair] = found
-        return found
+                ruling = Ruling("allow" if allowed else "deny", row, allowed)
+            self._pairs[pair] = ruling
+        return ruling
 
     def may_call(self, state: State, source: str, destination: str) -> bool:
         return self.ruling(state, source, destination).lets_any_in
@@ -96,17 +96,17 @@ class Rules:
         if service not in self._targets:
             datacenter = state.cluster.datacenter if state.cluster else ""
             try:
-                found = frozenset(compile_chain(service, datacenter, partial(get_config, state)).targets)
+                ids = frozenset(compile_chain(service, datacenter, partial(get_config, state)).targets)
             except ImpossibleChain:
-                found = frozenset()
-            self._targets[service] = found
+                ids = frozenset()
+            self._targets[service] = ids
         return self._targets[service]
 
     def judged(self, state: State) -> Monitored:
-        known = self._judged
-        if known is None or known[0] is not state[CONFIG_ENTRIES] or known[1] is not state[EXPERIMENTS]:
-            known = self._judged = state[CONFIG_ENTRIES], state[EXPERIMENTS], judged_by(state)
-        return known[2]
+        cached = self._judged
+        if cached is None or cached[0] is not state[CONFIG_ENTRIES] or cached[1] is not state[EXPERIMENTS]:
+            cached = self._judged = state[CONFIG_ENTRIES], state[EXPERIMENTS], judged_by(state)
+        return cached[2]
 
 
 class Reporter:
@@ -126,28 +126,28 @@ class Reporter:
 
     def read(self, state: State, message: Measurements) -> Report:
         """Raises InvalidMeasurement."""
-        found = Report(list(self.count(state, message)), list(parts_of_sidecar(message, self.service)))
-        if received := [tally for edge, tally in found.calls if edge.inbound and not _is_refused(tally)]:
-            found.parts.append((Part(INSTANCE, self.service, self.instance), Tally.of(received)))
+        report = Report(list(self.count(state, message)), list(parts_of_sidecar(message, self.service)))
+        if received := [tally for edge, tally in report.calls if edge.inbound and not _is_refused(tally)]:
+            report.parts.append((Part(INSTANCE, self.service, self.instance), Tally.of(received)))
         if message.instances:
-            found.parts.extend(self._troubles(state, message, found.calls))
-        return found
+            report.parts.extend(self._troubles(state, message, report.calls))
+        return report
 
     def _troubles(self, state: State, message: Measurements, calls: list[tuple[Edge, Tally]]) -> Parts:
         """Yields failures of instances that this sidecar may call. Appends ejections to `calls`."""
         edges = {it.target: it for it in self._allowed_in if it.target}
-        for told in message.instances:
-            service = service_and_subset(told.target)[0]
-            edge = edges.get(told.target) or Edge(False, self.service, service, target=told.target)
-            if not service or len(told.target) > NAME_CHARS_MAX or self.credit(state, edge) is None:
+        for trouble in message.instances:
+            service = service_and_subset(trouble.target)[0]
+            edge = edges.get(trouble.target) or Edge(False, self.service, service, target=trouble.target)
+            if not service or len(trouble.target) > NAME_CHARS_MAX or self.credit(state, edge) is None:
                 continue
             ejected = Tally()
-            ejected.ejections = min(told.ejections, COUNT_MAX)
-            if ejected.ejections and told.target in edges:
+            ejected.ejections = min(trouble.ejections, COUNT_MAX)
+            if ejected.ejections and trouble.target in edges:
                 calls.append((edge, ejected))
-            if instance := _behind(state, service, told.instance):
-                tally = Tally(min(told.failed, COUNT_MAX), min(told.failed, COUNT_MAX))
-                tally.ejections, tally.open = ejected.ejections, int(told.is_ejected)
+            if instance := _behind(state, service, trouble.instance):
+                tally = Tally(min(trouble.failed, COUNT_MAX), min(trouble.failed, COUNT_MAX))
+                tally.ejections, tally.open = ejected.ejections, int(trouble.is_ejected)
                 yield Part(TROUBLE, service, instance), tally
 
     def count(self, state: State, message: Measurements) -> Counted:
@@ -164,12 +164,12 @@ class Reporter:
 
     def _cached_credit(self, state: State, edge: Edge) -> Edge | None:
         try:
-            found = self._credits[edge]
+            credited = self._credits[edge]
         except KeyError:
-            found = self._credits[edge] = self.credit(state, edge)
-        if found is not None:
+            credited = self._credits[edge] = self.credit(state, edge)
+        if credited is not None:
             self._allowed_in[edge] = self._reports
-        return found
+        return credited
 
     def _was_allowed(self, edge: Edge) -> bool:
         return edge in self._allowed_in and self._reports - self._allowed_in[edge] <= GRACE_REPORTS
@@ -262,8 +262,8 @@ def _behind(state: State, service: str, endpoint: str) -> str:
     if peer:
         row = state[IMPORTED_SERVICES].get((peer, name))
         return _imported_applications(row).get(split_instance_key(endpoint)[1:], "") if row else ""
-    found = get_instance(state, endpoint)
-    return _application(found) if found and found.connects_to == service else ""
+    instance = get_instance(state, endpoint)
+    return _application(instance) if instance and instance.connects_to == service else ""
 
 
 @lru_cache(maxsize=64)

@@ -68,8 +68,8 @@ class Finding:
         if self.tally is None:
             return f"{self.service}: {self.requests} calls in {SPAN_S:g} s are too few to judge"
         value = self.condition.shown(measure(self.condition, self.tally))
-        told = f"{self.condition.metric} of {self.service}{self.without} is {value}"
-        return f"{told} {self.condition.limit_told}"
+        text = f"{self.condition.metric} of {self.service}{self.without} is {value}"
+        return f"{text} {self.condition.limit_told}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,6 +116,6 @@ def _with_stalled(tally: Tally, *, is_on_purpose: bool) -> Tally:
 
 
 def _finding(condition: Condition, service: str, parts: Iterable[Tally], without: str = "") -> Finding:
-    found = Tally.of(parts)
-    judged = found if _reached(found) >= REQUESTS_MIN else None
-    return Finding(condition, condition.about(service), judged, found.ended, without)
+    total = Tally.of(parts)
+    judged = total if _reached(total) >= REQUESTS_MIN else None
+    return Finding(condition, condition.about(service), judged, total.ended, without)

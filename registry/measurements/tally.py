@@ -145,10 +145,10 @@ class Tally:
 
     @classmethod
     def of(cls, tallies: Iterable["Tally"]) -> Self:
-        made = cls()
+        total = cls()
         for tally in tallies:
-            made.add(tally)
-        return made
+            total.add(tally)
+        return total
 
     @property
     def row(self) -> Row:
@@ -161,13 +161,13 @@ class Tally:
     def of_rows(cls, rows: Sequence[Row]) -> Self:
         """Sums the rows. `rows` must not be empty."""
         total: Iterable[Any] = rows[0] if len(rows) == 1 else map(sum, zip(*rows, strict=True))
-        made = cls.__new__(cls)
-        (made.ended, made.failed, made.refused, made.injected, made.unanswered, made.given_up,
-         made.client_errors, made.waiting, made.request_bytes, made.response_bytes, made.retries,
-         made.failed_mirrors, made.ejections,
-         made.sum_s, made.coarse, made.fine, made.reasons) = total  # fmt: skip
-        made.open = made.stalled = 0
-        return made
+        tally = cls.__new__(cls)
+        (tally.ended, tally.failed, tally.refused, tally.injected, tally.unanswered, tally.given_up,
+         tally.client_errors, tally.waiting, tally.request_bytes, tally.response_bytes, tally.retries,
+         tally.failed_mirrors, tally.ejections,
+         tally.sum_s, tally.coarse, tally.fine, tally.reasons) = total  # fmt: skip
+        tally.open = tally.stalled = 0
+        return tally
 
     @property
     def has_news(self) -> bool:

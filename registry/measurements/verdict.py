@@ -67,11 +67,11 @@ class Judge:
 
     def health(self, flow: Flow) -> Health:
         action = "" if self._past_ms else self._action(flow)
-        found = health_of(flow.figures, is_allowed=action == "allow")
-        if action != "deny" or found is Health.IDLE:
-            return found
-        can_still_fail = found <= Health.DEGRADED and len({it[0] for it in flow.arrivals}) > 1
-        return found if can_still_fail else Health.DENIED
+        health = health_of(flow.figures, is_allowed=action == "allow")
+        if action != "deny" or health is Health.IDLE:
+            return health
+        can_still_fail = health <= Health.DEGRADED and len({it[0] for it in flow.arrivals}) > 1
+        return health if can_still_fail else Health.DENIED
 
     def _action(self, flow: Flow) -> str:
         """Returns the intentions' action, or "" if this cluster's intentions do not apply."""

@@ -78,9 +78,9 @@ class Window(Generic[K]):
         self, now_s: float, span_s: float = SPAN_S, wanted: Callable[[K], bool] = every
     ) -> dict[K, Tally]:
         """Sums the last `span_s` seconds for each edge."""
-        found: dict[K, list[Row]] = {}
+        by_edge: dict[K, list[Row]] = {}
         for batch in self.batches(now_s - span_s, now_s):
             for edge, row in zip(batch.edges, batch.rows, strict=True):
                 if wanted(edge):
-                    found.setdefault(edge, []).append(row)
-        return {edge: Tally.of_rows(rows) for edge, rows in found.items()}
+                    by_edge.setdefault(edge, []).append(row)
+        return {edge: Tally.of_rows(rows) for edge, rows in by_edge.items()}

@@ -199,13 +199,13 @@ def report(
 
 
 def _open_calls(sample: Sample) -> OpenCalls:
-    made = OpenCalls(stream=sample.stream, period_s=sample.period_s)
+    message = OpenCalls(stream=sample.stream, period_s=sample.period_s)
     for key, (open_calls, waiting) in sample.gauges.items():
         if isinstance(key, Part):
-            made.parts.append(_part_tally(key, CallTally(open=open_calls, waiting=waiting)))
+            message.parts.append(_part_tally(key, CallTally(open=open_calls, waiting=waiting)))
         else:
-            made.calls.add(**key._asdict(), open=open_calls, waiting=waiting)
-    return made
+            message.calls.add(**key._asdict(), open=open_calls, waiting=waiting)
+    return message
 
 
 def _part_tally(part: Part, calls: CallTally) -> PartTally:

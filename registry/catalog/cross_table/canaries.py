@@ -46,7 +46,7 @@ def put_canary(draft: Draft, entry: ServiceCanary) -> None:
     row = draft.state[CONFIG_ENTRIES].get((ServiceCanary.KIND, entry.name))
     old = row.entry if row else None
     if isinstance(old, ServiceCanary) and old.is_active:
-        _refuse_other_way(old, entry)
+        _refuse_other_plan(old, entry)
         _store(draft, replace(entry, status=old.status))
     else:
         _store(draft, _started(draft, entry))
@@ -67,7 +67,7 @@ def routing_of(state: State, name: str) -> tuple[ServiceSplitter | None, Service
     )
 
 
-def _refuse_other_way(old: ServiceCanary, new: ServiceCanary) -> None:
+def _refuse_other_plan(old: ServiceCanary, new: ServiceCanary) -> None:
     """An active canary may change its limits and times, but not its subsets or steps."""
     same = (old.subset, old.stable, old.steps) == (new.subset, new.stable, new.steps)
     if not same:

@@ -52,10 +52,10 @@ def _entry_level(body: bytes) -> int:
 def _kind_level(body: bytes) -> int:
     """Returns the level for an invalid entry, so that all servers refuse it with the same message."""
     try:
-        said = orjson.loads(body)
+        document = orjson.loads(body)
     except orjson.JSONDecodeError:
         return ENTRIES_LEVEL
-    kind = said.get("Kind") if isinstance(said, dict) else None
+    kind = document.get("Kind") if isinstance(document, dict) else None
     return _KIND_LEVELS.get(kind, ENTRIES_LEVEL) if isinstance(kind, str) else ENTRIES_LEVEL
 
 

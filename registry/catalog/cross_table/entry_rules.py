@@ -19,9 +19,9 @@ def modify_index(state: State, kind: str, name: str) -> int:
 
 
 def compare(state: State, kind: str, name: str, expected: int) -> None:
-    found = modify_index(state, kind, name)
-    if found != expected:
-        raise Conflict(f"{kind}/{name} was changed at index {found}, not {expected}; read it again")
+    actual = modify_index(state, kind, name)
+    if actual != expected:
+        raise Conflict(f"{kind}/{name} was changed at index {actual}, not {expected}; read it again")
 
 
 def check_routing(state: State, kind: str, name: str) -> None:

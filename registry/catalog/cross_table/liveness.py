@@ -34,8 +34,8 @@ SILENT_OUTPUT = "Agent not live or unreachable"
 
 def alive(node: str, row: Node | None) -> enrolment_pb2.AgentReport:
     """Reports a live agent. The command registers `row` if the catalog lacks the node."""
-    told = node_to_pb(row) if row else None
-    return enrolment_pb2.AgentReport(node=node, verdict=enrolment_pb2.AgentReport.ALIVE, row=told)
+    message = node_to_pb(row) if row else None
+    return enrolment_pb2.AgentReport(node=node, verdict=enrolment_pb2.AgentReport.ALIVE, row=message)
 
 
 def silent(member: Member) -> enrolment_pb2.AgentReport:
@@ -64,26 +64,26 @@ def _apply_report_agents(draft: Draft, command: enrolment_pb2.ReportAgents) -> s
         len(command.reports) <= REPORTS_PER_COMMAND_MAX,
         f"Reports: more than {REPORTS_PER_COMMAND_MAX} at once",
     )
-    return str(sum(_report(draft, each) for each in command.reports))
+    return str(sum(_report(draft, report) for report in command.reports))
 
 
-def _report(draft: Draft, each: enrolment_pb2.AgentReport) -> bool:
-    member = draft.state[MEMBERS].get((each.node,))
-    if member is None or is_server(draft, each.node):
+def _report(draft: Draft, report: enrolment_pb2.AgentReport) -> bool:
+    member = draft.state[MEMBERS].get((report.node,))
+    if member is None or is_server(draft, report.node):
         return False
-    if each.verdict == enrolment_pb2.AgentReport.ALIVE:
-        return _alive(draft, member, each)
-    if each.expected_index != member.indexes.modify:
+    if report.verdict == enrolment_pb2.AgentReport.ALIVE:
+        return _alive(draft, member, report)
+    if report.expected_index != member.indexes.modify:
         return False  # the agent has reconnected or joined again since the report
-    if each.verdict == enrolment_pb2.AgentReport.SILENT:
+    if report.verdict == enrolment_pb2.AgentReport.SILENT:
         return _silent(draft, member)
-    refuse_unless(each.verdict == enrolment_pb2.AgentReport.GONE, "Verdict: is missing")
+    refuse_unless(report.verdict == enrolment_pb2.AgentReport.GONE, "Verdict: is missing")
     return _gone(draft, member)
 
 
-def _alive(draft: Draft, member: Member, each: enrolment_pb2.AgentReport) -> bool:
+def _alive(draft: Draft, member: Member, report: enrolment_pb2.AgentReport) -> bool:
     if (member.node,) not in draft.state[NODES]:
-        row = node_from_pb(each.row)
+        row = node_from_pb(report.row)
         if row.name != member.node:
             return False
         try:

@@ -126,8 +126,8 @@ def _apply_note_addresses(draft: Draft, command: pb.NoteTokenAddresses) -> str:
 
 @handles("accept_peer")
 def _apply_accept(draft: Draft, command: pb.AcceptPeer) -> str:
-    known = draft.state[PEER_LINKS].get((command.name,))
-    if known and known.epoch == command.epoch:
+    existing = draft.state[PEER_LINKS].get((command.name,))
+    if existing and existing.epoch == command.epoch:
         return ""  # A repeated request. If we reset the connection count, the peer would take us for a clone.
     draft.delete_key(DELETED_LINKS, command.id)
     link = replace(
@@ -211,11 +211,11 @@ def _validate_identity(state: State, name: str, peer: state_pb2.Cluster) -> None
 def validate_addresses(addresses: Sequence[str]) -> None:
     refuse_unless(len(addresses) <= ADDRESSES_MAX, f"server addresses: give at most {ADDRESSES_MAX}")
     for address in addresses:
-        found = _ADDRESS.fullmatch(address)
-        if not found:
+        match = _ADDRESS.fullmatch(address)
+        if not match:
             raise InvalidCommand(f"server address {address[:64]!r}: write HOST:PORT, with the gRPC port")
-        rules.address("server address", found[1] or found[2])
-        rules.port("server port", int(found[3]))
+        rules.address("server address", match[1] or match[2])
+        rules.port("server port", int(match[3]))
 
 
 def _sealed(secret: pb.PeerSecret) -> SealedSecret:
@@ -243,10 +243,10 @@ def _apply_update_link(draft: Draft, command: pb.UpdatePeerLink) -> Steps:
     if command.HasField("round_trip_ms") and (row := draft.state[PEERINGS].get((link.name,))):
         draft.put(PEERINGS, replace(row, round_trip_ms=command.round_trip_ms))
     if command.HasField("health"):
-        told, fresh_ms = command.health, health_of(draft.state, link.name).fresh_ms
-        if told.HasField("age_ms"):
-            fresh_ms = max(fresh_ms, draft.now_ms - told.age_ms)
-        put_health(draft, PeerHealth(link.name, told.is_live, fresh_ms, told.error))
+        health, fresh_ms = command.health, health_of(draft.state, link.name).fresh_ms
+        if health.HasField("age_ms"):
+            fresh_ms = max(fresh_ms, draft.now_ms - health.age_ms)
+        put_health(draft, PeerHealth(link.name, health.is_live, fresh_ms, health.error))
     return ""
 
 
@@ -315,8 +315,8 @@ def after_restore(draft: Draft, before: State, epoch: str) -> Generator[None, No
     if is_same_cluster:
         yield from _keep_peerings(draft, before)
     for link in draft.state[PEER_LINKS].values():
-        kept = link if is_same_cluster else replace(link, token_digest=b"", used_token_digest=b"")
-        draft.put(PEER_LINKS, replace(kept, epoch=epoch))
+        restored = link if is_same_cluster else replace(link, token_digest=b"", used_token_digest=b"")
+        draft.put(PEER_LINKS, replace(restored, epoch=epoch))
         put_health(draft, replace(health_of(draft.state, link.name), is_live=False))
 
 

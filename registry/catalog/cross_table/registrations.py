@@ -148,10 +148,10 @@ def _apply_register(draft: Draft, command: command_pb2.Register) -> str:
     return ""
 
 
-def _drop_replaced(draft: Draft, node: str, service_ids: set[str], kept: set[str]) -> None:
+def _drop_replaced(draft: Draft, node: str, service_ids: set[str], new_check_ids: set[str]) -> None:
     for service_id in sorted(service_ids - {""}):
         for check in tuple(draft.state[CHECKS_BY_SERVICE].prefix((node, service_id))):
-            if check.id not in kept:
+            if check.id not in new_check_ids:
                 draft.delete(CHECKS, check)
 
 
@@ -173,7 +173,7 @@ def _apply_deregister(draft: Draft, command: command_pb2.Deregister) -> str:
 
 
 def _existing_service(draft: Draft, node: str, service_id: str) -> Service:
-    found = draft.state[SERVICES].get((node, service_id))
-    if not found:
+    service = draft.state[SERVICES].get((node, service_id))
+    if not service:
         raise NotFound(f"ServiceID {service_id[:64]!r} does not exist on node {node[:64]!r}")
-    return found
+    return service

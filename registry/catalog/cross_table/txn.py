@@ -107,8 +107,8 @@ def run_ops(
 
 
 def failures_of(refusal: TransactionRefused) -> Failures:
-    found: Failures = [(number, what) for number, what in orjson.loads(str(refusal))]
-    return found
+    failures: Failures = [(number, what) for number, what in orjson.loads(str(refusal))]
+    return failures
 
 
 def results_of(value: str) -> list[txn_pb2.TxnResult]:
@@ -183,14 +183,14 @@ def _shown(row: KeyValue, *, with_value: bool = True) -> txn_pb2.TxnResult:
 
 def _node(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
     row = node_from_pb(op.node)
-    found = _row(
+    stored = _row(
         op,
         f'node "{row.name[:128]}"',
         lambda: draft.state[NODES].get((row.name,)),
         lambda: put_node(draft, row),
         partial(draft.delete, NODES),
     )
-    return [txn_pb2.TxnResult(node=node_to_pb(found))] if found else []
+    return [txn_pb2.TxnResult(node=node_to_pb(stored))] if stored else []
 
 
 def _service(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
@@ -199,14 +199,14 @@ def _service(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
     def put() -> None:
         put_service(draft, _node_of(draft, row.node), row)
 
-    found = _row(
+    stored = _row(
         op,
         f'service "{row.id[:256]}" on node "{row.node[:128]}"',
         lambda: draft.state[SERVICES].get((row.node, row.id)),
         put,
         partial(draft.delete, SERVICES),
     )
-    return [txn_pb2.TxnResult(service=service_to_pb(found))] if found else []
+    return [txn_pb2.TxnResult(service=service_to_pb(stored))] if stored else []
 
 
 def _check(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
@@ -215,21 +215,21 @@ def _check(draft: Draft, op: txn_pb2.TxnOp) -> list[txn_pb2.TxnResult]:
     def put() -> None:
         put_check(draft, _node_of(draft, row.node), row)
 
-    found = _row(
+    stored = _row(
         op,
         f'check "{row.id[:256]}" on node "{row.node[:128]}"',
         lambda: draft.state[CHECKS].get((row.node, row.id)),
         put,
         partial(draft.delete, CHECKS),
     )
-    return [txn_pb2.TxnResult(check=check_to_pb(found))] if found else []
+    return [txn_pb2.TxnResult(check=check_to_pb(stored))] if stored else []
 
 
 def _node_of(draft: Draft, name: str) -> Node:
-    found = draft.state[NODES].get((name,))
-    if found is None:
+    node = draft.state[NODES].get((name,))
+    if node is None:
         raise NotFound(f'node "{name[:128]}" doesn\'t exist')
-    return found
+    return node
 
 
 def _row(

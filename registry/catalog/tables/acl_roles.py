@@ -97,8 +97,8 @@ def validate_grants(row: Grants, state: State) -> None:
         ("NodeIdentities", row.node_identities),
         ("TemplatedPolicies", row.templated_policies),
     )
-    for field, found in links:
-        refuse_unless(len(found) <= limits.LINKS_MAX, f"{field}: use at most {limits.LINKS_MAX}")
+    for field, items in links:
+        refuse_unless(len(items) <= limits.LINKS_MAX, f"{field}: use at most {limits.LINKS_MAX}")
     for policy_id in row.policies:
         if get_policy(state, policy_id) is None:
             refuse_unless(False, f"Policies: cannot find policy {policy_id[:64]!r}")

@@ -79,8 +79,8 @@ ANONYMOUS = Token(ANONYMOUS_ACCESSOR, description="Anonymous Token")
 
 
 def get_token(state: State, accessor_id: str) -> Token | None:
-    found = state[TOKENS].get((accessor_id,))
-    return ANONYMOUS if found is None and accessor_id == ANONYMOUS_ACCESSOR else found
+    token = state[TOKENS].get((accessor_id,))
+    return ANONYMOUS if token is None and accessor_id == ANONYMOUS_ACCESSOR else token
 
 
 def bootstrapped_at(state: State) -> int:

@@ -194,10 +194,10 @@ def _apply_activate_root(draft: Draft, command: command_pb2.ActivateRoot) -> str
 
 def _install(draft: Draft, row: Authority, root: CaRoot) -> None:
     """Stores the first root. The root exists already if it dates from before the log held keys."""
-    known = active_root(draft.state)
-    if known and known.id != root.id:
-        raise Conflict(f"the cluster has another root already: {known.id}")
-    if not known:
+    current = active_root(draft.state)
+    if current and current.id != root.id:
+        raise Conflict(f"the cluster has another root already: {current.id}")
+    if not current:
         put_own_roots(draft, root.trust_domain, [root])
 
 
@@ -217,9 +217,12 @@ def _switch(draft: Draft, row: Authority, root: CaRoot) -> Authority:
 def _apply_redate_root(draft: Draft, command: command_pb2.RedateRoot) -> str:
     row = draft.state[AUTHORITY] or Authority()
     _compare(row, command.expected_index)
-    root, known = root_from_pb(command.root), active_root(draft.state)
+    root, current = root_from_pb(command.root), active_root(draft.state)
     validate_root(root)
-    if not known or (root.signing_key_id, root.trust_domain) != (known.signing_key_id, known.trust_domain):
+    if not current or (root.signing_key_id, root.trust_domain) != (
+        current.signing_key_id,
+        current.trust_domain,
+    ):
         raise Conflict("this is not the key in force")
     refuse_unless(root.active, "Root: must be active")
     others = [it for it in _own_roots(draft, root.trust_domain) if not it.active]
@@ -245,8 +248,8 @@ def _apply_retire_roots(draft: Draft, command: command_pb2.RetireRoots) -> str:
     if draft.now_ms < row.retire_at_ms:
         raise Conflict(f"the old root's last leaf may be in use until {_utc(row.retire_at_ms)}")
     domain = draft.state.cluster.trust_domain if draft.state.cluster else ""
-    kept = [replace(root, intermediates_der=()) for root in _own_roots(draft, domain) if root.active]
-    put_own_roots(draft, domain, kept)
+    active = [replace(root, intermediates_der=()) for root in _own_roots(draft, domain) if root.active]
+    put_own_roots(draft, domain, active)
     _put(draft, replace(row, phase=phase, retire_at_ms=0))
     return ""
 

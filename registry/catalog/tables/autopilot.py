@@ -58,8 +58,8 @@ def configure_autopilot(
 @handles("configure_autopilot")
 def _apply_configure_autopilot(draft: Draft, command: command_pb2.ConfigureAutopilot) -> str:
     row = autopilot_from_pb(command.settings)
-    known = draft.state[AUTOPILOT]
-    _compare(known.indexes.modify, command)
+    old = draft.state[AUTOPILOT]
+    _compare(old.indexes.modify, command)
     refuse_unless(row.min_quorum <= MEMBERS_MAX, f"MinQuorum: use 0 to {MEMBERS_MAX}")
     refuse_unless(
         1 <= row.max_trailing_logs <= TRAILING_LOGS_MAX, f"MaxTrailingLogs: use 1 to {TRAILING_LOGS_MAX}"
@@ -69,8 +69,8 @@ def _apply_configure_autopilot(draft: Draft, command: command_pb2.ConfigureAutop
         ("ServerStabilizationTime", row.server_stabilization_ms),
     ):
         refuse_unless(1 <= value_ms <= OPERATOR_DURATION_MS_MAX, f"{name}: use 1ms to 24h")
-    if replace(row, indexes=known.indexes) != known or not known.indexes.create:
-        draft.put_single(AUTOPILOT, draft.stamped(row, known))
+    if replace(row, indexes=old.indexes) != old or not old.indexes.create:
+        draft.put_single(AUTOPILOT, draft.stamped(row, old))
         draft.touched.add(WATCH_AUTOPILOT)
     return ""
 

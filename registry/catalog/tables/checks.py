@@ -119,8 +119,8 @@ def read_node_checks(state: State, node: str) -> Read[tuple[Check, ...]]:
 def read_service_checks(state: State, name: str) -> Read[tuple[Check, ...]]:
     """The instances' own checks, without those of their nodes (health/checks)."""
     rows = state[SERVICES_BY_NAME].prefix((name,))
-    found = (check for row in rows for check in state[CHECKS_BY_SERVICE].prefix((row.node, row.id)))
-    return state.read(tuple(found), watch_service(name))
+    checks = (check for row in rows for check in state[CHECKS_BY_SERVICE].prefix((row.node, row.id)))
+    return state.read(tuple(checks), watch_service(name))
 
 
 def read_checks_in(state: State, status: str = "any") -> Read[tuple[Check, ...]]:
@@ -137,10 +137,10 @@ def checks_of(state: State, row: Service) -> tuple[Check, ...]:
 
 
 def existing_check(draft: Draft, node: str, check_id: str) -> Check:
-    found = draft.state[CHECKS].get((node, check_id))
-    if not found:
+    check = draft.state[CHECKS].get((node, check_id))
+    if not check:
         raise NotFound(f"Check {check_id[:64]!r} does not exist on node {node[:64]!r}")
-    return found
+    return check
 
 
 def is_maintenance(check: Check) -> bool:

@@ -27,11 +27,9 @@ def _apply_init_cluster(draft: Draft, command: command_pb2.InitCluster) -> str:
         SpiffeId(row.trust_domain, row.datacenter, "any")
     except InvalidSpiffeId as error:
         raise InvalidCommand(str(error)) from None
-    known = draft.state.cluster
-    if known and known != row:
-        raise Conflict(
-            f"this is cluster {known.id} of datacenter {known.datacenter}; it cannot become another"
-        )
+    old = draft.state.cluster
+    if old and old != row:
+        raise Conflict(f"this is cluster {old.id} of datacenter {old.datacenter}; it cannot become another")
     draft.update(cluster=row)
     return row.trust_domain
 

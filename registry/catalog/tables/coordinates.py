@@ -48,8 +48,8 @@ def set_coordinate(stamp: Stamp, row: Coordinate) -> Command:
 
 @handles("set_coordinate")
 def _apply_set_coordinate(draft: Draft, command: event_pb2.SetCoordinate) -> str:
-    given = command.coordinate
-    row = Coordinate(vec=tuple(given.vec), **{name: getattr(given, name) for name in _FIELDS})
+    message = command.coordinate
+    row = Coordinate(vec=tuple(message.vec), **{name: getattr(message, name) for name in _FIELDS})
     rules.text("Segment", row.segment, limits.NAME_CHARS_MAX)
     refuse_unless(not row.segment, "Segment: there is only the one without a name")
     refuse_unless(

@@ -53,8 +53,8 @@ def fire_event(stamp: Stamp, row: Event) -> Command:
 
 @handles("fire_event")
 def _apply_fire_event(draft: Draft, command: event_pb2.FireEvent) -> str:
-    given = command.event
-    row = Event(draft.index, **{name: getattr(given, name) for name in _FIELDS})
+    message = command.event
+    row = Event(draft.index, **{name: getattr(message, name) for name in _FIELDS})
     rules.uuid("ID", row.id)
     rules.label("Name", row.name)
     refuse_unless(
@@ -83,16 +83,16 @@ def _check_filter(kind: str, pattern: str) -> None:
 
 def is_for(event: Event, node: str, services: Iterable[Service]) -> bool:
     """Whether a node with these services receives the event."""
-    if event.node_filter and not _found(event.node_filter, node):
+    if event.node_filter and not _matches(event.node_filter, node):
         return False
     if not event.service_filter:
         return True
     return any(
-        _found(event.service_filter, row.name)
-        and (not event.tag_filter or any(_found(event.tag_filter, tag) for tag in row.tags))
+        _matches(event.service_filter, row.name)
+        and (not event.tag_filter or any(_matches(event.tag_filter, tag) for tag in row.tags))
         for row in services
     )
 
 
-def _found(pattern: str, text: str) -> bool:
+def _matches(pattern: str, text: str) -> bool:
     return compile_pattern(pattern).is_in(text)

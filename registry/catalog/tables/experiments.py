@@ -121,16 +121,16 @@ def end_experiments(stamp: Stamp, endings: Iterable[tuple[str, int]], reason: st
 
 @handles("start_experiment")
 def _apply_start_experiment(draft: Draft, command: experiment_pb2.StartExperiment) -> str:
-    given = command.experiment
-    rule = rule_of(given.fault)
+    message = command.experiment
+    rule = rule_of(message.fault)
     row = Experiment(
-        given.name,
-        given.service,
-        given.fault,
+        message.name,
+        message.service,
+        message.fault,
         rule.ends_unix_ms,
         draft.now_ms,
-        tuple(given.stop_if),
-        given.owner,
+        tuple(message.stop_if),
+        message.owner,
     )
     rules.name("Name", row.name)
     rules.name("Service", row.service)

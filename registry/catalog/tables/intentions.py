@@ -219,11 +219,11 @@ def _put_source(draft: Draft, destination: str, source: SourceIntention) -> None
         old.meta if old else {},
         permissions_json=encoded_permissions(source.permissions),
     )
-    if old is None or _says(old) != _says(row):
+    if old is None or _content(old) != _content(row):
         _put(draft, row)
 
 
-def _says(row: Intention) -> tuple[object, ...]:
+def _content(row: Intention) -> tuple[object, ...]:
     return row.allow, row.description, row.permissions_json
 
 

@@ -114,8 +114,8 @@ def _apply_create_join_token(draft: Draft, command: enrolment_pb2.CreateJoinToke
 
 def put_join_token(draft: Draft, token: enrolment_pb2.JoinToken, coded_by: str) -> str:
     """Returns the id. Raises Conflict, InvalidCommand."""
-    given = {name: getattr(token, name) for name in _FIELDS}
-    row = JoinToken(**given, created_ms=draft.now_ms, coded_by=coded_by)
+    fields = {name: getattr(token, name) for name in _FIELDS}
+    row = JoinToken(**fields, created_ms=draft.now_ms, coded_by=coded_by)
     _validate(row, draft.now_ms)
     if (row.id,) in draft.state[JOIN_TOKENS]:
         raise Conflict(f"join token {row.id} exists already")

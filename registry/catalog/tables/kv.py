@@ -78,11 +78,11 @@ def watch_directory(prefix: str) -> WatchKey:
 
 def _directories(key: str) -> list[WatchKey]:
     """Returns the watch keys of the key's directories, from the root down to KV_WATCHED_DEPTH_MAX."""
-    found: list[WatchKey] = [(_DIRECTORY.word, "")]
+    watches: list[WatchKey] = [(_DIRECTORY.word, "")]
     end = 0
-    while len(found) <= KV_WATCHED_DEPTH_MAX and (end := key.find("/", end) + 1):
-        found.append((_DIRECTORY.word, key[:end]))
-    return found
+    while len(watches) <= KV_WATCHED_DEPTH_MAX and (end := key.find("/", end) + 1):
+        watches.append((_DIRECTORY.word, key[:end]))
+    return watches
 
 
 # Reads
@@ -258,9 +258,9 @@ def _lock(draft: Draft, op: kv_pb2.KvOp, old: KeyValue | None) -> bool:
     delay = draft.state[LOCK_DELAYS].get((op.key,))
     if row.session or (delay and delay.until_ms > draft.now_ms):
         return False
-    held = islice(draft.state[KV_BY_SESSION].prefix((op.session,)), LOCKS_PER_SESSION_MAX)
+    locks = islice(draft.state[KV_BY_SESSION].prefix((op.session,)), LOCKS_PER_SESSION_MAX)
     refuse_unless(
-        sum(1 for _ in held) < LOCKS_PER_SESSION_MAX,
+        sum(1 for _ in locks) < LOCKS_PER_SESSION_MAX,
         f"session: holds {LOCKS_PER_SESSION_MAX} locks already; use more sessions",
     )
     draft.put(KV, with_values(row, session=op.session, lock_index=row.lock_index + 1))

@@ -96,10 +96,10 @@ def put_leaf(
         0 < len(command.serial) <= SERIAL_BYTES_MAX, f"serial: must have 1 to {SERIAL_BYTES_MAX} bytes"
     )
     refuse_unless(command.not_after_ms > draft.now_ms, "not_after: has passed already")
-    held = leaves_of(draft.state, key)
-    is_full = len(held) >= LEAVES_PER_INSTANCE_MAX
+    leaves = leaves_of(draft.state, key)
+    is_full = len(leaves) >= LEAVES_PER_INSTANCE_MAX
     until_ms = draft.now_ms if is_full else settled_ms(draft.state, draft.now_ms)
-    for leaf in held:
+    for leaf in leaves:
         if leaf.not_after_ms <= until_ms:
             draft.delete(LEAVES, leaf)
     refuse_unless(

@@ -278,13 +278,13 @@ def _apply_remove_agent(draft: Draft, command: enrolment_pb2.RemoveAgent) -> str
 
 
 @handles("seat_agent")
-def _apply_seat_agent(draft: Draft, command: enrolment_pb2.SeatAgent) -> str:
+def _apply_set_lease_holder(draft: Draft, command: enrolment_pb2.SeatAgent) -> str:
     row = draft.state[MEMBERS].get((command.node,))
     if row is None or row.indexes.modify != command.expected_index:
         raise Conflict(f"the agent of {command.node[:128]!r} has changed meanwhile")
     rules.text("Seat", command.seat, SEAT_CHARS_MAX)
-    seated = replace(row, seat=command.seat, is_challenged=command.is_challenged, defences=command.defences)
-    draft.put(MEMBERS, seated)
+    updated = replace(row, seat=command.seat, is_challenged=command.is_challenged, defences=command.defences)
+    draft.put(MEMBERS, updated)
     return ""
 
 

@@ -45,14 +45,14 @@ def read_nodes(state: State) -> Read[tuple[Node, ...]]:
 
 def node_by_id(state: State, text: str) -> Node | None:
     """Finds a node by its id or by a unique prefix of the id. If nodes share an id, the newest wins."""
-    begin, found = text.lower(), None
-    for (node_id, _), row in state[NODES_BY_ID].items((begin,)):
-        if not node_id.startswith(begin):
+    prefix, newest = text.lower(), None
+    for (node_id, _), row in state[NODES_BY_ID].items((prefix,)):
+        if not node_id.startswith(prefix):
             break
-        if found and found.id != node_id:
+        if newest and newest.id != node_id:
             return None
-        found = row if found is None or row.indexes.create > found.indexes.create else found
-    return found
+        newest = row if newest is None or row.indexes.create > newest.indexes.create else newest
+    return newest
 
 
 def put_node(draft: Draft, row: Node) -> None:

@@ -138,12 +138,12 @@ def validate_query(row: PreparedQuery) -> None:
 
 def _document(definition: bytes) -> dict[str, Any]:
     try:
-        found = orjson.loads(definition)
+        document = orjson.loads(definition)
     except orjson.JSONDecodeError:
-        found = None
-    if not isinstance(found, dict) or not isinstance(found.get("Service"), dict):
+        document = None
+    if not isinstance(document, dict) or not isinstance(document.get("Service"), dict):
         raise InvalidCommand("Service: must be an object")
-    return found
+    return document
 
 
 def _check_places(value: Any) -> None:
@@ -184,8 +184,8 @@ def find_query(state: State, name: str) -> Rendered | None:
     if row is not None:
         return _rendered(row, row.name)
     for length in range(min(len(name), limits.LABEL_BYTES_MAX), -1, -1):
-        if found := query_named(state, name[:length], template=True):
-            return _rendered(found, name)
+        if template := query_named(state, name[:length], template=True):
+            return _rendered(template, name)
     return None
 
 

@@ -56,8 +56,8 @@ def active_root(state: State) -> CaRoot | None:
 
 def put_roots(draft: Draft, rows: list[CaRoot]) -> None:
     """Replaces all roots, and begins a new epoch."""
-    kept = {row.id for row in rows}
-    draft.delete(ROOTS, *(row for row in draft.state[ROOTS].values() if row.id not in kept))
+    new_ids = {row.id for row in rows}
+    draft.delete(ROOTS, *(row for row in draft.state[ROOTS].values() if row.id not in new_ids))
     for row in rows:
         draft.put(ROOTS, row)
     draft.update(roots_epoch=draft.state.roots_epoch + 1)

@@ -193,8 +193,8 @@ watch_instance: Watch = Watch("instance", lambda state, key: get_instance(state,
 
 def read_node(state: State, name: str) -> Read[tuple[Node, tuple[Service, ...]] | None]:
     row = state[NODES].get((name,))
-    found = (row, tuple(state[SERVICES].prefix((name,)))) if row else None
-    return state.read(found, watch_node(name))
+    result = (row, tuple(state[SERVICES].prefix((name,)))) if row else None
+    return state.read(result, watch_node(name))
 
 
 def read_service_names(state: State) -> Read[dict[str, tuple[str, ...]]]:
@@ -202,7 +202,7 @@ def read_service_names(state: State) -> Read[dict[str, tuple[str, ...]]]:
     tags: dict[str, set[str]] = {}
     for row in state[SERVICES_BY_NAME].values():
         tags.setdefault(row.name, set()).update(row.tags)
-    return state.read({name: tuple(sorted(found)) for name, found in tags.items()}, WATCH_SERVICES)
+    return state.read({name: tuple(sorted(union)) for name, union in tags.items()}, WATCH_SERVICES)
 
 
 def get_instance(state: State, key: str) -> Service | None:

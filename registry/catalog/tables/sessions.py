@@ -111,10 +111,10 @@ def _apply_create_session(draft: Draft, command: session_pb2.CreateSession) -> s
     if (row.id,) in draft.state[SESSIONS]:
         raise Conflict(f"ID {row.id}: is another session's")
     for check_id in (*row.node_checks, *row.service_checks):
-        found = draft.state[CHECKS].get((row.node, check_id))
-        if found is None:
+        check = draft.state[CHECKS].get((row.node, check_id))
+        if check is None:
             raise SessionRefused(f"Missing check '{check_id[:128]}' registration")
-        if found.status == CRITICAL:
+        if check.status == CRITICAL:
             raise SessionRefused(f"Check '{check_id}' is in {CRITICAL} state")
     draft.put(SESSIONS, row)
     return row.id

@@ -215,12 +215,12 @@ def _settle(draft: Draft, service: str) -> None:
     """Assigns or frees the address of a service that may have joined or left the mesh."""
     if not draft.state.addressing or not service:
         return
-    known = draft.state[ADDRESSES].get((service,))
+    address = draft.state[ADDRESSES].get((service,))
     if is_meshed(draft.state, service):
-        if known is None:
+        if address is None:
             _give(draft, service)
-    elif known is not None:
-        _free(draft, known)
+    elif address is not None:
+        _free(draft, address)
 
 
 def _give(draft: Draft, service: str) -> None:
@@ -229,10 +229,10 @@ def _give(draft: Draft, service: str) -> None:
     It never gets another service's resting address, because an old DNS answer may still point there.
     """
     state = draft.state
-    found = state[FREED_BY_SERVICE].get((service,)) or next(state[FREED_ADDRESSES].values(), None)
-    if found and (found.service == service or found.until_ms <= settled_ms(state, draft.now_ms)):
-        draft.delete(FREED_ADDRESSES, found)
-        draft.put(ADDRESSES, VirtualAddress(service, found.number))
+    freed = state[FREED_BY_SERVICE].get((service,)) or next(state[FREED_ADDRESSES].values(), None)
+    if freed and (freed.service == service or freed.until_ms <= settled_ms(state, draft.now_ms)):
+        draft.delete(FREED_ADDRESSES, freed)
+        draft.put(ADDRESSES, VirtualAddress(service, freed.number))
     elif last_number(state) < NUMBER_MAX:
         draft.put(ADDRESSES, VirtualAddress(service, last_number(state) + 1))
 
