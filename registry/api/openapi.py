@@ -9,7 +9,6 @@ from functools import cache
 from weft import __version__
 from weft.kernel.tap_query import FIELDS as TAP_FIELDS
 
-from .catalog.imports import takes_peer
 from .http.handling import Call, CallHandler
 from .http.permission import GuardKind
 from .http.respond import Reply
@@ -155,7 +154,7 @@ def _query(route: Route) -> list[Json]:
         found.append(_parameter("wait", wait, "How long to block; 5m by default, 10m at most."))
     if route.filters is not None:
         found.append(_parameter("filter", {"type": "string"}, "An expression that rows must satisfy."))
-    if takes_peer(route):
+    if route.peer_scope:
         found.append(_parameter("peer", {"type": "string"}, "Read what this peer exports to this cluster."))
     known = {row["name"] for row in found}
     own = _OWN.get(route.path, {})
@@ -168,7 +167,7 @@ def _parameter(name: str, schema: Json, text: str) -> Json:
 
 
 def _body(route: Route) -> Json | None:
-    if route.needs is Requires.UPLOAD or (route.needs is Requires.BODY and route.path.startswith("/v1/kv/")):
+    if route.has_raw_body:
         kind, schema = "application/octet-stream", {"type": "string", "format": "binary"}
     elif route.method in ("POST", "PUT") and route.needs is not Requires.NOTHING:
         kind, schema = "application/json", {"type": "object"}

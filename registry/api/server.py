@@ -31,7 +31,7 @@ from ..limits.source import source_of
 from ..replica.trail import following
 from ..ui.settings import DEFAULT_UI, UiSettings
 from . import link_frames
-from .catalog.imports import ImportReads, takes_peer
+from .catalog.imports import ImportReads
 from .connection import Connections, Handler
 from .http import blocking, origin, reads
 from .http.audit import AuditContext
@@ -57,12 +57,6 @@ KEEPALIVE_S = 75.0
 BACKLOG = 1024  # connections that wait to be accepted
 SHUTDOWN_S = 2.0  # blocking queries are aborted, and no other request takes long
 
-
-_WITH_QUERY_META = ("/v1/acl/", "/v1/snapshot", "/v1/operator/", "/v1/connect/", "/v1/query")
-"""Reads that do not block, and whose headers Consul's clients look at all the same."""
-
-_HEARTBEATS = tuple(f"/v1/agent/check/{it}/" for it in ("pass", "warn", "fail", "update"))
-
 Admit = Callable[[], Awaitable[Caller]]
 """Resolves the caller's current rights, and raises if the route's guard refuses them."""
 
@@ -83,7 +77,7 @@ class Api:
         self._elsewhere = elsewhere
         self._gate = BrowserGate(parts, ui)
         self._imports = ImportReads(parts)
-        self._reads = Reads(parts, self._imports)
+        self._reads = Reads(parts, self._imports.with_age)
         self._links = Links(parts, self._carried)
         self._connections: Connections | None = None
         self._listeners: list[asyncio.Server] = []
@@ -210,7 +204,7 @@ class Api:
             if noted.has_line(None):
                 audit.record(noted.event(request, None))
             raise
-        if not self._parts.is_server and noted.is_write and not request.path.startswith(_HEARTBEATS):
+        if not self._parts.is_server and noted.route and noted.is_write and not noted.route.reports_check:
             who = noted.trail.accessor_id  # an agent has no audit log
             log.info("write", path=request.path[:256], accessor=who, status=reply.status)
         if not noted.has_line(reply.status):
@@ -230,10 +224,16 @@ class Api:
 
     async def _served(self, request: web.BaseRequest, noted: AuditContext, carried: bytes | None) -> Reply:
         try:
-            if request.path.startswith(_HEARTBEATS):
-                with self._parts.runner.report_under_way(request.path.split("/", 5)[5]):
-                    return await self._serve(request, noted, carried)
-            return await self._serve(request, noted, carried)
+            self._check(request)
+            if request.method == "OPTIONS":
+                methods, _ = self._table.find(request.path)
+                return Reply(headers={"Allow": ",".join(("OPTIONS", *sorted(methods)))})
+            route, name = self._table.route(request.method, request.path)
+            noted.route = route
+            if route.reports_check:
+                with self._parts.runner.report_under_way(name):
+                    return await self._serve(request, route, name, noted, carried)
+            return await self._serve(request, route, name, noted, carried)
         except Exception as error:
             noted.error = error
             if isinstance(error, TooSlow | BodyTooLarge):
@@ -257,14 +257,9 @@ class Api:
         if not request.rel_url.path.isprintable():
             raise BadRequest("Invalid URL path: it holds unprintable characters")
 
-    async def _serve(self, request: web.BaseRequest, noted: AuditContext, carried: bytes | None) -> Reply:
-        self._check(request)
-        path = request.rel_url.path
-        if request.method == "OPTIONS":
-            methods, _ = self._table.find(path)
-            return Reply(headers={"Allow": ",".join(("OPTIONS", *sorted(methods)))})
-        route, name = self._table.route(request.method, path)
-        noted.route = route
+    async def _serve(
+        self, request: web.BaseRequest, route: Route, name: str, noted: AuditContext, carried: bytes | None
+    ) -> Reply:
         source = source_of(request.remote or "")
         self._parts.limits.request(Kind.WRITE if route.changes else Kind.READ, source)
         query = Query(request.rel_url.query)
@@ -273,13 +268,13 @@ class Api:
         judge = partial(reads.admit, self._parts, route, name, secret, noted=noted)
         admit = partial(self._parts.admit, secret, judge)
         caller = await admit()  # authorise before doing any work
-        query.check_scope(self._parts.datacenter, takes_peer=takes_peer(route))
+        query.check_scope(self._parts.datacenter, takes_peer=route.peer_scope is not None)
         if peer := query.peer():
             route = await self._imports.route(route, peer, caller)
         keeps = _filter(route, query)
         if is_for_leader(self._parts, route, query):
             carried = await read_body(request, carried=carried)
-            if told := await ask_leader(self._parts, request, secret, carried):
+            if told := await ask_leader(self._parts, route, request, secret, carried):
                 return told
         if route.needs is Requires.STATE:
             body = await read_body(request, carried=carried) if route.method == "POST" else b""
@@ -317,7 +312,7 @@ class Api:
                 self._parts.audit.check()
             with following(noted.trail):
                 reply = await handler(call)
-        if route.method == "GET" and route.path.startswith(_WITH_QUERY_META):
+        if route.has_query_meta:
             meta = query_meta(self._parts.log.status(), self._parts.log.view().index)
             reply = replace(reply, headers={**meta, **reply.headers})
         return reply

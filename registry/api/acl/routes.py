@@ -1,7 +1,7 @@
 """The routes of `/v1/acl/*`."""
 
 from ..http.permission import ACL_READ, ACL_WRITE, INSIDE, OPEN
-from ..http.route import Route, ask, at_leader, diagnostic, write
+from ..http.route import Route, ask, at_leader, diagnostic, with_meta, write
 from . import login, methods, policies, roles, templates, tokens
 from .waiting import watched
 
@@ -25,15 +25,15 @@ ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/acl/policy/:id", policies.change, ACL_WRITE),
     write("DELETE", "/v1/acl/policy/:id", policies.delete, ACL_WRITE),
     watched("/v1/acl/policy/name/:name", policies.read_by_name, ACL_READ),
-    ask("/v1/acl/replication", templates.replication, OPEN),
+    with_meta(ask("/v1/acl/replication", templates.replication, OPEN)),
     watched("/v1/acl/roles", roles.index, ACL_READ),
     write("PUT", "/v1/acl/role", roles.create, ACL_WRITE),
     watched("/v1/acl/role/:id", roles.read, ACL_READ),
     write("PUT", "/v1/acl/role/:id", roles.change, ACL_WRITE),
     write("DELETE", "/v1/acl/role/:id", roles.delete, ACL_WRITE),
     watched("/v1/acl/role/name/:name", roles.read_by_name, ACL_READ),
-    ask("/v1/acl/templated-policies", templates.index, ACL_READ),
-    ask("/v1/acl/templated-policy/name/:name", templates.read, ACL_READ),
+    with_meta(ask("/v1/acl/templated-policies", templates.index, ACL_READ)),
+    with_meta(ask("/v1/acl/templated-policy/name/:name", templates.read, ACL_READ)),
     diagnostic(write("POST", "/v1/acl/templated-policy/preview/:name", templates.preview, ACL_READ)),
     watched("/v1/acl/tokens", tokens.index, ACL_READ),
     write("PUT", "/v1/acl/token", tokens.create, ACL_WRITE),

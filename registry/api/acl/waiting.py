@@ -10,7 +10,7 @@ from ..http.errors import NotFound
 from ..http.handling import Call, CallHandler
 from ..http.permission import Guard
 from ..http.respond import Reply, refuse
-from ..http.route import Route, ask
+from ..http.route import Route, ask, with_meta
 
 
 def watched(path: str, handler: CallHandler, guard: Guard) -> Route:
@@ -31,7 +31,7 @@ def watched(path: str, handler: CallHandler, guard: Guard) -> Route:
             index, reply = await _look(handler, call)
         return replace(reply, headers={**reply.headers, "X-Consul-Index": str(index)})
 
-    return ask(path, read, guard)
+    return with_meta(ask(path, read, guard))
 
 
 async def _look(handler: CallHandler, call: Call) -> tuple[int, Reply]:

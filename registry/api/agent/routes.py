@@ -11,7 +11,7 @@ from ..http.permission import (
     SERVICE_READ,
     SIEVED,
 )
-from ..http.route import Outage, Requires, Route, ask, by, diagnostic, heartbeat, of_process, write
+from ..http.route import Outage, Requires, Route, ask, by, check_report, diagnostic, of_process, write
 from . import (
     authorize,
     condition,
@@ -29,11 +29,11 @@ from . import (
 
 ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/agent/check/deregister/:id", local.deregister_check, INSIDE),
-    heartbeat(write("PUT", "/v1/agent/check/fail/:id", local.mark("fail"), INSIDE)),
-    heartbeat(write("PUT", "/v1/agent/check/pass/:id", local.mark("pass"), INSIDE)),
+    check_report(write("PUT", "/v1/agent/check/fail/:id", local.mark("fail"), INSIDE)),
+    check_report(write("PUT", "/v1/agent/check/pass/:id", local.mark("pass"), INSIDE)),
     write("PUT", "/v1/agent/check/register", local.register_check, INSIDE),
-    heartbeat(write("PUT", "/v1/agent/check/update/:id", local.update_check, INSIDE)),
-    heartbeat(write("PUT", "/v1/agent/check/warn/:id", local.mark("warn"), INSIDE)),
+    check_report(write("PUT", "/v1/agent/check/update/:id", local.update_check, INSIDE)),
+    check_report(write("PUT", "/v1/agent/check/warn/:id", local.mark("warn"), INSIDE)),
     diagnostic(by(rows.CHECK, ask("/v1/agent/checks", local.checks, SIEVED))),
     diagnostic(ask("/v1/agent/condition", condition.condition, OPERATOR_READ)),
     write("POST", "/v1/agent/connect/authorize", authorize.authorize, INSIDE),

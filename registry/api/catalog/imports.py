@@ -2,7 +2,6 @@
 
 import asyncio
 from dataclasses import replace
-from enum import Enum, auto
 from functools import partial
 from typing import cast
 
@@ -14,43 +13,13 @@ from ...catalog.tables.imported_services import IMPORTED_SERVICES, watch_importe
 from ...catalog.tables.peer_health import import_age_ms
 from ...catalog.tables.peerings import established_peer
 from ..http.handling import Answer, Parts, ReadHandler, ReadRequest, answer, keeps_all
-from ..http.route import Route
-from . import health, listings
+from ..http.route import PeerScope, Route
 
 AGE_HEADER = "X-Weft-Peer-Age"
 """Milliseconds since the peer last confirmed the imported rows; 0 while the stream is live."""
 
 ENTRIES_PER_STEP = 64
 """Decoding this many entries blocks the event loop for a few milliseconds."""
-
-
-class _Scope(Enum):
-    """How much of a peer's catalog a read needs."""
-
-    SERVICE = auto()
-    NODE = auto()
-    NAMES = auto()
-    NODES = auto()
-    ALL = auto()
-
-
-_SCOPES: dict[object, _Scope] = {
-    listings.service: _Scope.SERVICE,
-    listings.connect: _Scope.SERVICE,
-    listings.node_services: _Scope.NODE,
-    listings.node_service_list: _Scope.NODE,
-    listings.services: _Scope.NAMES,
-    listings.nodes: _Scope.NODES,
-    health.service: _Scope.SERVICE,
-    health.connect: _Scope.SERVICE,
-    health.service_checks: _Scope.SERVICE,
-    health.node_checks: _Scope.NODE,
-    health.state_checks: _Scope.ALL,
-}
-
-
-def takes_peer(route: Route) -> bool:
-    return route.handler in _SCOPES
 
 
 class ImportReads:
@@ -63,8 +32,9 @@ class ImportReads:
 
         Decoding 10,000 instances at once would stop the leader's heartbeats, so wide reads decode in steps.
         """
-        scope = _SCOPES[route.handler]
-        if scope is not _Scope.SERVICE and any(
+        scope = route.peer_scope
+        assert scope is not None  # other routes refuse ?peer=
+        if scope is not PeerScope.SERVICE and any(
             may_read_imported(caller.may, it) for it in ("service", "node")
         ):
             count = 0
@@ -84,32 +54,32 @@ class ImportReads:
             found, headers={AGE_HEADER: str(import_age_ms(state, peer, self._parts.writer.now_ms()))}
         )
 
-    def _read(self, handler: ReadHandler, scope: _Scope, peer: str, reading: ReadRequest) -> Answer:
+    def _read(self, handler: ReadHandler, scope: PeerScope, peer: str, reading: ReadRequest) -> Answer:
         state, name, key = reading.state, reading.name, watch_imports(peer)
-        only_names = scope is _Scope.NAMES and reading.keeps is keeps_all and not reading.query.node_meta()
-        needs = ("service",) if only_names else ("node",) if scope is _Scope.NODES else ("service", "node")
+        only_names = scope is PeerScope.NAMES and reading.keeps is keeps_all and not reading.query.node_meta()
+        needs = ("service",) if only_names else ("node",) if scope is PeerScope.NODES else ("service", "node")
         if not may_read_imported(reading.caller.may, *needs):
             reading.read_filter.left_out = True
             view = State()
         elif only_names:
             return answer(state.read(None, key), _tags(self._catalogs.of(state, peer)))
-        elif scope is _Scope.SERVICE and (row := state[IMPORTED_SERVICES].get((peer, name))):
+        elif scope is PeerScope.SERVICE and (row := state[IMPORTED_SERVICES].get((peer, name))):
             view, key = peer_state(state, peer, entries_of(row)), watch_imported(peer, name)
         else:
             name, view = self._view(state, peer, scope, name)
         inner = replace(reading, state=view, name=name, caller=EVERYBODY, read_filter=ReadFilter(EVERYBODY))
         return answer(state.read(None, key), handler(inner).body)
 
-    def _view(self, state: State, peer: str, scope: _Scope, name: str) -> tuple[str, State]:
+    def _view(self, state: State, peer: str, scope: PeerScope, name: str) -> tuple[str, State]:
         """Returns the name as the peer spells it, and a state with the rows that the read needs."""
         known = self._catalogs.of(state, peer)
-        if scope is _Scope.NODES:
+        if scope is PeerScope.NODES:
             return name, peer_state(state, peer, (), filter(None, map(known.node, known.nodes.exact)))
         imports = list(known.imports.values())
-        if scope in (_Scope.SERVICE, _Scope.NODE):
-            name, imports = (known.services if scope is _Scope.SERVICE else known.nodes).find(name)
+        if scope in (PeerScope.SERVICE, PeerScope.NODE):
+            name, imports = (known.services if scope is PeerScope.SERVICE else known.nodes).find(name)
         entries = (it for found in imports for it in found.entries)
-        if scope is _Scope.NODE:
+        if scope is PeerScope.NODE:
             entries = (it for it in entries if it.node.name == name)
         return name, peer_state(state, peer, entries)
 

@@ -9,7 +9,6 @@ from ...catalog.state import State
 from ...filter.expression import Row
 from ...identity.authenticator import caller_of
 from ...replica.port import Status
-from ..catalog.imports import ImportReads
 from . import blocking
 from .audit import AuditContext
 from .compression import Encoded
@@ -36,9 +35,9 @@ class ParsedRead(NamedTuple):
 class Reads:
     """Answers the reads of one process."""
 
-    def __init__(self, parts: Parts, imports: ImportReads) -> None:
+    def __init__(self, parts: Parts, with_peer_age: Callable[[Answer, str, Caller], Answer]) -> None:
         self._parts = parts
-        self._imports = imports
+        self._with_peer_age = with_peer_age
         self._cache = ReadCache()
 
     async def read(self, asked: ParsedRead, source: str, noted: AuditContext) -> Reply:
@@ -62,7 +61,7 @@ class Reads:
             parked=lambda: parts.limits.watch(caller.accessor_id, source),
         )
         if peer := asked.query.peer():
-            found = self._imports.with_age(found, peer, caller)
+            found = self._with_peer_age(found, peer, caller)
         return sifted(self._reply(found, asked.query, sure, parts.log.status()), caller, read_filter)
 
     def _look(self, asked: ParsedRead, state: State, caller: Caller) -> tuple[Answer, ReadFilter]:

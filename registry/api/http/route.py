@@ -28,6 +28,16 @@ class Outage(Enum):
     UNGATED = auto()  # the server never catches up: the answer is public, or may be old as in DNS
 
 
+class PeerScope(Enum):
+    """The part of a peer's catalog that a read with `?peer=` needs."""
+
+    SERVICE = auto()
+    NODE = auto()
+    NAMES = auto()
+    NODES = auto()
+    ALL = auto()
+
+
 @dataclass(frozen=True, slots=True)
 class Route:
     method: str
@@ -43,6 +53,11 @@ class Route:
     gives_secrets: bool = False  # a read that returns keys or the whole state; audited like a write
     rescues: bool = False  # backups need the route, so it works with a full disk (`rescue`)
     is_heartbeat: bool = False  # clients repeat it to stay alive, and it seldom changes anything
+    reports_check: bool = False  # the request updates the TTL check that the path names
+    follows_leader: bool = False  # safe to repeat, so a follower retries at the next leader
+    has_query_meta: bool = False  # Consul's clients expect index headers, which STATE routes always send
+    has_raw_body: bool = False  # the OpenAPI document describes the body as bytes, not JSON
+    peer_scope: PeerScope | None = None  # None if the route refuses `?peer=`
 
     @property
     def changes(self) -> bool:
@@ -55,8 +70,8 @@ class Route:
         return self.gives_secrets or self.changes
 
 
-def read(path: str, handler: ReadHandler, guard: Guard) -> Route:
-    return Route("GET", path, handler, Requires.STATE, guard)
+def read(path: str, handler: ReadHandler, guard: Guard, peer_scope: PeerScope | None = None) -> Route:
+    return Route("GET", path, handler, Requires.STATE, guard, peer_scope=peer_scope)
 
 
 def ask(path: str, handler: CallHandler, guard: Guard) -> Route:
@@ -92,9 +107,18 @@ def diagnostic(route: Route) -> Route:
     return replace(route, outage=Outage.EVERYBODY)
 
 
-def heartbeat(route: Route) -> Route:
-    return replace(route, is_heartbeat=True)
+def check_report(route: Route) -> Route:
+    return replace(route, is_heartbeat=True, reports_check=True)
 
 
-def kept(route: Route) -> Route:
-    return replace(route, is_kept=True)
+def renewal(route: Route) -> Route:
+    """Marks a request that only restarts a timer on the leader."""
+    return replace(route, is_heartbeat=True, at_leader=True, follows_leader=True)
+
+
+def with_meta(route: Route) -> Route:
+    return replace(route, has_query_meta=True)
+
+
+def kept(route: Route, filters: Struct | None = None) -> Route:
+    return replace(route, is_kept=True, filters=filters)

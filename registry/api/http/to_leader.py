@@ -15,7 +15,6 @@ from .query import Query
 from .respond import Reply
 from .route import Route
 
-RENEWAL = "/v1/session/renew/"  # it only restarts a timer, so it may be repeated
 HOLD_S = 4.0  # a renewal waits for two elections at most
 LOOK_EVERY_S = 0.1
 
@@ -25,11 +24,13 @@ def is_for_leader(parts: Parts, route: Route, query: Query) -> bool:
     return leader is not None and leader.is_elsewhere and not query.flag("stale")
 
 
-async def ask_leader(parts: Parts, request: web.BaseRequest, secret: str, body: bytes) -> Reply | None:
+async def ask_leader(
+    parts: Parts, route: Route, request: web.BaseRequest, secret: str, body: bytes
+) -> Reply | None:
     """Returns None if this server has become the leader. Raises NotReady, also rather than forward twice."""
     if FORWARDED in request.headers:
         raise NotReady("the leader has changed; retry later")
-    if not request.path.startswith(RENEWAL):
+    if not route.follows_leader:
         return await _ask(parts, request, secret, body)
     told: Reply | None = None
 

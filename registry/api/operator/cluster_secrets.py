@@ -9,7 +9,7 @@ from ..http.handling import Call
 from ..http.permission import ACL_WRITE, OPEN, OPERATOR_READ
 from ..http.rescue import rescue
 from ..http.respond import JSON_TYPE, Reply
-from ..http.route import Route, ask, write
+from ..http.route import Route, ask, with_meta, write
 
 log = structlog.get_logger(__name__)
 
@@ -73,8 +73,8 @@ def _request(fields: Fields) -> list[str]:
 
 ROUTES: tuple[Route, ...] = (
     write("PUT", "/v1/join/server", join, OPEN),
-    rescue(ask("/v1/operator/keys", keys, ACL_WRITE)),
+    rescue(with_meta(ask("/v1/operator/keys", keys, ACL_WRITE))),
     write("POST", "/v1/operator/rotate-key", rotate_key, ACL_WRITE),
     write("POST", "/v1/operator/rotate-management-token", rotate_management_token, ACL_WRITE),
-    ask("/v1/operator/secrets", show, OPERATOR_READ),
+    with_meta(ask("/v1/operator/secrets", show, OPERATOR_READ)),
 )

@@ -16,7 +16,7 @@ from ..http.handling import Call
 from ..http.permission import ACL_WRITE, OPERATOR_READ
 from ..http.rescue import rescue
 from ..http.respond import Reply
-from ..http.route import Requires, Route, ask, write
+from ..http.route import Requires, Route, ask, with_meta, write
 
 ARCHIVE_TYPE = "application/x-gzip"
 REVIVED_MAX = 10_000  # a report that lists this many secrets has about a megabyte
@@ -84,8 +84,8 @@ async def _receive(upload: AsyncIterator[bytes] | None, into: IO[bytes]) -> None
 
 
 ROUTES = (
-    rescue(ask("/v1/snapshot", save, ACL_WRITE)),
-    Route("PUT", "/v1/snapshot", put, Requires.UPLOAD, ACL_WRITE),
-    ask("/v1/operator/backup", last_backup, OPERATOR_READ),
+    rescue(with_meta(ask("/v1/snapshot", save, ACL_WRITE))),
+    Route("PUT", "/v1/snapshot", put, Requires.UPLOAD, ACL_WRITE, has_raw_body=True),
+    with_meta(ask("/v1/operator/backup", last_backup, OPERATOR_READ)),
     write("PUT", "/v1/operator/backup", note_backup, ACL_WRITE),
 )

@@ -3,7 +3,7 @@
 from ...filter import rows
 from ..connect import config
 from ..http.permission import INSIDE, OPEN, OPERATOR_READ, SIEVED
-from ..http.route import Route, ask, by, diagnostic, kept, read, write
+from ..http.route import Route, ask, diagnostic, kept, read, write
 from . import catalog, intentions, metrics, sessions
 
 ROUTES: tuple[Route, ...] = (
@@ -15,8 +15,8 @@ ROUTES: tuple[Route, ...] = (
     diagnostic(ask("/v1/internal/ui/metrics-proxy/:path", metrics.proxy, INSIDE)),
     kept(read("/v1/internal/ui/node/:node", catalog.node, SIEVED)),
     kept(read("/v1/internal/ui/node-summaries", catalog.node_summaries, SIEVED)),
-    kept(by(rows.NODE_INFO, read("/v1/internal/ui/nodes", catalog.nodes, SIEVED))),
-    kept(by(rows.HEALTH_ENTRY, read("/v1/internal/ui/services", catalog.services, SIEVED))),
+    kept(read("/v1/internal/ui/nodes", catalog.nodes, SIEVED), rows.NODE_INFO),
+    kept(read("/v1/internal/ui/services", catalog.services, SIEVED), rows.HEALTH_ENTRY),
     diagnostic(ask(sessions.PATH, sessions.identity, INSIDE)),
     diagnostic(write("POST", sessions.PATH, sessions.sign_in, OPEN)),
     write("DELETE", sessions.PATH, sessions.sign_out, OPEN),
